@@ -41,10 +41,6 @@ const BOUNDS_ELSEWHERE: &[(&str, &str)] = &[
         "server/src/storage/log/format/layout.rs",
         "SEGMENT_VERSION_MIN",
     ),
-    (
-        "server/src/storage/lsm_engine/long_keys.rs",
-        "KEY_BYTES_MAX",
-    ),
     ("server/src/storage/memory_engine.rs", "SCAN_RECORDS_MAX"),
 ];
 

@@ -14,7 +14,7 @@
 //! What is kept away from:
 //! - more than one compaction at a time (fjall issue 230), `clear` (fjall 287, lsm-tree 286), separation
 //!   of values from keys, FIFO compaction (lsm-tree 310);
-//! - keys over 64 KiB, which the tree cannot hold: long keys live in buckets, see [`long_keys`];
+//! - keys over 64 KiB, which the tree cannot hold: see [`long_keys`];
 //! - panics: every call is guarded, as with sled.
 //!
 //! - the tree's own reads: they wait for the disk where it syncs its list of tables, see [`reads`].
@@ -36,7 +36,6 @@ mod tests;
 
 use std::fs::File;
 use std::io;
-use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -50,7 +49,7 @@ use self::compaction::Compactor;
 use self::load::TreeLoad;
 use self::merge_room::Loads;
 use self::pace::Pace;
-use self::reads::Reads;
+use self::reads::{Reads, Tables};
 use super::engine::{Batch, Change, Engine, EngineError, Load, OpenEngine, Scan, allocated_bytes};
 use super::guard::guarded;
 use crate::limits;
@@ -158,43 +157,37 @@ impl LsmEngine {
         let found = self.reads.get(key).map_err(failed(&self.dir))?;
         Ok(found.map(to_bytes))
     }
-}
 
-impl Engine for LsmEngine {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        guarded(&self.dir, || match long_keys::bucket_of(key) {
-            None => self.get_short(key),
-            Some(bucket) => match self.get_short(bucket)? {
-                Some(records) => long_keys::find(bucket, records, key, &self.dir),
-                None => Ok(None),
-            },
-        })
-    }
-
-    fn scan<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a> {
+    /// The tree's own records of `[start, end)`.
+    fn scan_short(&self, tables: &Tables, start: &[u8], end: &[u8]) -> Scan<'_> {
         if start >= end {
             return Box::new(std::iter::empty());
         }
-        let first = Slice::from(long_keys::bucket_of(start).unwrap_or(start));
-        let last = match long_keys::bucket_of(end) {
-            Some(bucket) => Bound::Included(Slice::from(bucket)),
-            None => Bound::Excluded(Slice::from(end)),
-        };
-        let opened = guarded(&self.dir, || {
-            Ok(self.reads.range((Bound::Included(first), last)))
-        });
-        let mut records = match opened {
+        let mut records = match guarded(&self.dir, || Ok(tables.range(start, end))) {
             Ok(records) => records,
             Err(error) => return Box::new(std::iter::once(Err(error))),
         };
-        let records = std::iter::from_fn(move || {
+        Box::new(std::iter::from_fn(move || {
             guarded(&self.dir, || {
                 let record = records.next().transpose().map_err(failed(&self.dir))?;
                 Ok(record.map(|(key, value)| (to_bytes(key), to_bytes(value))))
             })
             .transpose()
-        });
-        Box::new(long_keys::spread(records, start, end, self.dir.clone()))
+        }))
+    }
+}
+
+impl Engine for LsmEngine {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        guarded(&self.dir, || {
+            long_keys::get(key, &self.dir, |key| self.get_short(key))
+        })
+    }
+
+    fn scan<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a> {
+        let tables = self.reads.tables();
+        let open = move |start: &[u8], end: &[u8]| self.scan_short(&tables, start, end);
+        long_keys::scan(open, start, end, &self.dir)
     }
 
     fn apply_batch(&self, batch: Batch) -> Result<(), EngineError> {

@@ -1,179 +1,159 @@
 //! Keys of any length in a tree whose keys end at 64 KiB.
 //!
-//! A key of [`KEY_BYTES_MAX`] bytes or more lives in the bucket of its first `KEY_BYTES_MAX` bytes: one
-//! record of the tree, whose value holds all such keys in their order. No other record has a key of that
-//! length, and a bucket's keys lie together in the order of keys, so scans stay in order.
+//! A key of [`HEAD_BYTES`] or more is long. Its middle, which may be empty, moves into the value:
 //!
 //! ```text
-//!   bucket   = (suffix length u32, suffix, value length u32, value)*     ascending by suffix
+//!   long key     head (32 KiB) │ middle │ tail (the last 16 KiB at most)
+//!   tree key     head │ SHA-256 of the middle │ tail
+//!   tree value   length of the middle (u32) │ middle │ value
 //! ```
 //!
-//! A write rewrites its bucket. Long keys are rare, and many that begin alike are rarer.
+//! Keys with the same head and middle form a family, and the tree keeps a family in order. All versions
+//! of a user's key are one family, so their number does not change the cost of a write or a seek. A scan
+//! merges the families of each head.
+//!
+//! An older format keeps all keys of a head in one record, the bucket, whose tree key is the head alone.
+//! Buckets are still read. The first write to a head replaces its bucket with single records.
+//!
+//! ```text
+//!   bucket = (suffix length u32, suffix, value length u32, value)*     ascending by suffix
+//! ```
 
 #[cfg(test)]
 mod fuzz;
+mod scan;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes};
+use sha2::{Digest as _, Sha256};
 
+pub(super) use self::scan::scan;
 use crate::storage::engine::{Change, EngineError};
 
-/// Length of a bucket's key. The tree takes 64 KiB; a block holds a few keys whole.
-pub(super) const KEY_BYTES_MAX: usize = 32 * 1024;
+pub(super) const HEAD_BYTES: usize = 32 * 1024;
+const TAIL_BYTES: usize = 16 * 1024;
+/// Bytes at the start of a tree key that name its family.
+const FAMILY_BYTES: usize = HEAD_BYTES + 32;
 
-type Record = Result<(Bytes, Bytes), EngineError>;
-type Bucket = BTreeMap<Bytes, Bytes>;
+type Found = Result<Option<Bytes>, EngineError>;
 
-/// The key of the bucket that `key` lives in; `None` if it is a record of its own.
-pub(super) fn bucket_of(key: &[u8]) -> Option<&[u8]> {
-    key.get(..KEY_BYTES_MAX)
+/// The head of a long key; `None` for a short key.
+fn head_of(key: &[u8]) -> Option<&[u8]> {
+    key.get(..HEAD_BYTES)
 }
 
-/// Replaces the long keys of sorted changes by what their buckets are afterwards: they come one by one.
-///
-/// - `open` is the bucket that the last change was in.
+/// The tree's record for a long key.
+fn encode(key: &[u8], value: Option<&[u8]>) -> Change {
+    let (head, rest) = key.split_at(HEAD_BYTES);
+    let (middle, tail) = rest.split_at(rest.len().saturating_sub(TAIL_BYTES));
+    let length = u32::try_from(middle.len()).expect("requests are far below 4 GiB");
+    (
+        [head, &Sha256::digest(middle), tail].concat().into(),
+        value.map(|value| [&length.to_be_bytes(), middle, value].concat().into()),
+    )
+}
+
+/// The long key and the value in a record of the tree.
+fn decode(tree_key: &[u8], mut value: Bytes, dir: &Path) -> Result<(Bytes, Bytes), EngineError> {
+    let tail = tree_key.get(FAMILY_BYTES..).ok_or_else(|| damaged(dir))?;
+    let middle = take_part(&mut value, dir)?;
+    Ok((
+        [&tree_key[..HEAD_BYTES], &middle, tail].concat().into(),
+        value,
+    ))
+}
+
+/// The values in a bucket, by the part of their keys after the head.
+fn decode_bucket(mut bucket: Bytes, dir: &Path) -> Result<BTreeMap<Bytes, Bytes>, EngineError> {
+    let mut values = BTreeMap::new();
+    while !bucket.is_empty() {
+        let suffix = take_part(&mut bucket, dir)?;
+        values.insert(suffix, take_part(&mut bucket, dir)?);
+    }
+    Ok(values)
+}
+
+/// Splits off a length and as many bytes.
+fn take_part(bytes: &mut Bytes, dir: &Path) -> Result<Bytes, EngineError> {
+    match bytes.try_get_u32() {
+        Ok(length) if length as usize <= bytes.len() => Ok(bytes.split_to(length as usize)),
+        _ => Err(damaged(dir)),
+    }
+}
+
+fn damaged(dir: &Path) -> EngineError {
+    EngineError::Corrupt {
+        path: dir.to_path_buf(),
+        reason: "the record of a long key cannot be decoded".into(),
+    }
+}
+
+/// The value of a key of any length. `read` reads one record of the tree.
+pub(super) fn get(key: &[u8], dir: &Path, read: impl Fn(&[u8]) -> Found) -> Found {
+    let Some(head) = head_of(key) else {
+        return read(key);
+    };
+    // The bucket comes first: a write between the two reads can only move the key out of it.
+    if let Some(bucket) = read(head)? {
+        return Ok(decode_bucket(bucket, dir)?.remove(&key[HEAD_BYTES..]));
+    }
+    let (tree_key, _) = encode(key, None);
+    let value = |record| Ok(decode(&tree_key, record, dir)?.1);
+    read(&tree_key)?.map(value).transpose()
+}
+
+/// Turns sorted changes into sorted records of the tree.
 #[derive(Default)]
 pub(super) struct Gathering {
-    open: Option<(Bytes, Bucket)>,
+    /// The head of the last change, if its key was long.
+    head: Option<Bytes>,
+    /// The records of that head. They are collected because the tree orders families by hash.
+    records: BTreeMap<Bytes, Option<Bytes>>,
 }
 
 impl Gathering {
-    /// Takes the next change. `get` reads a bucket, `put` takes the changes that result, sorted too.
+    /// Takes the next change. `read` reads one record of the tree, and `put` takes the new records.
     pub(super) fn push(
         &mut self,
         (key, value): Change,
         dir: &Path,
-        get: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
+        read: impl Fn(&[u8]) -> Found,
         mut put: impl FnMut(Bytes, Option<Bytes>) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        let name = bucket_of(&key).map(|bucket| key.slice_ref(bucket));
-        if self.open.as_ref().map(|(open, _)| open) != name.as_ref() {
+        if self.head.as_deref() != head_of(&key) {
             self.end(&mut put)?;
         }
-        let Some(name) = name else {
+        let Some(head) = head_of(&key) else {
             return put(key, value);
         };
-        let suffix = key.slice(KEY_BYTES_MAX..);
-        if self.open.is_none() {
-            let bucket = match get(&name)? {
-                Some(records) => decode(&name, records, dir)?,
-                None => Bucket::new(),
-            };
-            self.open = Some((name, bucket));
+        if self.head.is_none() {
+            self.head = Some(key.slice_ref(head));
+            if let Some(bucket) = read(head)? {
+                self.records.insert(key.slice_ref(head), None);
+                for (suffix, value) in decode_bucket(bucket, dir)? {
+                    self.add(&[head, &suffix].concat(), Some(&value));
+                }
+            }
         }
-        let (_, bucket) = self.open.as_mut().expect("opened above");
-        match value {
-            Some(value) => bucket.insert(suffix, value),
-            None => bucket.remove(&suffix),
-        };
+        self.add(&key, value.as_deref());
         Ok(())
     }
 
-    /// There is no further change.
+    /// Passes on the records that are still held.
     pub(super) fn end(
         &mut self,
         mut put: impl FnMut(Bytes, Option<Bytes>) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        match self.open.take() {
-            Some((name, bucket)) => put(name, encode(&bucket)),
-            None => Ok(()),
-        }
+        let mut records = std::mem::take(self).records.into_iter();
+        records.try_for_each(|(key, value)| put(key, value))
     }
-}
 
-/// The value of the long `key` in its bucket.
-pub(super) fn find(
-    bucket: &[u8],
-    records: Bytes,
-    key: &[u8],
-    dir: &Path,
-) -> Result<Option<Bytes>, EngineError> {
-    Ok(decode(bucket, records, dir)?.remove(&key[KEY_BYTES_MAX..]))
-}
-
-/// Records of the tree with buckets spread into their keys, of `[start, end)` only. Ends after the first
-/// error.
-pub(super) fn spread<I: Iterator<Item = Record>>(
-    mut records: I,
-    start: &[u8],
-    end: &[u8],
-    dir: PathBuf,
-) -> impl Iterator<Item = Record> + use<I> {
-    let (start, end) = (start.to_vec(), end.to_vec());
-    let mut spread = Vec::new().into_iter();
-    let mut ended = false;
-    std::iter::from_fn(move || {
-        loop {
-            if let Some(record) = spread.next() {
-                return Some(Ok(record));
-            }
-            if ended {
-                return None;
-            }
-            let (key, value) = match records.next() {
-                Some(Ok(record)) => record,
-                other => {
-                    ended = true;
-                    return other;
-                }
-            };
-            if key.len() < KEY_BYTES_MAX {
-                return Some(Ok((key, value)));
-            }
-            match decode(&key, value, &dir) {
-                Ok(bucket) => {
-                    let records = bucket
-                        .into_iter()
-                        .map(|(suffix, value)| ([&key[..], &suffix].concat().into(), value))
-                        .filter(|(key, _): &(Bytes, _)| start[..] <= key[..] && key[..] < end[..]);
-                    spread = records.collect::<Vec<_>>().into_iter();
-                }
-                Err(error) => {
-                    ended = true;
-                    return Some(Err(error));
-                }
-            }
-        }
-    })
-}
-
-/// `None` for a bucket that holds nothing.
-fn encode(bucket: &Bucket) -> Option<Bytes> {
-    if bucket.is_empty() {
-        return None;
+    fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let (key, value) = encode(key, value);
+        self.records.insert(key, value);
     }
-    let mut records = BytesMut::new();
-    for (suffix, value) in bucket {
-        for part in [suffix, value] {
-            let len = u32::try_from(part.len()).expect("requests are far below 4 GiB");
-            records.put_u32(len);
-            records.put_slice(part);
-        }
-    }
-    Some(records.freeze())
-}
-
-fn decode(name: &[u8], mut records: Bytes, dir: &Path) -> Result<Bucket, EngineError> {
-    let damaged = || EngineError::Corrupt {
-        path: dir.to_path_buf(),
-        reason: format!(
-            "the bucket of the keys that begin with {} cannot be read",
-            name[..16.min(name.len())].escape_ascii()
-        ),
-    };
-    let part = |records: &mut Bytes| {
-        let len = records.try_get_u32().map_err(|_| damaged())? as usize;
-        if records.len() < len {
-            return Err(damaged());
-        }
-        Ok(records.split_to(len))
-    };
-    let mut bucket = Bucket::new();
-    while !records.is_empty() {
-        let suffix = part(&mut records)?;
-        bucket.insert(suffix, part(&mut records)?);
-    }
-    Ok(bucket)
 }

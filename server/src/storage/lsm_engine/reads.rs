@@ -29,12 +29,16 @@ type Get = dyn Fn(&[u8]) -> Found<Slice> + Send + Sync;
 type Range = dyn Fn((Bound<Slice>, Bound<Slice>)) -> Records + Send + Sync;
 
 /// Some tables. Closures, because the tree does not let others name the type of a list of tables.
-struct Tables {
+pub(super) struct Tables {
     get: Box<Get>,
     range: Box<Range>,
 }
 
 impl Tables {
+    pub(super) fn range(&self, start: &[u8], end: &[u8]) -> Records {
+        (self.range)((Bound::Included(start.into()), Bound::Excluded(end.into())))
+    }
+
     fn newest(tree: &AnyTree) -> Self {
         let tables = tree.current_version();
         let get = move |key: &[u8]| {
@@ -87,12 +91,11 @@ impl Reads {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Found<Slice> {
-        let tables = self.tables.read().clone();
-        (tables.get)(key)
+        (self.tables().get)(key)
     }
 
-    pub(super) fn range(&self, bounds: (Bound<Slice>, Bound<Slice>)) -> Records {
-        let tables = self.tables.read().clone();
-        (tables.range)(bounds)
+    /// The present tables. They show one state for as long as they are held.
+    pub(super) fn tables(&self) -> Arc<Tables> {
+        self.tables.read().clone()
     }
 }

@@ -19,9 +19,9 @@ fn delete(key: impl Into<Vec<u8>>) -> (Bytes, Option<Bytes>) {
     (Bytes::from(key.into()), None)
 }
 
-/// Keys around the length at which they go into buckets, several in one bucket.
+/// Keys around the length at which they count as long, several with the same head.
 fn key() -> impl Strategy<Value = Vec<u8>> {
-    let long = long_keys::KEY_BYTES_MAX;
+    let long = long_keys::HEAD_BYTES;
     prop_oneof![
         proptest::collection::vec(0u8..3, 1..3),
         (0u8..2, long - 1..long + 2, 0u8..3).prop_map(|(first, len, last)| {

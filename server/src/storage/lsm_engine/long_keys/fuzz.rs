@@ -1,21 +1,20 @@
-//! Buckets of long keys, whole and damaged.
+//! Records of long keys, whole and damaged.
 
+use super::tests::bucket;
 use super::*;
 use crate::fuzz;
 
 #[test]
-fn fuzz_buckets() {
-    let bucket = Bucket::from([
-        (Bytes::from_static(b"suffix"), Bytes::from_static(b"value")),
-        (Bytes::new(), Bytes::new()),
-    ]);
-    let written = encode(&bucket).unwrap().to_vec();
+fn fuzz_buckets_and_records() {
+    let dir = Path::new("db");
+    let written = bucket([("", ""), ("suffix", "value")]).to_vec();
     fuzz::check("long-keys", [written], |bytes| {
-        let records = Bytes::copy_from_slice(bytes);
-        if let Ok(bucket) = decode(b"a name", records, Path::new("db")) {
-            let again = encode(&bucket).unwrap_or_default();
-            let again = decode(b"a name", again, Path::new("db")).unwrap();
-            assert_eq!(again, bucket);
+        let bytes = Bytes::copy_from_slice(bytes);
+        if let Ok(values) = decode_bucket(bytes.clone(), dir) {
+            assert_eq!(decode_bucket(bucket(&values), dir).unwrap(), values);
+        }
+        if let Ok((key, value)) = decode(&[7; FAMILY_BYTES], bytes.clone(), dir) {
+            assert_eq!([&key[HEAD_BYTES..], &value].concat(), bytes[4..]);
         }
     });
 }
