@@ -31,6 +31,9 @@ use crate::{
 pub struct ScrubCursor {
     /// Key of an index entry.
     next: Bytes,
+    /// Set if the step ended among the versions of that entry's key: its compact revision, and the next
+    /// version to remove. Starting at the key again would walk over all deletions made so far.
+    version: Option<(i64, Bytes)>,
 }
 
 /// The records to delete, in order, and where to go on; `None` when done.
@@ -68,7 +71,13 @@ pub fn scrub<R: Reader>(
     for item in reader.scan(&start, &end) {
         let (entry, value) = item.map_err(StateError::Read)?;
         if budget == 0 {
-            return Ok((writes, Some(ScrubCursor { next: entry })));
+            return Ok((
+                writes,
+                Some(ScrubCursor {
+                    next: entry,
+                    version: None,
+                }),
+            ));
         }
         budget -= 1;
         let revision = key::split_index(&entry)?;
@@ -80,13 +89,25 @@ pub fn scrub<R: Reader>(
         if let Some((newest, value)) = newest
             && key::split_version(&newest)?.1 == revision
         {
-            let mut after = newest.to_vec();
-            after.push(0);
-            let older = after.max(key::visible_at(&prefix, compact_revision - 1));
+            let older = match &cursor.version {
+                Some((goal, version)) if entry == start && *goal == compact_revision => {
+                    version.to_vec()
+                }
+                _ => [&newest[..], &[0]]
+                    .concat()
+                    .max(key::visible_at(&prefix, compact_revision - 1)),
+            };
             for item in reader.scan(&older, &end) {
                 let (older, _) = item.map_err(StateError::Read)?;
                 if budget == 0 {
-                    return Ok((writes, Some(ScrubCursor { next: entry })));
+                    let version = Some((compact_revision, older));
+                    return Ok((
+                        writes,
+                        Some(ScrubCursor {
+                            next: entry,
+                            version,
+                        }),
+                    ));
                 }
                 budget -= 1;
                 writes.push(Write::delete(older));
