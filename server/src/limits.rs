@@ -322,6 +322,10 @@ pub const APPLY_CHUNK_ENTRIES_MAX: usize = 256;
 /// Bytes that the entries of one chunk may write and answer before their answers go out and room in the memory
 /// tables is awaited again, unless a single entry does more. At the bound: cut.
 pub const APPLY_CHUNK_BYTES_MAX: u64 = MIB;
+/// Bytes that a command may scan on a runtime thread. At the bound: it starts again on a blocking thread.
+pub const APPLY_SCAN_BYTES_MAX: usize = MIB as usize;
+/// Bytes of the records in one step of a large range deletion. At the bound: wait for room in the memory tables.
+pub const DELETE_STEP_BYTES_MAX: usize = 256 * KIB as usize;
 /// Records that a scan copies out of a memory table at first, while it holds the table's lock.
 pub const TABLE_SCAN_FIRST_RECORDS: usize = 2;
 /// The same, of a scan that has gone on for a while. At the bound: the lock is let go in between.

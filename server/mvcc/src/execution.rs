@@ -13,7 +13,6 @@
 
 use std::ops::ControlFlow;
 
-use bytes::BytesMut;
 use holdfast_proto::{
     command::command::Op,
     etcdserverpb::{
@@ -21,13 +20,16 @@ use holdfast_proto::{
         RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
         request_op::Request, response_op::Response,
     },
+    mvccpb::KeyValue,
 };
 
 use crate::{
     ReadError, Reader, Revisions, StateError, Unknown, Write, compare,
+    deferred::{Deferred, Deletion},
     error::{Fail, Refusal},
     key::{self, Revision, Span},
-    live::{self, Pending},
+    live,
+    pending::Pending,
     range,
     record::{self, Counters, Version},
 };
@@ -38,13 +40,15 @@ pub const TXN_LEVELS_MAX: usize = 32;
 
 /// One command on its way.
 ///
-/// - `changes` counts the version records in `writes`; the position among them is the sub-revision.
+/// - `changes` counts the versions in `deferred` and `writes`; the position among them is the sub-revision.
 /// - In a transaction `pending` holds the last state of every key that is written. An operation that is alone
 ///   has nobody after it who would look.
 pub(crate) struct Execution<'a, R> {
     reader: &'a R,
     begin: Revisions,
     pending: Option<Pending>,
+    /// Set if the records of range deletions are produced later, in steps.
+    deferred: Option<&'a mut Deferred>,
     writes: Vec<Write>,
     changes: u64,
 }
@@ -57,11 +61,12 @@ struct Path {
 }
 
 impl<'a, R: Reader> Execution<'a, R> {
-    pub fn new(reader: &'a R, begin: Revisions) -> Self {
+    pub fn new(reader: &'a R, begin: Revisions, deferred: Option<&'a mut Deferred>) -> Self {
         Execution {
             reader,
             begin,
             pending: None,
+            deferred,
             writes: Vec::new(),
             changes: 0,
         }
@@ -122,8 +127,8 @@ impl<'a, R: Reader> Execution<'a, R> {
         let prev_kv = previous
             .filter(|_| request.prev_kv)
             .map(|previous| previous.into_key_value(request.key.clone()));
-        let write = Write::put(version_key, record);
-        self.record(memory, revision, write, &request.key, Some(version));
+        let entry = record::index_entry_in(&mut memory, revision, false, &request.key);
+        self.record([Write::put(version_key, record), entry], Some(version));
         Ok(PutResponse {
             header: self.header(),
             prev_kv,
@@ -134,44 +139,53 @@ impl<'a, R: Reader> Execution<'a, R> {
         &mut self,
         request: &DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, Fail<R::Error>> {
-        // Prefixes, and the versions that the answer shows.
-        let mut found = Vec::new();
+        let mut response = DeleteRangeResponse::default();
+        let changes_before = self.changes;
         if let Some(span) = Span::new(&request.key, &request.range_end) {
-            if span.single && !request.prev_kv {
-                let exists = self.counters(&span.start)?.is_some();
-                found.extend(exists.then_some((span.start, None)));
-            } else {
-                live::walk(
-                    self.reader,
-                    &span,
-                    self.begin.current,
-                    self.pending.as_ref(),
-                    |live| {
-                        let (prefix, version) = live.read()?;
-                        found.push((prefix, Some(version).filter(|_| request.prev_kv)));
-                        Ok(ControlFlow::Continue(()))
-                    },
-                )?;
+            if !span.single || request.prev_kv {
+                response.prev_kvs = self.delete_span(span, request.prev_kv)?;
+            } else if self.counters(&span.start)?.is_some() {
+                self.delete_key(&request.key);
             }
         }
-        let mut response = DeleteRangeResponse {
-            deleted: found.len() as i64,
-            ..Default::default()
-        };
-        for (prefix, previous) in found {
-            let user_key = key::user_key(&prefix);
-            if let Some(previous) = previous {
-                let previous = previous.into_key_value(user_key.clone());
-                response.prev_kvs.push(previous);
-            }
-            let revision = self.next_revision();
-            let mut memory = record::memory(&user_key, 0);
-            let version_key = key::version_in(&mut memory, &user_key, revision);
-            let deletion = Write::put(version_key, record::tombstone());
-            self.record(memory, revision, deletion, &user_key, None);
-        }
+        response.deleted = (self.changes - changes_before) as i64;
         response.header = self.header();
         Ok(response)
+    }
+
+    fn delete_key(&mut self, user_key: &[u8]) {
+        self.record(record::deletion(user_key, self.next_revision()), None);
+    }
+
+    /// Deletes the live keys of a span. Returns their last versions if `prev_kv` is set.
+    fn delete_span(&mut self, span: Span, prev_kv: bool) -> Result<Vec<KeyValue>, Fail<R::Error>> {
+        let (mut count, mut keys, mut previous) = (0, Vec::new(), Vec::new());
+        let pending = self.pending.as_ref();
+        live::walk(self.reader, &span, self.begin.current, pending, |live| {
+            count += 1;
+            let (prefix, version) = live.read()?;
+            if prev_kv {
+                previous.push(version.into_key_value(key::user_key(&prefix)));
+            }
+            if self.deferred.is_none() {
+                keys.push(key::user_key(&prefix));
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        let next = self.next_revision();
+        match &mut self.deferred {
+            Some(deferred) if count > 0 => {
+                deferred.0.push_back(Deletion {
+                    preceding: std::mem::take(&mut self.writes),
+                    pending: self.pending.as_mut().map(|all| all.delete_span(&span)),
+                    span,
+                    next,
+                });
+                self.changes += count;
+            }
+            _ => keys.iter().for_each(|key| self.delete_key(key)),
+        }
+        Ok(previous)
     }
 
     /// Runs a transaction: decided and checked as a whole first.
@@ -294,6 +308,8 @@ impl<'a, R: Reader> Execution<'a, R> {
         let now = self.now();
         let at = range::resolve(request.revision, now, self.begin)?;
         let pending = self.pending.as_ref().filter(|_| at > self.begin.current);
+        // After a crash the store can hold a part of this command's own revision. It must not be read.
+        let at = at.min(self.begin.current);
         range::select(self.reader, request, at, now, pending)
     }
 
@@ -328,17 +344,7 @@ impl<'a, R: Reader> Execution<'a, R> {
     }
 
     /// Adds the record of a version and its entry in the index; `now` is the version, `None` for a deletion.
-    fn record(
-        &mut self,
-        mut memory: BytesMut,
-        revision: Revision,
-        version: Write,
-        user_key: &[u8],
-        now: Option<Version>,
-    ) {
-        assert_eq!(revision, self.next_revision(), "sub-revisions are dense");
-        let index_key = key::index_in(&mut memory, revision);
-        let entry = record::index_entry_in(&mut memory, now.is_none(), user_key);
+    fn record(&mut self, [version, entry]: [Write; 2], now: Option<Version>) {
         if let Some(pending) = &mut self.pending {
             let prefix = version.key.slice(..key::prefix_of(&version.key).len());
             pending.insert(prefix, now);
@@ -347,7 +353,7 @@ impl<'a, R: Reader> Execution<'a, R> {
             self.writes.reserve_exact(3);
         }
         self.writes.push(version);
-        self.writes.push(Write::put(index_key, entry));
+        self.writes.push(entry);
         self.changes += 1;
     }
 }
@@ -381,25 +387,21 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
         })
 }
 
-/// Whether the answer to a write shows ranges of keys, and may be as large as the state.
-pub fn shows_ranges(op: &Op) -> bool {
+/// Whether a write returns or deletes ranges of keys, so that its answer or its records can be as large as the state.
+pub(crate) fn has_ranges(op: &Op) -> bool {
     match op {
-        Op::DeleteRange(request) => shows_deleted_range(request),
-        Op::Txn(request) => txn_shows_ranges(request),
+        Op::DeleteRange(request) => !request.range_end.is_empty(),
+        Op::Txn(request) => txn_has_ranges(request),
         _ => false,
     }
 }
 
-fn shows_deleted_range(request: &DeleteRangeRequest) -> bool {
-    request.prev_kv && !request.range_end.is_empty()
-}
-
-fn txn_shows_ranges(request: &TxnRequest) -> bool {
+fn txn_has_ranges(request: &TxnRequest) -> bool {
     let mut operations = request.success.iter().chain(&request.failure);
     operations.any(|operation| match &operation.request {
         Some(Request::RequestRange(request)) => !request.range_end.is_empty(),
-        Some(Request::RequestDeleteRange(request)) => shows_deleted_range(request),
-        Some(Request::RequestTxn(request)) => txn_shows_ranges(request),
+        Some(Request::RequestDeleteRange(request)) => !request.range_end.is_empty(),
+        Some(Request::RequestTxn(request)) => txn_has_ranges(request),
         _ => false,
     })
 }
@@ -415,7 +417,7 @@ pub fn read_txn<R: Reader>(
     if !is_read_only(request) {
         return Err(ReadError::NotReadOnly);
     }
-    Ok(Execution::new(reader, revisions).txn(request)?)
+    Ok(Execution::new(reader, revisions, None).txn(request)?)
 }
 
 #[cfg(test)]
@@ -423,7 +425,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_whose_answer_may_be_large_is_known_at_any_depth() {
+    fn a_write_that_may_be_large_is_known_at_any_depth() {
         let delete = |prev_kv, range_end: &'static str| DeleteRangeRequest {
             key: "a".into(),
             range_end: range_end.into(),
@@ -440,17 +442,17 @@ mod tests {
         };
         let inside = |request| {
             let inner = txn(request);
-            shows_ranges(&Op::Txn(txn(Request::RequestTxn(inner))))
+            has_ranges(&Op::Txn(txn(Request::RequestTxn(inner))))
         };
         let range = |range_end: &'static str| RangeRequest {
             key: "a".into(),
             range_end: range_end.into(),
             ..Default::default()
         };
-        assert!(shows_ranges(&Op::DeleteRange(delete(true, "z"))));
+        assert!(has_ranges(&Op::DeleteRange(delete(true, "z"))));
         assert!(inside(Request::RequestDeleteRange(delete(true, "z"))));
         assert!(inside(Request::RequestRange(range("z"))));
-        assert!(!shows_ranges(&Op::DeleteRange(delete(false, "z"))));
+        assert!(has_ranges(&Op::DeleteRange(delete(false, "z"))));
         assert!(!inside(Request::RequestDeleteRange(delete(true, ""))));
         assert!(!inside(Request::RequestRange(range(""))));
         assert!(!inside(Request::RequestPut(PutRequest::default())));

@@ -66,9 +66,15 @@ pub(crate) fn prefix(user_key: &[u8]) -> BytesMut {
 /// The first key after all versions of the user key whose prefix is given.
 pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
-    let last = end.last_mut().expect("a prefix ends with its terminator");
-    *last = 0x02;
+    make_prefix_end(&mut end);
     end
+}
+
+/// [`prefix_end`] in place.
+pub(crate) fn make_prefix_end(prefix: &mut [u8]) {
+    *prefix
+        .last_mut()
+        .expect("a prefix ends with its terminator") = 0x02;
 }
 
 /// Key of a version: the prefix of its user key and the inverted revision.

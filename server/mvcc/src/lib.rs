@@ -37,14 +37,17 @@
 //! a key is the first record at or after its prefix. Family `00` belongs to the caller.
 
 mod compare;
+mod deferred;
 mod error;
 mod execution;
+mod gaps;
 mod hash;
 mod key;
 mod live;
 mod machine;
 pub mod memory;
 mod meta;
+mod pending;
 #[doc(hidden)]
 pub mod planted;
 mod range;
@@ -56,8 +59,10 @@ mod scrub;
 pub mod validate;
 mod version;
 
+pub use deferred::Deferred;
 pub use error::{Corrupt, ReadError, StateError};
-pub use execution::{TXN_LEVELS_MAX, is_read_only, read_txn, shows_ranges};
+pub use execution::{TXN_LEVELS_MAX, is_read_only, read_txn};
+pub use gaps::Gaps;
 pub use hash::hash;
 pub use key::{Revision, version_prefix, versions_span};
 pub use machine::{Applied, Limits, StateMachine};
@@ -69,5 +74,6 @@ pub use retained::{snapshot_versions, unversioned};
 pub use retry::{ANSWER_BYTES_MAX, CLIENT_ID_BYTES_MAX, SLOTS_PER_CLIENT};
 pub use scrub::{ScrubCursor, ScrubStep, scrub};
 pub use version::{
-    BATCHES, REGISTRATION, Unknown, VERSION, decode, decode_entry, encode_entry, may_share, needed,
+    BATCHES, REGISTRATION, Unknown, VERSION, decode, decode_entry, encode_entry, needed,
+    should_share,
 };

@@ -9,45 +9,27 @@
 //!   skip  ▲   skip   skip         ▲     ▲            → a@7, b@3, c@4
 //! ```
 //!
-//! A transaction reads its own writes through [`Pending`], merged by key.
+//! A transaction reads its own writes through [`Pending`], merged by key. Long runs of deleted keys are
+//! skipped if the reader caches them ([`Reader::gaps`]).
 //!
 //! Where one key alone is asked for, a reader may know its newest version ([`Reader::remembered`]): then
 //! its value lies under a key that is known, and its counters need not be read at all.
 
-use std::{
-    collections::BTreeMap,
-    ops::{
-        Bound::{Excluded, Included},
-        ControlFlow,
-    },
-};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
 use crate::{
     Reader,
     error::{Corrupt, StateError},
+    gaps::GapFinder,
     key::{self, Revision, Span},
+    pending::Pending,
     record::{self, Counters, Version},
 };
 
 /// Versions that are stepped over before a new seek is cheaper.
 const STEPS_MAX: usize = 16;
-
-/// The last state of the keys that a running transaction has written, by the prefix of the key; `None` for
-/// one that it has deleted.
-#[derive(Debug, Default)]
-pub(crate) struct Pending(BTreeMap<Bytes, Option<Version>>);
-
-impl Pending {
-    pub fn get(&self, prefix: &[u8]) -> Option<&Option<Version>> {
-        self.0.get(prefix)
-    }
-
-    pub fn insert(&mut self, prefix: Bytes, now: Option<Version>) {
-        self.0.insert(prefix, now);
-    }
-}
 
 /// A key that lives. Nothing of it is decoded or shared until it is read, so counting is cheap.
 pub(crate) enum Live<'a> {
@@ -153,29 +135,19 @@ pub(crate) fn walk<R: Reader>(
         }
         return Ok(());
     }
-    let mut overlay = pending
-        .map(|pending| {
-            pending
-                .0
-                .range::<[u8], _>((Included(&span.start[..]), Excluded(&span.end[..])))
-        })
+    let overlay = pending
         .into_iter()
-        .flatten()
-        .peekable();
+        .flat_map(|pending| pending.live_in(span));
+    let mut overlay = overlay.peekable();
     let stored = walk_stored(reader, span, at, |key, length, revision, record| {
         let prefix = &key[..length];
-        while let Some((prefix, now)) = overlay.next_if(|(pending, _)| pending[..] < *prefix) {
-            if let Some(version) = now
-                && each(Live::Pending { prefix, version })?.is_break()
-            {
+        while let Some((prefix, version)) = overlay.next_if(|(pending, _)| pending[..] < *prefix) {
+            if each(Live::Pending { prefix, version })?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
-        if overlay
-            .peek()
-            .is_some_and(|(pending, _)| pending[..] == *prefix)
-        {
-            // The pending state of this key stands in its place, on the next turn.
+        if pending.is_some_and(|pending| pending.get(prefix).is_some()) {
+            // The key was deleted, or its new version comes from the overlay on the next turn.
             return Ok(ControlFlow::Continue(()));
         }
         each(Live::Stored {
@@ -188,10 +160,8 @@ pub(crate) fn walk<R: Reader>(
     if stored.is_break() {
         return Ok(());
     }
-    for (prefix, now) in overlay {
-        if let Some(version) = now
-            && each(Live::Pending { prefix, version })?.is_break()
-        {
+    for (prefix, version) in overlay {
+        if each(Live::Pending { prefix, version })?.is_break() {
             break;
         }
     }
@@ -204,14 +174,44 @@ fn walk_stored<R: Reader>(
     span: &Span,
     at: i64,
     mut each: impl FnMut(&Bytes, usize, Revision, &Bytes) -> Walk<R::Error>,
-) -> Result<ControlFlow<()>, StateError<R::Error>> {
-    let mut start = span.start.to_vec();
+) -> Walk<R::Error> {
+    let gaps = match reader.gaps() {
+        Some(gaps) => gaps.within(reader, span, at)?,
+        None => Vec::new(),
+    };
+    let mut finder = GapFinder::new(reader.gaps(), at);
+    let mut start = &span.start;
+    for gap in &gaps {
+        if walk_between(reader, start, &gap.start, at, &mut finder, &mut each)?.is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
+        finder.known_gap(gap);
+        start = &gap.end;
+    }
+    let flow = walk_between(reader, start, &span.end, at, &mut finder, &mut each)?;
+    finder.end_run();
+    Ok(flow)
+}
+
+/// [`walk_stored`] for a part of the span without known gaps.
+fn walk_between<R: Reader>(
+    reader: &R,
+    start: &[u8],
+    end: &[u8],
+    at: i64,
+    finder: &mut GapFinder<'_>,
+    each: &mut impl FnMut(&Bytes, usize, Revision, &Bytes) -> Walk<R::Error>,
+) -> Walk<R::Error> {
+    if start >= end {
+        return Ok(ControlFlow::Continue(()));
+    }
+    let mut start = start.to_vec();
     // Prefix of the key whose version is decided.
     let mut decided = Vec::new();
     loop {
         let mut steps = 0;
         let mut seek = None;
-        for item in reader.scan(&start, &span.end) {
+        for item in reader.scan(&start, end) {
             let (key, record) = item.map_err(StateError::Read)?;
             let (length, revision) = key::split_version(&key)?;
             let same = key[..length] == decided[..];
@@ -229,9 +229,12 @@ fn walk_stored<R: Reader>(
             steps = 0;
             decided.clear();
             decided.extend_from_slice(&key[..length]);
-            if !record::is_tombstone(&key, &record)?
-                && each(&key, length, revision, &record)?.is_break()
-            {
+            if record::is_tombstone(&key, &record)? {
+                finder.deleted_key(&decided);
+                continue;
+            }
+            finder.end_run();
+            if each(&key, length, revision, &record)?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }

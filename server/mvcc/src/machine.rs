@@ -10,7 +10,7 @@ use holdfast_proto::{
 };
 
 use crate::{
-    Reader, Revisions, StateError, Write,
+    Deferred, Reader, Revisions, StateError, Write,
     error::{Fail, Refusal},
     execution::Execution,
     meta, record,
@@ -105,21 +105,48 @@ impl StateMachine {
         &mut self,
         reader: &R,
         index: u64,
-        command: Command,
+        command: &Command,
     ) -> Result<Applied, StateError<R::Error>> {
-        version::check(&command)?;
+        self.evaluate(reader, index, command, None)
+    }
+
+    /// Like [`Self::apply`], with the same records in the same order. The records of range deletions
+    /// are not held in memory: the caller takes them from [`Deferred`] and writes them first.
+    pub fn apply_in_steps<R: Reader>(
+        &mut self,
+        reader: &R,
+        index: u64,
+        command: &Command,
+    ) -> Result<(Deferred, Applied), StateError<R::Error>> {
+        let mut deferred = Deferred::default();
+        let applied = self.evaluate(reader, index, command, Some(&mut deferred))?;
+        if matches!(applied.answer.result, Some(Outcome::Error(_))) {
+            // A transaction that is refused half way deletes nothing.
+            deferred = Deferred::default();
+        }
+        Ok((deferred, applied))
+    }
+
+    fn evaluate<R: Reader>(
+        &mut self,
+        reader: &R,
+        index: u64,
+        command: &Command,
+        deferred: Option<&mut Deferred>,
+    ) -> Result<Applied, StateError<R::Error>> {
+        version::check(command)?;
         let registered_only = self.version >= REGISTRATION;
-        let admission = self.retries.admit(reader, &command, registered_only)?;
+        let admission = self.retries.admit(reader, command, registered_only)?;
         let remembered = match admission {
             Admission::Untracked => None,
-            Admission::Fresh => Some((command.client_id, command.request_seq)),
+            Admission::Fresh => Some((&command.client_id, command.request_seq)),
             Admission::Known(answer) => return Ok(Applied::unchanged(answer)),
             Admission::Refused(refusal) => return Ok(Applied::unchanged(refused(refusal))),
         };
-        let (mut applied, revisions) = match command.op {
-            Some(Op::Register(request)) => (self.register(index, request), self.revisions),
-            Some(Op::SetSettings(settings)) => (self.set(settings), self.revisions),
-            op => match self.execute(reader, op) {
+        let (mut applied, revisions) = match &command.op {
+            Some(Op::Register(request)) => (self.register(index, *request), self.revisions),
+            Some(Op::SetSettings(settings)) => (self.set(*settings), self.revisions),
+            op => match self.execute(reader, op.as_ref(), deferred) {
                 Ok(done) => done,
                 Err(Fail::Refused(refusal)) => {
                     (Applied::unchanged(refused(refusal)), self.revisions)
@@ -133,7 +160,7 @@ impl StateMachine {
         if let Some((client_id, seq)) = remembered {
             self.retries.remember(
                 index,
-                (&client_id, seq),
+                (client_id, seq),
                 &applied.answer,
                 revisions.current,
                 &mut applied.writes,
@@ -180,16 +207,17 @@ impl StateMachine {
     fn execute<R: Reader>(
         &self,
         reader: &R,
-        op: Option<Op>,
+        op: Option<&Op>,
+        deferred: Option<&mut Deferred>,
     ) -> Result<(Applied, Revisions), Fail<R::Error>> {
-        let mut execution = Execution::new(reader, self.revisions);
+        let mut execution = Execution::new(reader, self.revisions, deferred);
         let outcome = match op {
-            Some(Op::Put(request)) => Outcome::Put(execution.put(&request)?),
+            Some(Op::Put(request)) => Outcome::Put(execution.put(request)?),
             Some(Op::DeleteRange(request)) => {
-                Outcome::DeleteRange(execution.delete_range(&request)?)
+                Outcome::DeleteRange(execution.delete_range(request)?)
             }
-            Some(Op::Txn(request)) => Outcome::Txn(execution.txn(&request)?),
-            Some(Op::Compact(request)) => return Ok(self.compact(&request)?),
+            Some(Op::Txn(request)) => Outcome::Txn(execution.txn(request)?),
+            Some(Op::Compact(request)) => return Ok(self.compact(request)?),
             // None is of the contents, and the caller has dealt with them.
             Some(Op::Register(_) | Op::SetSettings(_) | Op::Batch(_)) | None => {
                 return Err(StateError::from(Unknown::Operation).into());

@@ -14,7 +14,8 @@ use crate::{
     ReadError, Reader, Revisions, StateError,
     error::{Fail, Refusal},
     key::{self, Span},
-    live::{self, Pending},
+    live,
+    pending::Pending,
 };
 
 /// Answers a range request from the state at `revisions`.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::Newest;
+use crate::{Gaps, Newest};
 
 /// Ordered byte keys; the newest state is readable at once.
 ///
@@ -41,6 +41,11 @@ pub trait Reader {
         None
     }
 
+    /// The cache that lets range reads skip deleted keys, if this reader uses one.
+    fn gaps(&self) -> Option<&Gaps> {
+        None
+    }
+
     /// Told before an answer takes up `bytes` more of what was read. A reader that bounds the memory
     /// of answers may fail here, which ends the read.
     fn keep(&self, bytes: usize) -> Result<(), Self::Error> {
@@ -65,6 +70,11 @@ pub struct Write {
 }
 
 impl Write {
+    /// Bytes of the key and the value.
+    pub fn bytes(&self) -> usize {
+        self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
+    }
+
     pub(crate) fn put(key: Bytes, value: Bytes) -> Self {
         Write {
             key,

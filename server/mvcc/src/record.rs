@@ -94,9 +94,14 @@ impl Version {
     }
 }
 
-/// The record of a deletion.
-pub(crate) fn tombstone() -> Bytes {
-    Bytes::from_static(&[TOMBSTONE])
+/// The records that delete a key: its tombstone and the entry in the revision index.
+pub(crate) fn deletion(user_key: &[u8], revision: Revision) -> [Write; 2] {
+    let mut memory = memory(user_key, 0);
+    let version_key = key::version_in(&mut memory, user_key, revision);
+    [
+        Write::put(version_key, Bytes::from_static(&[TOMBSTONE])),
+        index_entry_in(&mut memory, revision, true, user_key),
+    ]
 }
 
 /// Tells a deletion from a value without decoding it.
@@ -133,11 +138,17 @@ pub(crate) fn decode(
     }))
 }
 
-/// The value of an index entry, split off `memory`.
-pub(crate) fn index_entry_in(memory: &mut BytesMut, deleted: bool, user_key: &[u8]) -> Bytes {
+/// An entry of the revision index, split off `memory`.
+pub(crate) fn index_entry_in(
+    memory: &mut BytesMut,
+    revision: Revision,
+    deleted: bool,
+    user_key: &[u8],
+) -> Write {
+    let key = key::index_in(memory, revision);
     memory.put_u8(deleted.into());
     memory.put_slice(user_key);
-    memory.split().freeze()
+    Write::put(key, memory.split().freeze())
 }
 
 /// Memory for all records of one write: its version and the entry of the index, keys and values. They are

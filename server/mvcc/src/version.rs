@@ -114,11 +114,17 @@ pub fn encode_entry(commands: Vec<Bytes>) -> Bytes {
 
 /// Whether a command may share an entry with others. What registers a client makes an id of the index of its
 /// entry, and what changes the version decides how those after it are read.
-pub fn may_share(op: &Op) -> bool {
+fn may_share(op: &Op) -> bool {
     match op {
         Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compact(_) => true,
         Op::Register(_) | Op::SetSettings(_) | Op::Batch(_) => false,
     }
+}
+
+/// Whether a leader should let a command share an entry. The answers and records of an entry are in memory
+/// together, so a command that can be large gets its own.
+pub fn should_share(op: &Op) -> bool {
+    may_share(op) && !crate::execution::has_ranges(op)
 }
 
 fn decode_any(bytes: Bytes) -> Result<Command, Unknown> {

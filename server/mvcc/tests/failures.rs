@@ -111,7 +111,7 @@ fn keyspace() -> (MemoryState, StateMachine) {
     ];
     for (index, op) in (1..).zip(ops) {
         let applied = machine
-            .apply(&state, index, command("first", index, op))
+            .apply(&state, index, &command("first", index, op))
             .unwrap();
         state.write(applied.writes);
     }
@@ -150,7 +150,7 @@ fn a_failed_apply_leaves_the_machine_as_it_was() {
     ];
     for command in commands {
         let mut expected = machine.clone();
-        let applied = expected.apply(&state, 9, command.clone()).unwrap();
+        let applied = expected.apply(&state, 9, &command).unwrap();
         let mut failures = 0;
         loop {
             let reader = Failing {
@@ -158,7 +158,7 @@ fn a_failed_apply_leaves_the_machine_as_it_was() {
                 left: Cell::new(failures),
             };
             let mut trial = machine.clone();
-            match trial.apply(&reader, 9, command.clone()) {
+            match trial.apply(&reader, 9, &command) {
                 Ok(done) => {
                     assert_eq!((done, trial), (applied, expected));
                     break;
@@ -262,12 +262,12 @@ fn a_lowered_bound_evicts_with_the_next_new_client() {
     let mut state = MemoryState::new();
     let mut machine = StateMachine::load(&state, clients(3)).unwrap();
     for (index, client) in (1..).zip(["a", "b", "c"]) {
-        let applied = machine.apply(&state, index, command(client, 1, Op::Put(put("k", "v"))));
+        let applied = machine.apply(&state, index, &command(client, 1, Op::Put(put("k", "v"))));
         state.write(applied.unwrap().writes);
     }
     let mut machine = StateMachine::load(&state, clients(2)).unwrap();
     let applied = machine
-        .apply(&state, 4, command("d", 1, Op::Put(put("k", "v"))))
+        .apply(&state, 4, &command("d", 1, Op::Put(put("k", "v"))))
         .unwrap();
     state.write(applied.writes);
     let slots: Vec<_> = state
@@ -339,13 +339,13 @@ fn a_version_that_is_remembered_and_gone_is_damage_and_not_a_key_that_does_not_e
         prev_kv: true,
         ..put("a", "3")
     };
-    let applied = machine.apply(&reader, 9, command("first", 9, Op::Put(with_previous)));
+    let applied = machine.apply(&reader, 9, &command("first", 9, Op::Put(with_previous)));
     assert!(
         matches!(applied, Err(StateError::Corrupt(_))),
         "{applied:?}"
     );
     // What counts is known.
-    let applied = machine.apply(&reader, 9, command("first", 9, Op::Put(put("a", "3"))));
+    let applied = machine.apply(&reader, 9, &command("first", 9, Op::Put(put("a", "3"))));
     let kv = applied.unwrap().events()[0].kv.clone().unwrap();
     assert_eq!((kv.create_revision, kv.version), (2, 3));
 }

@@ -55,7 +55,7 @@ fn state() -> (StateMachine, MemoryState) {
     let mut state = MemoryState::new();
     let mut machine = StateMachine::load(&state, Limits::default()).unwrap();
     for (index, command) in (1..).zip(commands()) {
-        let applied = machine.apply(&state, index, command).unwrap();
+        let applied = machine.apply(&state, index, &command).unwrap();
         state.write(applied.writes);
     }
     (machine, state)
@@ -71,7 +71,7 @@ fn fuzz_commands() {
             return;
         };
         let (mut machine, mut state) = state();
-        if let Ok(applied) = machine.apply(&state, 9, command) {
+        if let Ok(applied) = machine.apply(&state, 9, &command) {
             state.write(applied.writes);
         }
     });
@@ -120,7 +120,7 @@ fn fuzz_states() {
         let _ = hash(&state, machine.revisions(), 0);
         let _ = scrub(&state, ScrubCursor::default(), 2, 100);
         for command in commands() {
-            let _ = machine.apply(&state, 9, command);
+            let _ = machine.apply(&state, 9, &command);
         }
     });
 }

@@ -66,7 +66,7 @@ fn the_deepest_txn_is_decoded_applied_and_remembered() {
     assert_eq!(decoded, command);
     let mut state = MemoryState::new();
     let mut machine = StateMachine::load(&state, Limits::default()).unwrap();
-    let applied = machine.apply(&state, 1, decoded).unwrap();
+    let applied = machine.apply(&state, 1, &decoded).unwrap();
     assert!(
         matches!(applied.answer.result, Some(Outcome::Txn(_))),
         "{:?}",
@@ -74,7 +74,7 @@ fn the_deepest_txn_is_decoded_applied_and_remembered() {
     );
     assert_eq!(applied.events().len(), 1);
     state.write(applied.writes);
-    let again = machine.apply(&state, 2, command).unwrap();
+    let again = machine.apply(&state, 2, &command).unwrap();
     assert_eq!(again.answer, applied.answer);
     assert!(again.writes.is_empty() && again.events().is_empty());
 }
@@ -88,7 +88,7 @@ fn a_deeper_txn_is_refused_and_changes_nothing() {
     let state = MemoryState::new();
     let mut machine = StateMachine::load(&state, Limits::default()).unwrap();
     let applied = machine
-        .apply(&state, 1, command(TXN_LEVELS_MAX + 1))
+        .apply(&state, 1, &command(TXN_LEVELS_MAX + 1))
         .unwrap();
     assert!(applied.events().is_empty());
     let Answer {

@@ -76,7 +76,7 @@ fn written() -> (MemoryState, StateMachine) {
             ..Default::default()
         };
         let applied = machine
-            .apply(&state, n as u64 + 1, command)
+            .apply(&state, n as u64 + 1, &command)
             .expect("memory does not fail");
         state.write(applied.writes);
     }

@@ -37,7 +37,7 @@ impl Group {
     async fn forwarded_command(&self, command: bytes::Bytes) -> Reply {
         // A node of a later version may have sent it. In the log it would stop the group here.
         let may_share = match mvcc::decode(command.clone()) {
-            Ok(command) => command.op.as_ref().is_some_and(mvcc::may_share),
+            Ok(command) => command.op.as_ref().is_some_and(mvcc::should_share),
             Err(unknown) => return error(Kind::Unsupported, None, &unknown.to_string()),
         };
         let Some(_place) = self.admission.enter(command.len()) else {

@@ -65,9 +65,7 @@ impl Group {
                 )));
             }
         }
-        // Answers to the commands of one entry are in memory together.
-        let may_share = |op| mvcc::may_share(op) && !mvcc::shows_ranges(op);
-        let may_share = command.op.as_ref().is_some_and(may_share);
+        let may_share = command.op.as_ref().is_some_and(mvcc::should_share);
         let mut encoded = Bytes::from(command.encode_to_vec());
         let Some(_place) = self.admission.enter(encoded.len()) else {
             return Err(GroupError::Overloaded);

@@ -89,7 +89,7 @@ impl RaftGroup {
         })
     }
 
-    /// Proposes an encoded command, which [may share](mvcc::may_share) an entry with others. Dropping the future
+    /// Proposes an encoded command, which [may share](mvcc::should_share) an entry with others. Dropping the future
     /// takes the proposal back only before it had its turn.
     pub async fn propose_shared(&self, command: Bytes) -> Result<Committed, ProposeError> {
         let (answer, answered) = oneshot::channel();

@@ -12,7 +12,9 @@
 //! an answer can read what it wrote. Nothing here waits for the checkpoint engine, except when
 //! the memory tables are full.
 
+mod apply;
 mod checkpoint;
+mod large_command;
 mod newest;
 mod shared;
 
@@ -21,9 +23,9 @@ use std::{io, sync::Arc};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use holdfast_mvcc as mvcc;
-use holdfast_proto::{command, snapshot as wire};
+use holdfast_proto::snapshot as wire;
 use openraft::{
-    EntryPayload, OptionalSend,
+    OptionalSend,
     storage::{EntryResponder, RaftStateMachine},
 };
 use prost::Message;
@@ -31,9 +33,8 @@ use tokio::sync::watch;
 
 use super::{
     codec::{DecodeError, log_id, membership_from_bytes, membership_to_bytes},
-    log_store::check_next,
     snapshot::{LiveSnapshot, SnapshotData},
-    type_config::{GroupId, LogId, Outcome, SnapshotMeta, StoredMembership, TypeConfig},
+    type_config::{GroupId, LogId, SnapshotMeta, StoredMembership, TypeConfig},
 };
 use crate::{
     detector::Vitals,
@@ -44,7 +45,7 @@ use crate::{
     },
 };
 
-use self::newest::{GroupNewest, Remembering};
+use self::newest::GroupNewest;
 pub use self::{
     checkpoint::Checkpoint,
     newest::NewestVersions,
@@ -75,20 +76,12 @@ pub struct GroupStateMachine {
     /// The counters as the last entry left them, until the next applied mark: all changes write them, and
     /// only the last of a chunk counts.
     revisions: Option<mvcc::Write>,
-    /// Bytes written since the last applied mark.
-    unmarked_bytes: u64,
+    /// Bytes of the records and answers of the current chunk.
+    chunk_bytes: u64,
     /// Where it says that it applies.
     vitals: Arc<Vitals>,
     /// Dropped with it.
     life: watch::Sender<()>,
-}
-
-fn written_bytes(write: &mvcc::Write) -> u64 {
-    (write.key.len() + write.value.as_ref().map_or(0, Bytes::len)) as u64
-}
-
-fn is_revisions(write: &mvcc::Write) -> bool {
-    write.key[..] == mvcc::REVISIONS
 }
 
 impl GroupStateMachine {
@@ -111,7 +104,7 @@ impl GroupStateMachine {
             scrubbed_to: -1,
             newest: GroupNewest::within(versions),
             revisions: None,
-            unmarked_bytes: 0,
+            chunk_bytes: 0,
             vitals: Arc::default(),
             life: watch::Sender::new(()),
         })
@@ -184,66 +177,6 @@ impl GroupStateMachine {
         }
         .encode_to_vec()
         .into()
-    }
-
-    fn apply_entry(
-        &mut self,
-        id: LogId,
-        payload: EntryPayload<super::type_config::Proposal, u64, super::type_config::Voter>,
-        is_awaited: bool,
-    ) -> io::Result<Vec<command::Answer>> {
-        let due = self.applied.map_or(0, |applied| applied.index + 1);
-        check_next(due, Some(id.index)).map_err(|e| self.stops(id, e))?;
-        let answers = match payload {
-            EntryPayload::Blank => Vec::new(),
-            EntryPayload::Membership(membership) => {
-                self.membership_bytes = membership_to_bytes(&membership);
-                self.membership = StoredMembership::new(Some(id), membership);
-                Vec::new()
-            }
-            EntryPayload::Normal(proposal) => {
-                // Replicas of another version may know it: to go on would be to differ from them.
-                let commands = mvcc::decode_entry(proposal.0).map_err(|e| self.stops(id, e))?;
-                let mut answers = Vec::with_capacity(commands.len());
-                for command in commands {
-                    let answer = self.apply_command(id, command)?;
-                    // One that nobody waits for goes at once: it may be as large as the state.
-                    if is_awaited {
-                        answers.push(answer);
-                    }
-                }
-                answers
-            }
-        };
-        self.applied = Some(id);
-        Ok(answers)
-    }
-
-    fn apply_command(
-        &mut self,
-        id: LogId,
-        command: command::Command,
-    ) -> io::Result<command::Answer> {
-        #[cfg(feature = "planted-bugs")]
-        if crate::planted::state::is_skipped(&command) {
-            return Ok(Default::default());
-        }
-        let reader = Remembering::of(&self.newest, &self.shared.store);
-        let mut applied = self
-            .machine
-            .apply(&reader, id.index, command)
-            .map_err(|e| self.stops(id, e))?;
-        self.newest.remember(&applied.writes);
-        let writes = applied.writes.iter();
-        self.unmarked_bytes += writes.map(written_bytes).sum::<u64>();
-        if let Some(at) = applied.writes.iter().position(is_revisions) {
-            self.revisions = Some(applied.writes.remove(at));
-        }
-        self.shared
-            .store
-            .write(applied.writes)
-            .map_err(|e| self.stops(id, e))?;
-        Ok(applied.answer)
     }
 
     /// An error of the machine, not of the request: the group stops here before it can diverge.
@@ -350,37 +283,7 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
             while chunk.len() > 0 {
                 let room = self.shared.store.wait_for_room().await;
                 room.map_err(io::Error::other)?;
-                let vitals = self.vitals.clone();
-                let _applying = vitals.applies();
-                let mut answers = Vec::with_capacity(chunk.len());
-                self.unmarked_bytes = 0;
-                let mut answered_bytes = 0;
-                // Room was awaited for so much, however many entries it takes.
-                while self.unmarked_bytes + answered_bytes < limits::APPLY_CHUNK_BYTES_MAX
-                    && let Some(item) = chunk.next()
-                {
-                    let (entry, responder) = item?;
-                    let is_awaited = responder.is_some();
-                    let of_entry = self.apply_entry(entry.log_id, entry.payload, is_awaited)?;
-                    if let Some(responder) = responder {
-                        let bytes = of_entry.iter().map(|answer| answer.encoded_len() as u64);
-                        answered_bytes += bytes.sum::<u64>();
-                        answers.push((responder, of_entry));
-                    }
-                }
-                let Some(applied) = self.applied else {
-                    continue;
-                };
-                let store = &self.shared.store;
-                let counters = self.revisions.take().into_iter().collect();
-                store.write(counters).map_err(|e| self.stops(applied, e))?;
-                store
-                    .mark_applied(applied.index, self.applied_record())
-                    .map_err(|e| self.stops(applied, e))?;
-                self.publish();
-                for (responder, of_entry) in answers {
-                    responder.send(Outcome(of_entry));
-                }
+                self.apply_chunk(&mut chunk).await?;
             }
         }
         Ok(())

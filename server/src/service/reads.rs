@@ -278,6 +278,10 @@ impl Reader for Walked<'_> {
         Ok(self.view.first(start, end)?)
     }
 
+    fn gaps(&self) -> Option<&mvcc::Gaps> {
+        Some(self.view.known_gaps())
+    }
+
     fn keep(&self, bytes: usize) -> Result<(), WalkError> {
         self.reading.keep(bytes)
     }

@@ -2,6 +2,7 @@
 //!
 //! Two replicas apply every command. One is left alone; the other is scrubbed, loaded again and
 //! rebuilt from snapshots between the commands, and remembers the newest versions of keys in between.
+//! It also deletes in steps, and starts each command again after its first step, as after a crash.
 //! Both must answer as the model does, agree on events, counters and hashes, and no request with an id
 //! may take effect twice.
 //!
@@ -20,8 +21,8 @@ mod remembering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_mvcc::{
-    Applied, Limits, ReadError, ScrubCursor, StateMachine, hash, is_read_only, memory::MemoryState,
-    range, read_txn, scrub, snapshot_versions, unversioned,
+    Applied, Gaps, Limits, ReadError, ScrubCursor, StateMachine, hash, is_read_only,
+    memory::MemoryState, range, read_txn, scrub, snapshot_versions, unversioned,
 };
 use holdfast_proto::{
     command::{Answer, Command, answer::Result as Outcome, command::Op, error::Kind},
@@ -124,7 +125,7 @@ impl Replica {
         }
     }
 
-    fn apply(&mut self, index: u64, command: Command) -> Applied {
+    fn apply(&mut self, index: u64, command: &Command) -> Applied {
         let Replica {
             machine,
             state,
@@ -133,8 +134,20 @@ impl Replica {
         } = self;
         match remembered {
             Some(remembered) => {
-                let applied = machine.apply(&remembered.over(state), index, command);
-                let applied = applied.unwrap();
+                let (mut interrupted, _) = machine
+                    .clone()
+                    .apply_in_steps(state, index, command)
+                    .unwrap();
+                state.write(interrupted.step(state, 50).unwrap());
+
+                let evaluated = machine.apply_in_steps(&remembered.over(state), index, command);
+                let (mut deferred, mut applied) = evaluated.unwrap();
+                let mut steps = Vec::new();
+                while !deferred.is_done() {
+                    steps.extend(deferred.step(state, 0).unwrap());
+                    state.write(steps.clone());
+                }
+                applied.writes.splice(..0, steps);
                 remembered.remember(&applied.writes);
                 applied
             }
@@ -234,6 +247,7 @@ fn run(steps: &[Step], limits: Limits) {
     let mut model = Model::new(limits);
     let (mut plain, mut busy) = (Replica::new(limits), Replica::remembering(limits));
     let mut clients = Clients::default();
+    let (gaps, nothing) = (Gaps::of_at_least(1), Remembered::default());
     for (index, step) in (1..).zip(steps) {
         match step {
             Step::Apply(sending, op) => {
@@ -262,10 +276,10 @@ fn run(steps: &[Step], limits: Limits) {
                         Err(kind) => assert!(is_error(&expected, kind), "{kind:?} {expected:?}"),
                     }
                 }
-                let applied = plain.apply(index, command.clone());
+                let applied = plain.apply(index, &command);
                 let answer_bytes = applied.answer.encoded_len();
                 let (answer, events) = model.apply(index, &command, answer_bytes);
-                let again = busy.apply(index, command);
+                let again = busy.apply(index, &command);
                 assert_eq!(applied, again, "replicas differ");
                 assert_eq!(applied.events(), events);
                 assert_eq!(without_words(applied.answer), answer);
@@ -287,6 +301,8 @@ fn run(steps: &[Step], limits: Limits) {
                     let revisions = replica.machine.revisions();
                     let answer = range(&replica.state, revisions, request).map_err(kind);
                     assert_eq!(answer, expected);
+                    let cached = nothing.over(&replica.state).with_gaps(&gaps);
+                    assert_eq!(range(&cached, revisions, request).map_err(kind), expected);
                 }
             }
             Step::Hash(at) => assert_eq!(plain.hash(*at), busy.hash(*at)),

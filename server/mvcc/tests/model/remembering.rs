@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, convert::Infallible};
 
 use bytes::Bytes;
-use holdfast_mvcc::{Newest, Reader, Write, memory::MemoryState, version_written};
+use holdfast_mvcc::{Gaps, Newest, Reader, Write, memory::MemoryState, version_written};
 
 /// The newest versions of keys, by what all versions of a key begin with.
 #[derive(Default)]
@@ -29,6 +29,7 @@ impl Remembered {
         Remembering {
             remembered: self,
             state,
+            gaps: None,
         }
     }
 }
@@ -36,6 +37,16 @@ impl Remembered {
 pub struct Remembering<'a> {
     remembered: &'a Remembered,
     state: &'a MemoryState,
+    gaps: Option<&'a Gaps>,
+}
+
+impl<'a> Remembering<'a> {
+    pub fn with_gaps(self, gaps: &'a Gaps) -> Self {
+        Remembering {
+            gaps: Some(gaps),
+            ..self
+        }
+    }
 }
 
 impl Reader for Remembering<'_> {
@@ -51,6 +62,10 @@ impl Reader for Remembering<'_> {
         end: &[u8],
     ) -> impl Iterator<Item = Result<(Bytes, Bytes), Infallible>> + '_ {
         self.state.scan(start, end)
+    }
+
+    fn gaps(&self) -> Option<&Gaps> {
+        self.gaps
     }
 
     fn remembered(&self, prefix: &[u8]) -> Option<Newest> {

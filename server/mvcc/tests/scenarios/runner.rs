@@ -75,7 +75,7 @@ impl Runner {
             op,
         };
         self.index += 1;
-        let applied = match self.machine.apply(&self.state, self.index, command) {
+        let applied = match self.machine.apply(&self.state, self.index, &command) {
             Ok(applied) => applied,
             Err(error) => return Ok(format!("the machine stops: {error}\n")),
         };

@@ -169,7 +169,7 @@ fn compact(revision: i64) -> Op {
 }
 
 /// Applies operations at the indexes that follow.
-async fn apply(machine: &mut GroupStateMachine, ops: impl IntoIterator<Item = Op>) {
+pub(super) async fn apply(machine: &mut GroupStateMachine, ops: impl IntoIterator<Item = Op>) {
     let first = machine.applied.map_or(0, |id| id.index + 1);
     let entries = ops.into_iter().zip(first..);
     let entries = entries.map(|(op, index)| Ok((entry(index, op), None)));

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use holdfast_mvcc::Gaps;
 
 use super::sweeper::Garbage;
 use crate::storage::engine::{Engine, EngineError, Scan};
@@ -65,6 +66,8 @@ pub(super) struct Generation {
     number: u32,
     garbage: Arc<Garbage>,
     retired: AtomicBool,
+    /// Runs of deleted keys that reads of this state have found.
+    pub(super) gaps: Gaps,
 }
 
 impl Generation {
@@ -81,6 +84,7 @@ impl Generation {
             number,
             garbage,
             retired: AtomicBool::new(false),
+            gaps: Gaps::default(),
         }
     }
 

@@ -10,7 +10,7 @@ use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_mvcc::Reader;
+use holdfast_mvcc::{Gaps, Reader};
 
 use super::StateError;
 use super::generation::Generation;
@@ -45,6 +45,11 @@ pub(super) struct Layers {
 pub struct View(pub(super) Arc<Layers>);
 
 impl View {
+    /// The cache of deleted ranges. Only reads of clients use it, so replicated state never depends on it.
+    pub fn known_gaps(&self) -> &Gaps {
+        &self.0.base.gaps
+    }
+
     fn tables(&self) -> impl Iterator<Item = &Table> {
         std::iter::once(&*self.0.active).chain(self.0.frozen.as_deref())
     }
@@ -146,6 +151,19 @@ impl Merge<'_> {
         loop {
             if let Some(error) = self.engine.next_if(Result::is_err).and_then(Result::err) {
                 return Err(self.view.failed(error));
+            }
+            // Most records of a long scan are in the engine alone and need no merging.
+            let tables = &mut self.tables;
+            let is_first = |key: &Bytes| {
+                tables
+                    .iter_mut()
+                    .all(|table| table.peek().is_none_or(|(next, _)| key < next))
+            };
+            if let Some(Ok(record)) = self
+                .engine
+                .next_if(|record| record.as_ref().map(|(key, _)| key).is_ok_and(is_first))
+            {
+                return Ok(Some(record));
             }
             let mut least: Option<Bytes> = match self.engine.peek() {
                 Some(Ok((key, _))) => Some(key.clone()),

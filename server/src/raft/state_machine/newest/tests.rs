@@ -114,10 +114,10 @@ proptest! {
                 Step::Apply(op) => {
                     let command = command(op);
                     let view = plain.store.view();
-                    let expected = plain.machine.apply(&view, index, command.clone());
+                    let expected = plain.machine.apply(&view, index, &command);
                     let expected = expected.expect("it applies");
                     let reader = Remembering::of(&newest, &remembering.store);
-                    let applied = remembering.machine.apply(&reader, index, command);
+                    let applied = remembering.machine.apply(&reader, index, &command);
                     let applied = applied.expect("it applies");
                     prop_assert_eq!(&applied, &expected);
                     newest.remember(&applied.writes);
@@ -184,7 +184,7 @@ fn what_a_group_has_cleared_is_not_remembered_and_neither_is_what_others_wrote()
     };
     let empty = holdfast_mvcc::memory::MemoryState::new();
     let mut machine = StateMachine::load(&empty, Limits::default()).expect("an empty state");
-    let applied = machine.apply(&empty, 1, command(Some(Op::Put(put))));
+    let applied = machine.apply(&empty, 1, &command(Some(Op::Put(put))));
     let writes = applied.expect("it applies").writes;
     let (prefix, written) = version_written(&writes[0]).expect("a version");
     assert_eq!(written.revision, Revision { main: 2, sub: 0 });
@@ -212,7 +212,7 @@ async fn keys_that_were_never_written_are_known_once_all_others_were_learned() {
         let (view, index) = (replica.store.view(), index as u64 + 1);
         let applied = replica
             .machine
-            .apply(&view, index, command(Some(Op::Put(put))));
+            .apply(&view, index, &command(Some(Op::Put(put))));
         replica.write(index, applied.expect("it applies").writes);
     }
     let store = Arc::new(replica.store);
