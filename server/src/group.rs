@@ -344,7 +344,7 @@ impl Group {
     fn is_dead(&self, leader: NodeId) -> bool {
         let views = self.views.borrow().clone();
         views.suspicion(self.node_id, leader).is_some()
-            && views.is_suspected(leader, self.status().voters)
+            && views.is_suspected(leader, &self.raft.voters())
     }
 
     fn leads(&self, leader: NodeId) -> bool {

@@ -34,6 +34,7 @@ pub mod state_machine;
 mod stop;
 pub mod transport;
 pub mod type_config;
+mod voters;
 
 /// What the bodies of planted bugs need.
 #[cfg(feature = "planted-bugs")]
@@ -83,6 +84,7 @@ pub use self::{
     state_machine::{NewestVersions, Pin, Published, SharedState},
     transport::{PeerTransport, TransportError},
     type_config::{GroupId, NodeId, Voter},
+    voters::Voters,
 };
 use self::{
     network::{NetworkFactory, Observer},

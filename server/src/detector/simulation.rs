@@ -23,7 +23,7 @@ use super::{
     views::Views,
     vitals::Part,
 };
-use crate::raft::NodeId;
+use crate::raft::{NodeId, Voters};
 
 /// What goes to a node.
 #[derive(Clone, Debug)]
@@ -466,7 +466,9 @@ impl World {
     /// Whether `observer` holds that a majority suspects `subject`.
     pub fn suspects(&self, observer: NodeId, subject: NodeId) -> bool {
         let views = self.views(observer);
-        views.is_some_and(|views| views.is_suspected(subject, self.nodes.keys().copied()))
+        views.is_some_and(|views| {
+            views.is_suspected(subject, &Voters::new(self.nodes.keys().copied()))
+        })
     }
 
     /// Nobody suspects anybody, and each is heard by all in the start that it is in.

@@ -13,7 +13,10 @@ use super::{
     views::Evidence,
     vitals::Part,
 };
-use crate::{limits, raft::NodeId};
+use crate::{
+    limits,
+    raft::{NodeId, Voters},
+};
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -335,7 +338,10 @@ fn with_any_seed_the_dead_are_found_in_time() {
             run(&mut world, ms(30));
             for views in others.iter().filter_map(|id| world.views(*id)) {
                 for subject in &others {
-                    assert!(!views.is_suspected(*subject, 1..=nodes), "{views:?}");
+                    assert!(
+                        !views.is_suspected(*subject, &Voters::new(1..=nodes)),
+                        "{views:?}"
+                    );
                 }
             }
         }
@@ -413,7 +419,8 @@ fn with_any_seed_who_is_well_is_not_suspected_and_all_is_well_in_the_end() {
                         let trouble = world.now.since(world.nodes[subject].troubled_at);
                         let well = trouble > TROUBLE_LASTS;
                         assert!(
-                            !(well && views.is_suspected(*subject, ids.iter().copied())),
+                            !(well
+                                && views.is_suspected(*subject, &Voters::new(ids.iter().copied()))),
                             "{views:#?}\n{} holds that a majority suspects {subject} at {:?}\n{:#?}",
                             views.me(),
                             world.now,

@@ -13,7 +13,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{limits, raft::NodeId};
+use crate::{
+    limits,
+    raft::{NodeId, Voters},
+};
 
 /// What speaks against a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,24 +116,19 @@ impl Views {
         self.me
     }
 
-    /// Whether a majority of `voters`, this node among them, holds `subject` for gone or silent.
+    /// Whether a quorum of `voters`, this node among them, holds `subject` for gone or silent.
     ///
     /// A voter that holds another start of the subject for dead than this node does not count for a while: one
-    /// of the two may not have heard yet that the subject restarted. With a joint configuration, ask for each
-    /// of its parts.
-    pub fn is_suspected(&self, subject: NodeId, voters: impl IntoIterator<Item = NodeId>) -> bool {
+    /// of the two may not have heard yet that the subject restarted.
+    pub fn is_suspected(&self, subject: NodeId, voters: &Voters) -> bool {
         let Some(mine) = self.suspicion(self.me, subject) else {
             return false;
         };
-        let (mut count, mut agree, mut may_vote) = (0, 0, false);
-        for voter in voters {
-            count += 1;
-            may_vote |= voter == self.me;
+        let agrees = |voter| {
             let theirs = self.suspicion(voter, subject);
-            let agrees = voter != subject && theirs.is_some_and(|theirs| theirs.means(mine));
-            agree += usize::from(agrees);
-        }
-        may_vote && agree > count / 2
+            voter != subject && theirs.is_some_and(|theirs| theirs.means(mine))
+        };
+        voters.contains(&self.me) && voters.is_quorum(agrees)
     }
 
     /// Whether and why `observer` suspects `subject`. Nothing if `observer` is not heard.
@@ -189,16 +187,28 @@ mod tests {
     #[test]
     fn a_majority_of_the_voters_with_this_node_among_them_suspects() {
         let one = Views::new(1).with_suspicion(1, 3, gone(7));
-        assert!(!one.is_suspected(3, [1, 2, 3]), "this node alone");
+        assert!(
+            !one.is_suspected(3, &Voters::new([1, 2, 3])),
+            "this node alone"
+        );
         let both = one.clone().with_suspicion(2, 3, gone(7));
-        assert!(both.is_suspected(3, [1, 2, 3]));
-        assert!(!both.is_suspected(3, [1, 2, 3, 4, 5]), "two of five");
-        assert!(!both.is_suspected(3, [2, 3, 4]), "this node has no vote");
-        assert!(!both.is_suspected(2, [1, 2, 3]));
+        assert!(both.is_suspected(3, &Voters::new([1, 2, 3])));
+        assert!(
+            !both.is_suspected(3, &Voters::new([1, 2, 3, 4, 5])),
+            "two of five"
+        );
+        assert!(
+            !both.is_suspected(3, &Voters::new([2, 3, 4])),
+            "this node has no vote"
+        );
+        assert!(!both.is_suspected(2, &Voters::new([1, 2, 3])));
         let others = Views::new(1)
             .with_suspicion(2, 3, gone(7))
             .with_suspicion(4, 3, gone(7));
-        assert!(!others.is_suspected(3, [1, 2, 3, 4]), "not this node");
+        assert!(
+            !others.is_suspected(3, &Voters::new([1, 2, 3, 4])),
+            "not this node"
+        );
     }
 
     #[test]
@@ -206,21 +216,21 @@ mod tests {
         let views = Views::new(1)
             .with_suspicion(1, 2, gone(7))
             .with_suspicion(2, 2, gone(7));
-        assert!(!views.is_suspected(2, [1, 2]));
-        assert!(!views.is_suspected(2, [1, 2, 3]));
+        assert!(!views.is_suspected(2, &Voters::new([1, 2])));
+        assert!(!views.is_suspected(2, &Voters::new([1, 2, 3])));
     }
 
     #[test]
     fn who_means_another_start_does_not_count_and_who_never_met_the_node_does() {
         let mine = Views::new(1).with_suspicion(1, 3, gone(7));
         let other = mine.clone().with_suspicion(2, 3, gone(6));
-        assert!(!other.is_suspected(3, [1, 2, 3]));
+        assert!(!other.is_suspected(3, &Voters::new([1, 2, 3])));
         let stranger = mine.with_suspicion(2, 3, gone(0));
-        assert!(stranger.is_suspected(3, [1, 2, 3]));
+        assert!(stranger.is_suspected(3, &Voters::new([1, 2, 3])));
         let never_met = Views::new(1)
             .with_suspicion(1, 3, gone(0))
             .with_suspicion(2, 3, gone(6));
-        assert!(never_met.is_suspected(3, [1, 2, 3]));
+        assert!(never_met.is_suspected(3, &Voters::new([1, 2, 3])));
     }
 
     /// Its link to the subject was cut before that restarted, so it cannot learn of another start.
@@ -231,10 +241,13 @@ mod tests {
             ..gone(6)
         };
         let mine = Views::new(1).with_suspicion(1, 3, gone(7));
-        assert!(mine.with_suspicion(2, 3, long).is_suspected(3, [1, 2, 3]));
+        assert!(
+            mine.with_suspicion(2, 3, long)
+                .is_suspected(3, &Voters::new([1, 2, 3]))
+        );
         let mine = Views::new(1).with_suspicion(1, 3, long);
         let both = mine.with_suspicion(2, 3, gone(7));
-        assert!(both.is_suspected(3, [1, 2, 3]));
+        assert!(both.is_suspected(3, &Voters::new([1, 2, 3])));
     }
 
     #[test]

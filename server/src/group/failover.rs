@@ -52,7 +52,7 @@ use super::Group;
 use crate::{
     detector::Views,
     limits,
-    raft::{GroupId, NodeId, PeerTransport, Standing, Surroundings},
+    raft::{GroupId, NodeId, PeerTransport, Standing, Surroundings, Voters},
 };
 
 /// The round trips to the peers, as the detector has measured them of late.
@@ -331,8 +331,8 @@ impl Failover {
         now: Instant,
     ) -> Option<Instant> {
         let voters = &surroundings.voters;
-        let reached = |node: &&NodeId| views.suspicion(self.me, **node).is_none();
-        let visible = voters.iter().filter(reached).count() > voters.len() / 2;
+        let reached = |node| views.suspicion(self.me, node).is_none();
+        let visible = voters.is_quorum(reached);
         let quorum_age = surroundings.quorum_age.filter(|_| !visible);
         let Some(quorum_age) = quorum_age else {
             watched.unheard_since = None;
@@ -364,9 +364,9 @@ impl Failover {
 
 /// Whether others may stand against a node: a majority of the voters holds it for dead, or it says itself
 /// that it hears no majority, or is so sick that it should have handed over.
-fn is_dead(views: &Views, node: NodeId, voters: &[NodeId], me: NodeId) -> bool {
+fn is_dead(views: &Views, node: NodeId, voters: &Voters, me: NodeId) -> bool {
     node != me
-        && (views.is_suspected(node, voters.iter().copied())
+        && (views.is_suspected(node, voters)
             || sickness::is_overdue(views, node, voters)
             || sickness::hears_no_quorum(views, node, voters))
 }

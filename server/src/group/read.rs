@@ -85,10 +85,9 @@ impl Group {
 
     /// Whether this node holds so many voters for dead that those it hears are no quorum.
     fn sees_no_quorum(&self) -> bool {
-        let voters = self.status().voters;
         let views = self.views.borrow().clone();
-        let heard = |node: &&NodeId| views.suspicion(self.node_id, **node).is_none();
-        voters.iter().filter(heard).count() <= voters.len() / 2
+        let heard = |node| views.suspicion(self.node_id, node).is_none();
+        !self.raft.voters().is_quorum(heard)
     }
 
     /// Whether something else than reads in vain speaks against the leader.

@@ -19,12 +19,14 @@ use holdfast_proto::{
 use prost::Message;
 
 use super::{Group, GroupError, HandOverError};
-use crate::{limits, raft::NodeId};
+use crate::{
+    limits,
+    raft::{NodeId, Voters},
+};
 
 /// Whether the voters that are not short are a quorum.
-fn a_quorum_has_room(voters: &[NodeId], short: &BTreeSet<NodeId>) -> bool {
-    let ample = voters.iter().filter(|id| !short.contains(id)).count();
-    2 * ample > voters.len()
+fn a_quorum_has_room(voters: &Voters, short: &BTreeSet<NodeId>) -> bool {
+    voters.is_quorum(|id| !short.contains(&id))
 }
 
 /// Whether a command adds to the data. One that does not decode adds nothing.
@@ -63,7 +65,7 @@ impl Group {
         let short = self.short_nodes();
         if !self.uses_reserve
             && !short.is_empty()
-            && !a_quorum_has_room(&self.status().voters, &short)
+            && !a_quorum_has_room(&self.raft.voters(), &short)
             && grows(command.clone())
         {
             return Err(GroupError::NoSpace);
@@ -161,13 +163,16 @@ mod tests {
 
     #[test]
     fn one_full_disk_of_three_blocks_nobody_and_two_do() {
-        let voters = [1, 2, 3];
+        let voters = Voters::new([1, 2, 3]);
         for short in 1..=3 {
             assert!(a_quorum_has_room(&voters, &[short].into()));
         }
         assert!(!a_quorum_has_room(&voters, &[1, 3].into()));
-        assert!(!a_quorum_has_room(&[1], &[1].into()));
-        assert!(a_quorum_has_room(&[1], &[2].into()), "no voter of ours");
+        assert!(!a_quorum_has_room(&Voters::new([1]), &[1].into()));
+        assert!(
+            a_quorum_has_room(&Voters::new([1]), &[2].into()),
+            "no voter of ours"
+        );
     }
 
     #[test]
@@ -198,5 +203,12 @@ mod tests {
         assert!(!grows(encoded(Op::DeleteRange(delete))));
         let compact = CompactionRequest::default();
         assert!(!grows(encoded(Op::Compact(compact))));
+    }
+
+    #[test]
+    fn during_a_change_each_set_of_voters_needs_room() {
+        let voters = Voters::joint(&[[1, 2, 3].into(), [1, 4, 5].into()]);
+        assert!(!a_quorum_has_room(&voters, &[4, 5].into()));
+        assert!(a_quorum_has_room(&voters, &[3, 5].into()));
     }
 }

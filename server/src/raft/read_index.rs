@@ -20,7 +20,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use openraft::{Instant as _, async_runtime::WatchReceiver};
 
-use super::{NodeId, RaftGroup, standing::is_alone};
+use super::{NodeId, RaftGroup, Voters, standing::is_alone};
 
 /// What a voter says of itself: it has voted in no later term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,8 +38,7 @@ pub struct Witness {
 pub struct ReadClaim {
     index: u64,
     term: u64,
-    /// Voters of each configuration that is in force.
-    configs: Vec<BTreeSet<NodeId>>,
+    voters: Voters,
     vouched: BTreeSet<NodeId>,
 }
 
@@ -53,15 +52,13 @@ impl ReadClaim {
 
     /// The index, once it counts.
     pub fn confirmed(&self) -> Option<u64> {
-        let is_quorum = |voters: &BTreeSet<NodeId>| {
-            2 * voters.intersection(&self.vouched).count() > voters.len()
-        };
-        self.configs.iter().all(is_quorum).then_some(self.index)
+        let vouched = |voter| self.vouched.contains(&voter);
+        self.voters.is_quorum(vouched).then_some(self.index)
     }
 
     /// Voters that have not vouched.
     pub fn silent(&self) -> BTreeSet<NodeId> {
-        let voters = self.configs.iter().flatten().copied();
+        let voters = self.voters.iter().copied();
         voters
             .filter(|voter| !self.vouched.contains(voter))
             .collect()
@@ -102,7 +99,7 @@ impl RaftGroup {
             (leads && committed.leader_id.term == term).then(|| ReadClaim {
                 index: committed.index,
                 term,
-                configs: membership.get_joint_config().clone(),
+                voters: Voters::of(membership),
                 vouched: BTreeSet::from([me]),
             })
         });

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
-    DecodeError, Leadership, ProposeError, Raft, RaftGroup, codec,
+    DecodeError, Leadership, ProposeError, Raft, RaftGroup, Voters, codec,
     type_config::{GroupId, Membership, NodeId, Vote},
 };
 use crate::{limits, storage::log::GroupLog};
@@ -63,7 +63,7 @@ pub struct Standing {
 #[derive(Clone, Debug)]
 pub struct Surroundings {
     /// The voters of the present membership.
-    pub voters: Vec<NodeId>,
+    pub voters: Voters,
     /// How long ago the vote was cast. A vote that was found on disk is as old as the start.
     pub ballot_age: Duration,
     /// How long ago the leader of the vote's term was heard, if it was since the start.
@@ -297,7 +297,7 @@ impl RaftGroup {
         let log = memory.log.state();
         let end = log.last.max(log.purged);
         let membership = metrics.membership_config.membership();
-        let voters: Vec<NodeId> = membership.voter_ids().collect();
+        let voters = Voters::of(membership);
         let ballot = ballot(&metrics.vote);
         let ballot_age = memory.ballot_age(ballot);
         let settles_within = settles_within(memory.round_trip());

@@ -8,6 +8,7 @@ use std::{
 
 use super::*;
 use crate::detector::{Evidence, Part, Report, State, message::LONGEST_MESSAGE_BYTES};
+use crate::raft::Voters;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -157,12 +158,20 @@ fn detectors_meet_see_one_go_and_come_back() {
     let address = running[2].address;
     running.pop().unwrap().stop();
     for node in &running {
-        let after = node.until("3 is gone", |views| views.is_suspected(3, 1..=3));
+        let after = node.until("3 is gone", |views| {
+            views.is_suspected(3, &Voters::new(1..=3))
+        });
         println!("a majority holds 3 for gone after {after:?}");
         node.until_reported("3 is told to be gone", |reports| {
             reports[2].node == 3 && reports[2].state == State::Suspected(Evidence::Gone)
         });
-        assert!(!node.detector.views().borrow().is_suspected(2, 1..=3));
+        assert!(
+            !node
+                .detector
+                .views()
+                .borrow()
+                .is_suspected(2, &Voters::new(1..=3))
+        );
     }
     let again = Running::start(3, 99, TcpListener::bind(address).unwrap(), &urls);
     for node in &running {
@@ -201,7 +210,9 @@ fn who_stays_out_is_gone_also_for_those_who_meet_it_later() {
         node.until("all hear all", |views| (1..=3).all(|id| views.hears(id)));
     }
     running[2].vitals.stay_out();
-    running[0].until("3 is gone", |views| views.is_suspected(3, 1..=3));
+    running[0].until("3 is gone", |views| {
+        views.is_suspected(3, &Voters::new(1..=3))
+    });
     let address = running[0].address;
     running.remove(0).kill();
     let listener = TcpListener::bind(address).unwrap();
@@ -234,7 +245,9 @@ fn who_is_killed_is_gone_and_behind_a_proxy_that_accepts_for_it_silent() {
         running.pop().unwrap().kill();
         let died = Instant::now();
         for node in &running {
-            node.until("3 is suspected", |views| views.is_suspected(3, 1..=3));
+            node.until("3 is suspected", |views| {
+                views.is_suspected(3, &Voters::new(1..=3))
+            });
             println!("proxied: {proxied}, a majority after {:?}", died.elapsed());
             let expected = if proxied {
                 Evidence::Silent

@@ -15,7 +15,7 @@ use crate::{
     detector::Views,
     group::{Group, HandOverError},
     limits,
-    raft::NodeId,
+    raft::{NodeId, Voters},
 };
 
 /// Whether a node gets on, as far as it is heard and says.
@@ -27,22 +27,20 @@ pub(in crate::group) fn is_well(views: &Views, node: NodeId) -> bool {
 }
 
 /// Whether a leader on this node should have handed over by now, to voters that could take it.
-pub(super) fn is_overdue(views: &Views, node: NodeId, voters: &[NodeId]) -> bool {
+pub(super) fn is_overdue(views: &Views, node: NodeId, voters: &Voters) -> bool {
     let stall = views.stall(node);
-    let others = voters.iter().filter(|voter| **voter != node);
     stall.is_some_and(|stall| stall >= limits::SICK_OVERDUE_AFTER)
-        && others.filter(|voter| is_well(views, **voter)).count() > voters.len() / 2
+        && voters.is_quorum(|voter| voter != node && is_well(views, voter))
 }
 
 /// Whether a node says itself that it hears no majority of these voters, and has not for a while. What it
 /// sends arrives, and no answer gets back to it.
-pub(super) fn hears_no_quorum(views: &Views, node: NodeId, voters: &[NodeId]) -> bool {
-    let hears = |voter: &&NodeId| {
-        let suspicion = views.suspicion(node, **voter);
+pub(super) fn hears_no_quorum(views: &Views, node: NodeId, voters: &Voters) -> bool {
+    let hears = |voter| {
+        let suspicion = views.suspicion(node, voter);
         suspicion.is_none_or(|suspicion| suspicion.since.elapsed() < limits::POWERLESS_AFTER)
     };
-    views.heard().any(|heard| heard == node)
-        && voters.iter().filter(hears).count() <= voters.len() / 2
+    views.heard().any(|heard| heard == node) && !voters.is_quorum(hears)
 }
 
 /// When stalls that go on, and suspicions that are young, are to be looked at again.

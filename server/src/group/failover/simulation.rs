@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     limits,
-    raft::{Ballot, LogEnd, NodeId, Standing, Surroundings, settles_within},
+    raft::{Ballot, LogEnd, NodeId, Standing, Surroundings, Voters, settles_within},
 };
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -121,7 +121,7 @@ struct World {
     events: BTreeMap<(Instant, u64), Event>,
     next: u64,
     nodes: BTreeMap<NodeId, Node>,
-    voters: Vec<NodeId>,
+    voters: Voters,
     campaigns: Vec<Campaign>,
     /// Messages lost of a thousand.
     lost: u32,
@@ -132,7 +132,7 @@ impl World {
     fn new(seed: u64, size: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let now = Instant::now() + Duration::from_secs(3_600);
-        let voters: Vec<NodeId> = (1..=size).collect();
+        let voters = Voters::new(1..=size);
         let leader = rng.random_range(1..=size);
         let nodes = voters.iter().map(|id| {
             let ballot = Ballot {
@@ -158,7 +158,7 @@ impl World {
             lost: 0,
             delay_ms_max,
         };
-        for id in world.voters.clone() {
+        for id in 1..=size {
             world.at(Duration::ZERO, Event::Look(id));
         }
         world
@@ -623,11 +623,11 @@ impl Node {
     fn surroundings(
         &self,
         now: Instant,
-        voters: &[NodeId],
+        voters: &Voters,
         settles_within: Duration,
     ) -> Surroundings {
         Surroundings {
-            voters: voters.to_vec(),
+            voters: voters.clone(),
             ballot_age: now.duration_since(self.cast_at),
             heard_age: self.heard_at.map(|at| now.duration_since(at)),
             quorum_age: self.leads.then(|| now.duration_since(self.followed_at)),

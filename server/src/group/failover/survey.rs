@@ -17,7 +17,7 @@ use crate::{
     detector::Views,
     group::Group,
     limits,
-    raft::{GroupId, NodeId, Standing, settles_within},
+    raft::{GroupId, NodeId, Standing, Voters, settles_within},
 };
 
 /// A group that is in doubt.
@@ -25,7 +25,7 @@ pub(super) struct Asked {
     pub(super) id: GroupId,
     pub(super) group: Arc<Group>,
     pub(super) standing: Standing,
-    pub(super) voters: Vec<NodeId>,
+    pub(super) voters: Voters,
     pub(super) cause: Cause,
 }
 
@@ -228,14 +228,13 @@ impl Failover {
         }
         // Those that answered just now know better than the views, which may be older.
         let agree = |suspects: &BTreeMap<NodeId, BTreeSet<NodeId>>| {
-            let others = group.voters.iter().filter(|voter| **voter != node);
-            let agree = others.filter(|voter| match **voter == self.me {
-                true => views.suspicion(self.me, node).is_some(),
-                false => suspects
-                    .get(voter)
-                    .is_some_and(|theirs| theirs.contains(&node)),
-            });
-            agree.count() > group.voters.len() / 2
+            group.voters.is_quorum(|voter| {
+                if voter == self.me {
+                    return views.suspicion(self.me, node).is_some();
+                }
+                let theirs = suspects.get(&voter);
+                voter != node && theirs.is_some_and(|theirs| theirs.contains(&node))
+            })
         };
         is_dead(views, node, &group.voters, self.me) && suspects.is_none_or(agree)
     }

@@ -418,7 +418,7 @@ async fn a_leader_whose_log_does_not_sync_hands_over_to_one_that_is_well() {
 /// What it sends arrives: its heartbeats hold the others' leases, and it can commit nothing.
 #[test]
 fn a_leader_that_says_that_it_hears_no_majority_counts_as_dead() {
-    let voters = [ME, LEADER, THIRD];
+    let voters = Voters::new([ME, LEADER, THIRD]);
     let old = || Suspicion {
         since: Instant::now() - limits::POWERLESS_AFTER,
         ..suspicion()
@@ -440,7 +440,7 @@ fn a_sick_leader_that_did_not_hand_over_counts_as_dead_to_a_majority_that_is_wel
         part: Part::LogSync,
         since: Instant::now() - age,
     };
-    let voters = [ME, LEADER, THIRD];
+    let voters = Voters::new([ME, LEADER, THIRD]);
     let overdue = limits::SICK_OVERDUE_AFTER;
     let sick = Views::new(ME)
         .with_word(THIRD, 3)

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::raft::{GroupId, NodeId, Standing};
+use crate::raft::{GroupId, NodeId, Standing, Voters};
 
 /// What a survey says of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(super) enum Verdict {
 pub(super) struct Answers<'a> {
     pub(super) group: GroupId,
     pub(super) me: NodeId,
-    pub(super) voters: &'a [NodeId],
+    pub(super) voters: &'a Voters,
     /// Who should lead first, by placement; empty where placement does not know.
     pub(super) order: &'a [NodeId],
     pub(super) standings: &'a BTreeMap<NodeId, Standing>,
@@ -51,6 +51,12 @@ impl Answers<'_> {
     fn of_voters(&self) -> impl Iterator<Item = (NodeId, &Standing)> {
         let answered = self.standings.iter().map(|(node, s)| (*node, s));
         answered.filter(|(node, _)| self.voters.contains(node))
+    }
+
+    /// Whether the voters that gave such an answer form a quorum.
+    fn is_quorum(&self, counts: impl Fn(&Standing) -> bool) -> bool {
+        let counts = |node| self.standings.get(&node).is_some_and(&counts);
+        self.voters.is_quorum(counts)
     }
 
     /// Whether the lease that a vote for `leader` in `term` stands for binds nobody.
@@ -69,11 +75,10 @@ impl Answers<'_> {
     }
 
     pub(super) fn verdict(&self) -> Verdict {
-        let majority = self.voters.len() / 2 + 1;
         let Some(mine) = self.standings.get(&self.me) else {
             return Verdict::NoQuorum;
         };
-        if self.of_voters().count() < majority {
+        if !self.is_quorum(|_| true) {
             return Verdict::NoQuorum;
         }
         for (node, standing) in self.of_voters() {
@@ -94,8 +99,7 @@ impl Answers<'_> {
         if self.of_voters().any(|(_, standing)| standing.settling) {
             return Verdict::ElectionUnderWay;
         }
-        let votes = self.of_voters().filter(|(_, s)| s.log_end <= mine.log_end);
-        if votes.count() < majority {
+        if !self.is_quorum(|standing| standing.log_end <= mine.log_end) {
             return Verdict::Behind;
         }
         // The longest log first; then whoever knows the latest term, for its campaign is refused by none;
@@ -182,7 +186,7 @@ mod tests {
         let answers = Answers {
             group: GROUP,
             me,
-            voters,
+            voters: &Voters::new(voters.iter().copied()),
             order: &[],
             standings: &standings.iter().copied().collect(),
             is_dead: &|node, _| dead.contains(&node),
@@ -211,7 +215,7 @@ mod tests {
             let answers = Answers {
                 group: GROUP,
                 me,
-                voters: &[1, 2, 3, 4],
+                voters: &Voters::new(1..=4),
                 order: &[4, 2, 1, 3],
                 standings: &answers.iter().copied().collect(),
                 is_dead: &|node, _| node == LEADER,
@@ -230,7 +234,7 @@ mod tests {
     #[test]
     fn groups_whose_logs_are_equal_are_shared_by_the_voters() {
         let answers: Vec<_> = (1..=5).map(|node| (node, follower(9))).collect();
-        let voters: Vec<NodeId> = (1..=5).collect();
+        let voters = Voters::new(1..=5);
         let mut firsts = [0_u32; 6];
         for group in 1..=1_000 {
             let rank = |me: NodeId| {
@@ -341,5 +345,28 @@ mod tests {
         assert_eq!(of(1, &[1]), Verdict::Stand { rank: 1 });
         assert_eq!(of(2, &[1]), Verdict::Stand { rank: 0 });
         assert_eq!(of(1, &[1, 2]), Verdict::Stand { rank: 0 }, "as all are");
+    }
+
+    #[test]
+    fn during_a_change_a_candidate_needs_a_majority_of_each_set() {
+        let verdict = |new: [NodeId; 3], logs: &[(NodeId, u64)]| {
+            let standings = logs.iter().map(|(node, end)| (*node, follower(*end)));
+            let answers = Answers {
+                group: GROUP,
+                me: 1,
+                voters: &Voters::joint(&[[1, 2, 3].into(), new.into()]),
+                order: &[1],
+                standings: &standings.collect(),
+                is_dead: &|node, _| node == LEADER,
+                is_sick: &|_| false,
+            };
+            answers.verdict()
+        };
+        let in_both = [(1, 7), (2, 7)];
+        assert_eq!(verdict([1, 2, 4], &in_both), Verdict::Stand { rank: 0 });
+        let only_new = [(1, 7), (4, 7), (5, 7)];
+        assert_eq!(verdict([1, 4, 5], &only_new), Verdict::NoQuorum);
+        let old_is_ahead = [(1, 7), (2, 9), (4, 7), (5, 7)];
+        assert_eq!(verdict([1, 4, 5], &old_is_ahead), Verdict::Behind);
     }
 }

@@ -75,7 +75,7 @@ fn a_dead_leader_is_replaced_though_messages_are_lost() {
 fn a_cluster_that_starts_again_elects_at_once() {
     for seed in SEEDS {
         let mut world = World::new(seed, size(seed));
-        for id in world.voters.clone() {
+        for &id in world.voters.clone().iter() {
             let late = millis(world.rng.random_range(0..300));
             world.node(id).alive = false;
             world.at(late, Event::Start(id));
@@ -90,7 +90,7 @@ fn voters_that_all_voted_for_themselves_agree_on_one() {
     for seed in SEEDS {
         let mut world = World::new(seed, size(seed));
         let now = world.now;
-        for id in world.voters.clone() {
+        for &id in world.voters.clone().iter() {
             let late = millis(world.rng.random_range(0..100));
             world.node(id).cast(now + late, id, 6, false);
         }
