@@ -14,6 +14,7 @@
 //! - A group that meets an error of the machine stops on this node and says why; it never goes on
 //!   with a state that may differ from its peers'.
 
+mod acks;
 mod append_stream;
 mod codec;
 mod log_store;
@@ -62,9 +63,9 @@ use std::{
 };
 
 use openraft::{
-    ReadPolicy, SnapshotPolicy,
+    SnapshotPolicy,
     async_runtime::WatchReceiver,
-    errors::{Fatal, InitializeError, LinearizableReadError, RaftError},
+    errors::{Fatal, InitializeError, RaftError},
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -192,6 +193,7 @@ pub struct RaftGroup {
     snapshot_rate: Arc<SnapshotRate>,
     /// Snapshots on their way to followers.
     sending: Arc<sending::Sending>,
+    acks: Arc<acks::Acks>,
     promises: Arc<Promises>,
     memory: Arc<standing::Memory>,
     /// Its sender goes with the state machine.
@@ -278,8 +280,9 @@ impl RaftGroup {
             promises: promises.clone(),
             flushed: log.flushed(),
             sending: Arc::default(),
+            acks: Arc::default(),
         };
-        let sending = observer.sending.clone();
+        let (sending, acks) = (observer.sending.clone(), observer.acks.clone());
         let network = NetworkFactory::new(observer, transport, room.clone(), &tuning);
         let (shared, life, log_left) = (machine.shared(), machine.life(), log.left());
         let raft = Raft::new(node_id, config, network, log, machine)
@@ -301,6 +304,7 @@ impl RaftGroup {
             snapshot_stall_max: tuning.snapshot_stall_max,
             snapshot_rate: tuning.snapshot_rate,
             sending,
+            acks,
             promises,
             memory,
             machine: life,
@@ -334,42 +338,6 @@ impl RaftGroup {
         match self.raft.initialize(voters).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(e) => Err(StartError::Raft(e.to_string())),
-        }
-    }
-
-    /// The index that a linearizable read must have applied (Raft thesis, section 6.4), confirmed
-    /// by a quorum after this call began. Only the leader can tell.
-    pub async fn read_index(&self) -> Result<u64, ReadIndexError> {
-        planted!(DeposedLeaderReads => {
-            let metrics = self.raft.metrics().borrow_watched().clone();
-            if metrics.state.is_leader() {
-                return Ok(metrics.last_applied.map_or(0, |id| id.index));
-            }
-        });
-        if let Some(why) = self.stopped() {
-            return Err(ReadIndexError::Stopped(why));
-        }
-        let mut confirmed = std::pin::pin!(self.raft.get_read_linearizer(ReadPolicy::ReadIndex));
-        let deadline = tokio::time::Instant::now() + limits::READ_INDEX_MAX;
-        // openraft asks once for each read, and then not before the next heartbeat. Of one voter it asks one
-        // question at a time, so a needless one would hold up the next read for a round trip.
-        let ask_every = limits::READ_BEAT_EVERY + 2 * self.round_trip();
-        let confirmed = loop {
-            tokio::select! {
-                confirmed = &mut confirmed => break confirmed,
-                () = tokio::time::sleep(ask_every) => self.beat().await,
-                () = tokio::time::sleep_until(deadline) => return Err(ReadIndexError::NoQuorum),
-            }
-        };
-        match confirmed {
-            Ok(linearizer) => Ok(linearizer.read_log_id().index()),
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
-                Err(ReadIndexError::NotLeader(to.leader_id))
-            }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-                Err(ReadIndexError::NoQuorum)
-            }
-            Err(RaftError::Fatal(e)) => Err(ReadIndexError::Stopped(e.to_string())),
         }
     }
 

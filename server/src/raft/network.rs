@@ -10,7 +10,11 @@
 //! A heartbeat is a `stream_append` of one request whose answers must end; a stream left open would
 //! time every heartbeat out. So heartbeats get a client of their own kind.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures_util::{Stream, StreamExt, stream};
 use holdfast_proto::peer;
@@ -28,6 +32,7 @@ use parking_lot::Mutex;
 
 use super::{
     Tuning,
+    acks::Acks,
     append_stream::{self, Silences},
     codec::{
         AppendEntriesRequest, DecodeError, StreamAppendResult, append_result_from_wire,
@@ -68,12 +73,14 @@ pub(super) struct Observer {
     pub(super) flushed: Arc<Flushed>,
     /// The snapshots that it is sent.
     pub(super) sending: Arc<Sending>,
+    pub(super) acks: Arc<Acks>,
 }
 
 /// What a leader knew when it sent an append.
 #[derive(Clone, Copy)]
 struct Sent {
     term: u64,
+    at: Instant,
     /// The follower had confirmed the entry before those that were sent.
     confirmed: bool,
 }
@@ -85,12 +92,17 @@ impl Observer {
         let promised = self.promises.get(to, self.group_id);
         Sent {
             term,
+            at: Instant::now(),
             confirmed: promised.is_some_and(|p| p.term == term && p.index >= before),
         }
     }
 
     fn answered(&self, from: NodeId, sent: Sent, answer: &Result<StreamAppendResult, RpcError>) {
         let term = sent.term;
+        // A follower checks the term before the log, so a conflict also accepts this leader.
+        if matches!(answer, Ok(Ok(_) | Err(StreamAppendError::Conflict(_)))) {
+            self.acks.record(from, term, sent.at);
+        }
         match answer {
             Ok(Ok(matched)) => {
                 let index = matched.map_or(0, |id| id.index);

@@ -16,11 +16,19 @@
 //! Heartbeats would show the same, but there is one at a time on its way to each voter, and a read that arrives
 //! behind one waits for two round trips.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
-use openraft::{Instant as _, async_runtime::WatchReceiver};
+use openraft::{
+    ReadPolicy,
+    async_runtime::WatchReceiver,
+    errors::{LinearizableReadError, RaftError},
+};
 
-use super::{NodeId, RaftGroup, Voters, standing::is_alone};
+use super::{NodeId, RaftGroup, ReadIndexError, Voters};
+use crate::{limits, planted::planted};
 
 /// What a voter says of itself: it has voted in no later term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +83,72 @@ pub struct PastReadIndex {
 }
 
 impl RaftGroup {
+    /// The index that a linearizable read must have applied (Raft thesis, section 6.4), confirmed
+    /// by a quorum after this call began. Only the leader can tell.
+    pub async fn read_index(&self) -> Result<u64, ReadIndexError> {
+        planted!(DeposedLeaderReads => {
+            let metrics = self.raft.metrics().borrow_watched().clone();
+            if metrics.state.is_leader() {
+                return Ok(metrics.last_applied.map_or(0, |id| id.index));
+            }
+        });
+        if let Some(why) = self.stopped() {
+            return Err(ReadIndexError::Stopped(why));
+        }
+        let mut confirmed = std::pin::pin!(self.confirmed_read_index());
+        let deadline = tokio::time::Instant::now() + limits::READ_INDEX_MAX;
+        // openraft asks once for each read, and then not before the next heartbeat. Of one voter it asks one
+        // question at a time, so a needless one would hold up the next read for a round trip.
+        let ask_every = limits::READ_BEAT_EVERY + 2 * self.round_trip();
+        loop {
+            tokio::select! {
+                confirmed = &mut confirmed => return confirmed,
+                () = tokio::time::sleep(ask_every) => self.beat().await,
+                () = tokio::time::sleep_until(deadline) => return Err(ReadIndexError::NoQuorum),
+            }
+        }
+    }
+
+    /// Takes openraft's read index, and waits until a quorum has acknowledged requests sent after this call.
+    /// openraft's own confirmation is not enough, see [`super::acks`].
+    async fn confirmed_read_index(&self) -> Result<u64, ReadIndexError> {
+        let began = Instant::now();
+        let me = self.node_id;
+        let led = self.raft.with_raft_state(|state| *state.vote_ref()).await;
+        let led = led.map_err(|e| ReadIndexError::Stopped(e.to_string()))?;
+        let index = match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+            Ok(linearizer) => linearizer.read_log_id().index(),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
+                return Err(ReadIndexError::NotLeader(to.leader_id));
+            }
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                return Err(ReadIndexError::NoQuorum);
+            }
+            Err(RaftError::Fatal(e)) => return Err(ReadIndexError::Stopped(e.to_string())),
+        };
+        let mut leadership = self.leadership();
+        loop {
+            let acked = self.acks.next();
+            let voters = self.raft.with_raft_state(move |state| {
+                let membership = state.membership_state.effective().membership();
+                (state.vote_ref().leader_id == led.leader_id).then(|| Voters::of(membership))
+            });
+            let voters = voters
+                .await
+                .map_err(|e| ReadIndexError::Stopped(e.to_string()))?
+                .ok_or(ReadIndexError::NotLeader(None))?;
+            if voters.is_quorum(|node| node == me)
+                || self.acks.quorum_time(me, led.leader_id.term, &voters) > Some(began)
+            {
+                return Ok(index);
+            }
+            tokio::select! {
+                () = acked => {}
+                Ok(()) = leadership.changed() => {}
+            }
+        }
+    }
+
     /// What this node says of itself as a voter; none if the group has stopped here.
     pub async fn witness(&self) -> Option<Witness> {
         let term = self
@@ -113,18 +187,22 @@ impl RaftGroup {
     /// earlier leaders acknowledged is known to be committed once an entry of this term is.
     pub fn past_read_index(&self) -> Option<PastReadIndex> {
         // The metrics are let go before anything else is looked at: consensus waits for whoever holds them.
-        let (committed, age) = {
+        let (committed, term, voters) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             let committed = metrics.local_committed.as_ref()?;
             if !metrics.state.is_leader() || committed.leader_id.term != metrics.current_term {
                 return None;
             }
-            let age = match is_alone(metrics.membership_config.membership(), metrics.id) {
-                true => Duration::ZERO,
-                false => metrics.last_quorum_acked.as_ref()?.into_inner().elapsed(),
-            };
-            (committed.index, age)
+            let voters = Voters::of(metrics.membership_config.membership());
+            (committed.index, metrics.current_term, voters)
+        };
+        let age = if voters.is_quorum(|node| node == self.node_id) {
+            Duration::ZERO
+        } else {
+            self.acks
+                .quorum_time(self.node_id, term, &voters)?
+                .elapsed()
         };
         // What this node has acknowledged is applied here, and the metrics may not tell it yet.
         let applied = self.shared.applied_index().unwrap_or(0);

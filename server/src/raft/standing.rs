@@ -283,7 +283,7 @@ impl Standing {
 }
 
 /// Whether a node is the only voter. Asked of all groups again and again, so it makes no list of them.
-pub(super) fn is_alone(membership: &Membership, node: NodeId) -> bool {
+fn is_alone(membership: &Membership, node: NodeId) -> bool {
     let mut configs = membership.get_joint_config().iter();
     configs.all(|voters| voters.len() == 1 && voters.contains(&node))
 }
