@@ -564,6 +564,8 @@ pub const ADDRESSES_PER_PEER_MAX: usize = 8;
 pub const LOOKUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// State machines at work at a time whose progress is watched. At the bound: not watched.
 pub const APPLIES_WATCHED_MAX: usize = 64;
+/// Time between two checks that the state disk makes progress, while applying waits for it.
+pub const STATE_PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Shortest stall of a part of a node that the node tells its peers of.
 pub const STALL_TOLD_MIN: Duration = Duration::from_millis(200);
 

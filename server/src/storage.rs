@@ -4,6 +4,8 @@ pub mod cause;
 pub mod engine;
 #[cfg(test)]
 pub mod fault_engine;
+#[cfg(test)]
+pub mod flaky_engine;
 mod guard;
 pub mod log;
 pub mod lsm_engine;

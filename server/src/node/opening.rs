@@ -143,6 +143,7 @@ impl Inner {
             table_bytes_max: storage.table_bytes_max,
             flush_interval: storage.flush_interval(),
             engine,
+            vitals: self.vitals.clone(),
             ..StateOptions::default()
         };
         let (database, moved_aside) = tokio::task::block_in_place(|| Database::open(&dir, options))

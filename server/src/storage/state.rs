@@ -34,6 +34,7 @@ mod group;
 mod health;
 mod import;
 mod loader;
+mod stall;
 mod sweeper;
 mod table;
 mod view;
@@ -66,6 +67,7 @@ use self::generation::Generation;
 use super::cause::Cause;
 use super::engine::{EngineError, OpenEngine};
 use super::lsm_engine::Lsm;
+use crate::detector::Vitals;
 use crate::limits;
 
 pub use self::database::Database;
@@ -91,6 +93,8 @@ pub struct StateOptions {
     pub load_bytes_max: u64,
     /// What opens the database.
     pub engine: Arc<dyn OpenEngine>,
+    /// Where the database reports that applying waits for a stalled disk.
+    pub vitals: Arc<Vitals>,
 }
 
 impl Default for StateOptions {
@@ -100,6 +104,7 @@ impl Default for StateOptions {
             flush_interval: Duration::from_secs(5),
             load_bytes_max: limits::LOAD_BYTES_MAX,
             engine: Arc::new(Lsm::default()),
+            vitals: Arc::default(),
         }
     }
 }
@@ -254,8 +259,12 @@ impl StateStore {
 
     /// Waits while the tables of all groups are full and others are still going down.
     pub async fn wait_for_room(&self) -> Result<(), StateError> {
-        let database = self.group.database.clone();
-        self.wait_until(|| !database.is_full()).await
+        let database = &*self.group.database;
+        tokio::select! {
+            biased;
+            room = self.wait_until(|| !database.is_full()) => room,
+            never = stall::watch(database) => match never {},
+        }
     }
 
     /// The index below which (inclusive) the log is not needed any more.

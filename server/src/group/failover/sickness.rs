@@ -55,7 +55,11 @@ pub(super) fn next_look(views: &Views, now: Instant) -> Option<Instant> {
         let others = views.heard().chain(suspected.iter().copied());
         views.stall(node).is_some() || others.into_iter().any(|other| young(node, other))
     });
-    changes.then(|| now + limits::SICK_LOOK_EVERY)
+    let next = changes.then(|| now + limits::SICK_LOOK_EVERY);
+    // Clients wait for this node's own hand-over, so it must not wait for the next regular look.
+    let stalled = views.stalled(views.me());
+    let due = stalled.map(|stall| stall.since + limits::SICK_AFTER);
+    next.into_iter().chain(due.filter(|due| *due > now)).min()
 }
 
 impl Failover {

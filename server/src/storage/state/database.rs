@@ -70,6 +70,8 @@ pub(super) struct Shared {
     pub(super) health: Arc<Health>,
     /// Ticks when the flusher got on, or something failed.
     pub(super) progress: watch::Sender<u64>,
+    /// Held by the one waiting caller that watches the disk for all groups.
+    pub(super) stall_watch: tokio::sync::Mutex<()>,
 }
 
 impl Shared {
@@ -196,6 +198,7 @@ impl Database {
             budget: Budget::default(),
             health: Arc::default(),
             progress: watch::Sender::new(0),
+            stall_watch: tokio::sync::Mutex::default(),
         });
         let thread = |spawned: std::io::Result<_>| {
             spawned.map_err(|source| StateError::Io {
