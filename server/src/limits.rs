@@ -82,6 +82,11 @@ pub const CONNECTION_SETTLES_MAX: Duration = Duration::from_secs(10);
 /// Files that a node keeps open for itself: standard streams, sockets it listens on, events of the
 /// runtime, the lock of its directory, and connections that were told to go.
 pub const DESCRIPTORS_RESERVED: u64 = 32;
+/// Longest time that a read from the disk is repeated while descriptors or memory are short. At the bound: the
+/// read fails, and its group stops on this node.
+pub const READ_RETRY_MAX: Duration = Duration::from_secs(10);
+/// Time between two attempts of a read that failed because descriptors or memory were short.
+pub const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Time between two questions to a peer which groups it leads: so much later is known that a group has a leader.
 pub const LEADERS_ASKED_EVERY: Duration = Duration::from_millis(500);
 /// Groups of a node that start at the same time. At the bound: wait.

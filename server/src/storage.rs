@@ -11,6 +11,7 @@ pub mod log;
 pub mod lsm_engine;
 #[cfg(test)]
 pub mod memory_engine;
+mod retry;
 pub mod room;
 pub mod sled_engine;
 pub mod snapshot_file;

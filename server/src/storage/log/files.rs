@@ -53,13 +53,12 @@ pub trait File: Send + Sync {
     /// Reads exactly `buffer.len()` bytes at `offset`.
     fn read_exact_at(&self, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
         while !buffer.is_empty() {
-            match self.read_at(buffer, offset) {
+            match crate::storage::retry::read(|| self.read_at(buffer, offset)) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(read) => {
                     buffer = &mut buffer[read..];
                     offset += read as u64;
                 }
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                 Err(e) => return Err(e),
             }
         }

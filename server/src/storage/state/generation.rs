@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::sweeper::Garbage;
 use crate::storage::engine::{Engine, EngineError, Scan};
+use crate::storage::retry;
 
 /// Number of the first generation of a group.
 pub(super) const FIRST: u32 = 1;
@@ -97,7 +98,8 @@ impl Generation {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.engine.get(&self.prefix.key(key))
+        let key = self.prefix.key(key);
+        retry::read(|| self.engine.get(&key))
     }
 
     /// Records of `[start, end)`, ascending.
@@ -105,9 +107,7 @@ impl Generation {
         if start >= end {
             return Box::new(std::iter::empty());
         }
-        let records = self
-            .engine
-            .scan(&self.prefix.key(start), &self.prefix.key(end));
+        let records = retry::scan(&*self.engine, self.prefix.key(start), self.prefix.key(end));
         Box::new(records.map(|record| {
             let (key, value) = record?;
             Ok((key.slice(PREFIX_BYTES..), value))

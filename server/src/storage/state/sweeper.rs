@@ -12,6 +12,7 @@ use super::database::Shared;
 use super::generation::Prefix;
 use crate::limits;
 use crate::storage::engine::Batch;
+use crate::storage::retry;
 
 /// Generations to remove.
 #[derive(Default)]
@@ -71,7 +72,7 @@ fn remove(shared: &Shared, group: u64, generation: u32) -> Result<(), StateError
     let (start, end) = Prefix::new(group, generation).range();
     shared.call(|engine| engine.release(&start, &end))?;
     let mut batch = Batch::new();
-    for record in shared.engine.scan(&start, &end) {
+    for record in retry::scan(&*shared.engine, start, end) {
         let (key, _) = shared.call(|_| record)?;
         batch.push((key, None));
         if batch.len() >= limits::SWEPT_RECORDS_MAX {
