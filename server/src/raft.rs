@@ -17,6 +17,7 @@
 mod acks;
 mod append_stream;
 mod codec;
+mod install;
 mod log_store;
 mod members;
 mod messages;
@@ -189,6 +190,8 @@ pub struct RaftGroup {
     spooled_at: Arc<Mutex<Option<u64>>>,
     /// What is being installed.
     installing: Arc<receive::Installing>,
+    /// Locked for writing while the state is switched to a snapshot. Appends wait for it.
+    switching: Arc<tokio::sync::RwLock<()>>,
     snapshot_stall_max: Duration,
     snapshot_rate: Arc<SnapshotRate>,
     /// Snapshots on their way to followers.
@@ -301,6 +304,7 @@ impl RaftGroup {
             receiving: Arc::default(),
             spooled_at: Arc::new(Mutex::new(Some(applied))),
             installing: Arc::default(),
+            switching: Arc::default(),
             snapshot_stall_max: tuning.snapshot_stall_max,
             snapshot_rate: tuning.snapshot_rate,
             sending,

@@ -65,6 +65,7 @@ impl RaftGroup {
         let is_running = running.is_ok();
         // A request that does not decode ends the stream: nothing after it can be in order.
         let memory = self.memory.clone();
+        let switching = self.switching.clone();
         let requests = requests
             .map(move |request| {
                 memory.heard(request.vote.as_ref());
@@ -76,7 +77,13 @@ impl RaftGroup {
                 }
                 std::future::ready(request.is_ok() && is_running)
             })
-            .filter_map(|request| std::future::ready(request.ok()));
+            .filter_map(move |request| {
+                let switching = switching.clone();
+                async move {
+                    drop(switching.read().await);
+                    request.ok()
+                }
+            });
         let room = self.room.clone();
         let answers = self
             .raft

@@ -8,7 +8,6 @@ use std::{path::PathBuf, sync::Arc, time::Instant};
 
 use futures_util::StreamExt;
 use holdfast_proto::peer;
-use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -18,7 +17,6 @@ use super::{
     snapshot::{InstallProgress, SnapshotData},
     state_machine::decode_applied,
     transport::BoxStream,
-    type_config::{SnapshotMeta, TypeConfig},
 };
 use crate::limits;
 use crate::storage::{
@@ -76,7 +74,8 @@ impl RaftGroup {
         acks: mpsc::Sender<peer::SnapshotAck>,
     ) -> Result<(), ReceiveError> {
         let vote = vote_from_wire(header.vote)?;
-        let applied = decode_applied(&header.applied_record)?;
+        // A bad header is refused before the transfer.
+        decode_applied(&header.applied_record)?;
         let id = header.snapshot_id;
         // One transfer at a time: a sender that reconnects waits for its old stream to end.
         let lock = self.receiving.lock();
@@ -96,25 +95,13 @@ impl RaftGroup {
         let spool = fitting(spool, &self.room)?;
         let chunks = spool.next_seq();
         let progress = Arc::new(InstallProgress::default());
-        let snapshot: SnapshotOf<TypeConfig, SnapshotData> = openraft::Snapshot {
-            meta: SnapshotMeta {
-                last_log_id: applied.applied,
-                last_membership: applied.membership,
-            },
-            snapshot: SnapshotData::Spooled {
-                spool,
-                applied_record: header.applied_record,
-                progress: progress.clone(),
-            },
-        };
-        *self.installing.0.lock() = Some((id.clone(), progress));
-        let install = self.raft.install_full_snapshot(vote, snapshot);
+        *self.installing.0.lock() = Some((id.clone(), progress.clone()));
+        let install = self.install(vote, spool, header.applied_record, progress);
         let answer = self.giving_signs(&id, chunks, &acks, install).await;
         *self.installing.0.lock() = None;
-        let answer = answer.map_err(|e| ReceiveError::Stopped(e.to_string()))?;
         let ack = peer::SnapshotAck {
             next_seq: chunks,
-            vote: Some(vote_to_wire(&answer.vote)),
+            vote: Some(vote_to_wire(&answer?)),
             done: true,
         };
         // Before it is told: the sender may be gone, and come back for it.
@@ -262,7 +249,6 @@ pub async fn restore_state(
     let loaded = tokio::task::spawn_blocking(move || -> std::io::Result<()> {
         let replacement = data.load(&store, index)?;
         replacement.commit().map_err(std::io::Error::other)?.show();
-        data.installed();
         Ok(())
     });
     match loaded.await {

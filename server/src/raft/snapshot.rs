@@ -22,7 +22,7 @@ use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -48,7 +48,7 @@ use crate::{
     planted::planted,
     storage::{
         snapshot_file::{SnapshotFile, SnapshotFileError},
-        state::{Replacement, StateError, StateStore, View},
+        state::{Replacement, Staged, StateError, StateStore, View},
     },
 };
 
@@ -67,49 +67,56 @@ pub enum SnapshotData {
         /// How far installing it has got.
         progress: Arc<InstallProgress>,
     },
+    /// Received from a peer, and already loaded beside the running state.
+    Staged(Staged),
 }
 
 /// How far an installation has got, for who waits: a number that moves while it gets on.
 #[derive(Debug, Default)]
-pub struct InstallProgress(AtomicU64);
+pub struct InstallProgress {
+    steps: AtomicU64,
+    cancelled: AtomicBool,
+}
 
 impl InstallProgress {
     fn step(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.steps.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(super) fn steps(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.steps.load(Ordering::Relaxed)
+    }
+
+    /// Makes the load fail before its next chunk.
+    pub(super) fn cancel(&self) {
+        self.cancelled.store(true, Ordering::Relaxed);
     }
 }
 
 impl SnapshotData {
-    /// Loads this snapshot beside the state of a group. Blocks on the disk.
-    pub(super) fn load<'a>(
-        &self,
-        store: &'a StateStore,
-        index: u64,
-    ) -> io::Result<Replacement<'a>> {
-        let loaded = store.load(|loader| match self {
-            Self::Checkpoint => Err(LoadError::Read(io::Error::other(
-                "a checkpoint has no data",
-            ))),
-            Self::Live(live) => {
+    /// Loads this snapshot beside the state of a group, and removes its spool. Blocks on the disk.
+    pub(super) fn load(self, store: &StateStore, index: u64) -> io::Result<Replacement<'_>> {
+        let loaded: Result<_, LoadError> = match self {
+            Self::Checkpoint => return Err(io::Error::other("a checkpoint has no data")),
+            Self::Staged(staged) => return staged.resume(store).map_err(io::Error::other),
+            Self::Live(live) => store.load(|loader| {
                 live.for_each_record(|key, value| {
                     let value = Some(value);
                     loader.write([mvcc::Write { key, value }])?;
                     Ok(())
                 })?;
                 loader.mark_applied(index, live.applied_record.clone());
-                Ok::<(), LoadError>(())
-            }
+                Ok(())
+            }),
             Self::Spooled {
                 spool,
                 applied_record,
                 progress,
             } => {
+                let loaded = store.load(|loader| {
                 for chunk in spool.chunks()? {
                     planted!(VoterBeforeCaughtUp => if store.applied_record().is_none() { break });
+                    if progress.cancelled.load(Ordering::Relaxed) { return Err(LoadError::Cancelled); }
                     let chunk = wire::Chunk::decode(chunk?)
                         .map_err(|e| DecodeError::new("snapshot chunk", e))?;
                     loader.write(chunk.records.into_iter().map(|record| mvcc::Write {
@@ -118,34 +125,35 @@ impl SnapshotData {
                     }))?;
                     progress.step();
                 }
-                loader.mark_applied(index, applied_record.clone());
+                loader.mark_applied(index, applied_record);
                 Ok(())
+              });
+                progress.step();
+                remove_spool(spool);
+                loaded
             }
-        });
-        if let Self::Spooled { progress, .. } = self {
-            progress.step();
-        }
+        };
         Ok(loaded?)
     }
 
     /// Whether another node sent it.
     pub(super) fn is_received(&self) -> bool {
-        matches!(self, Self::Spooled { .. })
+        matches!(self, Self::Spooled { .. } | Self::Staged(_))
     }
+}
 
-    /// Removes what is not needed any more once the state is installed.
-    pub(super) fn installed(self) {
-        if let Self::Spooled { spool, .. } = self
-            && let Err(e) = spool.remove()
-        {
-            tracing::warn!(error = %e, "the spool of an installed snapshot stays behind");
-        }
+/// Removes a spool that is no longer needed. Blocks on the disk.
+pub(super) fn remove_spool(spool: SnapshotFile) {
+    if let Err(error) = spool.remove() {
+        tracing::warn!(%error, "the spool of a snapshot was not removed");
     }
 }
 
 /// Why a snapshot could not be loaded.
 #[derive(Debug, thiserror::Error)]
 enum LoadError {
+    #[error("its sender no longer leads, or the group has stopped")]
+    Cancelled,
     #[error(transparent)]
     Store(#[from] StateError),
     #[error(transparent)]

@@ -38,10 +38,7 @@ use super::{
 use crate::{
     detector::Vitals,
     limits,
-    storage::{
-        cause::Cause,
-        state::{StateError, StateStore, View},
-    },
+    storage::state::{StateStore, View},
 };
 
 use self::newest::{GroupNewest, Remembering};
@@ -399,26 +396,11 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
         tracing::info!(group = self.group_id, index, "installing a snapshot");
         let shared = self.shared.clone();
         let expected = meta.last_log_id;
-        // Loading is disk work of seconds; it must not hold a thread that serves requests.
+        // The switch waits for the disk; it must not hold a thread that serves requests.
         let loaded = tokio::task::spawn_blocking(move || shared.install(snapshot, expected))
             .await
             .map_err(io::Error::other)?;
-        let loaded = match loaded {
-            Ok(loaded) => loaded,
-            Err(error) => {
-                // A group that could not install stops. When the disk is the reason, so does the node:
-                // a process that neither serves nor ends helps nobody.
-                let cause = Cause::of(&error);
-                if cause != Cause::Other {
-                    let reason = format!("installing a snapshot at index {index}: {error}");
-                    self.shared.store.give_up(&StateError::Poisoned {
-                        reason: reason.into(),
-                        cause,
-                    });
-                }
-                return Err(error);
-            }
-        };
+        let loaded = loaded.inspect_err(|error| self.shared.install_failed(index, error))?;
         self.take_over(loaded);
         tracing::info!(group = self.group_id, index, "snapshot installed");
         Ok(())

@@ -75,7 +75,7 @@ pub use self::database::Database;
 use self::directory::MovedAside;
 use self::health::Health;
 pub use self::health::StoreFailure;
-pub use self::loader::Replacement;
+pub use self::loader::{Replacement, Staged};
 pub use self::view::View;
 
 /// Key of the applied mark: index as u64 be, then the caller's record. Nobody else may write it.
@@ -192,7 +192,7 @@ impl Mark {
 
 /// The state of one group. Clones share it.
 ///
-/// There is one writer: `write`, `mark_applied`, `load` and `replace` are called by one task, in the order of
+/// There is one writer: `write`, `mark_applied`, `replace` and a commit are called by one task, in the order of
 /// the log. Everything else may be called from anywhere. It is open until it is closed or the last clone is
 /// dropped; dropped without being closed, it leaves a table on its way down.
 #[derive(Clone)]

@@ -48,6 +48,7 @@ struct Slow {
     disk: MemoryDisk,
     batch: Duration,
     hangs: Arc<AtomicBool>,
+    batches: Arc<AtomicUsize>,
 }
 
 struct SlowEngine {
@@ -78,6 +79,7 @@ impl Engine for SlowEngine {
     }
 
     fn apply_batch(&self, batch: Batch) -> Result<(), EngineError> {
+        self.slow.batches.fetch_add(1, Ordering::Relaxed);
         thread::sleep(self.slow.batch);
         while self.slow.hangs.load(Ordering::Relaxed) {
             thread::sleep(Duration::from_millis(5));
@@ -401,4 +403,83 @@ async fn a_snapshot_does_not_fill_the_disk() {
     until_over(receive(to.group(), chunks)).await;
     let installed = to.group().shared().snapshots_installed();
     assert_eq!(installed, 1, "for a small one there is the reserve");
+}
+
+/// Sends a snapshot that ends at index 3 to a receiver whose disk hangs, and waits until it is being loaded.
+async fn loading(to: &ToGroup, disk: &Slow) -> mpsc::Receiver<peer::SnapshotAck> {
+    let (chunks, _sender_dir) = begun(4 * VALUE_BYTES, usize::MAX).await;
+    disk.hangs.store(true, Ordering::Relaxed);
+    let acks = receive(to.group(), chunks);
+    scripted::until("load", || disk.batches.load(Ordering::Relaxed) > 0).await;
+    acks
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_votes_while_it_loads_a_snapshot() {
+    let disk = Slow::default();
+    let (to, dir) = receiver(disk.clone(), false).await;
+    let acks = loading(&to, &disk).await;
+    let vote = to.group().handle_vote(peer::VoteRequest {
+        group_id: 1,
+        vote: Some(peer::Vote {
+            term: 2,
+            voted_for: 3,
+            committed: false,
+        }),
+        last_log_id: Some(peer::LogId { term: 1, index: 9 }),
+        pre_vote: false,
+        leadership_transfer: true,
+    });
+    let answer = tokio::time::timeout(Duration::from_secs(20), vote).await;
+    disk.hangs.store(false, Ordering::Relaxed);
+    assert!(answer.expect("no vote during the load").unwrap().granted);
+    until_over(acks).await;
+    assert_eq!(to.group().shared().snapshots_installed(), 0);
+    assert_eq!(to.group().leadership().borrow().stopped, None);
+    assert!(!dir.path().join("group-1.spool").exists());
+}
+
+/// The sender of the snapshots replicates the entries 0 to 9, and says how many are committed.
+async fn replicate(group: &RaftGroup, committed: Option<u64>) {
+    let entries = (0..=9).map(|index| peer::Entry {
+        term: 1,
+        index,
+        ..Default::default()
+    });
+    let append = group.handle_heartbeat(peer::AppendRequest {
+        group_id: 1,
+        vote: Some(peer::Vote {
+            term: 1,
+            voted_for: 2,
+            committed: true,
+        }),
+        entries: entries.collect(),
+        leader_commit: committed.map(|index| peer::LogId { term: 1, index }),
+        ..Default::default()
+    });
+    scripted::within_a_minute("append", append).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn entries_behind_a_snapshot_are_applied_without_another_write() {
+    for arrive_during_the_load in [false, true] {
+        let disk = Slow::default();
+        let (to, dir) = receiver(disk.clone(), false).await;
+        let group = to.group();
+        if arrive_during_the_load {
+            let acks = loading(&to, &disk).await;
+            replicate(group, None).await;
+            disk.hangs.store(false, Ordering::Relaxed);
+            until_over(acks).await;
+        } else {
+            replicate(group, None).await;
+            let (chunks, _sender_dir) = begun(4 * VALUE_BYTES, usize::MAX).await;
+            until_over(receive(group, chunks)).await;
+        }
+        let applied = || group.shared().applied_index();
+        scripted::until("state of the snapshot", || applied() == Some(3)).await;
+        replicate(group, Some(9)).await;
+        scripted::until("state of the log", || applied() == Some(9)).await;
+        assert!(!dir.path().join("group-1.spool").exists());
+    }
 }

@@ -20,7 +20,10 @@ use tokio::sync::watch;
 use super::Loaded;
 use crate::{
     raft::{snapshot::SnapshotData, type_config::LogId},
-    storage::state::{StateStore, View},
+    storage::{
+        cause::Cause,
+        state::{StateError, StateStore, View},
+    },
 };
 
 /// How far the state of a group has got, as readers may see it.
@@ -121,6 +124,7 @@ impl SharedState {
         expected: Option<LogId>,
     ) -> io::Result<Loaded> {
         let index = expected.map_or(0, |id| id.index);
+        let received = u64::from(snapshot.is_received());
         let replacement = snapshot.load(&self.store, index)?;
         let loaded = Loaded::read(&replacement.view(), Some(replacement.applied_record()))?;
         if loaded.record.applied != expected {
@@ -134,12 +138,19 @@ impl SharedState {
             committed.show();
             *published = loaded.published();
             // Before anybody sees what it brought.
-            let received = u64::from(snapshot.is_received());
             self.snapshots_installed
                 .fetch_add(received, Ordering::Relaxed);
         });
-        snapshot.installed();
         Ok(loaded)
+    }
+
+    /// Ends the store, and with it the node, if the disk made a snapshot fail. Another attempt would fail too.
+    pub(in crate::raft) fn install_failed(&self, index: u64, error: &io::Error) {
+        let cause = Cause::of(error);
+        if cause != Cause::Other {
+            let reason = format!("installing a snapshot at index {index}: {error}").into();
+            self.store.give_up(&StateError::Poisoned { reason, cause });
+        }
     }
 
     /// Version that the state has been raised to.

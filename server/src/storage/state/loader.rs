@@ -214,6 +214,14 @@ impl<'a> Replacement<'a> {
         self.mark.record.clone()
     }
 
+    /// Sets the loaded state aside, so that another thread can commit it later.
+    pub fn stage(mut self) -> Staged {
+        Staged {
+            layers: self.layers.take(),
+            mark: self.mark.clone(),
+        }
+    }
+
     /// Makes the loaded state the one that a restart finds. Blocks on I/O. The store is of no more
     /// use when it fails: which of the two a restart finds is not known.
     pub fn commit(mut self) -> Result<Committed<'a>, StateError> {
@@ -241,6 +249,36 @@ impl<'a> Replacement<'a> {
 }
 
 impl Drop for Replacement<'_> {
+    fn drop(&mut self) {
+        if let Some(layers) = &self.layers {
+            layers.base.retire();
+        }
+    }
+}
+
+/// A [`Replacement`] that holds no lock. The store can be written or closed meanwhile. Dropped, it is removed.
+pub struct Staged {
+    /// Taken by [`Self::resume`].
+    layers: Option<Arc<Layers>>,
+    mark: Mark,
+}
+
+impl Staged {
+    /// Continues the replacement in the store that loaded it. Fails if that store is closed.
+    pub fn resume(mut self, store: &StateStore) -> Result<Replacement<'_>, StateError> {
+        let shared = &**store.shared();
+        shared.health.check()?;
+        let one_at_a_time = Some(Replacing::begin(shared)?);
+        Ok(Replacement {
+            shared,
+            one_at_a_time,
+            layers: self.layers.take(),
+            mark: self.mark.clone(),
+        })
+    }
+}
+
+impl Drop for Staged {
     fn drop(&mut self) {
         if let Some(layers) = &self.layers {
             layers.base.retire();
