@@ -48,6 +48,7 @@ pub(super) async fn serve<I, S, F, B>(
         .keep_alive_interval(Some(limits::CLIENT_KEEPALIVE_INTERVAL))
         .keep_alive_timeout(limits::CLIENT_KEEPALIVE_TIMEOUT)
         .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
+        .initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES)
         .max_header_list_size(limits::METADATA_WIRE_BYTES_MAX)
         .max_pending_accept_reset_streams(Some(limits::STREAMS_GIVEN_UP_MAX))
         // No client of gRPC reads it.
@@ -80,4 +81,70 @@ pub(super) async fn serve<I, S, F, B>(
         }
     }
     connections.shutdown().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::pending, sync::Arc};
+
+    use futures_util::stream;
+    use http_body_util::{BodyExt, Empty};
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        sync::Barrier,
+    };
+
+    use super::*;
+    use crate::{
+        raft::scripted::within_a_minute,
+        service::http2::{FRAME_HEADER, HEADERS, PREFACE, SETTINGS, frame},
+    };
+
+    const DATA: u8 = 0;
+    const GOAWAY: u8 = 7;
+    const END_STREAM: u8 = 1;
+    const END_HEADERS: u8 = 4;
+    /// `POST http://a/` in HPACK.
+    const POST: &[u8] = b"\x83\x86\x84\x01\x01a";
+
+    #[tokio::test]
+    async fn every_advertised_stream_can_send_small_frames_at_once() {
+        let streams = limits::STREAMS_PER_CONNECTION_MAX;
+        let (mut client, server) = tokio::io::duplex(1 << 20);
+        let all_arrived = Arc::new(Barrier::new(streams as usize));
+        let service = move |request: Request<Incoming>| {
+            let all_arrived = all_arrived.clone();
+            async move {
+                all_arrived.wait().await;
+                request.collect().await.unwrap();
+                Ok(Response::new(Empty::new()))
+            }
+        };
+        let incoming = stream::iter([Ok(server)]).chain(stream::pending());
+        tokio::spawn(serve(incoming, pending(), service));
+
+        let mut sent = [PREFACE, &frame(SETTINGS, 0, &[])].concat();
+        for id in (0..streams).map(|n| 2 * n + 1) {
+            for mut frame in [
+                frame(HEADERS, END_HEADERS, POST),
+                frame(DATA, 0, &[0, 0, 0, 0, 3]),
+                frame(DATA, 0, b"key"),
+                frame(DATA, END_STREAM, &[]),
+            ] {
+                frame[5..FRAME_HEADER].copy_from_slice(&id.to_be_bytes());
+                sent.extend(frame);
+            }
+        }
+        client.write_all(&sent).await.unwrap();
+        let mut answered = 0;
+        while answered < streams {
+            let mut header = [0; FRAME_HEADER];
+            let read = client.read_exact(&mut header);
+            within_a_minute("answer", read).await.unwrap();
+            let mut payload = vec![0; u16::from_be_bytes([header[1], header[2]]).into()];
+            client.read_exact(&mut payload).await.unwrap();
+            assert_ne!(header[3], GOAWAY, "{}", payload.escape_ascii());
+            answered += u32::from(header[3] == HEADERS);
+        }
+    }
 }
