@@ -93,14 +93,24 @@ impl Group {
     /// Whether something else than reads in vain speaks against the leader.
     fn seems_leaderless(&self) -> bool {
         let leader = self.leadership().borrow().leader;
-        leader.is_none_or(|leader| match self.leads(leader) {
-            true => self.is_powerless(),
-            false => self
-                .views
-                .borrow()
-                .suspicion(self.node_id, leader)
-                .is_some(),
-        })
+        let Some(leader) = leader else {
+            return true;
+        };
+        if self.leads(leader) {
+            return self.is_powerless();
+        }
+        // A later proof outweighs a suspicion. A node of a version without the detector is always suspected.
+        let proven = self.confirmation.lock().given;
+        let views = self.views.borrow();
+        let suspicion = views.suspicion(self.node_id, leader);
+        suspicion.is_some_and(|suspicion| proven <= Some(suspicion.since))
+    }
+
+    /// Starts a read in the background if `node` leads. Its answer proves that a quorum follows that node.
+    pub fn probe_leader(&self, node: NodeId) {
+        if self.leadership().borrow().leader == Some(node) {
+            self.read_rounds.begin_another();
+        }
     }
 
     /// Waits until the leader is lost. A leader that was lost has a moment to be found again.

@@ -1,5 +1,6 @@
 //! A group between a scripted network and real consensus: what callers are told.
 
+mod old_peers;
 mod space;
 mod staleness;
 mod witness;

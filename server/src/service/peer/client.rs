@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use holdfast_proto::{
     gathering::connect_lazy,
     metadata,
@@ -147,10 +147,17 @@ impl GrpcTransport {
         within(to, limits::PEER_PROBE_MAX, answer).await.map(drop)
     }
 
-    /// Asks a peer which groups it leads.
-    pub async fn leading(&self, to: NodeId) -> Result<peer::LeadingResponse, TransportError> {
+    /// Asks a peer which groups it leads. `None` if its version does not know the question.
+    pub async fn leading(
+        &self,
+        to: NodeId,
+    ) -> Result<Option<peer::LeadingResponse>, TransportError> {
         let mut client = self.peer(to)?.client.clone();
-        let answer = client.leading(peer::LeadingRequest {});
+        let asked = client.leading(peer::LeadingRequest {});
+        let answer = asked.map(|answer| match answer {
+            Err(e) if e.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(None)),
+            answer => answer.map(|response| response.map(Some)),
+        });
         within(to, limits::PEER_PROBE_MAX, answer).await
     }
 

@@ -88,6 +88,13 @@ async fn follow_one(peer: NodeId, transport: &GrpcTransport, keyspaces: &Keyspac
         let Ok(answer) = transport.leading(peer).await else {
             continue;
         };
+        let Some(answer) = answer else {
+            // A peer of an older version can prove its leadership only by answering a read.
+            for group in keyspaces.all() {
+                group.probe_leader(peer);
+            }
+            continue;
+        };
         let mut led_there = HashMap::new();
         for led in answer.groups {
             let ago = |ms: u32| asked.checked_sub(Duration::from_millis(ms.into()));
