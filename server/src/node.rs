@@ -56,6 +56,7 @@ mod joining;
 mod leaving;
 mod lifecycle;
 mod opening;
+mod refusals;
 mod space;
 mod starting;
 mod stopping;

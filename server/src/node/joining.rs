@@ -5,13 +5,13 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 
-use super::{Inner, error::RunError, groups::Opened, lifecycle::Handle};
+use super::{Inner, error::RunError, groups::Opened, lifecycle::Handle, refusals};
 use crate::{
     identity::Memory,
     keyspace::{Reconciler, placement::Controller},
     limits,
     raft::{GroupId, NodeId, Reach, reach_of},
-    service::peer::{Gate, Introduction},
+    service::peer::{Gate, Introduction, LostMemory},
     storage::log::{DroppedGroups, Log},
 };
 
@@ -115,7 +115,7 @@ impl Inner {
         };
         let lost = match gate {
             None => introduction.before_anything().await?,
-            Some(gate) => introduction.with_memory(gate).await?,
+            Some(gate) => self.introduce_memory(&introduction, gate).await?,
         };
         match lost {
             None => Ok(()),
@@ -124,6 +124,36 @@ impl Inner {
                 lost.by, config.node.id, lost.why
             ))),
         }
+    }
+
+    /// Introduces a node that has a log, and keeps the record of refusals up to date.
+    async fn introduce_memory(
+        &self,
+        introduction: &Introduction<'_>,
+        gate: &Gate,
+    ) -> Result<Option<LostMemory>, RunError> {
+        let (dir, me) = (self.context.data.path(), self.context.config.node.id);
+        let peers = introduction.members.iter().copied().filter(|id| *id != me);
+        let refused_by = refusals::find(dir, peers);
+        let mut introduced = std::pin::pin!(introduction.with_memory(gate, &refused_by));
+        let ended = tokio::select! {
+            lost = &mut introduced => Some(lost),
+            () = gate.opened() => None,
+        };
+        if gate.is_open() {
+            refusals::clear(dir, &refused_by);
+        }
+        let lost = match ended {
+            Some(lost) => lost?,
+            None => introduced.await?,
+        };
+        if let Some(lost) = &lost {
+            gate.close();
+            if let Err(error) = tokio::task::block_in_place(|| refusals::record(dir, lost.by)) {
+                tracing::warn!(%error, "the refusal was not recorded in the data directory");
+            }
+        }
+        Ok(lost)
     }
 
     /// How far the memory goes that was found.

@@ -36,7 +36,7 @@ pub use tonic::transport::Error as AddressError;
 pub(super) use self::passing::{PassedOn, passed};
 pub use self::{
     client::GrpcTransport,
-    hello::{Gate, Introduction},
+    hello::{Gate, Introduction, LostMemory},
     server::{PeerServer, Standing},
 };
 

@@ -36,6 +36,12 @@ fn put_back(real: &Path, aside: &Path) {
     fs::rename(aside, real).unwrap();
 }
 
+/// What a node has on disk about a peer.
+fn record_of(cluster: &Cluster, node: u64, peer: u64) -> serde_json::Value {
+    let text = fs::read(cluster.node(node).data_dir().join("peers.json")).unwrap();
+    serde_json::from_slice::<serde_json::Value>(&text).unwrap()[peer.to_string()].take()
+}
+
 async fn terms(cluster: &Cluster, id: u64) -> Vec<u64> {
     let told = until("an answer", PATIENCE, async || {
         cluster.node(id).groups().await
@@ -72,9 +78,13 @@ async fn stays_out_until_the_real_directory_is_back(
     cluster.node_mut(id).kill9();
     let dir = cluster.node(id).data_dir().to_path_buf();
     put_back(&dir, aside);
+    // The record of a refusal stays if only a part of the directory is put back.
+    let refusal = dir.join(format!("refused-by-{leader}"));
+    fs::write(&refusal, "").unwrap();
     cluster.node_mut(id).start();
     cluster.until_leaders().await;
     cluster.verify_on(&[1, 2, 3], &history).await;
+    assert!(!refusal.exists());
 }
 
 #[test]
@@ -116,15 +126,30 @@ fn a_follower_put_back_from_a_copy_of_the_running_node_stays_out() {
         cluster.until_caught_up(&[1, 2, 3]).await;
         cluster.node_mut(id).kill9();
         let aside = replace(&dir, &copy);
+        // Only the leader knows what the node had acknowledged. The other follower would admit the copy if the
+        // leader answered late, so it is down for the first start.
+        let follower = cluster.others(leader)[0];
+        cluster.node_mut(follower).kill9();
         cluster.node_mut(id).start();
         cluster.until_stays_out(id, "more of group").await;
-        // The others remember across their own restarts.
-        for node in &mut cluster.nodes {
-            node.term().await;
-        }
-        for node in &mut cluster.nodes {
-            node.start();
-        }
+        // The copy remembers the refusal across a restart, and so does the leader.
+        cluster.node_mut(id).term().await;
+        cluster.node_mut(leader).term().await;
+        let before = record_of(&cluster, follower, id);
+        cluster.node_mut(follower).start();
+        cluster.node_mut(id).start();
+        until("an introduction", PATIENCE, async || {
+            let now = record_of(&cluster, follower, id);
+            (now["asked"] != before["asked"])
+                .then_some(())
+                .ok_or_else(|| now.to_string())
+        })
+        .await;
+        // Nothing marks the moment at which the copy would take part.
+        sleep(2 * limits::HELLO_GRACE).await;
+        let now = record_of(&cluster, follower, id);
+        assert_eq!(now["session"], before["session"], "the copy took part");
+        cluster.node_mut(leader).start();
         let why = "more of group";
         stays_out_until_the_real_directory_is_back(&mut cluster, id, why, &aside, history).await;
     });

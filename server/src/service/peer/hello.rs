@@ -83,6 +83,12 @@ impl Gate {
         *self.open.borrow()
     }
 
+    /// Waits until the node takes part.
+    pub async fn opened(&self) {
+        // The sender lives in `self`.
+        let _ = self.open.subscribe().wait_for(|open| *open).await;
+    }
+
     /// Whether this node may promise something to `peer`.
     pub fn lets(&self, peer: NodeId) -> bool {
         self.is_open() && self.vouching.read().contains(&peer)
@@ -120,17 +126,26 @@ impl Introduction<'_> {
     /// Asks every other member whether it knows this node, until all have answered. A node with a
     /// new directory must not go on before.
     pub async fn before_anything(&self) -> Result<Option<LostMemory>, IdentityError> {
-        self.run(&Gate::default(), usize::MAX).await
+        self.run(&Gate::default(), usize::MAX, &[]).await
     }
 
     /// Introduces the node with the memory that it opened, until all members have answered or one
-    /// knows better. Opens `gate` on the way.
-    pub async fn with_memory(&self, gate: &Gate) -> Result<Option<LostMemory>, IdentityError> {
+    /// knows better. Opens `gate` on the way, but not before all of `required` have vouched.
+    pub async fn with_memory(
+        &self,
+        gate: &Gate,
+        required: &[NodeId],
+    ) -> Result<Option<LostMemory>, IdentityError> {
         // This node is one of the majority.
-        self.run(gate, self.members.len() / 2).await
+        self.run(gate, self.members.len() / 2, required).await
     }
 
-    async fn run(&self, gate: &Gate, needed: usize) -> Result<Option<LostMemory>, IdentityError> {
+    async fn run(
+        &self,
+        gate: &Gate,
+        needed: usize,
+        required: &[NodeId],
+    ) -> Result<Option<LostMemory>, IdentityError> {
         let identity = self.data.identity();
         let asking = Asking {
             introduction: self,
@@ -156,7 +171,7 @@ impl Introduction<'_> {
         let others = others.into_iter().filter(|id| *id != identity.node_id);
         let mut missing: BTreeSet<NodeId> = others.collect();
         let mut answers: FuturesUnordered<_> = missing.iter().map(|id| asking.ask(*id)).collect();
-        let mut opening = pin!(asking.open(missing.len()));
+        let mut opening = pin!(asking.open(missing.len(), required));
         let mut opened = false;
         let mut remind = pin!(tokio::time::sleep(REMIND_EVERY));
         loop {
@@ -185,7 +200,7 @@ impl Introduction<'_> {
 /// Members that have been heard, or not, in this introduction.
 #[derive(Debug, Default)]
 struct Progress {
-    vouching: usize,
+    vouching: BTreeSet<NodeId>,
     tried: BTreeSet<NodeId>,
 }
 
@@ -202,11 +217,14 @@ struct Asking<'a> {
 
 impl Asking<'_> {
     /// Opens the gate once enough have vouched, and everybody else had a moment to object.
-    async fn open(&self, others: usize) {
+    async fn open(&self, others: usize, required: &[NodeId]) {
         let begun = tokio::time::Instant::now();
         let mut progress = self.progress.subscribe();
+        let enough = |p: &Progress| {
+            p.vouching.len() >= self.needed && required.iter().all(|id| p.vouching.contains(id))
+        };
         // The sender lives in `self`.
-        let _ = progress.wait_for(|p| p.vouching >= self.needed).await;
+        let _ = progress.wait_for(enough).await;
         tokio::select! {
             _ = progress.wait_for(|p| p.tried.len() >= others) => {}
             () = tokio::time::sleep_until(begun + limits::HELLO_GRACE) => {}
@@ -224,10 +242,10 @@ impl Asking<'_> {
             return Ok(Ok(member));
         }
         self.gate.vouching.write().insert(member);
-        self.progress.send_modify(|progress| progress.vouching += 1);
-        let mut open = self.gate.open.subscribe();
-        // The sender lives in the gate.
-        let _ = open.wait_for(|open| *open).await;
+        self.progress.send_modify(|progress| {
+            progress.vouching.insert(member);
+        });
+        self.gate.opened().await;
         self.until_vouched(member, true).await
     }
 
