@@ -343,8 +343,14 @@ impl Group {
     /// that is sent to this one is answered.
     fn is_dead(&self, leader: NodeId) -> bool {
         let views = self.views.borrow().clone();
-        views.suspicion(self.node_id, leader).is_some()
-            && views.is_suspected(leader, &self.raft.voters())
+        let Some(suspicion) = views.suspicion(self.node_id, leader) else {
+            return false;
+        };
+        let (_, known) = self.raft.standing();
+        // The detector never meets a node of a version without one. Its heartbeats show that it is alive.
+        let recent = known.heard_age_max.min(suspicion.since.elapsed());
+        let is_alive = suspicion.session == 0 && known.heard_age.is_some_and(|age| age < recent);
+        !is_alive && views.is_suspected(leader, &known.voters)
     }
 
     fn leads(&self, leader: NodeId) -> bool {

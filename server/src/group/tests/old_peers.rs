@@ -20,7 +20,11 @@ fn all_suspected() -> Arc<Views> {
         since: Instant::now(),
     };
     let views = Views::new(1).with_suspicion(1, OTHER, silent);
-    Arc::new(views.with_suspicion(1, 3, silent))
+    Arc::new(
+        views
+            .with_suspicion(1, 3, silent)
+            .with_suspicion(3, OTHER, silent),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
