@@ -43,6 +43,10 @@ pub const TXN_OPS_CEILING: usize = 16 * 1024;
 /// HTTP/2 streams (concurrent requests) of one client connection. At the bound the client's own
 /// HTTP/2 stack waits for a stream to end.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 4096;
+/// Bytes that a client may send on one connection before the server reads them. At the bound: wait.
+/// h2 also charges each small unread frame up to 256 bytes, and closes the connection when these charges exceed half
+/// of this window. This size lets every stream send its request in four small frames.
+pub const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 2 * 4 * 256 * STREAMS_PER_CONNECTION_MAX;
 /// Requests of one connection that were given up before the server looked at them. At the bound the
 /// connection is closed. All that a connection may carry may run out of time together; h2's own 20
 /// would then break the connection, and with it the requests that still have time.
@@ -82,6 +86,11 @@ pub const CONNECTION_SETTLES_MAX: Duration = Duration::from_secs(10);
 /// Files that a node keeps open for itself: standard streams, sockets it listens on, events of the
 /// runtime, the lock of its directory, and connections that were told to go.
 pub const DESCRIPTORS_RESERVED: u64 = 32;
+/// Longest time that a read from the disk is repeated while descriptors or memory are short. At the bound: the
+/// read fails, and its group stops on this node.
+pub const READ_RETRY_MAX: Duration = Duration::from_secs(10);
+/// Time between two attempts of a read that failed because descriptors or memory were short.
+pub const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Time between two questions to a peer which groups it leads: so much later is known that a group has a leader.
 pub const LEADERS_ASKED_EVERY: Duration = Duration::from_millis(500);
 /// Groups of a node that start at the same time. At the bound: wait.
@@ -568,6 +577,8 @@ pub const ADDRESSES_PER_PEER_MAX: usize = 8;
 pub const LOOKUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// State machines at work at a time whose progress is watched. At the bound: not watched.
 pub const APPLIES_WATCHED_MAX: usize = 64;
+/// Time between two checks that the state disk makes progress, while applying waits for it.
+pub const STATE_PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Shortest stall of a part of a node that the node tells its peers of.
 pub const STALL_TOLD_MIN: Duration = Duration::from_millis(200);
 

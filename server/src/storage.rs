@@ -4,11 +4,14 @@ pub mod cause;
 pub mod engine;
 #[cfg(test)]
 pub mod fault_engine;
+#[cfg(test)]
+pub mod flaky_engine;
 mod guard;
 pub mod log;
 pub mod lsm_engine;
 #[cfg(test)]
 pub mod memory_engine;
+mod retry;
 pub mod room;
 pub mod sled_engine;
 pub mod snapshot_file;
