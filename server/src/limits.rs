@@ -411,7 +411,9 @@ pub const FILLING_TABLES_MAX: usize = 4096;
 pub const IMPORT_TOLD_EVERY: Duration = Duration::from_secs(5);
 /// Runs of unmerged tables in an LSM tree, each looked at by every read. At the bound: a batch waits.
 pub const LSM_RUNS_MAX: usize = 12;
-/// Unmerged tables in an LSM tree at which they are merged, with all that they overlap: fewer cost more merging,
+/// Unmerged runs while no merge fits on the disk. At the bound: a batch fails as on a full disk.
+pub const LSM_RUNS_CEILING: usize = 128;
+/// Unmerged runs in an LSM tree at which they are merged into the next level: fewer cost more merging,
 /// more cost more looks of every read.
 pub const LSM_TABLES_MERGED_AT: u8 = 8;
 /// Records that a merge takes between two rests: some milliseconds of work.
@@ -424,18 +426,32 @@ pub const LSM_MERGING_RESTS_WITHIN: Duration = Duration::from_secs(10);
 /// Niceness of the thread that merges, as of nice(2). What serves goes first; a batch that waits for
 /// [`LSM_RUNS_MAX`] bounds how far it falls behind.
 pub const LSM_MERGING_NICENESS: i32 = 5;
-/// Bytes that a merge takes between two looks at the free space.
-pub const LSM_MERGED_BETWEEN_LOOKS_BYTES: usize = 8 * MIB as usize;
-/// Bytes that a merge leaves free on the disk. At the bound: the merge is given up.
-pub const LSM_MERGE_LEAVES_BYTES: u64 = 64 * MIB;
-/// Part of a small disk that a merge leaves free.
-pub const LSM_MERGE_LEAVES_FRACTION: u64 = 32;
+/// Size of a level of an LSM tree, as a multiple of the level above it.
+pub const LSM_LEVEL_RATIO: u64 = 10;
+/// Bytes of unmerged tables that one merge takes. At the bound: the rest waits for the next merge.
+pub const LSM_MERGE_INPUT_BYTES_MAX: u64 = 384 * MIB;
+/// Full tables that one step of a merge replaces. Beyond: the step is committed, which frees them.
+pub const LSM_MERGE_STEP_TABLES: u64 = 4;
+/// Tables of the next level that a merged table overlaps. At the bound: a new table starts.
+pub const LSM_OVERLAPPED_TABLES_MAX: usize = 16;
+/// Space that a merge leaves free on the disk, in full tables. At the bound: the merge is given up.
+pub const LSM_MERGE_LEAVES_TABLES: u64 = 2;
+/// Full tables that fit on a disk. On a smaller disk, tables are smaller.
+pub const LSM_TABLES_PER_DISK_MIN: u64 = 64;
+/// Time between two checks whether a postponed merge can run.
+pub const LSM_MERGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after which a merge that was given up is begun again although there is no more room than then.
 pub const LSM_MERGED_AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// Records of an LSM tree for each deletion in it, at most, when it is rewritten without them.
-pub const LSM_REWRITE_RECORDS_PER_DELETION: u64 = 5;
-/// Bytes of an LSM tree that is rewritten. Beyond: what is deleted goes as levels grow.
-pub const LSM_REWRITE_BYTES_MAX: u64 = 4 * 1024 * MIB;
+/// Records that a merge reads for each tombstone. Below: the merge runs at once.
+pub const LSM_RECORDS_PER_TOMBSTONE_MAX: u64 = 5;
+/// Tombstones that are worth a cleanup merge although they are a small share of its records.
+pub const LSM_CLEANUP_TOMBSTONES_MIN: u64 = 4096;
+/// Bytes that cleanup merges write in a burst. At the bound: they wait.
+pub const LSM_CLEANUP_BURST_BYTES: u64 = GIB;
+/// Bytes that cleanup merges write each second on average.
+pub const LSM_CLEANUP_BYTES_PER_SECOND: u64 = MIB;
+/// Free space, and at most half of the disk, below which any tombstone is worth a cleanup merge.
+pub const LSM_LOW_SPACE_BYTES: u64 = GIB;
 /// Files of tables that an LSM tree keeps open. At the bound: the least used is closed.
 pub const LSM_OPEN_TABLES_MAX: usize = 48;
 /// Records that are counted for a figure of how much of a table is whose. At the bound: the rest is shared out.
@@ -450,6 +466,8 @@ pub const CACHE_BYTES_MIN: u64 = 4 * MIB;
 /// Bytes that stay free on the disk, and at most a quarter of it. At the bound: what grows the data is
 /// refused. What was acknowledged still goes down, and deletions and compactions pass.
 pub const RESERVE_BYTES_DEFAULT: u64 = 256 * MIB;
+/// Time between two checks that the files of the data directory are still in place.
+pub const FILES_CHECKED_EVERY: Duration = Duration::from_secs(1);
 /// Time between two looks at the free space of the disk.
 pub const ROOM_LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Shortest time between two attempts to hand a leadership over because the disk is nearly full.

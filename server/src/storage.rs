@@ -1,9 +1,11 @@
 //! What a node keeps on disk.
 
 pub mod cause;
+mod clock;
 pub mod engine;
 #[cfg(test)]
 pub mod fault_engine;
+pub mod file_id;
 mod guard;
 pub mod log;
 pub mod lsm_engine;

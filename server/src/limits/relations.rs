@@ -38,6 +38,8 @@ const _: () = {
     // Merging begins before a batch waits for it.
     // Between the two a merge hurries more and more.
     assert!((LSM_TABLES_MERGED_AT as usize) + 1 < LSM_RUNS_MAX);
+    // The list of tables stores the number of runs in one byte.
+    assert!(LSM_RUNS_MAX < LSM_RUNS_CEILING && LSM_RUNS_CEILING <= u8::MAX as usize);
 
     // Reads at work hold less than the bound in what is not counted.
     assert!(READS_WORKING_MAX * READ_FREE_BYTES_MAX < READ_MEMORY_BYTES_MAX);

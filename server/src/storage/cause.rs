@@ -79,7 +79,7 @@ impl From<&EngineError> for Cause {
         match error {
             EngineError::Io { source, .. } => Self::of(source),
             EngineError::Corrupt { .. } | EngineError::Panicked { .. } => Self::Disk,
-            EngineError::Injected(_) => Self::Other,
+            EngineError::NewerFormat { .. } | EngineError::Injected(_) => Self::Other,
         }
     }
 }

@@ -66,6 +66,11 @@ pub trait Engine: Send + Sync {
     /// Makes everything applied so far durable.
     fn sync(&self) -> Result<(), EngineError>;
 
+    /// A file of the database that was deleted or replaced while the engine was open.
+    fn lost_file(&self) -> Option<PathBuf> {
+        None
+    }
+
     /// Bytes the database takes on its medium.
     fn disk_bytes(&self) -> Result<u64, EngineError>;
 
@@ -116,6 +121,18 @@ pub enum EngineError {
         path: PathBuf,
         /// What was found.
         reason: String,
+    },
+    /// A newer version of the program wrote the database. That is not damage, so nothing is moved aside.
+    #[error("{path}: the {what} has format {found}, this version reads format {supported}; use a newer version", path = path.display())]
+    NewerFormat {
+        /// File or directory concerned.
+        path: PathBuf,
+        /// The part of the database that has the format.
+        what: &'static str,
+        /// The stored format.
+        found: u32,
+        /// The newest format that this program reads.
+        supported: u32,
     },
     /// The engine panicked.
     #[error("{path}: the storage engine panicked: {reason}", path = path.display())]

@@ -13,6 +13,7 @@ pub(super) fn guarded<T>(
     call: impl FnOnce() -> Result<T, EngineError>,
 ) -> Result<T, EngineError> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|panic| {
+        super::clock::check(dir)?;
         Err(EngineError::Panicked {
             path: dir.to_path_buf(),
             reason: panic_message(&*panic),

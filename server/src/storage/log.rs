@@ -55,7 +55,8 @@
 //!
 //! All segments but the last are wholly synced before the next one begins, and the head of the next one
 //! says where they end. Damage there is always corruption, and so is a missing segment: its live
-//! entries are missed at the end of recovery.
+//! entries are missed at the end of recovery. A missing last segment is noticed too: the next segment is
+//! prepared after the first sync of the last one, and its header names it.
 //!
 //! After a torn tail, the rest of the segment is overwritten with zeros and synced before anything is
 //! appended, so that what was cut off cannot become valid behind a new batch. A body checksum in the
@@ -89,7 +90,7 @@ mod tests;
 use std::fmt;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
@@ -173,7 +174,12 @@ impl Log {
             counters: Counters::default(),
             options,
         });
-        shared.spares.want(recovered.tail.next_segment);
+        if recovered.tail.next_batch > 1 {
+            shared.spares.want(
+                recovered.tail.next_segment,
+                recovered.tail.active.sequence(),
+            );
+        }
         let spawn = |name: &str, body: Box<dyn FnOnce() + Send>| {
             let thread = thread::Builder::new().name(name.to_owned()).spawn(body);
             thread.map_err(OpenError::io(dir, "start a thread for"))
@@ -258,6 +264,20 @@ impl Log {
         let segments = self.shared.segments.read();
         let used = segments.values().map(|s| s.bytes.load(Ordering::Relaxed));
         used.sum::<u64>() + self.shared.spares.bytes()
+    }
+
+    /// A segment in use that was deleted, replaced or truncated. Blocks on I/O.
+    pub fn lost_file(&self) -> Option<PathBuf> {
+        let in_use = |sequence| self.shared.segments.read().get(&sequence).cloned();
+        let sequences: Vec<u64> = self.shared.segments.read().keys().copied().collect();
+        let lost = sequences.into_iter().filter_map(in_use).find(|segment| {
+            let bytes = segment.bytes.load(Ordering::Relaxed);
+            let is_lost = segment.file.is_lost(&segment.path)
+                || segment.file.len().is_ok_and(|len| len < bytes);
+            // The log itself may have freed the segment during the check.
+            is_lost && in_use(segment.sequence()).is_some()
+        });
+        lost.map(|segment| segment.path.clone())
     }
 
     /// Keeps at most so many files of purged segments to be used again; more are deleted, which gives

@@ -1,56 +1,60 @@
-//! `lsm-tree` as the checkpoint engine: the tree under fjall, without a journal.
+//! The default engine: an LSM tree made of the tables of `lsm-tree`, without a journal.
 //!
-//! The Raft log is the journal here, and a frozen table is already sorted, so a batch needs neither the
-//! tree's memory table nor a write-ahead log: it is written as sorted tables of its own and takes effect
-//! when the list of tables is exchanged.
+//! The Raft log is the journal, and a batch is already sorted. So a batch is written as tables of its own,
+//! and takes effect when the list of tables is replaced.
 //!
 //! ```text
 //!   apply_batch   sorted tables, fsync ─▶ new list of tables, fsync ─▶ current, renamed, fsync
 //!   sync          nothing: all of it was durable before
-//!   compaction    one thread, one compaction at a time: the oldest runs into the level below, and the
-//!                 whole tree when much of it is deleted, see [`garbage`]
+//!   merging       one thread: [`plan`] chooses tables, [`merge`] rewrites them in bounded steps
 //! ```
 //!
-//! What is kept away from:
-//! - more than one compaction at a time (fjall issue 230), `clear` (fjall 287, lsm-tree 286), separation
-//!   of values from keys, FIFO compaction (lsm-tree 310);
-//! - keys over 64 KiB, which the tree cannot hold: long keys live in buckets, see [`long_keys`];
-//! - panics: every call is guarded, as with sled.
+//! The crate provides tables, filters, caches and the file formats. Its own `Tree` is not used, because it
+//! - does not verify its list of tables, and deletes the tables that a damaged list omits;
+//! - writes a list that it cannot read when a level has more than 255 runs;
+//! - cannot bound the size of a merge, and other crates cannot implement its strategy trait;
+//! - blocks readers while it syncs the list.
 //!
-//! - the tree's own reads: they wait for the disk where it syncs its list of tables, see [`reads`].
+//! The table API is public but undocumented, so the version is pinned. Every call is guarded against panics.
+//! A table cannot hold keys over 64 KiB: see [`long_keys`].
 //!
 //! Every block carries a checksum that is verified when it is read, so damage is an error of the read
 //! that meets it.
 
 mod compaction;
-mod garbage;
+mod levels;
+mod list;
 mod load;
 mod long_keys;
+mod merge;
 mod merge_room;
+mod output;
 mod pace;
-mod reads;
+mod plan;
 mod size;
+mod tree;
 
+#[cfg(test)]
+mod file_tests;
+#[cfg(test)]
+mod merge_tests;
 #[cfg(test)]
 mod tests;
 
-use std::fs::File;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use lsm_tree::{
-    AbstractTree as _, AnyTree, Cache, Config, DescriptorTable, SequenceNumberCounter, Slice,
-};
+use lsm_tree::{Cache, DescriptorTable, Slice};
 use parking_lot::Mutex;
 
 use self::compaction::Compactor;
 use self::load::TreeLoad;
-use self::merge_room::Loads;
-use self::pace::Pace;
-use self::reads::Reads;
+use self::tree::Tree;
+use super::clock;
 use super::engine::{Batch, Change, Engine, EngineError, Load, OpenEngine, Scan, allocated_bytes};
 use super::guard::guarded;
 use crate::limits;
@@ -60,6 +64,10 @@ use crate::limits;
 pub struct Lsm {
     cache: Arc<Cache>,
     descriptors: Arc<DescriptorTable>,
+    /// Counts the trees that have used the caches.
+    trees: Arc<AtomicU64>,
+    /// The size of a full table on a large disk.
+    table_bytes: u64,
 }
 
 impl Lsm {
@@ -68,6 +76,8 @@ impl Lsm {
         Lsm {
             cache: Arc::new(Cache::with_capacity_bytes(cache_bytes)),
             descriptors: Arc::new(DescriptorTable::new(files_max)),
+            trees: Arc::default(),
+            table_bytes: limits::LSM_TABLE_BYTES,
         }
     }
 }
@@ -90,15 +100,13 @@ impl OpenEngine for Lsm {
 
 /// One open tree.
 ///
-/// - The tree's own memory table stays empty: records come in as tables.
+/// - Merging starts with the first batch or sync, so a caller can check the contents first.
 /// - Dropped, it has stopped its compaction: nobody writes to the directory any more.
 pub struct LsmEngine {
     // Dropped first: it works on the tree.
     compactor: Compactor,
     dir: PathBuf,
-    tree: AnyTree,
-    reads: Arc<Reads>,
-    loads: Arc<Loads>,
+    tree: Arc<Tree>,
     /// One batch at a time.
     writer: Mutex<()>,
 }
@@ -106,36 +114,14 @@ pub struct LsmEngine {
 impl LsmEngine {
     /// Opens or creates the tree in `dir`.
     pub fn open(dir: &Path, options: &Lsm) -> Result<Self, EngineError> {
+        clock::check(dir)?;
         guarded(dir, || {
-            let (next, visible) = (
-                SequenceNumberCounter::default(),
-                SequenceNumberCounter::default(),
-            );
-            let config = Config::new(dir, next.clone(), visible.clone())
-                .use_cache(options.cache.clone())
-                .use_descriptor_table(Some(options.descriptors.clone()));
-            let pace = Pace::new(dir);
-            let config = config.with_compaction_filter_factory(Some(pace.factory()));
-            let tree = config.open().map_err(failed(dir))?;
-            // What a killed process renamed may not be durable yet.
-            for path in [dir.join("current"), dir.to_path_buf()] {
-                let synced = File::open(&path).and_then(|file| file.sync_all());
-                synced.map_err(|e| EngineError::io(&path, e))?;
-            }
-            let first = tree.get_highest_seqno().map_or(0, |seqno| seqno + 1);
-            next.fetch_max(first);
-            visible.fetch_max(first);
-            let reads = Arc::new(Reads::of(&tree));
-            let loads = Arc::new(Loads::default());
-            let (merged, renewed) = (tree.clone(), reads.clone());
-            let compactor = Compactor::start(dir, merged, renewed, visible, loads.clone(), pace)
-                .map_err(|e| EngineError::io(dir, e))?;
+            let tree = Arc::new(Tree::open(dir, options)?);
+            let compactor = Compactor::start(tree.clone()).map_err(|e| EngineError::io(dir, e))?;
             Ok(LsmEngine {
                 compactor,
                 dir: dir.to_path_buf(),
                 tree,
-                reads,
-                loads,
                 writer: Mutex::new(()),
             })
         })
@@ -155,7 +141,7 @@ impl LsmEngine {
     }
 
     fn get_short(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let found = self.reads.get(key).map_err(failed(&self.dir))?;
+        let found = self.tree.get(key).map_err(failed(&self.dir))?;
         Ok(found.map(to_bytes))
     }
 }
@@ -181,7 +167,7 @@ impl Engine for LsmEngine {
             None => Bound::Excluded(Slice::from(end)),
         };
         let opened = guarded(&self.dir, || {
-            Ok(self.reads.range((Bound::Included(first), last)))
+            Ok(self.tree.range((Bound::Included(first), last)))
         });
         let mut records = match opened {
             Ok(records) => records,
@@ -211,19 +197,19 @@ impl Engine for LsmEngine {
     }
 
     fn release(&self, start: &[u8], end: &[u8]) -> Result<(), EngineError> {
-        guarded(&self.dir, || {
-            let range = Slice::from(start)..Slice::from(end);
-            self.tree.drop_range(range).map_err(failed(&self.dir))?;
-            self.reads.renew(&self.tree);
-            Ok(())
-        })?;
-        // It removes the list that still names the files.
+        guarded(&self.dir, || self.tree.release(start, end))?;
+        // A merge may have been waiting for this space.
         self.compactor.wake();
         Ok(())
     }
 
+    fn lost_file(&self) -> Option<PathBuf> {
+        self.tree.lost_file()
+    }
+
     /// Nothing is left to do: a batch is durable when it is applied. Tells what compaction met.
     fn sync(&self) -> Result<(), EngineError> {
+        self.compactor.wake();
         self.compactor.check()
     }
 
@@ -233,7 +219,7 @@ impl Engine for LsmEngine {
 
     fn range_bytes(&self, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
         guarded(&self.dir, || {
-            size::of_range(&self.tree, start, end).map_err(failed(&self.dir))
+            size::of_range(&self.tree.levels(), start, end).map_err(failed(&self.dir))
         })
     }
 }
@@ -241,22 +227,22 @@ impl Engine for LsmEngine {
 /// The tree's errors in ours: what tells of the contents, and what only of the surroundings.
 fn failed(dir: &Path) -> impl Fn(lsm_tree::Error) -> EngineError + '_ {
     move |error| match error {
-        // A file that is missing, ends too early or makes no sense tells of the contents. What else the system
-        // refuses says nothing of them, and may have lost the system's code on the way.
-        lsm_tree::Error::Io(source) => match source.kind() {
-            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {
-                EngineError::Corrupt {
-                    path: dir.to_path_buf(),
-                    reason: source.to_string(),
-                }
-            }
-            _ => EngineError::io(dir, source),
+        lsm_tree::Error::Io(source) if reports_damage(&source) => EngineError::Corrupt {
+            path: dir.to_path_buf(),
+            reason: source.to_string(),
         },
+        lsm_tree::Error::Io(source) => EngineError::io(dir, source),
         error => EngineError::Corrupt {
             path: dir.to_path_buf(),
             reason: format!("{error:?}"),
         },
     }
+}
+
+/// A missing, short or invalid file is damage. Other I/O errors say nothing about the contents.
+fn reports_damage(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+    matches!(error.kind(), NotFound | UnexpectedEof | InvalidData)
 }
 
 fn to_bytes(slice: Slice) -> Bytes {

@@ -33,7 +33,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -41,6 +41,7 @@ use parking_lot::Mutex;
 use self::redo::RedoFile;
 use super::engine::{Batch, Engine, EngineError, OpenEngine, Scan, allocated_bytes};
 use super::guard::guarded;
+use super::{clock, file_id};
 use crate::limits;
 
 /// Pages are written inline up to a quarter of a segment, larger ones as a file each. A page holds up
@@ -291,29 +292,17 @@ impl Engine for SledEngine {
         guarded(&self.dir, || self.sync_locked(&mut writer))
     }
 
+    fn lost_file(&self) -> Option<PathBuf> {
+        Some(self.dir.join("db")).filter(|path| file_id::is_lost(&self.file, path))
+    }
+
     fn disk_bytes(&self) -> Result<u64, EngineError> {
         allocated_bytes(&self.dir).map_err(|e| EngineError::io(&self.dir, e))
     }
 }
 
-/// sled panics when it is opened on a machine whose clock stands before 1970, and a panic is taken for
-/// damage: the database would be moved aside.
-fn check_clock(dir: &Path, now: SystemTime) -> Result<(), EngineError> {
-    match now.duration_since(SystemTime::UNIX_EPOCH) {
-        Ok(_) => Ok(()),
-        Err(before) => Err(EngineError::io(
-            dir,
-            io::Error::other(format!(
-                "the clock of this machine stands {} s before 1970-01-01, and no database can be \
-                 opened then; set the clock and start the node again (nothing was changed)",
-                before.duration().as_secs()
-            )),
-        )),
-    }
-}
-
 fn open_database(dir: &Path, options: &Sled) -> Result<sled::Db, EngineError> {
-    check_clock(dir, SystemTime::now())?;
+    clock::check(dir)?;
     let deadline = Instant::now() + limits::SLED_LOCK_WAIT_MAX;
     loop {
         let opened = guarded(dir, || {

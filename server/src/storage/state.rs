@@ -43,6 +43,8 @@ mod crash_tests;
 #[cfg(test)]
 mod database_tests;
 #[cfg(test)]
+mod format_tests;
+#[cfg(test)]
 mod kill_tests;
 #[cfg(test)]
 mod load_tests;
@@ -132,7 +134,7 @@ pub enum StateError {
         "{path}: made by the engine {engine:?}, which this program does not have; use the program that made it"
     )]
     UnknownEngine {
-        /// Directory of the state.
+        /// The file that names the engine.
         path: PathBuf,
         /// Name of the engine.
         engine: String,

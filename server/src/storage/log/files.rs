@@ -27,6 +27,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::storage::file_id;
+
 /// An open file, read and written at offsets. Shared between threads.
 #[allow(
     clippy::len_without_is_empty,
@@ -49,6 +51,11 @@ pub trait File: Send + Sync {
     /// After an error nothing is known of the bytes written since the last success, and calling
     /// again proves nothing.
     fn sync(&self) -> io::Result<()>;
+
+    /// Whether `path` no longer leads to this file.
+    fn is_lost(&self, _path: &Path) -> bool {
+        false
+    }
 
     /// Reads exactly `buffer.len()` bytes at `offset`.
     fn read_exact_at(&self, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
@@ -152,6 +159,10 @@ impl File for DiskFile {
 
     fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
+    }
+
+    fn is_lost(&self, path: &Path) -> bool {
+        file_id::is_lost(&self.0, path)
     }
 }
 

@@ -13,7 +13,8 @@
 //!                     16  8  log id: random, the same in every segment of a log
 //!                     24  8  sequence number of the segment
 //!                     32  8  length that the file was given
-//!                     40 20  zero
+//!                     40  8  the newest segment with a synced batch when this one was prepared; 0 if unknown
+//!                     48 12  zero
 //!                     60  4  crc32c of bytes 0..60
 //!
 //!   batch header       0  4  magic
@@ -77,13 +78,18 @@ use super::{
 };
 
 /// The header of a segment file.
-pub(super) fn segment_header(place: Place, file_bytes: u64) -> [u8; SEGMENT_HEADER_BYTES] {
+pub(super) fn segment_header(
+    place: Place,
+    file_bytes: u64,
+    follows: u64,
+) -> [u8; SEGMENT_HEADER_BYTES] {
     let mut header = [0; SEGMENT_HEADER_BYTES];
     header[..8].copy_from_slice(SEGMENT_MAGIC);
     header[8..12].copy_from_slice(&SEGMENT_VERSION.to_le_bytes());
     header[16..24].copy_from_slice(&place.log_id.to_le_bytes());
     header[24..32].copy_from_slice(&place.segment.to_le_bytes());
     header[32..40].copy_from_slice(&file_bytes.to_le_bytes());
+    header[40..48].copy_from_slice(&follows.to_le_bytes());
     let crc = crc32c::crc32c(&header[..60]);
     header[60..].copy_from_slice(&crc.to_le_bytes());
     header

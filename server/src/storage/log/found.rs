@@ -22,6 +22,8 @@ pub(super) struct Found {
     pub file: Arc<dyn File>,
     pub place: Place,
     pub bytes: u64,
+    /// The newest segment with a synced batch when this one was prepared, or 0.
+    pub follows: u64,
 }
 
 impl Found {
@@ -33,7 +35,7 @@ impl Found {
         let mut header = vec![0; SEGMENT_HEADER_BYTES.min(bytes as usize)];
         file.read_exact_at(&mut header, 0)
             .map_err(OpenError::io(&path, "read"))?;
-        let (place, prepared) =
+        let (place, prepared, follows) =
             decode_segment_header(&header).map_err(|invalid| corrupt(&path, 0, invalid))?;
         let wrong =
             |offset, expected, found| Err(corrupt(&path, offset, Invalid { expected, found }));
@@ -56,6 +58,7 @@ impl Found {
             file,
             place,
             bytes,
+            follows,
         })
     }
 
@@ -77,6 +80,7 @@ impl Found {
             file,
             place,
             bytes,
+            ..
         } = self;
         Arc::new(Segment {
             place,

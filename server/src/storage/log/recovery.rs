@@ -23,7 +23,7 @@ use self::end::{End, find_end};
 use super::error::OpenError;
 use super::files::Files;
 use super::format::{Invalid, SEGMENT_HEADER_BYTES, TERMINATOR_BYTES};
-use super::found::{Found, Walk};
+use super::found::{Found, Walk, corrupt};
 use super::group::Group;
 use super::options::LogOptions;
 use super::replay::{Replay, retrack};
@@ -138,6 +138,7 @@ pub(super) fn recover(
         ..Recovery::default()
     };
     let End { last, newer } = find_end(&mut found)?;
+    check_last(&directory, last.as_ref().map(|(last, ..)| last), &newer)?;
     // Only there: an older file that nobody needs holds batches because it was in use.
     let torn_head = newer.iter().find_map(Found::torn_head);
     let mut replay = Replay::default();
@@ -176,8 +177,12 @@ pub(super) fn recover(
     let mut pins = Pins::default();
     let mut groups = HashMap::new();
     let mut tracked = BTreeMap::new();
+    // If entries are missing, the error names the newest listed segment that has no file.
+    let mut listed = last.iter().flat_map(|(.., ends)| ends);
+    let missing = listed.rfind(|end| !older.contains_key(&end.sequence));
+    let missing = missing.map_or(dir.to_owned(), |end| directory.path(end.sequence, "log"));
     for (id, view) in replay.views {
-        tracked.insert(id, retrack(dir, id, &view, &mut pins)?);
+        tracked.insert(id, retrack(&missing, id, &view, &mut pins)?);
         groups.insert(
             id,
             Arc::new(Group {
@@ -223,7 +228,7 @@ pub(super) fn recover(
                 found,
             });
             let first = directory
-                .prepare(next_segment, None)
+                .prepare(next_segment, 0, None)
                 .map_err(OpenError::io(dir, "create a segment in"))?;
             (Arc::new(first), SEGMENT_HEADER_BYTES as u64, 1)
         }
@@ -268,6 +273,30 @@ impl Recovery {
         self.batches += walk.batches.len() as u64;
         self.bytes += (walk.stop - SEGMENT_HEADER_BYTES) as u64;
     }
+}
+
+/// Fails if a prepared segment proves that the log went on after `last`.
+fn check_last(
+    directory: &Directory,
+    last: Option<&Found>,
+    newer: &[Found],
+) -> Result<(), OpenError> {
+    let last = last.map_or(0, |last| last.place.segment);
+    let Some(next) = newer.iter().find(|next| next.follows > last) else {
+        return Ok(());
+    };
+    let invalid = Invalid {
+        expected: format!(
+            "a batch that was synced according to {}",
+            next.path.display()
+        ),
+        found: "none: a segment file is missing or damaged".to_owned(),
+    };
+    Err(corrupt(
+        &directory.path(next.follows, "log"),
+        SEGMENT_HEADER_BYTES,
+        invalid,
+    ))
 }
 
 /// Makes the end of the log durable and leaves nothing behind it that could become valid.

@@ -170,7 +170,7 @@ pub(super) fn unexpected(expected: &str, record: &Record) -> Invalid {
 
 /// The writer's view of a group, from the readers' view; finds entries that no segment holds.
 pub(super) fn retrack(
-    dir: &Path,
+    missing: &Path,
     id: u64,
     view: &GroupView,
     pins: &mut Pins,
@@ -190,7 +190,7 @@ pub(super) fn retrack(
                 entries.end - 1
             );
             let found = format!("entry {index} in no segment: a segment file is missing");
-            return Err(corrupt(dir, 0, Invalid { expected, found }));
+            return Err(corrupt(missing, 0, Invalid { expected, found }));
         }
         let term = view.term_of(index).unwrap_or_default();
         tracked.append(LogPos { term, index }, slot.segment, pins);

@@ -79,7 +79,14 @@ impl Directory {
     }
 
     /// Makes the segment `sequence` out of a free file, or out of nothing.
-    pub fn prepare(&self, sequence: u64, free: Option<PathBuf>) -> io::Result<Segment> {
+    ///
+    /// `follows` is the newest segment with a synced batch, or 0.
+    pub fn prepare(
+        &self,
+        sequence: u64,
+        follows: u64,
+        free: Option<PathBuf>,
+    ) -> io::Result<Segment> {
         let (files, bytes) = (&self.files, u64::from(self.segment_bytes));
         let place = Place {
             log_id: self.log_id,
@@ -108,7 +115,7 @@ impl Directory {
         };
         // A free file holds records of its earlier use; the terminator says that none is live.
         let mut head = [0; SEGMENT_HEADER_BYTES + TERMINATOR_BYTES];
-        head[..SEGMENT_HEADER_BYTES].copy_from_slice(&segment_header(place, bytes));
+        head[..SEGMENT_HEADER_BYTES].copy_from_slice(&segment_header(place, bytes, follows));
         file.write_all_at(&head, 0)?;
         file.sync()?;
         let path = self.path(sequence, "log");
@@ -154,6 +161,8 @@ struct State {
     free: Vec<PathBuf>,
     /// Sequence of the segment to prepare.
     wanted: Option<u64>,
+    /// The newest segment with a synced batch, or 0.
+    follows: u64,
     ready: Option<io::Result<Segment>>,
     closing: bool,
     /// Free files that are kept to be used again.
@@ -191,10 +200,11 @@ impl Spares {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Asks for a segment to be prepared, unless one is ready.
-    pub fn want(&self, sequence: u64) {
+    /// Asks for the segment after `follows`, which holds a synced batch. Only the first such call counts.
+    pub fn want(&self, sequence: u64, follows: u64) {
         let mut state = self.state.lock();
-        if state.ready.is_none() {
+        if state.follows < follows {
+            state.follows = follows;
             state.wanted = Some(sequence);
             self.changed.notify_all();
         }
@@ -266,13 +276,13 @@ impl Spares {
             } else if state.closing {
                 return;
             } else if let Some(sequence) = state.wanted.take() {
-                let free = state.free.pop();
+                let (free, follows) = (state.free.pop(), state.follows);
                 if free.is_none() {
                     self.bytes
                         .fetch_add(u64::from(self.directory.segment_bytes), Ordering::Relaxed);
                 }
                 drop(state);
-                let segment = self.directory.prepare(sequence, free);
+                let segment = self.directory.prepare(sequence, follows, free);
                 if segment.is_err() {
                     self.bytes
                         .fetch_sub(u64::from(self.directory.segment_bytes), Ordering::Relaxed);

@@ -385,6 +385,10 @@ impl Writer {
         self.unsynced = false;
         self.attested = false;
         self.answer();
+        let tail = &self.tail;
+        self.shared
+            .spares
+            .want(tail.next_segment, tail.active.sequence());
         if mem::take(&mut self.tail.pins.released) {
             self.free_segments();
         }
@@ -457,7 +461,6 @@ impl Writer {
         tail.next_segment = segment.sequence() + 1;
         tail.active = segment;
         tail.position = SEGMENT_HEADER_BYTES as u64;
-        self.shared.spares.want(tail.next_segment);
         self.batch.restart(tail.active.place, tail.position);
         // The segment left behind may hold nothing live already.
         tail.pins.released = true;

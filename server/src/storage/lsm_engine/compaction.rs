@@ -1,26 +1,21 @@
 //! The thread that merges tables, and how it is stopped.
 //!
-//! It looks after each batch and works until the strategy finds nothing more to do; then it looks whether the
-//! tree is to be rewritten, once for each batch. A batch waits while
-//! too many runs of tables lie unmerged, because every read looks at each of them. A merge for which the disk has
-//! no room is given up, and is no failure: see [`super::merge_room`].
+//! It wakes after each batch and works until [`plan`] finds nothing more to do. A batch waits while too many
+//! runs are unmerged, because every read looks at each of them. A merge that runs out of disk space is not a
+//! failure: its finished steps stay, and it is tried again later.
 
-use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Instant;
 
-use lsm_tree::compaction::Leveled;
-use lsm_tree::{AbstractTree as _, AnyTree, SequenceNumberCounter};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::failed;
-use super::garbage;
-use super::merge_room::{GivenUp, Loads, tables};
 use super::pace::Pace;
-use super::reads::Reads;
+use super::tree::Tree;
+use super::{failed, merge, plan};
 use crate::limits;
+use crate::storage::cause::Cause;
 use crate::storage::engine::EngineError;
 use crate::storage::guard::guarded;
 
@@ -61,7 +56,8 @@ struct State {
 }
 
 struct Shared {
-    dir: PathBuf,
+    tree: Arc<Tree>,
+    pace: Pace,
     state: Mutex<State>,
     /// Wakes the thread; goes with `state`.
     work: Condvar,
@@ -72,44 +68,32 @@ struct Shared {
 /// The compaction of one tree. Dropped, the thread has ended.
 pub(super) struct Compactor {
     shared: Arc<Shared>,
-    pace: Pace,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Compactor {
-    pub(super) fn start(
-        dir: &Path,
-        tree: AnyTree,
-        reads: Arc<Reads>,
-        visible: SequenceNumberCounter,
-        loads: Arc<Loads>,
-        pace: Pace,
-    ) -> io::Result<Self> {
+    pub(super) fn start(tree: Arc<Tree>) -> io::Result<Self> {
         let shared = Arc::new(Shared {
-            dir: dir.to_path_buf(),
-            state: Mutex::new(State {
-                // What the process before left undone.
-                wanted: true,
-                ..State::default()
-            }),
+            tree,
+            pace: Pace::new(),
+            state: Mutex::default(),
             work: Condvar::new(),
             progress: Condvar::new(),
         });
         let thread = std::thread::Builder::new().name("state-compact".into());
         let work = {
-            let (shared, pace) = (shared.clone(), pace.clone());
-            move || run(&shared, &tree, &reads, &visible, &loads, &pace)
+            let shared = shared.clone();
+            move || run(&shared)
         };
         Ok(Compactor {
             shared,
-            pace,
             thread: Some(thread.spawn(work)?),
         })
     }
 
-    /// A batch came in, with which so many runs lie unmerged.
-    pub(super) fn batch(&self, runs: usize) {
-        self.pace.batch(runs);
+    /// A batch came in.
+    pub(super) fn batch(&self) {
+        self.shared.pace.batch(self.shared.tree.unmerged_runs());
         self.wake();
     }
 
@@ -124,30 +108,27 @@ impl Compactor {
         self.shared.check(&self.shared.state.lock())
     }
 
-    /// Room for merges.
-    #[cfg(test)]
-    pub(super) fn room(&self) -> &super::merge_room::MergeRoom {
-        self.pace.room()
-    }
-
     /// Waits until there is nothing more to merge.
     #[cfg(test)]
     pub(super) fn wait_for_rest(&self) {
         let mut state = self.shared.state.lock();
-        while state.wanted || state.working {
+        while (state.wanted || state.working) && state.failure.is_none() {
             self.shared.progress.wait(&mut state);
         }
     }
 
     /// Waits while too many runs lie unmerged.
-    pub(super) fn wait_for_room(&self, tree: &AnyTree) -> Result<(), EngineError> {
+    pub(super) fn wait_for_room(&self) -> Result<(), EngineError> {
         let shared = &*self.shared;
+        if shared.tree.unmerged_runs() >= limits::LSM_RUNS_MAX {
+            self.wake();
+        }
         let mut state = shared.state.lock();
         loop {
             shared.check(&state)?;
             let rests = !state.wanted && !state.working;
-            // At rest it will not merge them, however many there are.
-            if rests || tree.l0_run_count() < limits::LSM_RUNS_MAX {
+            // The thread rests if no merge fits on the disk. `Tree::add_run` then bounds the runs.
+            if rests || shared.tree.unmerged_runs() < limits::LSM_RUNS_MAX {
                 return Ok(());
             }
             shared.progress.wait(&mut state);
@@ -157,7 +138,7 @@ impl Compactor {
 
 impl Drop for Compactor {
     fn drop(&mut self) {
-        self.pace.stop();
+        self.shared.pace.stop();
         self.shared.state.lock().closing = true;
         self.shared.work.notify_one();
         // All it does of the tree is guarded, so it does not panic.
@@ -173,12 +154,12 @@ impl Shared {
                 os_error: Some(code),
                 ..
             }) => Err(EngineError::io(
-                &self.dir,
+                &self.tree.dir,
                 io::Error::from_raw_os_error(*code),
             )),
             Some(failure) => {
                 let reason = format!("compaction failed: {}", failure.reason);
-                let path = self.dir.clone();
+                let path = self.tree.dir.clone();
                 Err(match failure.damage {
                     true => EngineError::Corrupt { path, reason },
                     false => EngineError::io(path, io::Error::new(failure.kind, reason)),
@@ -188,7 +169,9 @@ impl Shared {
     }
 
     /// Waits until there may be something to do; false when the tree closes.
-    fn next(&self) -> bool {
+    ///
+    /// With `poll`, time alone may make a merge possible, so the wait has a limit.
+    fn next(&self, poll: bool) -> bool {
         let mut state = self.state.lock();
         loop {
             if state.closing {
@@ -199,7 +182,14 @@ impl Shared {
                 return true;
             }
             self.progress.notify_all();
-            self.work.wait(&mut state);
+            if poll {
+                let waited = self
+                    .work
+                    .wait_for(&mut state, limits::LSM_MERGE_POLL_INTERVAL);
+                state.wanted |= waited.timed_out();
+            } else {
+                self.work.wait(&mut state);
+            }
         }
     }
 }
@@ -213,83 +203,91 @@ fn give_way() {
     let _ = unsafe { libc::nice(limits::LSM_MERGING_NICENESS) };
 }
 
-fn run(
-    shared: &Shared,
-    tree: &AnyTree,
-    reads: &Reads,
-    visible: &SequenceNumberCounter,
-    loads: &Loads,
-    pace: &Pace,
-) {
+fn run(shared: &Shared) {
     give_way();
-    let strategy = Leveled::default()
-        .with_table_target_size(limits::LSM_TABLE_BYTES)
-        .with_l0_threshold(limits::LSM_TABLES_MERGED_AT);
-    let strategy = Arc::new(strategy);
-    let mut given_up: Option<GivenUp> = None;
-    while shared.next() {
-        let mut rewritten = false;
+    let Shared { tree, pace, .. } = shared;
+    let mut schedule = Schedule {
+        out_of_space: None,
+        cleanup_bytes: limits::LSM_CLEANUP_BURST_BYTES as f64,
+        refilled: Instant::now(),
+    };
+    let mut poll = false;
+    while shared.next(poll) {
         loop {
-            let mut known = BTreeSet::new();
-            let changed = guarded(&shared.dir, || {
-                let failed = failed(&shared.dir);
-                let io = |error| EngineError::io(&shared.dir, error);
-                let renew = || {
-                    reads.renew(tree);
-                    // The lists before the newest hold the files that were merged or released.
-                    let mut lists = tree.get_version_history_lock();
-                    lists
-                        .maintenance(&tree.tree_config().path, visible.get())
-                        .map_err(&failed)
-                };
-                // What was released may be the room that a merge needs.
-                renew()?;
-                if let Some(merge) = &mut given_up
-                    && !merge.is_over(tree, loads, pace.room()).map_err(io)?
-                {
-                    return Ok(false);
-                }
-                given_up = None;
-                known = tables(&shared.dir).map_err(io)?;
-                let before = tree.current_version().id();
-                tree.compact(strategy.clone(), visible.get())
-                    .map_err(&failed)?;
-                let rests = tree.current_version().id() == before;
-                if rests && !rewritten && garbage::is_due(tree, &shared.dir) {
-                    rewritten = true;
-                    tracing::debug!(
-                        bytes = tree.disk_space(),
-                        "rewriting the state without what is deleted"
-                    );
-                    tree.major_compact(limits::LSM_TABLE_BYTES, visible.get())
-                        .map_err(&failed)?;
-                }
-                renew()?;
-                Ok(tree.current_version().id() != before)
-            });
+            let removing = tree.removing.lock();
+            let worked = guarded(&tree.dir, || schedule.merge_once(tree, pace));
+            MutexGuard::unlock_fair(removing);
             if pace.is_stopped() {
                 return;
             }
-            if changed.is_err() && pace.gave_up() {
-                tracing::warn!(
-                    path = %shared.dir.display(),
-                    "no room on the disk to merge the tables of the state; it is tried again later"
-                );
-                given_up = Some(GivenUp::new(known));
-                continue;
-            }
             let mut state = shared.state.lock();
             shared.progress.notify_all();
-            match changed {
+            match worked {
                 Ok(true) => {}
-                // Asked again for what came in meanwhile.
                 Ok(false) => break,
                 Err(error) => {
-                    tracing::error!(path = %shared.dir.display(), %error, "compaction failed");
+                    tracing::error!(path = %tree.dir.display(), %error, "compaction failed");
                     state.failure = Some(error.into());
                     return;
                 }
             }
         }
+        poll = schedule.out_of_space.is_some() || tree.levels().tombstones() > 0;
+    }
+}
+
+/// Decides which kinds of merge may run now.
+struct Schedule {
+    /// When a merge last ran out of space, and the room for merges after it.
+    out_of_space: Option<(Instant, u64)>,
+    /// A token bucket for [`plan::by_tombstone_count`]. It bounds the extra writes of those merges.
+    cleanup_bytes: f64,
+    refilled: Instant,
+}
+
+impl Schedule {
+    /// Runs the next merge. Returns false if nothing more can be done now.
+    fn merge_once(&mut self, tree: &Tree, pace: &Pace) -> Result<bool, EngineError> {
+        let room = &tree.room;
+        self.out_of_space.take_if(|(at, bytes)| {
+            at.elapsed() >= limits::LSM_MERGED_AGAIN_AFTER
+                || room.bytes() > bytes.saturating_add(room.table_bytes)
+        });
+        let elapsed = std::mem::replace(&mut self.refilled, Instant::now()).elapsed();
+        self.cleanup_bytes += elapsed.as_secs_f64() * limits::LSM_CLEANUP_BYTES_PER_SECOND as f64;
+        self.cleanup_bytes = self
+            .cleanup_bytes
+            .min(limits::LSM_CLEANUP_BURST_BYTES as f64);
+
+        let levels = tree.levels();
+        let only_gather = self.out_of_space.is_some() || levels.unmerged.len() > u8::MAX.into();
+        let mut job = if only_gather {
+            plan::gather(&levels, room)
+        } else {
+            plan::by_size(&levels, room)
+                .map_err(failed(&tree.dir))?
+                .or_else(|| plan::by_tombstone_share(&levels, room))
+        };
+        let is_cleanup = job.is_none() && !only_gather && self.cleanup_bytes > 0.0;
+        if is_cleanup {
+            job = plan::by_tombstone_count(&levels, room);
+        }
+        // It would keep the files that the steps of the merge free.
+        drop(levels);
+        let Some(job) = job else { return Ok(false) };
+        match merge::run(tree, pace, job) {
+            Ok(written) if is_cleanup => self.cleanup_bytes -= written as f64,
+            Ok(_) => {}
+            Err(error) if Cause::from(&error) != Cause::NoSpace => return Err(error),
+            Err(_) if only_gather => return Ok(false),
+            Err(_) => {
+                tracing::warn!(
+                    path = %tree.dir.display(),
+                    "no room on the disk to merge the tables of the state; it is tried again later"
+                );
+                self.out_of_space = Some((Instant::now(), room.bytes()));
+            }
+        }
+        Ok(true)
     }
 }

@@ -9,18 +9,17 @@
 //! and the index of one table.
 
 use bytes::Bytes;
-use lsm_tree::{AbstractTree as _, AnyIngestion, Slice};
+use lsm_tree::{InternalValue, Slice, ValueType};
 
+use super::LsmEngine;
 use super::long_keys::Gathering;
-use super::merge_room::Loading;
-use super::{LsmEngine, failed};
+use super::output::{Index, Output};
 use crate::storage::engine::{EngineError, Load};
 use crate::storage::guard::guarded;
 
 pub(super) struct TreeLoad<'a> {
     engine: &'a LsmEngine,
-    loading: Loading<'a>,
-    ingestion: AnyIngestion<'a>,
+    output: Output<'a>,
     long_keys: Gathering,
     /// Only looked at where assertions are on.
     last: Bytes,
@@ -29,15 +28,10 @@ pub(super) struct TreeLoad<'a> {
 impl<'a> TreeLoad<'a> {
     /// Waits while too many runs lie unmerged.
     pub(super) fn begin(engine: &'a LsmEngine) -> Result<Self, EngineError> {
-        engine.compactor.wait_for_room(&engine.tree)?;
-        let loading = engine.loads.begin();
-        let ingestion = guarded(&engine.dir, || {
-            engine.tree.ingestion().map_err(failed(&engine.dir))
-        })?;
+        engine.compactor.wait_for_room()?;
         Ok(TreeLoad {
             engine,
-            loading,
-            ingestion,
+            output: Output::new(&engine.tree, Index::Cached),
             long_keys: Gathering::default(),
             last: Bytes::new(),
         })
@@ -45,17 +39,14 @@ impl<'a> TreeLoad<'a> {
 }
 
 /// Writes what [`Gathering`] gives.
-fn put<'a>(
-    engine: &'a LsmEngine,
-    ingestion: &'a mut AnyIngestion<'_>,
-) -> impl FnMut(Bytes, Option<Bytes>) -> Result<(), EngineError> + 'a {
+fn put(output: &mut Output<'_>) -> impl FnMut(Bytes, Option<Bytes>) -> Result<(), EngineError> {
     move |key, value| {
         let key = Slice::from(key);
-        match value {
-            Some(value) => ingestion.write(key, Slice::from(value)),
-            None => ingestion.write_tombstone(key),
-        }
-        .map_err(failed(&engine.dir))
+        // The run gets its sequence number when it is added to the tree.
+        output.write(match value {
+            Some(value) => InternalValue::from_components(key, value, 0, ValueType::Value),
+            None => InternalValue::new_tombstone(key, 0),
+        })
     }
 }
 
@@ -70,33 +61,28 @@ impl Load for TreeLoad<'_> {
         }
         let Self {
             engine,
-            ingestion,
+            output,
             long_keys,
             ..
         } = self;
         guarded(&engine.dir, || {
             let read = |bucket: &[u8]| engine.get_short(bucket);
-            long_keys.push((key, value), &engine.dir, read, put(engine, ingestion))
+            long_keys.push((key, value), &engine.dir, read, put(output))
         })
     }
 
     fn finish(self: Box<Self>) -> Result<(), EngineError> {
         let Self {
             engine,
-            loading,
-            mut ingestion,
+            mut output,
             mut long_keys,
             ..
         } = *self;
         guarded(&engine.dir, || {
-            long_keys.end(put(engine, &mut ingestion))?;
-            ingestion.finish().map_err(failed(&engine.dir))?;
-            engine.reads.renew(&engine.tree);
-            Ok(())
+            long_keys.end(put(&mut output))?;
+            engine.tree.add_run(output)
         })?;
-        // The compaction, which is woken, may wait for this.
-        drop(loading);
-        engine.compactor.batch(engine.tree.l0_run_count());
+        engine.compactor.batch();
         Ok(())
     }
 }

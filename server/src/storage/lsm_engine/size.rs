@@ -13,15 +13,15 @@
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use lsm_tree::{AbstractTree as _, AnyTree, InternalValue, Slice, Table};
+use lsm_tree::{InternalValue, Slice, Table};
 
+use super::levels::{Levels, in_file};
 use crate::limits;
 
-pub(super) fn of_range(tree: &AnyTree, start: &[u8], end: &[u8]) -> lsm_tree::Result<u64> {
-    let tables = tree.current_version();
-    tables
-        .iter_tables()
-        .map(|table| of_range_in(table, start, end))
+pub(super) fn of_range(levels: &Levels, start: &[u8], end: &[u8]) -> lsm_tree::Result<u64> {
+    levels
+        .tables()
+        .map(|table| of_range_in(table, start, end).map_err(|error| in_file(&table.path, error)))
         .sum()
 }
 

@@ -7,15 +7,15 @@ use proptest::prelude::*;
 use super::*;
 use crate::storage::cause::Cause;
 
-fn open(dir: &Path) -> Result<LsmEngine, EngineError> {
+pub(super) fn open(dir: &Path) -> Result<LsmEngine, EngineError> {
     LsmEngine::open(dir, &Lsm::new(8 << 20, 32))
 }
 
-fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> (Bytes, Option<Bytes>) {
+pub(super) fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> (Bytes, Option<Bytes>) {
     (Bytes::from(key.into()), Some(Bytes::from(value.into())))
 }
 
-fn delete(key: impl Into<Vec<u8>>) -> (Bytes, Option<Bytes>) {
+pub(super) fn delete(key: impl Into<Vec<u8>>) -> (Bytes, Option<Bytes>) {
     (Bytes::from(key.into()), None)
 }
 
@@ -124,35 +124,6 @@ fn what_was_overwritten_gives_its_space_back() {
 }
 
 #[test]
-fn a_merge_that_does_not_fit_is_given_up_and_leaves_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path()).unwrap();
-    engine.compactor.room().leave(u64::MAX);
-    let batch = |round: u8| {
-        // More than a merge takes before it looks at the room.
-        let records = 0..limits::LSM_MERGED_BETWEEN_RESTS as u32 + 100;
-        let records = records.map(|n| put(n.to_be_bytes(), vec![round; 100]));
-        engine.apply_batch(records.collect()).unwrap();
-        engine.compactor.wait_for_rest();
-    };
-    // So many that a batch would wait, if there were a merge to wait for.
-    let rounds = limits::LSM_RUNS_MAX as u8 + 3;
-    (0..rounds).for_each(batch);
-    engine.sync().unwrap();
-    // The first is moved to the last level, which writes nothing.
-    let unmerged = usize::from(rounds) - 1;
-    assert_eq!(engine.tree.l0_run_count(), unmerged);
-    let files = merge_room::tables(dir.path()).unwrap();
-    assert_eq!(files.len(), usize::from(rounds), "{files:?}");
-
-    engine.compactor.room().leave(0);
-    batch(rounds);
-    assert!(engine.tree.l0_run_count() < unmerged);
-    let found = engine.get(&7u32.to_be_bytes()).unwrap().unwrap();
-    assert_eq!(found, vec![rounds; 100]);
-}
-
-#[test]
 fn a_full_disk_is_no_damage_whoever_reports_it() {
     let told = |kind| {
         let error = io::Error::new(kind, "a temporary file");
@@ -178,7 +149,7 @@ fn what_was_deleted_gives_its_space_back() {
     let batch = gone.map(|n| delete(n.to_be_bytes()));
     engine.apply_batch(batch.collect()).unwrap();
     engine.compactor.wait_for_rest();
-    assert_eq!(engine.tree.tombstone_count(), 0);
+    assert_eq!(engine.tree.levels().tombstones(), 0);
     let after = engine.disk_bytes().unwrap();
     assert!(after < before / 2, "{before} bytes before, {after} after");
     for n in all {
@@ -323,52 +294,22 @@ fn readers_wait_for_no_writer() {
     engine
         .apply_batch(vec![put("a", "1"), put("b", "1")])
         .unwrap();
-    // No compaction exchanges the list before the batch does.
-    engine.compactor.wait_for_rest();
-    // What opens a pipe to write to it waits until somebody reads: the next list goes into this one.
-    let next = engine.tree.current_version().id() + 1;
-    let pipe = dir.path().join(format!("v{next}"));
-    let name = std::ffi::CString::new(pipe.to_str().unwrap()).unwrap();
-    // SAFETY: `name` is a string of C that outlives the call.
-    assert_eq!(unsafe { libc::mkfifo(name.as_ptr(), 0o600) }, 0);
     let engine = &engine;
     std::thread::scope(|scope| {
-        let writing = scope.spawn(|| engine.apply_batch(vec![put("a", "2")]));
-        let seen = read_while_the_tree_is_locked(scope, engine);
-        // Before anything is asserted: the pipe holds up the end of the test too. Opened for both, it lets
-        // the writer go on.
-        let _both = File::options().read(true).write(true).open(&pipe).unwrap();
-        // A pipe cannot be synced.
-        assert!(writing.join().unwrap().is_err());
-        assert_eq!(seen, Ok((Some("1".into()), 2)));
+        // This runs under the lock that a writer holds while it syncs the list.
+        let stalled = |_: &mut _| {
+            let (read, seen) = mpsc::channel();
+            scope.spawn(move || {
+                let scanned = engine.scan(b"a", b"z").map(Result::unwrap).count();
+                read.send((engine.get(b"a").unwrap(), scanned))
+            });
+            assert_eq!(
+                seen.recv_timeout(Duration::from_secs(10)),
+                Ok((Some("1".into()), 2))
+            );
+        };
+        engine.tree.commit(stalled).unwrap();
     });
-}
-
-/// What is read of `a`, and how many records there are, while a read of the tree itself would wait.
-fn read_while_the_tree_is_locked<'scope>(
-    scope: &'scope std::thread::Scope<'scope, '_>,
-    engine: &'scope LsmEngine,
-) -> Result<(Option<Bytes>, usize), &'static str> {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while Instant::now() < deadline {
-        let (probed, locked) = mpsc::channel();
-        scope.spawn(move || probed.send(engine.tree.current_version().id()));
-        if locked.recv_timeout(Duration::from_millis(100)).is_ok() {
-            continue;
-        }
-        let (read, seen) = mpsc::channel();
-        scope.spawn(move || {
-            let scanned = engine.scan(b"a", b"z").map(Result::unwrap).count();
-            read.send((engine.get(b"a").unwrap(), scanned))
-        });
-        let seen = seen.recv_timeout(Duration::from_secs(10));
-        let seen = seen.map_err(|_| "the read waits")?;
-        // Else the probe had only been slow.
-        if locked.try_recv() == Err(mpsc::TryRecvError::Empty) {
-            return Ok(seen);
-        }
-    }
-    Err("the tree was never locked")
 }
 
 /// The files of a range that nobody uses any more go, though nothing is written after it.
@@ -439,7 +380,8 @@ fn a_load_is_there_when_it_is_finished_and_batches_go_in_beside_it() {
     };
     assert_eq!([1, 2, 3].map(|group| count(&engine, group)), [6, 0, 0]);
     load.finish().unwrap();
-    drop(given_up);
+    // As in a crash, its files stay behind.
+    std::mem::forget(given_up);
     assert_eq!([1, 2, 3].map(|group| count(&engine, group)), [6, 30_000, 0]);
     engine.compactor.wait_for_rest();
     drop(engine);

@@ -216,13 +216,15 @@ fn a_locked_database_is_not_a_damaged_one() {
 #[test]
 fn a_clock_before_1970_is_refused_and_is_no_damage() {
     let dir = tempfile::tempdir().unwrap();
-    let epoch = SystemTime::UNIX_EPOCH;
-    let refused = check_clock(dir.path(), epoch - Duration::from_secs(7)).unwrap_err();
+    let epoch = std::time::SystemTime::UNIX_EPOCH;
+    clock::FAKE.set(Some(epoch - Duration::from_secs(7)));
+    let refused = Sled::default().open(dir.path()).err().unwrap();
     assert!(!refused.is_damage(), "{refused}");
     let text = refused.to_string();
     assert!(
         text.contains("7 s before 1970") && text.contains("set the clock"),
         "{text}"
     );
-    check_clock(dir.path(), epoch).unwrap();
+    clock::FAKE.set(Some(epoch));
+    Sled::default().open(dir.path()).unwrap();
 }

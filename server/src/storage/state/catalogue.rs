@@ -2,17 +2,23 @@
 //! database itself, so that it changes with the data, in one batch.
 //!
 //! ```text
+//!   no group, 0x00, no group                           ─▶ format u32 be        1 if the record is missing
 //!   no group, 0x01, group u64 be                       ─▶ generation u32 be    in use
 //!   no group, 0x02, group u64 be, generation u32 be    ─▶ nothing              garbage, or being loaded
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use bytes::{Buf as _, Bytes};
 
 use super::generation::{FIRST, Prefix};
 use crate::storage::engine::{Engine, EngineError};
 
+/// The format of the records in the database. Raise it when an older program would misread them.
+pub(super) const FORMAT: u32 = 1;
+
+const FORMAT_KIND: u8 = 0;
 const CURRENT: u8 = 1;
 const GARBAGE: u8 = 2;
 
@@ -21,6 +27,35 @@ type Record = (Bytes, Option<Bytes>);
 fn key(kind: u8, group: u64, rest: &[u8]) -> Bytes {
     let tail = [&[kind], &group.to_be_bytes()[..], rest].concat();
     Prefix::new(0, 0).key(&tail).into()
+}
+
+/// The record that states the format of the database.
+pub(super) fn format(number: u32) -> Record {
+    (
+        key(FORMAT_KIND, 0, &[]),
+        Some(Bytes::copy_from_slice(&number.to_be_bytes())),
+    )
+}
+
+/// The format of the database in `dir`. Fails if it is newer than this program.
+pub(super) fn read_format(dir: &Path, engine: &dyn Engine) -> Result<u32, EngineError> {
+    let Some(mut value) = engine.get(&key(FORMAT_KIND, 0, &[]))? else {
+        return Ok(1);
+    };
+    let path = dir.to_path_buf();
+    match value.try_get_u32() {
+        Ok(found) if found <= FORMAT => Ok(found),
+        Ok(found) => Err(EngineError::NewerFormat {
+            path,
+            what: "catalogue",
+            found,
+            supported: FORMAT,
+        }),
+        Err(_) => Err(EngineError::Corrupt {
+            path,
+            reason: "the format of the catalogue does not decode".into(),
+        }),
+    }
 }
 
 /// The record that says which generation of a group is in use.
@@ -75,6 +110,7 @@ impl Catalogue {
         let kind = key.try_get_u8().ok()?;
         let group = key.try_get_u64().ok()?;
         match kind {
+            FORMAT_KIND => {}
             CURRENT => {
                 self.current.insert(group, value.try_get_u32().ok()?);
             }

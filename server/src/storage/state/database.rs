@@ -13,6 +13,7 @@
 //! the catalogue.
 
 use std::collections::{HashMap, VecDeque};
+use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,13 +25,14 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
 use super::catalogue::{self, Catalogue};
-use super::directory::{Directory, Found, MovedAside, mark_damaged};
+use super::directory::{CURRENT, Directory, Found, MovedAside, at, mark_damaged};
 use super::generation::{FIRST, Generation, Prefix};
 use super::group::{self, Frozen};
 use super::health::Health;
 use super::sweeper::{self, Garbage};
 use super::{MARK_KEY, Mark, StateError, StateOptions, StateStore, flusher};
 use crate::storage::engine::{Batch, Engine, EngineError};
+use crate::storage::file_id;
 use crate::storage::guard::panic_message;
 
 /// Tables that wait for the flusher, or will.
@@ -132,6 +134,8 @@ pub(super) struct Inner {
     pub(super) shared: Arc<Shared>,
     flusher: Option<JoinHandle<()>>,
     sweeper: Option<JoinHandle<()>>,
+    /// The file that names the database. It stays open so that a replaced directory is noticed.
+    current: File,
     /// Groups that are open.
     groups: Mutex<HashMap<u64, Weak<group::Shared>>>,
 }
@@ -177,6 +181,9 @@ impl Database {
             }
             catalogue => catalogue?,
         };
+        if catalogue::read_format(dir, &*engine)? < catalogue::FORMAT {
+            engine.apply_batch(vec![catalogue::format(catalogue::FORMAT)])?;
+        }
         // What a killed process left in the system's cache is read back as if it were durable.
         engine.sync()?;
 
@@ -205,6 +212,7 @@ impl Database {
         };
         // Built before the second thread, so that the first ends when that fails.
         let mut inner = Inner {
+            current: File::open(dir.join(CURRENT)).map_err(at(dir))?,
             flusher: Some(thread(spawn("state-flush", shared.clone(), flusher::run))?),
             shared: shared.clone(),
             sweeper: None,
@@ -288,6 +296,15 @@ impl Database {
     pub fn flush_soon(&self) {
         self.inner.shared.queue.lock().pressed = true;
         self.inner.shared.work.notify_one();
+    }
+
+    /// A file of the database that was deleted or replaced since it was opened. Blocks on I/O.
+    pub fn lost_file(&self) -> Option<PathBuf> {
+        let Inner {
+            shared, current, ..
+        } = &*self.inner;
+        let lost = Some(shared.dir.join(CURRENT)).filter(|path| file_id::is_lost(current, path));
+        lost.or_else(|| shared.engine.lost_file())
     }
 
     /// Has the next opening move the database aside: a read met damage. Blocks on I/O.

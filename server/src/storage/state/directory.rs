@@ -18,10 +18,10 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use super::{StateError, import};
+use super::{StateError, catalogue, import};
 use crate::storage::engine::{Engine, OpenEngine};
 
-const CURRENT: &str = "CURRENT";
+pub(super) const CURRENT: &str = "CURRENT";
 const CURRENT_NEW: &str = "CURRENT.new";
 const DAMAGED: &str = "DAMAGED";
 const BUILDING: &str = "building";
@@ -78,10 +78,7 @@ impl Directory {
         fs::create_dir_all(dir).map_err(at(dir))?;
         let existing = Self::clean(dir)?;
         let found = Self::find_current(dir, &existing)?;
-        let newest = match &found {
-            Present::Current { number, .. } => *number,
-            _ => existing.last().copied().unwrap_or(0),
-        };
+        let newest = existing.last().copied().unwrap_or(0);
         let mut directory = Directory {
             dir: dir.to_path_buf(),
             next: newest + 1,
@@ -97,12 +94,15 @@ impl Directory {
             Present::Current { number, engine } => {
                 // What a killed process renamed may not be durable yet.
                 sync_dir(dir)?;
-                import::remove_older_layout(dir)?;
-                for &old in existing.iter().filter(|&&old| old != number) {
-                    remove_dir(&directory.path(old))?;
-                }
                 match directory.open_current(number, &engine, opener) {
-                    Ok(engine) => return Ok(Found::whole(directory, engine)),
+                    Ok(engine) => {
+                        // Other copies are deleted only after the current one has opened.
+                        import::remove_older_layout(dir)?;
+                        for &old in existing.iter().filter(|&&old| old != number) {
+                            remove_dir(&directory.path(old))?;
+                        }
+                        return Ok(Found::whole(directory, engine));
+                    }
                     Err(StateError::Engine(error)) if error.is_damage() => error.to_string(),
                     Err(error) => return Err(error),
                 }
@@ -124,15 +124,20 @@ impl Directory {
         opener: &dyn OpenEngine,
     ) -> Result<Box<dyn Engine>, StateError> {
         let path = self.path(number);
+        let open = |opener: &dyn OpenEngine| -> Result<_, StateError> {
+            let engine = opener.open(&path)?;
+            catalogue::read_format(&path, &*engine)?;
+            Ok(engine)
+        };
         if engine == opener.name() {
-            return Ok(opener.open(&path)?);
+            return open(opener);
         }
         let old = import::opener(engine).ok_or_else(|| StateError::UnknownEngine {
-            path: self.dir.clone(),
+            path: self.dir.join(CURRENT),
             engine: engine.to_owned(),
         })?;
+        let source = open(&*old)?;
         let new = self.begin(opener)?;
-        let source = old.open(&path)?;
         import::copy(&*source, &*new.engine, &[])?;
         drop(source);
         let engine = self.commit(new)?;

@@ -19,7 +19,7 @@ use super::directory::{at, remove_dir, sync_dir};
 use super::generation::{self, Prefix};
 use super::{StateError, catalogue};
 use crate::limits;
-use crate::storage::engine::{Batch, Engine, OpenEngine};
+use crate::storage::engine::{Batch, Engine, EngineError, OpenEngine};
 use crate::storage::lsm_engine::Lsm;
 use crate::storage::sled_engine::Sled;
 
@@ -82,8 +82,7 @@ pub(super) fn older_layout(dir: &Path, target: &dyn Engine) -> Result<(), StateE
     for (group, path, current) in groups_of_older_layout(dir)? {
         tracing::info!(path = %path.display(), "copying a state of the older layout");
         let prefix = Prefix::new(group, generation::FIRST);
-        let copied = Sled::default()
-            .open(&path.join(current))
+        let copied = open_existing(&path.join(current))
             .map_err(StateError::from)
             .and_then(|source| copy(&*source, target, prefix.as_bytes()));
         match copied {
@@ -102,6 +101,21 @@ pub(super) fn older_layout(dir: &Path, target: &dyn Engine) -> Result<(), StateE
         }
     }
     Ok(())
+}
+
+/// Opens a sled database. sled would create a missing one, and that empty copy would replace the real data.
+fn open_existing(dir: &Path) -> Result<Box<dyn Engine>, EngineError> {
+    let path = dir.join("db");
+    if !path
+        .try_exists()
+        .map_err(|error| EngineError::io(&path, error))?
+    {
+        return Err(EngineError::Corrupt {
+            path,
+            reason: "the file is missing, but CURRENT names it".into(),
+        });
+    }
+    Sled::default().open(dir)
 }
 
 /// Removes what [`older_layout`] has copied, or what a crash has left of that, now that the copy counts.

@@ -38,10 +38,10 @@ pub(in crate::storage::log) struct BatchHeader {
     body_crc: u32,
 }
 
-/// Reads the header of a segment file: whose it is, and how long it was made.
+/// Reads the header of a segment file: whose it is, how long it was made, and which segment it follows.
 pub(in crate::storage::log) fn decode_segment_header(
     bytes: &[u8],
-) -> Result<(Place, u64), Invalid> {
+) -> Result<(Place, u64, u64), Invalid> {
     let Some(header) = bytes.get(..SEGMENT_HEADER_BYTES) else {
         return invalid(
             "a segment header of 64 bytes",
@@ -64,6 +64,7 @@ pub(in crate::storage::log) fn decode_segment_header(
             segment: u64_at(header, 24),
         },
         u64_at(header, 32),
+        u64_at(header, 40),
     ))
 }
 

@@ -189,6 +189,23 @@ fn an_idle_log_attests_its_last_batch() {
 }
 
 #[test]
+fn a_missing_last_segment_is_named() {
+    let files = FaultFiles::memory(1);
+    let (log, _) = open(&files);
+    fill(&log);
+    // Waits until the next segment is prepared.
+    log.shared.spares.take(0).unwrap();
+    log.close();
+    let mut damaged = image(&files);
+    damaged.remove(damaged.len() - 2);
+    let error = reopen(&damaged).map(|_| ()).unwrap_err().to_string();
+    assert!(
+        error.contains(&format!("{:020}.log at", damaged.len())),
+        "{error}"
+    );
+}
+
+#[test]
 fn a_missing_or_short_segment_is_an_error() {
     let files = FaultFiles::memory(1);
     let (log, _) = open(&files);

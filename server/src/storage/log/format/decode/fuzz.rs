@@ -47,7 +47,7 @@ fn batch() -> BatchBuffer {
 }
 
 fn segment() -> Vec<u8> {
-    let mut segment = super::super::segment_header(PLACE, 1 << 20).to_vec();
+    let mut segment = super::super::segment_header(PLACE, 1 << 20, 0).to_vec();
     segment.extend_from_slice(batch().seal(6, 5));
     segment
 }

@@ -1,0 +1,30 @@
+//! Both engines panic if the system clock is before 1970. This check names the clock instead, so that
+//! the failure is not taken for a damaged disk.
+
+use std::io;
+use std::path::Path;
+use std::time::SystemTime;
+
+use super::engine::EngineError;
+
+#[cfg(test)]
+thread_local! {
+    /// Replaces the system clock for the thread of a test.
+    pub(super) static FAKE: std::cell::Cell<Option<SystemTime>> = const { std::cell::Cell::new(None) };
+}
+
+/// Fails if the engine in `dir` cannot work with the current time.
+pub(super) fn check(dir: &Path) -> Result<(), EngineError> {
+    let now = SystemTime::now();
+    #[cfg(test)]
+    let now = FAKE.get().unwrap_or(now);
+    let Err(before) = now.duration_since(SystemTime::UNIX_EPOCH) else {
+        return Ok(());
+    };
+    let why = format!(
+        "the system clock is {} s before 1970-01-01, which the storage engine does not support; \
+         set the clock and start the node again. The data is intact",
+        before.duration().as_secs()
+    );
+    Err(EngineError::io(dir, io::Error::other(why)))
+}

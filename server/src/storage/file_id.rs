@@ -1,0 +1,16 @@
+//! Detects that an open file was deleted or replaced. Writes to such a file succeed, but are lost at a restart.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+/// Whether `path` no longer leads to `file`. A temporary error of the system does not count as a loss.
+pub fn is_lost(file: &File, path: &Path) -> bool {
+    match fs::metadata(path) {
+        Ok(named) => file
+            .metadata()
+            .is_ok_and(|open| (open.dev(), open.ino()) != (named.dev(), named.ino())),
+        Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+    }
+}

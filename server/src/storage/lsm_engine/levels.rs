@@ -1,0 +1,196 @@
+//! The tables of a tree at one moment, and how records are read from them.
+//!
+//! ```text
+//!   level 0      run, run, run ...     one run for each batch, newest first
+//!   level 1..6   one run each          filled from the bottom; each about ten times the one above
+//! ```
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Bound;
+use std::path::Path;
+use std::sync::Arc;
+
+use lsm_tree::merge::Merger;
+use lsm_tree::table::filter::standard_bloom::Builder;
+use lsm_tree::{InternalValue, SeqNo, Slice, Table};
+
+use super::list::{Entry, LEVELS, List};
+
+/// The deepest level.
+pub(super) const BOTTOM: usize = LEVELS - 1;
+
+/// Tables in key order whose key ranges do not overlap.
+pub(super) type Run = Arc<[Table]>;
+pub(super) type Bounds = (Bound<Slice>, Bound<Slice>);
+/// A value or a tombstone, as read from a table.
+pub(super) type Record = lsm_tree::Result<InternalValue>;
+
+/// All tables of a tree.
+///
+/// - The first of [`Levels::runs`] that holds a key holds its newest record.
+/// - No later run holds that key with a higher sequence number. It may hold a copy of the same record.
+#[derive(Clone, Default)]
+pub(super) struct Levels {
+    /// Level 0, newest first. No run is empty.
+    pub(super) unmerged: Vec<Run>,
+    /// The other levels, by their number. Index 0 stays empty.
+    pub(super) merged: [Run; LEVELS],
+}
+
+impl Levels {
+    /// All runs, newest first.
+    pub(super) fn runs(&self) -> impl Iterator<Item = &Run> {
+        self.unmerged
+            .iter()
+            .chain(self.merged.iter().filter(|run| !run.is_empty()))
+    }
+
+    pub(super) fn tables(&self) -> impl Iterator<Item = &Table> {
+        self.runs().flat_map(|run| run.iter())
+    }
+
+    pub(super) fn tombstones(&self) -> u64 {
+        self.tables().map(Table::tombstone_count).sum()
+    }
+
+    pub(super) fn remove<'a>(&mut self, tables: impl IntoIterator<Item = &'a Table>) {
+        let ids: BTreeSet<u64> = tables.into_iter().map(Table::id).collect();
+        for run in self.unmerged.iter_mut().chain(&mut self.merged) {
+            *run = run
+                .iter()
+                .filter(|table| !ids.contains(&table.id()))
+                .cloned()
+                .collect();
+        }
+        self.unmerged.retain(|run| !run.is_empty());
+    }
+
+    /// Adds tables to a level below level 0.
+    pub(super) fn insert(&mut self, level: usize, tables: &[Table]) {
+        let mut run = [&self.merged[level], tables].concat();
+        run.sort_by(|a, b| first_key(a).cmp(first_key(b)));
+        assert!(
+            run.is_sorted_by(|a, b| last_key(a) < first_key(b)),
+            "tables of level {level} overlap"
+        );
+        self.merged[level] = run.into();
+    }
+
+    pub(super) fn to_list(&self) -> List {
+        let entry = |table: &Table| Entry {
+            id: table.id(),
+            checksum: table.checksum().into_u128(),
+            sequence: table.global_seqno(),
+        };
+        let level = |runs: &[Run]| {
+            let runs = runs.iter().filter(|run| !run.is_empty());
+            runs.map(|run| run.iter().map(entry).collect()).collect()
+        };
+        std::iter::once(&self.unmerged[..])
+            .chain(self.merged[1..].chunks(1))
+            .map(level)
+            .collect()
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> lsm_tree::Result<Option<Slice>> {
+        let hash = Builder::get_hash(key);
+        for table in self.runs().filter_map(|run| covering(run, key)) {
+            let found = table.get(key, SeqNo::MAX, hash);
+            if let Some(record) = found.map_err(|error| in_file(&table.path, error))? {
+                return Ok((!record.is_tombstone()).then_some(record.value));
+            }
+        }
+        Ok(None)
+    }
+}
+
+pub(super) fn first_key(table: &Table) -> &[u8] {
+    table.metadata.key_range.min()
+}
+
+pub(super) fn last_key(table: &Table) -> &[u8] {
+    table.metadata.key_range.max()
+}
+
+pub(super) fn bytes(tables: &[Table]) -> u64 {
+    tables.iter().map(|table| table.metadata.file_size).sum()
+}
+
+/// The table of a run whose key range contains `key`.
+pub(super) fn covering<'a>(run: &'a [Table], key: &[u8]) -> Option<&'a Table> {
+    let table = run.get(run.partition_point(|table| last_key(table) < key));
+    table.filter(|table| first_key(table) <= key)
+}
+
+/// The tables of a run whose key ranges overlap `first..=last`.
+pub(super) fn overlapping<'a>(run: &'a [Table], first: &[u8], last: &[u8]) -> &'a [Table] {
+    let rest = &run[run.partition_point(|table| last_key(table) < first)..];
+    &rest[..rest.partition_point(|table| first_key(table) <= last)]
+}
+
+/// Reads a range of a run through the block cache.
+pub(super) fn read_range(
+    run: &Run,
+    bounds: &Bounds,
+) -> impl Iterator<Item = Record> + Send + use<> {
+    let start = match &bounds.0 {
+        Bound::Included(key) | Bound::Excluded(key) => {
+            run.partition_point(|table| last_key(table) < &key[..])
+        }
+        Bound::Unbounded => 0,
+    };
+    let end = match &bounds.1 {
+        Bound::Included(key) | Bound::Excluded(key) => {
+            run.partition_point(|table| first_key(table) <= &key[..])
+        }
+        Bound::Unbounded => run.len(),
+    };
+    let (run, bounds) = (run.clone(), bounds.clone());
+    (start..end).flat_map(move |at| {
+        // The reader keeps its table, so a merge cannot delete the file under it.
+        let table = run[at].clone();
+        let records = Box::new(table.range(bounds.clone()));
+        records.map(move |record| record.map_err(|error| in_file(&table.path, error)))
+    })
+}
+
+/// Reads a whole table past the block cache. It opens a file of its own.
+pub(super) fn read_table(table: &Table) -> impl Iterator<Item = Record> + use<> {
+    let (records, failure) = match table.scan() {
+        Ok(records) => (Some(records), None),
+        Err(error) => (None, Some(Err(error))),
+    };
+    let path = table.path.clone();
+    let records = records.into_iter().flatten().chain(failure);
+    records.map(move |record| record.map_err(|error| in_file(&path, error)))
+}
+
+/// The newest record of each key of the sources, in key order. Ends after the first error.
+pub(super) fn newest<I: Iterator<Item = Record>>(sources: Vec<I>) -> impl Iterator<Item = Record> {
+    let mut merged = Some(Merger::new(sources));
+    let mut previous: Option<Slice> = None;
+    std::iter::from_fn(move || {
+        loop {
+            let record = merged.as_mut()?.next()?;
+            match &record {
+                Ok(older) if previous.as_ref() == Some(&older.key.user_key) => continue,
+                Ok(record) => previous = Some(record.key.user_key.clone()),
+                Err(_) => merged = None,
+            }
+            return Some(record);
+        }
+    })
+}
+
+/// Adds the file's name to an error that reports damage. Other errors keep their system code.
+pub(super) fn in_file(path: &Path, error: lsm_tree::Error) -> lsm_tree::Error {
+    match error {
+        lsm_tree::Error::Io(source) if !super::reports_damage(&source) => source.into(),
+        error => io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("{}: {error:?}", path.display()),
+        )
+        .into(),
+    }
+}
