@@ -19,6 +19,9 @@
 //! The same holds for a node whose log is not the one that its identity knows, and for an old copy
 //! of the whole directory: see [`log_owner`], [`session`] and [`peers`] for how each is noticed.
 
+mod checksum;
+#[cfg(test)]
+mod file_tests;
 mod files;
 #[cfg(test)]
 mod fuzz;
@@ -46,7 +49,10 @@ pub use self::{
     peers::{Contradiction, Memory, Recorded},
     session::{Session, Sessions},
 };
-use crate::raft::{NodeId, Promises};
+use crate::{
+    raft::{NodeId, Promises},
+    storage::file_id,
+};
 
 const LOCK: &str = "LOCK";
 const LOG: &str = "log";
@@ -66,7 +72,7 @@ pub struct DataDir {
     identity: Mutex<Identity>,
     peers: Mutex<BTreeMap<NodeId, peers::Record>>,
     promises: Arc<Promises>,
-    _lock: File,
+    lock: File,
 }
 
 impl DataDir {
@@ -81,6 +87,7 @@ impl DataDir {
             let path = path.to_path_buf();
             move |source| IdentityError::Io { path, source }
         };
+        check_for_etcd(path)?;
         fs::create_dir_all(path).map_err(io(path))?;
         let lock_path = path.join(LOCK);
         let lock = File::options()
@@ -98,7 +105,7 @@ impl DataDir {
             }
             Err(fs::TryLockError::Error(source)) => return Err(io(&lock_path)(source)),
         }
-        let mut identity = match read_json::<Identity>(&path.join(IDENTITY))? {
+        let mut identity = match read_json::<Identity>(&path.join(IDENTITY), FORMAT)? {
             Some(identity) => identity,
             None if holds_files(&path.join(LOG)) || path.join("state").exists() => {
                 return Err(IdentityError::Orphaned {
@@ -111,12 +118,6 @@ impl DataDir {
                 identity
             }
         };
-        if identity.format > FORMAT {
-            return Err(IdentityError::Format {
-                path: path.join(IDENTITY),
-                found: identity.format,
-            });
-        }
         if identity.node_id != node_id {
             return Err(IdentityError::OtherNode {
                 path: path.to_path_buf(),
@@ -145,7 +146,7 @@ impl DataDir {
             identity: Mutex::new(identity),
             peers: Mutex::new(peers),
             promises: Arc::new(promises),
-            _lock: lock,
+            lock,
         };
         if data.identity().begins_anew {
             data.begin_anew()?;
@@ -156,6 +157,17 @@ impl DataDir {
     /// Where the directory is.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// A file that was deleted or replaced since the session began. Blocks on I/O.
+    pub fn lost_file(&self) -> Option<PathBuf> {
+        let lock = Some(self.path.join(LOCK)).filter(|path| file_id::is_lost(&self.lock, path));
+        let needed = [
+            self.path.join(IDENTITY),
+            self.log_dir().join(log_owner::OWNER),
+        ];
+        let is_missing = |path: &PathBuf| path.try_exists().is_ok_and(|exists| !exists);
+        lock.or_else(|| needed.into_iter().find(is_missing))
     }
 
     /// Who the node is.
@@ -282,6 +294,22 @@ impl DataDir {
     pub fn promises(&self) -> &Arc<Promises> {
         &self.promises
     }
+}
+
+/// Refuses to start an empty store in etcd's data directory, where the operator expects etcd's keys.
+fn check_for_etcd(path: &Path) -> Result<(), IdentityError> {
+    let of_etcd = ["member/snap", "member/wal", "snap/db"];
+    if !of_etcd.iter().any(|name| path.join(name).exists()) {
+        return Ok(());
+    }
+    if !path.join(IDENTITY).exists() {
+        return Err(IdentityError::Etcd { path: path.into() });
+    }
+    tracing::warn!(
+        dir = %path.display(),
+        "the data directory also holds files of etcd; their keys are not served. See docs/migrate-from-etcd.md"
+    );
+    Ok(())
 }
 
 /// Removes a directory, or only empties it: a disk may be mounted there, with a directory of its own.

@@ -55,6 +55,7 @@ mod groups;
 mod joining;
 mod leaving;
 mod lifecycle;
+mod lost_files;
 mod opening;
 mod space;
 mod starting;

@@ -9,7 +9,7 @@ use std::{
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::session::Sessions;
+use super::{checksum, session::Sessions};
 use crate::{raft::NodeId, storage::cause::Cause};
 
 pub(super) const IDENTITY: &str = "identity.json";
@@ -82,12 +82,26 @@ pub enum IdentityError {
         why: String,
     },
     /// The directory was written by a newer version.
-    #[error("{path} has format {found}, this version reads format {FORMAT}; use a newer version")]
+    #[error(
+        "{path} has format {found}, this version reads format {supported}; use a newer version"
+    )]
     Format {
         /// The file.
         path: PathBuf,
         /// Its format.
         found: u32,
+        /// The newest format that this program reads.
+        supported: u32,
+    },
+    /// It holds the data of etcd.
+    #[error(
+        "{path} is a data directory of etcd, and Holdfast cannot read etcd's files; nothing was changed. To \
+         migrate, start Holdfast with an empty node.data_dir and copy the keys from the running etcd with a \
+         client: see docs/migrate-from-etcd.md"
+    )]
+    Etcd {
+        /// The directory.
+        path: PathBuf,
     },
     /// The file system refused.
     #[error("{path}: {source}")]
@@ -155,7 +169,16 @@ impl Identity {
     }
 }
 
-pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, IdentityError> {
+/// Reads and verifies a file whose format is at most `supported`. Returns `None` if it does not exist.
+pub(crate) fn read_json<T: DeserializeOwned>(
+    path: &Path,
+    supported: u32,
+) -> Result<Option<T>, IdentityError> {
+    #[derive(Deserialize)]
+    struct Versioned {
+        format: u32,
+    }
+
     let text = match fs::read(path) {
         Ok(text) => text,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -166,12 +189,23 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, I
             });
         }
     };
-    serde_json::from_slice(&text)
-        .map(Some)
-        .map_err(|e| IdentityError::Damaged {
-            path: path.to_path_buf(),
-            why: e.to_string(),
-        })
+    let path = path.to_path_buf();
+    // The format comes first, because a newer one may have other fields and another checksum.
+    if let Ok(Versioned { format: found }) = serde_json::from_slice(&text)
+        && found > supported
+    {
+        return Err(IdentityError::Format {
+            path,
+            found,
+            supported,
+        });
+    }
+    let why = match serde_json::from_slice(&text) {
+        Ok(value) if checksum::is_valid(&String::from_utf8_lossy(&text)) => return Ok(Some(value)),
+        Ok(_) => "it does not match its checksum".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(IdentityError::Damaged { path, why })
 }
 
 /// Replaces a file so that after a crash either the old or the new one is there, whole.
@@ -184,8 +218,8 @@ pub(crate) fn write_json<T: Serialize>(
     let write = || -> io::Result<()> {
         let temporary = dir.join(format!("{name}.new"));
         let mut file = File::create(&temporary)?;
-        serde_json::to_writer_pretty(&mut file, value)?;
-        file.write_all(b"\n")?;
+        let text = serde_json::to_string_pretty(value)? + "\n";
+        file.write_all(checksum::add(&text).as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, &target)?;
         File::open(dir)?.sync_all()

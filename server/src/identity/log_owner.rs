@@ -12,12 +12,12 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    files::{Identity, IdentityError, read_json, write_json},
+    files::{FORMAT, Identity, IdentityError, read_json, write_json},
     session::Session,
 };
 use crate::raft::NodeId;
 
-const OWNER: &str = "owner.json";
+pub(super) const OWNER: &str = "owner.json";
 
 /// What the file says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ pub(super) struct LogOwner {
 
 impl LogOwner {
     pub(super) fn read(log_dir: &Path) -> Result<Option<Self>, IdentityError> {
-        read_json(&log_dir.join(OWNER))
+        read_json(&log_dir.join(OWNER), FORMAT)
     }
 
     /// On disk before this returns.
@@ -87,6 +87,11 @@ pub(super) fn mismatch(
     if known != stored {
         return Some(format!(
             "{dir} holds another log: its id is {stored:016x}, the one of this node is {known:016x}"
+        ));
+    }
+    if owner.is_none() {
+        return Some(format!(
+            "{dir}/{OWNER} is missing: it was deleted, or the log is an old copy"
         ));
     }
     let current =

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     DataDir,
-    files::{IdentityError, PEERS, read_json, write_json},
+    files::{FORMAT, IdentityError, PEERS, read_json, write_json},
     session::{Session, Sessions},
 };
 use crate::{
@@ -75,7 +75,7 @@ impl From<Stored> for Record {
 }
 
 pub(super) fn read(path: &Path) -> Result<(BTreeMap<NodeId, Record>, Promises), IdentityError> {
-    let stored: BTreeMap<NodeId, Stored> = read_json(path)?.unwrap_or_default();
+    let stored: BTreeMap<NodeId, Stored> = read_json(path, FORMAT)?.unwrap_or_default();
     let promises = Promises::default();
     let records: BTreeMap<NodeId, Record> = stored
         .into_iter()

@@ -31,7 +31,7 @@ use crate::{
     raft::GroupId,
 };
 
-const FILE: &str = "groups.json";
+pub(super) const FILE: &str = "groups.json";
 const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -54,15 +54,7 @@ pub(super) struct Assigned {
 impl Assigned {
     /// Reads the file of a data directory; no file is no group.
     pub(super) fn read(dir: &Path) -> Result<Self, IdentityError> {
-        let path = dir.join(FILE);
-        let stored = read_json::<Stored>(&path)?;
-        let stored = match stored {
-            Some(stored) if stored.format > FORMAT => {
-                return Err(IdentityError::Format {
-                    path,
-                    found: stored.format,
-                });
-            }
+        let stored = match read_json::<Stored>(&dir.join(FILE), FORMAT)? {
             Some(stored) => stored,
             None => Stored {
                 format: FORMAT,
@@ -129,7 +121,7 @@ impl Assigned {
     ) -> Result<(), IdentityError> {
         let (mut groups, mut left) = (self.groups.clone(), self.left.clone());
         change(&mut groups, &mut left);
-        if groups == self.groups && left == self.left {
+        if groups == self.groups && left == self.left && self.dir.join(FILE).exists() {
             return Ok(());
         }
         let stored = Stored {

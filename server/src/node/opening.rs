@@ -8,7 +8,7 @@ use super::{
     assigned::Assigned,
     error::RunError,
     groups::{OpenState, Opened},
-    space,
+    lost_files, space,
 };
 use crate::{
     config::{Config, EngineName},
@@ -81,6 +81,12 @@ impl Inner {
                 )));
             }
         }
+        // Writes the file if it is missing, so that it can be watched.
+        tokio::task::block_in_place(|| assigned.add(&[]))?;
+        lost_files::watch(self).map_err(|source| RunError::Directory {
+            path: data.path().to_path_buf(),
+            source,
+        })?;
         tracing::info!(elapsed = ?began.elapsed(), groups = groups.len(), "state opened");
         Ok(Opened {
             log,
