@@ -21,6 +21,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     without_huge_pages();
+    // New files get mode 600 and directories 700. A mask also covers the files that the engines create.
+    // SAFETY: the call takes a number and changes only the mask of this process.
+    unsafe { libc::umask(0o077) };
     let invocation = match cli::parse(std::env::args_os(), cli::environment()) {
         Ok(invocation) => invocation,
         Err(error) => error.exit(),

@@ -289,6 +289,12 @@ fn three_zones_come_up_survive_a_kill_and_stop() {
     let base = free_base_port();
     let mut dev = Dev::start(dir.path(), base, &["--restart-delay", "500ms"]);
     dev.line("`ready`", |line| line == "ready");
+    for entry in std::fs::read_dir(dir.path()).unwrap().flatten() {
+        let mode = entry
+            .metadata()
+            .map_or(0, |file| std::os::unix::fs::MetadataExt::mode(&file));
+        assert_eq!(mode & 0o077, 0, "other users can reach {entry:?}");
+    }
     let before = cluster(dir.path());
     let zones: Vec<&str> = before.nodes.iter().map(|node| node.zone.as_str()).collect();
     assert_eq!(zones, ["zone-a", "zone-b", "zone-c"]);
