@@ -28,6 +28,7 @@ mod receive;
 mod reconcile;
 mod runtime;
 mod sending;
+mod silent_followers;
 pub mod snapshot;
 mod standing;
 pub mod state_machine;

@@ -97,12 +97,13 @@ pub fn choose_voters(
     };
     let picked = question.strict(&index, &|node| load.get(&node).copied().unwrap_or_default())?;
     let home = question.home_or_lot(&index).unwrap_or_default();
+    let quorum_zone = crate::quorum::quorum_zone(&index, picked.iter().map(|(node, _)| *node));
     let voters = picked.iter().map(|(node, why)| {
         let zone = index.zone_of(*node);
         Placed {
             node: *node,
             zone: zone.to_owned(),
-            reason: why.text(zone),
+            reason: why.text(zone, quorum_zone),
         }
     });
     Ok(Choice {
@@ -127,8 +128,15 @@ pub(crate) enum Why {
 }
 
 impl Why {
-    pub(crate) fn text(self, zone: &str) -> String {
+    /// The reason for a voter in `zone`. `quorum_zone` is the zone that holds a quorum of the voters, if one does.
+    pub(crate) fn text(self, zone: &str, quorum_zone: Option<&str>) -> String {
+        if let (Self::Again | Self::Spread, Some(holder)) = (self, quorum_zone) {
+            return format!("{zone}; {holder} holds a quorum, so its loss stops the keyspace");
+        }
         match self {
+            Self::Near if quorum_zone == Some(zone) => {
+                format!("{zone}, the nearest to home that is left; {zone} holds a quorum")
+            }
             Self::Home => format!("home {zone}"),
             Self::HomeAgain => format!(
                 "home {zone} once more, so that the loss of one node does not move leadership out of home"

@@ -422,7 +422,8 @@ impl Subject<'_> {
         let picked = picked.or_else(|| question.lenient(self.view.index, &|_| Load::default()));
         let why = picked.and_then(|picked| picked.into_iter().find(|(picked, _)| *picked == node));
         let zone = self.view.index.zone_of(node);
-        let mut text = why.map_or_else(|| zone.to_owned(), |(_, why)| why.text(zone));
+        let holder = crate::quorum::quorum_zone(self.view.index, target.iter().copied());
+        let mut text = why.map_or_else(|| zone.to_owned(), |(_, why)| why.text(zone, holder));
         if self.observation.voters.contains(&node) {
             return text;
         }

@@ -54,7 +54,7 @@ mod wish;
 pub use choice::{Choice, Load, Placed, choose_voters};
 pub use explain::{Explanation, explain};
 pub use memory::{Memory, Refusal};
-pub use observed::{Objectives, Observation, Observed};
+pub use observed::{Objectives, Observation, Observed, WritesRefused};
 pub use order::election_order;
 pub use plan::plan;
 pub use policy::Policy;

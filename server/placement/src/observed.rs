@@ -38,6 +38,30 @@ pub struct Observation {
     pub objectives: Objectives,
     /// The home on record of a keyspace that follows its writes: its voters know that one.
     pub found_home: Option<String>,
+    /// Why the leader refuses writes that add data, if it does.
+    pub writes_refused: Option<WritesRefused>,
+}
+
+/// Why a keyspace refuses writes that add data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WritesRefused {
+    /// The keyspace has reached its size limit.
+    OverQuota,
+    /// The voters with free disk space are not a quorum.
+    DisksFull,
+}
+
+impl std::fmt::Display for WritesRefused {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (cause, remedy) = match self {
+            Self::OverQuota => ("the quota (bytes_max) is reached", "raise the quota"),
+            Self::DisksFull => ("disks are nearly full", "add disk space"),
+        };
+        write!(
+            f,
+            "writes are refused: {cause}; delete keys and compact, or {remedy}"
+        )
+    }
 }
 
 impl Observation {
@@ -53,7 +77,14 @@ impl Observation {
             changing: false,
             objectives: Objectives::default(),
             found_home: None,
+            writes_refused: None,
         }
+    }
+
+    /// The voters that the leader does not replicate to. Empty without a leader, because only a leader can tell.
+    pub fn unreplicated(&self) -> impl Iterator<Item = NodeId> {
+        let voters = self.voters.iter().copied();
+        voters.filter(|node| self.leader.is_some() && self.lag_of(*node).is_none())
     }
 
     /// How many entries a node is behind: none if it leads, `None` if nobody knows.

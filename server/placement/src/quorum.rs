@@ -12,6 +12,19 @@ pub(crate) fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
+/// The zone that holds a majority of these voters, if one does.
+pub(crate) fn quorum_zone<'a>(
+    index: &'a Index<'_>,
+    voters: impl Iterator<Item = NodeId>,
+) -> Option<&'a str> {
+    let zones: Vec<&str> = voters.map(|node| index.zone_of(node)).collect();
+    let voters_in = |zone: &str| zones.iter().filter(|other| **other == zone).count();
+    zones
+        .iter()
+        .copied()
+        .find(|zone| voters_in(zone) >= majority(zones.len()))
+}
+
 /// Whether a node is healthy and close enough behind the leader to take over, or to vote for new entries
 /// at once.
 pub(crate) fn is_fit(
@@ -24,6 +37,18 @@ pub(crate) fn is_fit(
         && observation
             .lag_of(node)
             .is_some_and(|lag| lag <= policy.lag_entries_max)
+}
+
+/// The voters that can acknowledge a new write: they are up, the leader replicates to them, and they have caught up.
+/// Without a leader, only the first of these is known.
+pub(crate) fn working_voters(index: &Index<'_>, observation: &Observation) -> BTreeSet<NodeId> {
+    let lag_max = index.cluster.policy.lag_entries_max;
+    let is_caught_up = |node| observation.lag_of(node).is_some_and(|lag| lag <= lag_max);
+    let voters = observation.voters.iter().copied();
+    voters
+        .filter(|node| index.state(*node).votes())
+        .filter(|node| observation.leader.is_none() || is_caught_up(*node))
+        .collect()
 }
 
 /// How many voters a change can count on.

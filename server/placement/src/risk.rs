@@ -9,7 +9,7 @@ use crate::{
     KeyspaceId, Load, NodeId, Observation, Observed, Survive,
     choice::Question,
     index::{Index, State},
-    quorum::majority,
+    quorum::{majority, working_voters},
     step::{nodes, row},
 };
 
@@ -45,12 +45,16 @@ pub(crate) fn risks_of(
 ) -> Vec<String> {
     let survive = observation.wish.survive;
     let voters = &observation.voters;
-    let answering = voters.iter().copied();
-    let answering: BTreeSet<NodeId> = answering
-        .filter(|node| index.state(*node).votes())
-        .collect();
+    let answering = working_voters(index, observation);
     let needed = majority(voters.len());
-    let mut risks = Vec::new();
+    let mut risks = Vec::from_iter(observation.writes_refused.map(|why| why.to_string()));
+    let missing = voters.difference(&answering);
+    for node in missing.filter(|node| index.state(**node).votes()) {
+        risks.push(match observation.lag_of(*node) {
+            Some(_) => format!("voter {node} is far behind the leader"),
+            None => format!("replication to voter {node} does not work; check its peer address"),
+        });
+    }
     if answering.len() < needed {
         let silent: Vec<NodeId> = voters.difference(&answering).copied().collect();
         risks.push(format!(

@@ -20,7 +20,7 @@ use std::{
 use crate::{
     KeyspaceId, NodeId, Observation, Observed, RoundTrips, election_order,
     index::{Index, State},
-    quorum::{is_fit, majority},
+    quorum::{is_fit, majority, working_voters},
 };
 
 /// What becomes of each keyspace.
@@ -39,13 +39,13 @@ pub struct Outlook {
     pub leader_now: Option<NodeId>,
     /// Who would lead; `None` without a quorum.
     pub leader_then: Option<NodeId>,
-    /// Voters that would be left and answer.
+    /// Voters that would be left and can acknowledge writes.
     pub voters_left: BTreeSet<NodeId>,
     /// How many are needed.
     pub quorum: usize,
     /// How long a write of a client takes, by the zone of the client; for all zones that have a node.
     pub write_latency: BTreeMap<String, WriteLatency>,
-    /// The objectives that would not hold.
+    /// What would break.
     pub broken: Vec<Broken>,
 }
 
@@ -65,9 +65,13 @@ pub struct WriteLatency {
     pub then: Option<Duration>,
 }
 
-/// An objective that does not hold after the loss.
+/// What does not hold after the loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Broken {
+    /// Too few working voters are left.
+    Quorum,
+    /// The keyspace has no known leader now, so the loss cannot be shown to be safe.
+    Unverified,
     /// Writes stall for longer than they may.
     Rto {
         /// How long they may.
@@ -86,6 +90,8 @@ pub enum Broken {
 impl std::fmt::Display for Broken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
+            Self::Quorum => f.write_str("no quorum: writes and linearizable reads stop"),
+            Self::Unverified => f.write_str("no leader now: replication cannot be checked"),
             Self::Rto {
                 objective,
                 expected: Some(expected),
@@ -148,10 +154,7 @@ fn outlook(
     let voters: BTreeMap<NodeId, String> = voters
         .map(|node| (*node, index.zone_of(*node).to_owned()))
         .collect();
-    let answering = voters.keys().copied();
-    let answering: BTreeSet<NodeId> = answering
-        .filter(|node| index.state(*node).votes())
-        .collect();
+    let answering = working_voters(index, observation);
     let left: BTreeSet<NodeId> = answering
         .iter()
         .copied()
@@ -214,6 +217,11 @@ fn broken(index: &Index<'_>, observation: &Observation, then: Option<NodeId>) ->
         then.map(|_| index.cluster.policy.failover_expected)
     };
     let mut broken = Vec::new();
+    if then.is_none() {
+        broken.push(Broken::Quorum);
+    } else if observation.leader.is_none() {
+        broken.push(Broken::Unverified);
+    }
     if let Some(objective) = objectives.rto
         && expected.is_none_or(|expected| expected > objective)
     {

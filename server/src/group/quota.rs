@@ -12,7 +12,9 @@
 //!
 //! - A keyspace without limits looks at one flag.
 //! - Deletions and compactions always get in: they are the way out, as with etcd's alarm NOSPACE.
-//! - Whoever is refused causes the next count, so a keyspace that nobody writes to costs nothing.
+//! - Whoever is refused causes the next count. `report.rs` also counts, less often.
+
+mod report;
 
 use std::{
     sync::{
@@ -158,6 +160,7 @@ struct State {
     limits: KeyspaceLimits,
     requests: Bucket,
     usage: Usage,
+    refusal: report::Refusal,
 }
 
 impl Group {
@@ -208,6 +211,7 @@ impl Group {
         let term = self.leadership().borrow().term;
         let mut state = self.quota.state.lock();
         let judged = state.usage.judge(bytes as u64, max, term, Instant::now());
+        state.refusal.note(bytes, max, judged.refused_at.is_some());
         if judged.count {
             let store = self.raft.shared().store().clone();
             let quota = self.quota.state.clone();

@@ -104,8 +104,13 @@ pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
             writes: group.writes(),
             ..Default::default()
         };
-        if group.raft().standing().0.leads {
+        let (standing, surroundings) = group.raft().standing();
+        let timeout = surroundings.heard_age_max + group.raft().round_trip();
+        if standing.leads {
             let status = group.status();
+            // A follower without a lag counts for no quorum, in reports and in the controller.
+            let silent = group.raft().silent_followers(timeout);
+            placed.over_quota = group.is_over_quota();
             placed.leads = true;
             placed.changing = status.changing;
             placed.learners = status.learners;
@@ -113,6 +118,7 @@ pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
             placed.lags = status
                 .matched
                 .iter()
+                .filter(|(node, _)| !silent.contains(node))
                 .filter_map(|(node, matched)| {
                     let entries = status.last_log_index.saturating_sub((*matched)?);
                     Some(peer::Lag {
@@ -121,6 +127,8 @@ pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
                     })
                 })
                 .collect();
+        } else {
+            placed.leader_is_silent = surroundings.heard_age.is_none_or(|age| age > timeout);
         }
         placed
     });

@@ -110,3 +110,17 @@ fn a_keyspace_that_no_plan_has_looked_at_is_explained_too() {
     assert!(text.contains(&steady.to_owned()), "{text:?}");
     assert!(explain(&world.observed, &world.memory, 8).is_none());
 }
+
+#[test]
+fn a_zone_that_holds_a_quorum_is_named() {
+    for home in ["a", "b"] {
+        let mut world = World::new("a: 1, b: 2 3");
+        world.keyspace(7, wish(Survive::Zone, home), &[1, 2, 3]);
+        world.run(secs(30));
+        let text = lines(&world).join("\n");
+        assert!(text.contains("; b holds a quorum"), "{text}");
+        for wrong in ["gives it no quorum", "no zone holds"] {
+            assert!(!text.contains(wrong), "{text}");
+        }
+    }
+}

@@ -87,6 +87,7 @@ fn without_a_quorum_nobody_leads_and_every_objective_breaks() {
     assert_eq!(
         texts,
         [
+            "no quorum: writes and linearizable reads stop",
             "RTO 60 s: no quorum, unavailable until a lost voter is back",
             "RPO 0 s: no quorum, the last writes are unavailable",
         ]
@@ -111,4 +112,21 @@ fn what_was_never_measured_is_not_predicted() {
     assert_eq!(outlook.write_latency["b"].now, Some(millis(20 + 20)));
     // Within a zone it counts as nothing: node 2 is where node 1 is.
     assert_eq!(outlook.write_latency["a"].now, Some(millis(20)));
+}
+
+#[test]
+fn a_voter_counts_only_if_replication_to_it_works() {
+    let mut world = far_apart();
+    assert_eq!(lost(&world, &["b"], &[]).broken, []);
+    world.seen(7).lag.remove(&5);
+    assert_eq!(lost(&world, &["b"], &[]).broken, [Broken::Quorum]);
+    world.seen(7).lag.insert(5, 80_000);
+    assert_eq!(lost(&world, &["b"], &[]).broken, [Broken::Quorum]);
+}
+
+#[test]
+fn no_loss_is_approved_without_a_leader() {
+    let mut world = far_apart();
+    world.seen(7).leader = None;
+    assert_eq!(lost(&world, &[], &[5]).broken, [Broken::Unverified]);
 }

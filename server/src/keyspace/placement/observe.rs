@@ -8,14 +8,14 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use holdfast_placement::{Cluster, Health, Observation, Observed};
+use holdfast_placement::{Cluster, Health, Observation, Observed, WritesRefused};
 use holdfast_proto::{peer, v1::Keyspace};
 
 use super::{PlacementPeers, placed_here};
 use crate::{
     config::Config,
     detector::Reporter,
-    keyspace::{Keyspaces, wish},
+    keyspace::{Keyspaces, SYSTEM_GROUP, wish},
     raft::NodeId,
 };
 
@@ -105,7 +105,14 @@ fn put_together(
     let none = Vec::new();
     let observations = wanted.iter().map(|keyspace| {
         let of_group = by_group.get(&keyspace.group_id).unwrap_or(&none);
-        (keyspace.group_id, observation(keyspace, &cluster, of_group))
+        let mut seen = observation(keyspace, &cluster, of_group);
+        let is_short = |node: &&NodeId| told.get(node).is_some_and(|placed| placed.short_of_space);
+        let short = seen.voters.iter().filter(is_short).count();
+        // The system group may use the reserve of a disk.
+        if keyspace.group_id != SYSTEM_GROUP && short > 0 && 2 * short >= seen.voters.len() {
+            seen.writes_refused = Some(WritesRefused::DisksFull);
+        }
+        (keyspace.group_id, seen)
     });
     Observed {
         keyspaces: observations.collect(),
@@ -137,8 +144,11 @@ fn observation(
     seen.voters = group.voters.iter().copied().collect();
     seen.learners = group.learners.iter().copied().collect();
     seen.changing = group.changing;
-    // What a leader knows of one that does not run the group is from before.
-    let runs = told.iter().filter(|(_, group)| !group.elsewhere);
+    seen.writes_refused = group.over_quota.then_some(WritesRefused::OverQuota);
+    // The lag is out of date if the node does not run the group or does not hear the leader.
+    let runs = told
+        .iter()
+        .filter(|(_, group)| !group.elsewhere && !group.leader_is_silent);
     let runs: BTreeSet<NodeId> = runs.map(|(node, _)| *node).collect();
     let is_member = |node: &NodeId| seen.voters.contains(node) || seen.learners.contains(node);
     let lags = group.lags.iter().map(|lag| (lag.node_id, lag.entries));
@@ -265,6 +275,34 @@ mod tests {
         ]);
         assert!(seen.lag.is_empty(), "{:?}", seen.lag);
         assert_eq!(seen.writes_by_zone["zone-1"], 5);
+    }
+
+    #[test]
+    fn a_follower_that_does_not_hear_the_leader_has_no_lag() {
+        let cut_off = peer::PlacedGroup {
+            leader_is_silent: true,
+            ..follows(7, 0)
+        };
+        let seen = observed(&[
+            (1, placed(vec![leads(7, &[(2, 0), (3, 0)])])),
+            (2, placed(vec![cut_off])),
+            (3, placed(vec![follows(7, 0)])),
+        ]);
+        assert_eq!(seen.lag, [(3, 0)].into());
+    }
+
+    #[test]
+    fn writes_are_refused_when_no_quorum_has_disk_space() {
+        let short = peer::PlacedResponse {
+            short_of_space: true,
+            ..Default::default()
+        };
+        let told = [(1, short.clone()), (2, short)];
+        assert_eq!(observed(&told[..1]).writes_refused, None);
+        assert_eq!(
+            observed(&told).writes_refused,
+            Some(WritesRefused::DisksFull)
+        );
     }
 
     #[test]

@@ -104,9 +104,12 @@ impl Look {
         let cluster = &self.observed.cluster;
         for keyspace in &self.keyspaces {
             if !promises_anything(keyspace, cluster) {
-                let told = self.seen(keyspace).leader.is_none();
-                let risks = told.then(|| "nobody leads it: writes wait".to_owned());
-                by_group.insert(keyspace.group_id, risks.into_iter().collect());
+                let seen = self.seen(keyspace);
+                let mut risks = Vec::from_iter(seen.writes_refused.map(|why| why.to_string()));
+                if seen.leader.is_none() {
+                    risks.push("nobody leads it: writes wait".to_owned());
+                }
+                by_group.insert(keyspace.group_id, risks);
             }
         }
         by_group
@@ -173,7 +176,7 @@ impl Reports {
             node_id: self.node,
             decided_by: self.decided_by().unwrap_or(0),
             keyspaces: keyspaces.collect(),
-            nodes: nodes(&look.observed.cluster),
+            nodes: nodes(&look.observed),
             distances: distances(&look.observed.cluster),
         })
     }
@@ -318,9 +321,13 @@ fn placed(keyspace: &Keyspace, seen: &Observation, risks: Vec<String>) -> Placed
     }
 }
 
-fn nodes(cluster: &Cluster) -> Vec<PlacedNode> {
+fn nodes(observed: &Observed) -> Vec<PlacedNode> {
+    let cluster = &observed.cluster;
+    let keyspaces = observed.keyspaces.values();
+    let unreplicated: BTreeSet<NodeId> = keyspaces.flat_map(Observation::unreplicated).collect();
     let nodes = cluster.nodes.iter().map(|(id, node)| {
         let (health, down) = match node.health {
+            Health::Healthy if unreplicated.contains(id) => (NodeHealth::Sick, Duration::ZERO),
             Health::Healthy => (NodeHealth::Healthy, Duration::ZERO),
             Health::Sick => (NodeHealth::Sick, Duration::ZERO),
             Health::Down { since } => (NodeHealth::Down, cluster.now.saturating_sub(since)),

@@ -25,6 +25,7 @@ fn look(cluster: Cluster, keyspaces: Vec<Keyspace>) -> Look {
         let wish = wish::of(&keyspace.name, &settings, &cluster);
         let mut seen = Observation::new(wish, voters.iter().copied());
         seen.leader = Some(1);
+        seen.lag = voters.iter().map(|node| (*node, 0)).collect();
         as_it_stands(&mut seen, keyspace, &cluster);
         (keyspace.group_id, seen)
     });
