@@ -96,6 +96,8 @@ impl Default for ClientBuilder {
 
 impl ClientBuilder {
     /// Adds endpoints: `host:port` or `http://host:port`. Without any, `127.0.0.1:2379`.
+    ///
+    /// All must belong to one cluster. [`Client::check_endpoints`] tells if they do not.
     pub fn endpoints<E: AsRef<str>>(mut self, endpoints: impl IntoIterator<Item = E>) -> Self {
         self.endpoints
             .extend(endpoints.into_iter().map(|e| e.as_ref().to_owned()));
@@ -110,6 +112,12 @@ impl ClientBuilder {
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.zone = Some(zone.into());
         self
+    }
+
+    /// The same as [`zone`](Self::zone).
+    #[deprecated(note = "use `zone`")]
+    pub fn prefer_zone(self, zone: impl Into<String>) -> Self {
+        self.zone(zone)
     }
 
     /// The keyspace of the client that is made; see [`Client::keyspace`].
@@ -228,6 +236,7 @@ impl ClientBuilder {
             discover: self.discover,
             refresh_interval: self.refresh_interval,
             hang_after: self.hang_after,
+            earlier_seeds_timeout: self.connect_timeout / 4,
         };
         let cluster = Cluster::start(settings, &seeds)?;
         let core = Core {

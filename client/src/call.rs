@@ -155,6 +155,11 @@ impl Core {
         self.budget.lock().deposit(now);
         scope.budget.lock().deposit(now);
         let limit = (now + timeout, timeout);
+        if self.cluster.id().is_none() {
+            // Boxed, so that the futures of all later requests stay small.
+            let chosen = Box::pin(timeout_at(limit.0, self.cluster.wait_for_choice())).await;
+            chosen.map_err(|_| Error::deadline(timeout, None, Effect::None, 0))?;
+        }
         let class = request.class();
         let mut attempts = 0;
         loop {

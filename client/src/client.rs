@@ -10,7 +10,7 @@ use bytes::Bytes;
 use holdfast_proto::{
     etcdserverpb::{
         CompactionRequest, HashKvRequest, HashKvResponse, Member, MemberListRequest,
-        MoveLeaderRequest, StatusRequest, StatusResponse, TxnRequest,
+        MemberListResponse, MoveLeaderRequest, StatusRequest, StatusResponse, TxnRequest,
     },
     metadata::KEYSPACE,
     v1::{
@@ -25,7 +25,7 @@ use tonic::{
 };
 
 use crate::{
-    breaker::Breaker,
+    breaker::{Breaker, BreakerState},
     builder::ClientBuilder,
     call::{Core, Limits, Scope},
     cluster::Cluster,
@@ -148,6 +148,30 @@ impl Client {
         usable.map(|e| e.status()).collect()
     }
 
+    /// The URL of each endpoint in use, and whether it is up as far as this client knows.
+    pub fn endpoint_health(&self) -> Vec<(String, bool)> {
+        let endpoints = self.endpoints().into_iter();
+        endpoints
+            .map(|e| (e.url, e.breaker != BreakerState::Open))
+            .collect()
+    }
+
+    /// The id of the cluster in use. `None` until an endpoint has answered.
+    pub fn cluster_id(&self) -> Option<u64> {
+        self.core.cluster.id()
+    }
+
+    /// Fails with [`ErrorKind::MixedClusters`] if an endpoint belongs to another cluster.
+    ///
+    /// A client uses one cluster: that of the first endpoint in its list that answers. It logs a warning about the
+    /// endpoints of other clusters and ignores them. Call this after connecting to treat them as an error.
+    ///
+    /// It waits up to 1 s for endpoints that have not answered yet and are not listed as members. An endpoint that is
+    /// down is not an error.
+    pub async fn check_endpoints(&self) -> Result<()> {
+        self.core.cluster.check_endpoints().await
+    }
+
     /// How often a request of this client or of its clones was sent again: after a failure, or beside an
     /// attempt that was slow.
     pub fn repeats(&self) -> u64 {
@@ -201,10 +225,12 @@ impl Client {
 
     /// The members of the cluster in etcd's terms.
     pub async fn members(&self) -> Result<Vec<Member>> {
-        Ok(self
-            .run(MemberListRequest { linearizable: true })
-            .await?
-            .members)
+        Ok(self.member_list().await?.members)
+    }
+
+    /// The same as [`members`](Self::members), with the response header.
+    pub async fn member_list(&self) -> Result<MemberListResponse> {
+        self.run(MemberListRequest { linearizable: true }).await
     }
 
     /// The nodes with their zones. Only Holdfast knows this.

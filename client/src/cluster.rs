@@ -12,6 +12,8 @@
 //!                                       └──▶ round trip ─▶ rank(): who is near, and in which zone the client is
 //! ```
 
+mod identity;
+
 use std::{
     sync::{
         Arc, Weak,
@@ -47,6 +49,8 @@ pub(crate) struct Settings {
     pub(crate) discover: bool,
     pub(crate) refresh_interval: Duration,
     pub(crate) hang_after: Duration,
+    /// How long the first answer waits for the seeds that are listed before its own.
+    pub(crate) earlier_seeds_timeout: Duration,
 }
 
 /// - every url occurs once in `endpoints`; every known node id at most once among those that are
@@ -60,6 +64,8 @@ pub(crate) struct Cluster {
     kind: watch::Sender<ServerKind>,
     /// 0 while unknown.
     cluster_id: AtomicU64,
+    /// Signals the end of each first contact with a seed.
+    contacts: watch::Sender<()>,
     /// Serialises [`Cluster::learn`] and [`Cluster::rank`].
     learning: Mutex<()>,
     /// Where the client is, as far as it was told or has found out.
@@ -95,6 +101,7 @@ impl Cluster {
             turn: AtomicUsize::new(rand::rng().random_range(0..1024)),
             kind: watch::Sender::new(ServerKind::Unknown),
             cluster_id: AtomicU64::new(0),
+            contacts: watch::Sender::new(()),
             learning: Mutex::new(()),
             leader_matters: AtomicBool::new(false),
             last_failure: Mutex::new(None),
@@ -139,7 +146,8 @@ impl Cluster {
         self.leader_matters.load(Ordering::Relaxed)
     }
 
-    /// The endpoint for the next attempt: one that admits requests before one that does not, untried before tried,
+    /// The endpoint for the next attempt: a known member before any other,
+    /// one that admits requests before one that does not, untried before tried,
     /// near before far, of those in the client's zone the one that leads (a node id, or 0), and in turn among equals.
     /// There always is one.
     pub(crate) fn pick(&self, tried: &[Arc<Endpoint>], leader: u64) -> Sent {
@@ -148,7 +156,8 @@ impl Cluster {
         let leader = if self.leader_matters() { leader } else { 0 };
         let score = |endpoint: &Arc<Endpoint>| {
             let tier = endpoint.tier.load(Ordering::Relaxed);
-            u32::from(endpoint.is_foreign()) << 11
+            u32::from(endpoint.is_foreign()) << 12
+                | u32::from(!endpoint.is_member()) << 11
                 | u32::from(!endpoint.breaker.lock().admits(now)) << 10
                 | u32::from(tried.iter().any(|t| Arc::ptr_eq(t, endpoint))) << 9
                 | u32::from(tier) << 1
@@ -178,7 +187,7 @@ impl Cluster {
     pub(crate) fn has_fresh(&self, tried: &[Arc<Endpoint>]) -> bool {
         let now = Instant::now();
         self.endpoints.read().iter().any(|e| {
-            !e.is_foreign()
+            (e.is_member() || self.id().is_none())
                 && !tried.iter().any(|t| Arc::ptr_eq(t, e))
                 && e.breaker.lock().admits(now)
         })
@@ -213,16 +222,7 @@ impl Cluster {
     /// Takes in what an endpoint says of the cluster.
     fn learn(self: &Arc<Self>, from: &Arc<Endpoint>, sighting: &Sighting) {
         let learning = self.learning.lock();
-        let known = self.cluster_id.load(Ordering::Relaxed);
-        if known == 0 {
-            self.cluster_id
-                .store(sighting.cluster_id, Ordering::Relaxed);
-        } else if known != sighting.cluster_id {
-            if !from.is_foreign() {
-                let (theirs, ours) = (sighting.cluster_id, known);
-                tracing::warn!(url = %from.url, theirs, ours, "endpoint of another cluster ignored");
-            }
-            from.set_foreign();
+        if !self.accept(from, sighting.cluster_id) {
             self.rank(&learning);
             return;
         }
@@ -376,6 +376,7 @@ async fn ask(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) -> Option<Sighti
     match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("probe timed out"))) {
         Ok(sighting) => {
             endpoint.distance.lock().met(sighting.round_trip);
+            cluster.wait_for_earlier_seeds(endpoint, &sighting).await;
             cluster.learn(endpoint, &sighting);
             Some(sighting)
         }
@@ -410,7 +411,11 @@ async fn measure(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) {
 
 /// The first contact with a seed.
 async fn meet(cluster: Weak<Cluster>, endpoint: Arc<Endpoint>) {
-    if ask(&cluster, &endpoint).await.is_some() {
+    let answer = ask(&cluster, &endpoint).await;
+    if let Some(cluster) = cluster.upgrade() {
+        cluster.contacted(&endpoint);
+    }
+    if answer.is_some() {
         measure(&cluster, &endpoint).await;
     } else if let Some(cluster) = cluster.upgrade() {
         cluster.leave(&endpoint);

@@ -3,7 +3,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -73,8 +73,12 @@ pub(crate) struct Endpoint {
     channels: RwLock<Arc<[Channel]>>,
     next_channel: AtomicUsize,
     pub(crate) breaker: Mutex<Breaker>,
-    /// Belongs to another cluster: never used.
-    foreign: AtomicBool,
+    /// The id of its cluster, if that is not the client's. Such an endpoint is never used.
+    pub(crate) foreign: OnceLock<u64>,
+    /// It has answered with the id of the client's cluster.
+    pub(crate) confirmed: AtomicBool,
+    /// The first question to this seed has been answered or has failed.
+    pub(crate) contacted: AtomicBool,
     epoch: Instant,
     /// Milliseconds after `epoch` at which it last answered anything.
     heard_ms: AtomicU64,
@@ -106,7 +110,9 @@ impl Endpoint {
             channels: RwLock::new(channels),
             next_channel: AtomicUsize::new(0),
             breaker: Mutex::new(breaker),
-            foreign: AtomicBool::new(false),
+            foreign: OnceLock::new(),
+            confirmed: AtomicBool::new(false),
+            contacted: AtomicBool::new(false),
             epoch: Instant::now(),
             heard_ms: AtomicU64::new(0),
             examined: AtomicBool::new(false),
@@ -172,12 +178,13 @@ impl Endpoint {
         self.examined.store(false, Ordering::Release);
     }
 
-    pub(crate) fn set_foreign(&self) {
-        self.foreign.store(true, Ordering::Relaxed);
+    /// Whether it is known to belong to the client's cluster: it said so, or the cluster lists its address.
+    pub(crate) fn is_member(&self) -> bool {
+        !self.is_foreign() && (self.id() != 0 || self.confirmed.load(Ordering::Relaxed))
     }
 
     pub(crate) fn is_foreign(&self) -> bool {
-        self.foreign.load(Ordering::Relaxed)
+        self.foreign.get().is_some()
     }
 }
 

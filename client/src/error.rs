@@ -152,6 +152,19 @@ pub enum ErrorKind {
         /// How the last attempt that ended had failed.
         last: Option<Box<Error>>,
     },
+    /// The endpoints belong to more than one cluster. See [`Client::check_endpoints`](crate::Client::check_endpoints).
+    #[error(
+        "the endpoints belong to different clusters: cluster {cluster_id} ({cluster_id:#x}) is in use, but \
+         {other_endpoint} is in cluster {other_cluster_id} ({other_cluster_id:#x}); list the nodes of one cluster only"
+    )]
+    MixedClusters {
+        /// The cluster that the client uses.
+        cluster_id: u64,
+        /// The first endpoint of another cluster.
+        other_endpoint: String,
+        /// The cluster of that endpoint.
+        other_cluster_id: u64,
+    },
 }
 
 fn last_cause(last: &Option<Box<Error>>) -> String {

@@ -483,6 +483,59 @@ async fn an_endpoint_of_another_cluster_is_not_used() {
 }
 
 #[tokio::test]
+async fn two_clusters_are_reported_and_the_first_listed_gets_all_writes() {
+    for (first_is_slow, is_lazy) in [(true, true), (true, false), (false, true), (false, false)] {
+        let (first, second) = (Mock::etcd(1), Mock::start(&[""], false, 8));
+        let slow = if first_is_slow { &first } else { &second };
+        slow.world
+            .round_trips
+            .lock()
+            .insert(1, Duration::from_millis(50));
+        let builder = Client::builder()
+            .endpoints([first.urls(), second.urls()].concat())
+            .connect_timeout(Duration::from_secs(20))
+            .retry_ids(false);
+        let client = if is_lazy {
+            builder.connect_lazy()
+        } else {
+            builder.connect().await
+        };
+        let client = client.expect("connect");
+        tokio::try_join!(client.put("a", "v"), client.put("b", "v")).expect("puts");
+        assert_eq!(
+            (first.world.seen().len(), second.world.seen().len()),
+            (2, 0)
+        );
+        let error = client.check_endpoints().await.expect_err("two clusters");
+        assert!(
+            matches!(
+                error.kind(),
+                ErrorKind::MixedClusters {
+                    cluster_id: 7,
+                    other_cluster_id: 8,
+                    ..
+                }
+            ),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_first_endpoint_that_hangs_is_no_error() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let silent = format!("http://{}", silent.local_addr().expect("address"));
+    let mock = Mock::holdfast(&["a"]);
+    let client = Client::connect([&silent, &mock.urls()[0]])
+        .await
+        .expect("connect");
+    client.put("k", "v").await.expect("put");
+    client.check_endpoints().await.expect("one cluster");
+    let health = [(silent, false), (mock.urls().remove(0), true)];
+    until("it is shown as down", || client.endpoint_health() == health).await;
+}
+
+#[tokio::test]
 async fn the_keyspace_travels_as_metadata() {
     let mock = Mock::holdfast(&["a"]);
     let client = connect(&mock).await;

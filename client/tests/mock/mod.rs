@@ -527,9 +527,12 @@ impl Kv for Service {
 
     async fn delete_range(
         &self,
-        _: Request<pb::DeleteRangeRequest>,
+        request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        Err(Status::unimplemented("mock"))
+        let range = request.get_ref().key.to_vec()..request.get_ref().range_end.to_vec();
+        let mut state = self.world.state.lock();
+        state.data.retain(|key, _| !range.contains(key));
+        Ok(Response::new(pb::DeleteRangeResponse::default()))
     }
 
     async fn txn(&self, _: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {

@@ -1,0 +1,91 @@
+//! Keeps a client in one cluster, even if its endpoints belong to several.
+//!
+//! The order of the seeds decides, not the order of their answers. Otherwise two clients with the same list would
+//! write to different clusters. A seed that the answering node lists as a member is not waited for, so a correct list
+//! normally costs no time.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use tokio::time::timeout;
+
+use super::Cluster;
+use crate::{
+    discovery::Sighting,
+    endpoint::Endpoint,
+    error::{Effect, Error, ErrorKind, Result},
+};
+
+/// Whether this is a seed whose first answer is still needed to tell its cluster.
+fn is_pending(endpoint: &Arc<Endpoint>) -> bool {
+    endpoint.seed && !endpoint.contacted.load(Ordering::Acquire) && !endpoint.is_member()
+}
+
+impl Cluster {
+    pub(crate) fn id(&self) -> Option<u64> {
+        Some(self.cluster_id.load(Ordering::Relaxed)).filter(|id| *id != 0)
+    }
+
+    /// Records the cluster of an endpoint, and returns whether it is the client's. The caller holds `learning`.
+    pub(super) fn accept(&self, from: &Endpoint, cluster_id: u64) -> bool {
+        if self.id().is_none_or(|ours| ours == cluster_id) {
+            from.confirmed.store(true, Ordering::Relaxed);
+            self.cluster_id.store(cluster_id, Ordering::Relaxed);
+            return true;
+        }
+        if from.foreign.set(cluster_id).is_ok()
+            && let Some(error) = self.mismatch(from)
+        {
+            tracing::warn!("{error}");
+        }
+        false
+    }
+
+    fn mismatch(&self, endpoint: &Endpoint) -> Option<Error> {
+        let kind = ErrorKind::MixedClusters {
+            cluster_id: self.id()?,
+            other_cluster_id: *endpoint.foreign.get()?,
+            other_endpoint: endpoint.url.to_string(),
+        };
+        Some(Error::new(kind, Effect::None))
+    }
+
+    /// Records that the first question to a seed has been answered or has failed.
+    pub(super) fn contacted(&self, seed: &Endpoint) {
+        seed.contacted.store(true, Ordering::Release);
+        self.contacts.send_replace(());
+    }
+
+    async fn wait_until(&self, holds: impl Fn(&[Arc<Endpoint>]) -> bool) {
+        let mut contacts = self.contacts.subscribe();
+        while !holds(&self.endpoints()) && contacts.changed().await.is_ok() {}
+    }
+
+    /// Gives the seeds that are listed before `from` the time to choose the cluster.
+    pub(super) async fn wait_for_earlier_seeds(&self, from: &Endpoint, sighting: &Sighting) {
+        let is_listed = |seed: &Endpoint| {
+            let mut urls = sighting.nodes.iter().flat_map(|node| &node.url);
+            urls.any(|url| *url == seed.url)
+        };
+        let chosen = self.wait_until(|endpoints| {
+            let mut earlier = endpoints.iter().take_while(|seed| seed.url != from.url);
+            self.id().is_some() || earlier.all(|seed| !is_pending(seed) || is_listed(seed))
+        });
+        // A seed that hangs must not make the connect fail.
+        let _ = timeout(self.settings.earlier_seeds_timeout, chosen).await;
+    }
+
+    /// Waits until the cluster is chosen, unless there is only one seed or all seeds have failed.
+    pub(crate) async fn wait_for_choice(&self) {
+        self.wait_until(|endpoints| {
+            self.id().is_some() || endpoints.len() == 1 || !endpoints.iter().any(is_pending)
+        })
+        .await;
+    }
+
+    pub(crate) async fn check_endpoints(&self) -> Result<()> {
+        self.wait_until(|endpoints| !endpoints.iter().any(is_pending))
+            .await;
+        let mismatch = self.endpoints().iter().find_map(|e| self.mismatch(e));
+        mismatch.map_or(Ok(()), Err)
+    }
+}
