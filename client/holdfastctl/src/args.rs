@@ -1,16 +1,19 @@
 //! The command line.
 
 mod bench;
+pub mod examples;
+mod global;
 mod values;
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
-use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
+use clap::{Args as ClapArgs, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use holdfast_client::{Delete, Get, Put, SortOrder, SortTarget};
 
 pub use self::{
     bench::{BenchArgs, BenchCommand, BenchOf, Workload},
+    global::{Global, WriteOut},
     values::{bytes, duration, number},
 };
 use crate::{
@@ -23,9 +26,11 @@ use crate::{
     output::Format,
 };
 
-/// Reads and writes the keys of a Holdfast cluster, shows its state, and measures it.
+/// Read and write keys, inspect a Holdfast cluster and run benchmarks
 #[derive(Debug, Parser)]
 #[command(name = "holdfastctl", version, after_help = exit::HELP)]
+// The width is fixed, because line breaks for a narrow terminal would split the examples.
+#[command(term_width = 80)]
 pub struct Args {
     #[command(flatten)]
     pub global: Global,
@@ -33,87 +38,99 @@ pub struct Args {
     pub command: Command,
 }
 
-#[derive(Debug, ClapArgs)]
-pub struct Global {
-    /// Nodes to start from; the others are found through them
-    #[arg(
-        long,
-        global = true,
-        env = "HOLDFAST_ENDPOINTS",
-        value_delimiter = ',',
-        default_value = holdfast_client::DEFAULT_ENDPOINT,
-        value_name = "HOST:PORT,..."
-    )]
-    pub endpoints: Vec<String>,
-    /// Keyspace to work on [default: the keyspace `default`]
-    #[arg(long, global = true, env = "HOLDFAST_KEYSPACE", value_name = "NAME")]
-    pub keyspace: Option<String>,
-    /// Zone whose nodes are asked first [default: that of the nearest]
-    #[arg(long, global = true, env = "HOLDFAST_ZONE", value_name = "ZONE")]
-    pub zone: Option<String>,
-    /// Time for the first contact, and then for a request, retries included: a number with ms, s, m or h
-    #[arg(long, global = true, default_value = "5s", value_parser = duration, value_name = "TIME")]
-    pub timeout: Duration,
-    /// Form of the output [default: plain; on a terminal the state of the cluster is a table]
-    #[arg(short, long, global = true, value_enum)]
-    pub output: Option<Format>,
-    /// Keys and values are given and shown in hexadecimal
-    #[arg(long, global = true, conflicts_with = "base64")]
-    pub hex: bool,
-    /// Keys and values are given and shown in base64
-    #[arg(long, global = true)]
-    pub base64: bool,
-}
-
-impl Global {
-    pub fn encoding(&self) -> Encoding {
-        match (self.hex, self.base64) {
-            (true, _) => Encoding::Hex,
-            (_, true) => Encoding::Base64,
-            _ => Encoding::Text,
-        }
+impl Args {
+    /// Parses the command line and the environment. An empty variable counts as not set.
+    pub fn from_process() -> Self {
+        let command = Self::command().mut_args(|arg| {
+            let value = arg.get_env().and_then(std::env::var_os);
+            if value.is_some_and(|value| value.is_empty()) {
+                arg.env(None)
+            } else {
+                arg
+            }
+        });
+        let parsed = Self::from_arg_matches(&command.get_matches());
+        let mut args = parsed.unwrap_or_else(|error| error.exit());
+        args.global.trim_endpoints();
+        args
     }
 }
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Write a key
+    #[command(after_help = examples::PUT)]
     Put(PutArgs),
     /// Read a key or a range of keys
+    #[command(after_help = examples::GET)]
     Get(GetArgs),
     /// Delete a key or a range of keys
+    #[command(after_help = examples::DEL)]
     Del(DelArgs),
-    /// Run one of two lists of operations, chosen by comparisons, atomically
+    /// Run a transaction: compare keys, then read or write atomically
     Txn(TxnArgs),
-    /// Forget all versions superseded at or before a revision
+    /// Discard the history before a revision
+    #[command(after_help = examples::COMPACT, visible_alias = "compaction")]
     Compact(CompactArgs),
-    /// Show zones, nodes, what they lead, how far apart they are, and which keyspaces are at risk
+    /// Show nodes, leaders, round-trip times and keyspaces at risk
+    #[command(after_help = examples::STATUS)]
     Status(StatusArgs),
-    /// List the members of the cluster
+    /// List the nodes with their zones
+    #[command(after_help = examples::MEMBERS)]
     Members,
-    /// Hand the leadership of the keyspace to another node
+    /// List the nodes as etcdctl does
+    #[command(subcommand, after_help = examples::MEMBER)]
+    Member(MemberCommand),
+    /// Make another node the leader of the keyspace
+    #[command(after_help = examples::MOVE_LEADER)]
     MoveLeader(MoveLeaderArgs),
     /// Create, list, alter and drop keyspaces
+    #[command(after_help = examples::KEYSPACE)]
     #[command(subcommand)]
     Keyspace(KeyspaceCommand),
-    /// Show where leaders are placed, and why
+    /// Explain the placement of leaders and replicas
+    #[command(after_help = examples::PLACEMENT)]
     #[command(subcommand)]
     Placement(PlacementCommand),
-    /// Show what the loss of zones or nodes would do: who leads then, how fast writes are, what breaks
+    /// Predict the effect of losing zones or nodes
+    ///
+    /// It shows the new leader and the write latency of each keyspace, and what would break. A voter counts only if
+    /// replication to it works. The command changes nothing.
+    #[command(after_help = examples::WHAT_IF)]
     WhatIf(WhatIfArgs),
     /// Measure throughput and latency
+    ///
+    /// Every workload writes keys under a new random prefix and deletes them at the end, also after Ctrl-C. Their
+    /// history takes space until the next compaction. The workloads also run against etcd.
+    #[command(after_help = examples::BENCH)]
     Bench(BenchCommand),
     /// For tests and measurements
     #[command(subcommand, hide = true)]
     Debug(DebugCommand),
     /// Print a completion script for a shell
+    #[command(after_help = examples::COMPLETIONS)]
     Completions {
         /// The shell
         shell: Shell,
     },
 }
 
+#[derive(Debug, Subcommand)]
+pub enum MemberCommand {
+    /// List the members of the cluster
+    List,
+}
+
 impl Command {
+    /// Whether `--check` was given.
+    pub fn is_check(&self) -> bool {
+        match self {
+            Self::Status(args) => args.check,
+            Self::WhatIf(args) => args.check,
+            _ => false,
+        }
+    }
+
     /// The form of the output if none is asked for.
     pub fn format(&self) -> Format {
         match self {
@@ -131,19 +148,19 @@ impl Command {
 pub struct PutArgs {
     /// The key
     pub key: OsString,
-    /// The value; `-` or nothing reads it from standard input, to its end and unchanged
+    /// The value; if it is missing or `-`, all of standard input is the value
     #[arg(allow_negative_numbers = true)]
     pub value: Option<OsString>,
-    /// Lease the key hangs on: decimal, or hexadecimal with 0x
+    /// Attach the key to this lease (decimal, or hexadecimal with 0x)
     #[arg(long, value_parser = number, default_value = "0", value_name = "ID")]
     pub lease: u64,
-    /// Also show what the key held before
+    /// Also print the previous value
     #[arg(long)]
     pub prev_kv: bool,
-    /// Keep the present value; the key must exist
+    /// Keep the current value; the key must exist
     #[arg(long, conflicts_with = "value")]
     pub ignore_value: bool,
-    /// Keep the present lease; the key must exist
+    /// Keep the current lease; the key must exist
     #[arg(long)]
     pub ignore_lease: bool,
 }
@@ -185,9 +202,9 @@ impl PutArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Consistency {
-    /// Linearizable: sees every write acknowledged before
+    /// Linearizable: sees every acknowledged write
     L,
-    /// Serializable: what the asked node has at once, perhaps stale
+    /// Serializable: reads one node's copy, which may be stale
     S,
 }
 
@@ -220,34 +237,34 @@ pub struct GetArgs {
     /// All keys that start with KEY; all keys if it is empty
     #[arg(long, conflicts_with = "from_key")]
     pub prefix: bool,
-    /// All keys from KEY on
+    /// All keys greater than or equal to KEY
     #[arg(long)]
     pub from_key: bool,
-    /// At most so many keys; 0 for all
+    /// Maximum number of keys; 0 means no limit
     #[arg(long, default_value_t = 0, value_name = "KEYS")]
     pub limit: i64,
-    /// As of this revision; 0 for the present
+    /// Read at this revision; 0 means the current one
     #[arg(long, default_value_t = 0, value_name = "REVISION")]
     pub rev: i64,
-    /// What to sort by
+    /// Field to sort by
     #[arg(long, value_enum, ignore_case = true)]
     pub sort_by: Option<SortBy>,
-    /// Order of the sort
+    /// Sort order
     #[arg(long, value_enum, ignore_case = true)]
     pub order: Option<Order>,
-    /// Leave the values out
+    /// Print only the keys
     #[arg(long)]
     pub keys_only: bool,
-    /// Only count the keys
+    /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["keys_only", "print_value_only"])]
     pub count_only: bool,
-    /// How fresh the answer must be
+    /// Consistency of the read
     #[arg(long, value_enum, default_value_t = Consistency::L)]
     pub consistency: Consistency,
-    /// Take what the asked node has, if it is not older than this: a number with ms, s, m or h
+    /// Accept data that is at most this old (units: ms, s, m, h)
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub max_staleness: Option<Duration>,
-    /// Print values only, byte for byte, a newline after each
+    /// Print only the raw values, each followed by a newline
     #[arg(long, conflicts_with = "keys_only")]
     pub print_value_only: bool,
     /// Only keys last written at this revision or later
@@ -317,10 +334,10 @@ pub struct DelArgs {
     /// All keys that start with KEY; all keys if it is empty
     #[arg(long, conflicts_with = "from_key")]
     pub prefix: bool,
-    /// All keys from KEY on
+    /// All keys greater than or equal to KEY
     #[arg(long)]
     pub from_key: bool,
-    /// Also show what the keys held
+    /// Also print the deleted keys and values
     #[arg(long)]
     pub prev_kv: bool,
 }
@@ -347,50 +364,45 @@ impl DelArgs {
 #[derive(Debug, ClapArgs)]
 #[command(after_long_help = crate::txn_text::HELP)]
 pub struct TxnArgs {
-    /// Read the transaction as JSON from this file, `-` for standard input, in place of the text
-    /// form on standard input
+    /// Read the transaction as JSON from this file; `-` means standard input
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
 }
 
 #[derive(Debug, ClapArgs)]
 pub struct CompactArgs {
-    /// The revision
+    /// The oldest revision that stays readable
     pub revision: i64,
-    /// Wait until the versions are gone from storage
+    /// Wait until the old versions are removed from storage
     #[arg(long)]
     pub physical: bool,
 }
 
 #[derive(Debug, ClapArgs)]
 pub struct StatusArgs {
-    /// End with code 6 if a keyspace is at risk
+    /// Exit with code 6 if a keyspace is at risk or refuses writes, or if the endpoints belong to different clusters
     #[arg(long)]
     pub check: bool,
-    /// Show instead how far each node is in the log of the keyspace: leader, term, index, revision
+    /// Show the Raft state of the keyspace on each node: leader, term, index and revision
     #[arg(long, conflicts_with = "peers")]
     pub raft: bool,
-    /// The same with a hash of the contents at the same revision on every node
+    /// Like --raft, with a hash of each node's data at the same revision
     #[arg(long)]
     pub hash: bool,
-    /// Show instead what each node sees of the others: in which state they are and since when, round trip, and
-    /// how long each may be silent
+    /// Show how each node sees its peers: state, round-trip time and failure timeout
     #[arg(long, conflicts_with = "hash")]
     pub peers: bool,
 }
 
 #[derive(Debug, ClapArgs)]
 pub struct MoveLeaderArgs {
-    /// Id of the node that should lead: decimal, or hexadecimal with 0x; 0 leaves the choice to the
-    /// cluster
+    /// Id of the new leader (decimal, or hexadecimal with 0x); 0 lets the cluster choose
     #[arg(value_parser = number, default_value = "0")]
     pub node: u64,
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

@@ -11,7 +11,9 @@
 //! ```
 
 mod cpu;
+mod keys;
 mod report;
+mod signals;
 mod wire;
 pub mod zones;
 mod zones_report;
@@ -25,6 +27,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::join_all;
 use hdrhistogram::Histogram;
 use holdfast_client::{
     Bytes, Compare, Get, Put, Txn,
@@ -37,10 +40,12 @@ use tonic::{Code as GrpcCode, Status};
 
 use crate::{
     args::{BenchArgs, Consistency, Global, Workload},
-    exit::{Code, Failure},
+    exit::{Code, Failure, warn},
     output::Screen,
 };
+use keys::Keys;
 use report::Run;
+use signals::Signals;
 use wire::Wire;
 
 /// Longest latency that is told apart from longer ones.
@@ -58,6 +63,7 @@ const OFFERED_MAX: Duration = Duration::from_secs(60);
 /// What the workers of all runs share.
 struct Target {
     wires: Vec<Wire>,
+    names: Keys,
     keys: u64,
     value: Bytes,
     serializable: bool,
@@ -146,13 +152,22 @@ pub async fn run(global: &Global, args: &BenchArgs, screen: &mut Screen) -> Resu
             _ => Code::Failed,
         });
     }
-    if matches!(args.workload, Workload::Get | Workload::Mixed) {
-        preload(&target).await?;
-    }
-    let mut runs = Vec::new();
+    target.names.check(global, args.overwrite).await?;
+    let leftovers = target.names.leftovers();
+    let signals = Signals::catch(&leftovers)?;
+    let runs = measure_all(&target, args, &signals).await;
     let mut failed = false;
-    for &concurrency in &args.concurrency {
-        let run = measure(&target, args, concurrency).await?;
+    if args.keep {
+        warn(leftovers);
+    } else if let Err(error) = target.names.delete(global).await {
+        warn(format_args!("the cleanup failed: {error}; {leftovers}"));
+        failed = true;
+    }
+    if let Some(code) = signals.received() {
+        return Ok(code);
+    }
+    let runs = runs?;
+    for run in &runs {
         if let Some(error) = &run.first_error {
             eprintln!("holdfastctl: first error: {error}");
         }
@@ -162,7 +177,6 @@ pub async fn run(global: &Global, args: &BenchArgs, screen: &mut Screen) -> Resu
             eprintln!("holdfastctl: {done} of {keys} keys were put; the run was given up");
             failed = true;
         }
-        runs.push(run);
     }
     report::show(&runs, !args.pids.is_empty(), screen)?;
     Ok(if failed { Code::Failed } else { Code::Ok })
@@ -202,6 +216,7 @@ impl Target {
         SmallRng::seed_from_u64(args.seed).fill_bytes(&mut value);
         Ok(Self {
             wires,
+            names: Keys::new(args.prefix.clone()),
             keys: args.keys,
             value: value.into(),
             serializable: args.consistency == Consistency::S,
@@ -210,13 +225,12 @@ impl Target {
         })
     }
 
-    fn key(&self, number: u64) -> Bytes {
-        format!("bench/{number:010}").into()
-    }
-
     async fn send(&self, wire: usize, op: Op, key: u64) -> Result<(), Status> {
         let wire = &self.wires[wire % self.wires.len()];
-        let key = self.key(key);
+        if !matches!(op, Op::Get) {
+            self.names.note_write(key);
+        }
+        let key = self.names.key(key);
         match op {
             Op::Put => {
                 let put = PutRequest {
@@ -246,25 +260,28 @@ impl Target {
         Txn::new()
             .when([Compare::version(key.clone()).greater(0)])
             .and_then([put()])
-            .or_else::<holdfast_client::Op>([put().into(), Get::new("bench").into()])
+            .or_else::<holdfast_client::Op>([
+                put().into(),
+                Get::new(self.names.prefix.clone()).into(),
+            ])
             .into_request()
     }
 }
 
 /// Puts every key once.
-async fn preload(target: &Arc<Target>) -> Result<(), Failure> {
+async fn preload(target: &Arc<Target>, signals: &Signals) -> Result<(), Failure> {
     let workers = (0..PRELOAD_CONCURRENCY as u64).map(|worker| {
-        let target = target.clone();
+        let (target, signals) = (target.clone(), signals.clone());
         tokio::spawn(async move {
-            for key in (worker..target.keys).step_by(PRELOAD_CONCURRENCY) {
+            let keys = (worker..target.keys).step_by(PRELOAD_CONCURRENCY);
+            for key in keys.take_while(|_| signals.received().is_none()) {
                 target.send(worker as usize, Op::Put, key).await?;
             }
             Ok::<(), Status>(())
         })
     });
-    for worker in workers.collect::<Vec<_>>() {
-        let result = worker.await.map_err(std::io::Error::other)?;
-        result.map_err(|status| {
+    for result in join_all(workers).await {
+        result.map_err(std::io::Error::other)?.map_err(|status| {
             let message = format!("the keys could not be put in place: {}", status.message());
             std::io::Error::other(message)
         })?;
@@ -272,15 +289,35 @@ async fn preload(target: &Arc<Target>) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Makes one run for each concurrency. All workers have ended when it returns, even after an error or a signal, so
+/// that no write follows the cleanup.
+async fn measure_all(
+    target: &Arc<Target>,
+    args: &BenchArgs,
+    signals: &Signals,
+) -> Result<Vec<Run>, Failure> {
+    if matches!(args.workload, Workload::Get | Workload::Mixed) {
+        preload(target, signals).await?;
+    }
+    let mut runs = Vec::new();
+    for &concurrency in &args.concurrency {
+        if signals.received().is_none() {
+            runs.push(measure(target, args, concurrency, signals).await?);
+        }
+    }
+    Ok(runs)
+}
+
 async fn measure(
     target: &Arc<Target>,
     args: &BenchArgs,
     concurrency: usize,
+    signals: &Signals,
 ) -> Result<Run, Failure> {
     let progress = Arc::new(Progress::new());
     let workload = args.workload;
     let fills = workload == Workload::Fill;
-    let mut cpu_before = cpu::used(&args.pids)?;
+    let mut cpu_before = Ok(cpu::used(&args.pids)?);
     if fills {
         progress.measure();
     }
@@ -298,20 +335,21 @@ async fn measure(
         .collect();
     let mut begun = progress.begun;
     if fills {
-        while !workers.iter().all(JoinHandle::is_finished) {
+        while signals.received().is_none() && !workers.iter().all(JoinHandle::is_finished) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        progress.stop.store(true, Ordering::Relaxed);
     } else {
-        tokio::time::sleep(args.warmup).await;
-        cpu_before = cpu::used(&args.pids)?;
+        signals.race(tokio::time::sleep(args.warmup)).await;
+        cpu_before = cpu::used(&args.pids);
         begun = Instant::now();
         progress.measure();
-        tokio::time::sleep(args.duration).await;
+        signals.race(tokio::time::sleep(args.duration)).await;
         progress.stop.store(true, Ordering::Relaxed);
         progress.answered();
     }
     let took = begun.elapsed();
-    let cpu_after = cpu::used(&args.pids)?;
+    let cpu_after = cpu::used(&args.pids);
     let mut total = Tally::new();
     for worker in workers {
         let tally = worker.await.map_err(std::io::Error::other)?;
@@ -326,7 +364,7 @@ async fn measure(
         stall: Duration::from_micros(progress.stall_us.load(Ordering::Relaxed)),
         errors: total.errors,
         first_error: total.first_error.map(|status| status.to_string()),
-        cpu: cpu_after.saturating_sub(cpu_before),
+        cpu: cpu_after?.saturating_sub(cpu_before?),
     })
 }
 

@@ -1,19 +1,29 @@
 //! Exit codes: what a script may rely on.
 
-use std::{fmt, io, process::ExitCode};
+use std::{
+    fmt,
+    io::{self, Write},
+    process::ExitCode,
+};
 
 use holdfast_client::{Effect, Error, ErrorKind};
 
 /// Shown under `--help`.
 pub const HELP: &str = "\
 Exit codes:
-  0  done
-  1  the request failed and changed nothing
-  2  the command line or the input is wrong; nothing was sent
-  3  the request may or may not have taken effect, or its answer could not be written
-  4  no node of the cluster could be reached or was able to serve in time; nothing was changed
-  5  get: no such key
-  6  --check: a keyspace is at risk, or would not hold what its owner counts on";
+  0      success
+  1      the request failed and changed nothing
+  2      the command line or the input is wrong; nothing was sent
+  3      the request may have taken effect, or its answer could not be printed
+  4      no node could serve the request in time; nothing was changed
+  5      get: the key does not exist
+  6      --check found a problem
+  128+N  bench: stopped by signal N";
+
+/// Prints a line to standard error. Unlike `eprintln!`, it does not panic when the terminal has closed.
+pub fn warn(message: impl fmt::Display) {
+    let _ = writeln!(io::stderr(), "holdfastctl: {message}");
+}
 
 /// - The numbers are part of the interface and never change their meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +35,9 @@ pub enum Code {
     Unreachable = 4,
     NotFound = 5,
     AtRisk = 6,
+    HungUp = 129,
+    Interrupted = 130,
+    Terminated = 143,
 }
 
 impl From<Code> for ExitCode {
@@ -68,7 +81,9 @@ impl Failure {
 fn of_request(error: &Error) -> Code {
     match error.kind() {
         _ if error.effect() == Effect::Unknown => Code::EffectUnknown,
-        ErrorKind::InvalidEndpoint { .. } | ErrorKind::InvalidKeyspace(_) => Code::Usage,
+        ErrorKind::InvalidEndpoint { .. }
+        | ErrorKind::InvalidKeyspace(_)
+        | ErrorKind::MixedClusters { .. } => Code::Usage,
         // Whoever answered in time could not serve: an answer that is a refusal ends a request at once.
         ErrorKind::DeadlineExceeded { .. } => Code::Unreachable,
         _ if error.is_unavailable() => Code::Unreachable,

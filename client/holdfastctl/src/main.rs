@@ -11,19 +11,20 @@
 
 use std::{io::Write, process::ExitCode};
 
-use clap::{CommandFactory, Parser};
+use clap::CommandFactory;
 use holdfast_client::Client;
 
 mod args;
 mod bench;
 mod commands;
 mod encoding;
+mod etcdctl;
 mod exit;
 mod output;
 mod txn_json;
 mod txn_text;
 
-use args::{Args, BenchOf, Command, Global};
+use args::{Args, BenchOf, Command, Global, MemberCommand, WriteOut};
 use commands::debug::DebugCommand;
 use exit::{Code, Failure};
 use output::Screen;
@@ -33,12 +34,12 @@ use output::Screen;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = Args::from_process();
     let code = match run(args) {
         Ok(code) => code,
         Err(failure) if failure.is_broken_pipe() => Code::Ok,
         Err(failure) => {
-            eprintln!("holdfastctl: {failure:#}");
+            exit::warn(&failure);
             failure.code()
         }
     };
@@ -63,40 +64,13 @@ fn run(args: Args) -> Result<Code, Failure> {
 
 async fn dispatch(args: Args) -> Result<Code, Failure> {
     let Args { global, command } = args;
-    let format = global.output.unwrap_or_else(|| command.format());
-    let mut screen = Screen::new(format, global.encoding());
+    let format = global.output.or(global.write_out.map(WriteOut::format));
+    let mut screen = Screen::new(
+        format.unwrap_or_else(|| command.format()),
+        global.encoding(),
+    );
+    screen.like_etcdctl = global.write_out.is_some();
     let code = match command {
-        Command::Put(put) => commands::kv::put(&connect(&global).await?, &put, &mut screen).await,
-        Command::Get(get) => commands::kv::get(&connect(&global).await?, &get, &mut screen).await,
-        Command::Del(del) => commands::kv::del(&connect(&global).await?, &del, &mut screen).await,
-        Command::Txn(txn) => {
-            // Read first: a mistake in it must not depend on the cluster.
-            let request = commands::txn::read(&txn, &screen)?;
-            commands::txn::run(&connect(&global).await?, request, &mut screen).await
-        }
-        Command::Compact(compact) => {
-            commands::kv::compact(&connect(&global).await?, &compact, &mut screen).await
-        }
-        Command::Status(status) => {
-            let client = connect(&global).await?;
-            commands::status::status(&client, &global.endpoints, &status, &mut screen).await
-        }
-        Command::Members => commands::cluster::members(&connect(&global).await?, &mut screen).await,
-        Command::MoveLeader(target) => {
-            commands::cluster::move_leader(&connect(&global).await?, &target, &mut screen).await
-        }
-        Command::Keyspace(command) => {
-            commands::keyspace::run(&connect(&global).await?, command, &mut screen).await
-        }
-        Command::Placement(command) => {
-            commands::placement::run(&connect(&global).await?, command, &mut screen).await
-        }
-        Command::WhatIf(lost) => {
-            commands::what_if::run(&connect(&global).await?, lost, &mut screen).await
-        }
-        Command::Debug(DebugCommand::Groups(groups)) => {
-            commands::debug::groups(&connect(&global).await?, groups, &mut screen).await
-        }
         Command::Bench(bench) => match (bench.of, bench.load) {
             (Some(BenchOf::Zones(zones)), _) => {
                 bench::zones::run(&global, &zones, &mut screen).await
@@ -104,22 +78,63 @@ async fn dispatch(args: Args) -> Result<Code, Failure> {
             (None, Some(load)) => bench::run(&global, &load, &mut screen).await,
             (None, None) => Err(Failure::usage("say what to measure: see bench --help")),
         },
-        Command::Completions { .. } => unreachable!("handled before the runtime starts"),
+        Command::Txn(txn) => {
+            // Read first: a mistake in it must not depend on the cluster.
+            let request = commands::txn::read(&txn, &screen)?;
+            let run =
+                async |client: &Client| commands::txn::run(client, request, &mut screen).await;
+            with_client(&global, false, run).await
+        }
+        command => {
+            let is_check = command.is_check();
+            let run = async |client: &Client| execute(client, &global, command, &mut screen).await;
+            with_client(&global, is_check, run).await
+        }
     }?;
     screen.flush()?;
     Ok(code)
 }
 
-async fn connect(global: &Global) -> Result<Client, Failure> {
-    let mut builder = Client::builder()
-        .endpoints(&global.endpoints)
-        .timeout(global.timeout)
-        .connect_timeout(global.timeout);
-    if let Some(zone) = &global.zone {
-        builder = builder.zone(zone);
+/// Runs a command and reports endpoints of another cluster. These make a check fail.
+async fn with_client(
+    global: &Global,
+    is_check: bool,
+    command: impl AsyncFnOnce(&Client) -> Result<Code, Failure>,
+) -> Result<Code, Failure> {
+    let client = global.client().connect().await?;
+    let result = command(&client).await;
+    // This comes last, so that a slow endpoint does not delay the request.
+    if let Err(mixed) = client.check_endpoints().await {
+        exit::warn(format_args!("warning: {mixed}"));
+        if is_check {
+            return result.and(Ok(Code::AtRisk));
+        }
     }
-    if let Some(keyspace) = &global.keyspace {
-        builder = builder.keyspace(keyspace);
+    result
+}
+
+async fn execute(
+    client: &Client,
+    global: &Global,
+    command: Command,
+    screen: &mut Screen,
+) -> Result<Code, Failure> {
+    use commands::{cluster, debug, keyspace, kv, placement, status, what_if};
+    match command {
+        Command::Put(args) => kv::put(client, &args, screen).await,
+        Command::Get(args) => kv::get(client, &args, screen).await,
+        Command::Del(args) => kv::del(client, &args, screen).await,
+        Command::Compact(args) => kv::compact(client, &args, screen).await,
+        Command::Status(args) => status::status(client, &global.endpoints, &args, screen).await,
+        Command::Members => cluster::members(client, screen).await,
+        Command::Member(MemberCommand::List) => etcdctl::member_list(client, screen).await,
+        Command::MoveLeader(args) => cluster::move_leader(client, &args, screen).await,
+        Command::Keyspace(command) => keyspace::run(client, command, screen).await,
+        Command::Placement(command) => placement::run(client, command, screen).await,
+        Command::WhatIf(args) => what_if::run(client, args, screen).await,
+        Command::Debug(DebugCommand::Groups(args)) => debug::groups(client, args, screen).await,
+        Command::Txn(_) | Command::Bench(_) | Command::Completions { .. } => {
+            unreachable!("these commands start without a client")
+        }
     }
-    Ok(builder.connect().await?)
 }

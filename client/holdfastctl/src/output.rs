@@ -13,15 +13,15 @@ use comfy_table::{ContentArrangement, Table, presets};
 use holdfast_client::proto::{etcdserverpb::ResponseHeader, mvccpb::KeyValue};
 use serde_json::{Value, json};
 
-use crate::{encoding::Encoding, exit::Failure};
+use crate::{encoding::Encoding, etcdctl, exit::Failure};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// A table with a head
+    /// A table with a header row
     Table,
     /// One JSON document
     Json,
-    /// Bare lines, for people and scripts
+    /// Plain lines of text
     Plain,
 }
 
@@ -42,6 +42,8 @@ const COLUMNS: u16 = 100;
 pub struct Screen {
     pub format: Format,
     pub encoding: Encoding,
+    /// Responses are printed in the form that etcdctl gives them.
+    pub like_etcdctl: bool,
     out: BufWriter<Stdout>,
 }
 
@@ -50,6 +52,7 @@ impl Screen {
         Self {
             format,
             encoding,
+            like_etcdctl: false,
             out: BufWriter::new(io::stdout()),
         }
     }
@@ -67,6 +70,15 @@ impl Screen {
 
     pub fn json(&mut self, document: &Value) -> Result<(), Failure> {
         self.line(document.to_string())
+    }
+
+    /// Prints a response of the KV API as JSON. `build` gets the encoding for keys and values.
+    pub fn response(&mut self, build: impl FnOnce(Encoding) -> Value) -> Result<(), Failure> {
+        if self.like_etcdctl {
+            self.json(&etcdctl::convert(build(Encoding::Base64)))
+        } else {
+            self.json(&build(self.encoding))
+        }
     }
 
     pub fn table(&mut self, table: &Table) -> Result<(), Failure> {

@@ -26,28 +26,32 @@ use crate::{
 };
 
 /// Shown under `holdfastctl txn --help`.
-pub const HELP: &str = r#"The text form has three blocks, each ended by a blank line: comparisons, operations for
-the case that all of them hold, operations for the case that one does not:
+pub const HELP: &str = r#"The transaction is read from standard input. It has three blocks, and a blank
+line ends each: the comparisons, the operations to run if all are true, and the
+operations to run otherwise.
 
-  mod("k") > "0"
-  value("k") = "v"
+  Compare:     version (ver), create (c), mod (m), value (val), lease
+  Operators:   =  !=  <  >
+  Operations:  put, get and del, with their options
 
-  put k "new value"
-  get other --prefix
+In JSON, a key or value is a string, {"hex": "ff"} or {"base64": "/w=="}. An
+operation named "txn" holds a nested transaction.
 
-  del k
+Examples:
+holdfastctl txn <<'END'
+version("owner") = "0"
 
-Left sides: version ver, create c, mod m, value val, lease. Relations: = != < >.
-Operations: put, get and del with their options.
+put owner "worker 1"
 
-The JSON form (--json):
+get owner
+END
 
-  {"compare": [{"mod": "k", "is": ">", "to": 0}, {"value": "k", "is": "=", "to": "v"}],
-   "success": [{"put": {"key": "k", "value": "new value"}}, {"get": {"key": "o", "prefix": true}}],
-   "failure": [{"delete": {"key": "k"}}]}
-
-A txn may stand among the operations: {"txn": {"compare": ..., "success": ..., "failure": ...}}.
-Keys and values are strings, or {"hex": "ff"} or {"base64": "/w=="}."#;
+holdfastctl txn --json - <<'END'
+{"compare": [{"value": "owner", "is": "=", "to": "worker 1"}],
+ "success": [{"delete": {"key": "owner"}},
+             {"put": {"key": {"hex": "ff"}, "value": {"base64": "/w=="}}}],
+ "failure": [{"txn": {"success": [{"get": {"key": "o", "prefix": true}}]}}]}
+END"#;
 
 #[derive(Debug, ClapParser)]
 #[command(

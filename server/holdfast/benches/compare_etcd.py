@@ -54,6 +54,10 @@ class Clusters:
     def __init__(self, directory):
         self.directory = Path(directory)
         self.processes = []
+        # An exit runs the caller's `finally`, which ends the clusters.
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) == signal.SIG_DFL:
+                signal.signal(number, lambda received, _: sys.exit(128 + received))
 
     def spawn(self, name, *command):
         log = (self.directory / f"{name}.log").open("wb")
@@ -119,6 +123,8 @@ def measure(args, cell, addresses, pids):
     operation, concurrency, *more = cell.split(":")
     done = subprocess.run(
         [args.ctl, "-o", "json", "bench", operation, "--concurrency", concurrency, "--duration", args.duration,
+         # All runs share their keys, and no deletion adds work to a later run. The clusters are temporary.
+         "--prefix", "bench/", "--keep", "--overwrite",
          "--keys", str(args.keys), "--endpoints", ",".join(addresses), "--pids", ",".join(map(str, pids)), *more],
         capture_output=True, text=True, check=False,
     )

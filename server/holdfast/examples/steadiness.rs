@@ -10,6 +10,8 @@
 //! changed and one attempt per write, as a stock client has; meanwhile four threads do nothing but
 //! compute, and one writes 200 MB beside `cluster.json` and syncs them, again and again. Told are the
 //! elections of every group and the writes that failed. Both are to be none.
+//!
+//! The keys have a random prefix. They are deleted at the end, also after SIGINT or SIGTERM.
 
 use std::{
     collections::BTreeMap,
@@ -29,6 +31,7 @@ use holdfast_proto::{
     etcdserverpb::{PutRequest, kv_client::KvClient},
     v1::{GroupsRequest, admin_client::AdminClient},
 };
+use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::{Channel, Endpoint};
 
 #[path = "../src/dev/cluster_file.rs"]
@@ -70,6 +73,10 @@ async fn main() -> anyhow::Result<()> {
         .map(|url| connect(url))
         .collect::<Result<_, _>>()?;
     let before = terms(&channels).await?;
+    let prefix = format!("steadiness/{:08x}/", rand::random::<u32>());
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut is_interrupted = false;
     let counts = Arc::new(Counts::default());
     let stop = Arc::new(AtomicBool::new(false));
     let mut threads = Vec::new();
@@ -88,14 +95,24 @@ async fn main() -> anyhow::Result<()> {
     for writer in 0..WRITERS {
         // A connection of its own.
         let channel = connect(&urls[writer % urls.len()])?;
-        writers.spawn(write(channel, writer as u64, stop.clone(), counts.clone()));
+        writers.spawn(write(
+            channel,
+            prefix.clone(),
+            writer as u64,
+            stop.clone(),
+            counts.clone(),
+        ));
     }
     let begun = Instant::now();
     let mut elections: BTreeMap<String, u64> = BTreeMap::new();
     let mut seen = before.clone();
     let mut told = Instant::now();
-    while begun.elapsed() < Duration::from_secs(seconds) {
-        tokio::time::sleep(POLL_INTERVAL).await;
+    while !is_interrupted && begun.elapsed() < Duration::from_secs(seconds) {
+        is_interrupted = tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => false,
+            _ = interrupt.recv() => true,
+            _ = terminate.recv() => true,
+        };
         if let Ok(now) = terms(&channels).await {
             for (group, term) in now {
                 let known = seen.entry(group.clone()).or_insert(term);
@@ -121,6 +138,12 @@ async fn main() -> anyhow::Result<()> {
     for thread in threads {
         let _ = thread.join();
     }
+    if let Err(error) = delete_keys(&urls, &prefix).await {
+        eprintln!("the keys under {prefix} were not deleted: {error}");
+    }
+    if is_interrupted {
+        bail!("interrupted");
+    }
     println!(
         "{seconds} s, {WRITERS} writers, {BUSY_LOOPS} busy loops, {} files of {FILE_BYTES} bytes synced: {} \
          acknowledged, {} failed, longest {} ms; terms passed: {elections:?} of {} groups",
@@ -132,6 +155,18 @@ async fn main() -> anyhow::Result<()> {
     );
     if !elections.is_empty() || counts.failed.load(Ordering::Relaxed) > 0 {
         bail!("elections or failures without cause");
+    }
+    Ok(())
+}
+
+async fn delete_keys(urls: &[String], prefix: &str) -> holdfast_client::Result<()> {
+    let client = holdfast_client::Client::connect(urls).await?;
+    // The last four digits of a key number make one batch.
+    for batch in 0..KEYS.div_ceil(10_000) {
+        client
+            .delete(format!("{prefix}{batch:05}"))
+            .prefix()
+            .await?;
     }
     Ok(())
 }
@@ -157,12 +192,18 @@ async fn terms(channels: &[Channel]) -> anyhow::Result<BTreeMap<String, u64>> {
     Ok(terms)
 }
 
-async fn write(channel: Channel, writer: u64, stop: Arc<AtomicBool>, counts: Arc<Counts>) {
+async fn write(
+    channel: Channel,
+    prefix: String,
+    writer: u64,
+    stop: Arc<AtomicBool>,
+    counts: Arc<Counts>,
+) {
     let mut kv = KvClient::new(channel);
     let mut n = writer;
     while !stop.load(Ordering::Relaxed) {
         let mut request = tonic::Request::new(PutRequest {
-            key: format!("steadiness/{:09}", n % KEYS).into(),
+            key: format!("{prefix}{:09}", n % KEYS).into(),
             value: vec![b'v'; VALUE_BYTES].into(),
             ..Default::default()
         });

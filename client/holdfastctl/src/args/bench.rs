@@ -17,7 +17,7 @@ pub enum Workload {
     Mixed,
     /// Transactions that compare a key's version and write it
     Txn,
-    /// Puts of every key once, in order; ends with the last, whatever --duration says
+    /// One put for each key, in order; ignores --duration
     Fill,
 }
 
@@ -38,10 +38,10 @@ pub enum BenchOf {
 
 #[derive(Debug, ClapArgs)]
 pub struct BenchArgs {
-    /// What to do
+    /// The requests to send
     #[arg(value_enum)]
     pub workload: Workload,
-    /// Requests under way at once; several numbers make several runs
+    /// Concurrent requests; each number makes one run
     #[arg(
         long,
         value_delimiter = ',',
@@ -49,10 +49,10 @@ pub struct BenchArgs {
         value_name = "N,..."
     )]
     pub concurrency: Vec<usize>,
-    /// Length of a run
+    /// Duration of one run
     #[arg(long, default_value = "5s", value_parser = duration, value_name = "TIME")]
     pub duration: Duration,
-    /// Load before each run that is not measured
+    /// Duration of the unmeasured load before each run
     #[arg(long, default_value = "1s", value_parser = duration, value_name = "TIME")]
     pub warmup: Duration,
     /// Size of the values in bytes
@@ -61,25 +61,34 @@ pub struct BenchArgs {
     /// Number of keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub keys: u64,
+    /// Prefix of the keys; it must hold no keys yet [default: a random one under holdfast-bench/]
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub prefix: Option<String>,
+    /// Do not delete the keys at the end
+    #[arg(long)]
+    pub keep: bool,
+    /// Overwrite existing keys under --prefix; needs --keep
+    #[arg(long, requires_all = ["prefix", "keep"])]
+    pub overwrite: bool,
     /// Consistency of gets
     #[arg(long, value_enum, default_value_t = Consistency::L)]
     pub consistency: Consistency,
-    /// Share of gets in `mixed`
+    /// Percentage of gets in `mixed`
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub read_percent: u8,
-    /// Puts ask for the version before them
+    /// Request the previous value with each put
     #[arg(long)]
     pub prev_kv: bool,
     /// Connections to each endpoint
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     pub connections: u8,
-    /// Threads that make the load [default: one for every four processors, which are the servers' too]
+    /// Threads that generate the load [default: one per four CPUs]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub threads: Option<u16>,
-    /// Seed of the choice of keys
+    /// Seed for the random choice of keys
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Processes of the servers on this machine, to show the CPU time they take
+    /// Report the CPU time of these local server processes
     #[arg(long, value_delimiter = ',', value_name = "PID,...")]
     pub pids: Vec<u32>,
 }

@@ -22,16 +22,16 @@ use std::{
 use clap::Args;
 use futures_util::future::{join_all, try_join_all};
 use holdfast_client::{
-    Client,
+    Client, Effect, Error, ErrorKind,
     proto::v1::{Keyspace, KeyspaceSettings, Node},
 };
 use http::{HeaderValue, Uri};
 use tokio::time::{sleep, timeout};
 
-use super::{Op, Tally, Target, wire::Wire, zones_report};
+use super::{Keys, Op, Signals, Tally, Target, wire::Wire, zones_report};
 use crate::{
-    args::{Global, duration},
-    exit::{Code, Failure},
+    args::{Global, duration, examples},
+    exit::{Code, Failure, warn},
     output::Screen,
 };
 
@@ -46,16 +46,17 @@ const HOME_WITHIN: Duration = Duration::from_secs(30);
 /// Time between two looks at that.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Measure how long requests of a client in each zone take, to keyspaces at home and away
+/// Measure the latency from a client in each zone to a leader in each zone
 ///
-/// Zones are measured whose nodes are near this machine: all of `holdfast dev`, else the one that it is in. Each zone
-/// gets a keyspace for the time of the run.
+/// It measures from the zones whose nodes answer this machine within 5 ms. With `holdfast dev`, that is every zone. It
+/// creates one keyspace per zone and drops them at the end, also after Ctrl-C.
 #[derive(Clone, Debug, Args)]
+#[command(after_help = examples::BENCH_ZONES)]
 pub struct ZonesArgs {
-    /// Length of each measurement; there are three for each zone that a keyspace can be at home in
+    /// Duration of one measurement; there are three per zone
     #[arg(long, default_value = "3s", value_parser = duration, value_name = "TIME")]
     pub duration: Duration,
-    /// Requests of a client under way at once
+    /// Concurrent requests per client
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub concurrency: u16,
     /// Size of the values in bytes
@@ -90,34 +91,47 @@ pub async fn run(global: &Global, args: &ZonesArgs, screen: &mut Screen) -> Resu
         .timeout(global.timeout)
         .connect_timeout(global.timeout);
     let client = client.connect().await?;
+    client.check_endpoints().await?;
     let nodes = client.nodes().await?;
     let near = near(global, &nodes).await?;
     let distances = distances(&client, &nodes).await;
     let zones: BTreeSet<&str> = nodes.iter().map(|node| node.zone.as_str()).collect();
-    let run = rand::random::<u16>();
+    let prefix = format!("bench-{:08x}-", rand::random::<u32>());
+    let signals = Signals::catch(&format!(
+        "keyspaces {prefix}* remain; `keyspace drop` removes them"
+    ))?;
     let names: Vec<_> = (1..=zones.len())
-        .map(|at| format!("bench-{run:04x}-{at}"))
+        .map(|at| format!("{prefix}{at}"))
         .collect();
+    // A signal does not cancel these requests: a keyspace could otherwise appear after the cleanup.
+    let created = names.iter().zip(&zones);
+    let created = join_all(created.map(|(name, zone)| create(&client, name, zone))).await;
     let measured = async {
-        let homes = names.iter().zip(&zones);
-        let homes = homes.map(|(name, zone)| create(&client, name, zone, &nodes));
+        let keyspaces: Vec<Keyspace> = created.iter().cloned().collect::<Result<_, _>>()?;
+        let homes = keyspaces.into_iter().zip(&zones);
+        let homes = homes.map(|(keyspace, zone)| wait_for_home(&client, keyspace, zone, &nodes));
         let homes = try_join_all(homes).await?;
         measure(global, args, &near, &homes, &distances).await
     };
-    let measured = tokio::select! {
-        measured = measured => measured,
-        _ = tokio::signal::ctrl_c() => Err(Failure::Io(std::io::ErrorKind::Interrupted.into())),
-    };
-    for name in &names {
-        if let Err(error) = client.drop_keyspace(name, name, true).await
-            && measured.is_ok()
+    let measured = signals.race(measured).await;
+    let mut failed = false;
+    for (name, created) in names.iter().zip(&created) {
+        // A name that was refused may belong to a keyspace of a user.
+        let is_refused = created.as_ref().is_err_and(|e| e.effect() == Effect::None);
+        if !is_refused
+            && let Err(error) = client.drop_keyspace(name, name, true).await
+            && !matches!(error.kind(), ErrorKind::KeyspaceNotFound(_))
         {
-            eprintln!("holdfastctl: keyspace {name} is left behind: {error}");
+            warn(format_args!("keyspace {name} is left behind: {error}"));
+            failed = true;
         }
     }
-    let cells = measured?;
+    if let Some(code) = signals.received() {
+        return Ok(code);
+    }
+    let cells = measured.expect("only a signal cancels the measurement")?;
     zones_report::show(&cells, screen)?;
-    let failed = cells.iter().any(|cell| cell.errors() > 0);
+    failed |= cells.iter().any(|cell| cell.errors() > 0);
     Ok(if failed { Code::Failed } else { Code::Ok })
 }
 
@@ -206,15 +220,25 @@ async fn distances(client: &Client, nodes: &[Node]) -> Distances {
     of_node.collect()
 }
 
-/// Creates a keyspace at home in a zone, and waits until it is led there.
-async fn create(client: &Client, name: &str, zone: &str, nodes: &[Node]) -> Result<Home, Failure> {
+/// Creates a keyspace at home in a zone.
+async fn create(client: &Client, name: &str, zone: &str) -> Result<Keyspace, Error> {
     let settings = KeyspaceSettings {
         home: zone.to_owned(),
         owner: "holdfastctl bench zones".to_owned(),
         ..KeyspaceSettings::default()
     };
     let created = client.create_keyspace(name, settings).await?;
-    let keyspace = created.keyspace.unwrap_or_default();
+    Ok(created.keyspace.unwrap_or_default())
+}
+
+/// Waits until the leader of a keyspace is in its home zone.
+async fn wait_for_home(
+    client: &Client,
+    keyspace: Keyspace,
+    zone: &str,
+    nodes: &[Node],
+) -> Result<Home, Failure> {
+    let name = &keyspace.name;
     let of_keyspace = client.keyspace(name)?;
     let voters = nodes
         .iter()
@@ -312,6 +336,7 @@ fn target(
     let wire = Wire::new(&uri, keyspace, global.timeout);
     Ok(Target {
         wires: vec![wire.map_err(|why| refused(why.to_owned()))?],
+        names: Keys::new(Some("bench/".to_owned())),
         keys: 1,
         value: vec![b'v'; value_size].into(),
         serializable,

@@ -21,16 +21,16 @@ pub enum DebugCommand {
 pub enum DebugGroups {
     /// Start groups with ids that no node has used
     Create {
-        /// How many
+        /// Number of groups
         #[arg(long, default_value_t = 1)]
         count: u64,
-        /// Beginning of the names of their keyspaces; the id follows
+        /// Prefix of the keyspace names; the group id follows it
         #[arg(long, default_value = "debug-")]
         prefix: String,
     },
-    /// Drop groups with all that the nodes have of them
+    /// Drop groups and their data
     Drop {
-        /// Their ids
+        /// Ids of the groups
         #[arg(required = true)]
         ids: Vec<u64>,
     },

@@ -21,40 +21,40 @@ const AUTO: &str = "auto";
 
 #[derive(Debug, Subcommand)]
 pub enum KeyspaceCommand {
-    /// Create keyspaces: names of 1 to 63 of a-z, 0-9 and -, neither beginning nor ending with -
+    /// Create keyspaces
     Create {
-        /// Their names
+        /// Names of 1 to 63 characters (a-z, 0-9 and -) that do not start or end with -
         #[arg(required = true)]
         names: Vec<String>,
         #[command(flatten)]
         settings: Settings,
     },
-    /// List all keyspaces, with who leads them and what is at risk
+    /// List the keyspaces with their leaders and risks
     List {
-        /// Only those that are at risk
+        /// List only the keyspaces at risk
         #[arg(long)]
         at_risk: bool,
     },
     /// Show one keyspace
     Describe {
-        /// Its name
+        /// Name of the keyspace
         name: String,
     },
-    /// Change settings of a keyspace; what is not given stays as it is
+    /// Change the given settings of a keyspace and keep the others
     Alter {
-        /// Its name
+        /// Name of the keyspace
         name: String,
         #[command(flatten)]
         settings: Settings,
     },
-    /// Drop a keyspace with all its data, for good
+    /// Delete a keyspace and all its data permanently
     Drop {
-        /// Its name
+        /// Name of the keyspace
         name: String,
-        /// Its name again
+        /// Repeat the name to confirm
         #[arg(long, value_name = "NAME")]
         confirm: String,
-        /// Drop it although it was written to
+        /// Drop the keyspace even if it has been written to
         #[arg(long)]
         force: bool,
     },
@@ -70,32 +70,31 @@ pub enum Survive {
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct Settings {
-    /// Zone that should lead it; `auto` is the one that the writes come from [default: auto]
+    /// Preferred zone of the leader; `auto` follows the writes [default: auto]
     #[arg(long, value_name = "ZONE|auto")]
     pub home: Option<String>,
-    /// Zones that should lead it while home is lost, best first [default: any]
+    /// Zones that take over when the home zone fails, in order [default: any]
     #[arg(long, value_delimiter = ',', value_name = "ZONE,...")]
     pub failover: Option<Vec<String>>,
-    /// What it must survive [default: zone where there are three zones, else node]
+    /// Failure that the keyspace must survive [default: zone with three or more zones, otherwise node]
     #[arg(long, value_enum)]
     pub survive: Option<Survive>,
-    /// Nodes that vote in it [default: as many as it takes to survive]
+    /// Number of voting replicas [default: as many as --survive needs]
     #[arg(long, value_name = "N")]
     pub replicas: Option<u32>,
-    /// Whom to ask about it, such as a mail address
+    /// Contact for the keyspace, such as an email address
     #[arg(long, value_name = "TEXT")]
     pub owner: Option<String>,
-    /// Time after which it should take writes again after a failure (recovery time objective)
+    /// Recovery time objective: how long writes may stop after a failure; `what-if` checks it
     #[arg(long, value_parser = recovery_time, value_name = "TIME|none")]
     pub rto: Option<Objective>,
-    /// How much acknowledged work a failure may cost, as the time it was done in (recovery point objective): 0 for
-    /// nothing
+    /// Recovery point objective: the period of acknowledged writes that a failure may lose; `what-if` checks it
     #[arg(long, value_parser = recovery_point, value_name = "TIME|none")]
     pub rpo: Option<Objective>,
-    /// Data past which writes that add to it are refused, such as 1GiB; 0 takes the limit away [default: none]
+    /// Size quota, such as 1GiB; puts beyond it are refused; 0 means no limit [default: 0]
     #[arg(long, value_parser = bytes, value_name = "SIZE")]
     pub bytes_max: Option<u64>,
-    /// Requests a second that each node takes for it; 0 takes the limit away [default: none]
+    /// Rate limit of the keyspace on each node; 0 means no limit [default: 0]
     #[arg(long, value_name = "N")]
     pub requests_per_second_max: Option<u64>,
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::{
     args::{CompactArgs, Consistency, DelArgs, GetArgs, PutArgs},
     encoding::Encoding,
-    exit::{Code, Failure},
+    exit::{Code, Failure, warn},
     output::{self, Format, Screen},
 };
 
@@ -22,11 +22,14 @@ pub async fn put(client: &Client, args: &PutArgs, screen: &mut Screen) -> Result
     let put = args.request(screen.encoding, || {
         let mut value = Vec::new();
         std::io::stdin().read_to_end(&mut value)?;
+        if value.is_empty() {
+            warn("warning: standard input was empty, so the value is empty");
+        }
         Ok(value)
     })?;
     let answer = put.on(client).await?;
     match screen.format {
-        Format::Json => screen.json(&put_json(&answer, screen.encoding))?,
+        Format::Json => screen.response(|encoding| put_json(&answer, encoding))?,
         Format::Plain | Format::Table => {
             screen.line("OK")?;
             show(answer.prev_kv.as_slice(), screen)?;
@@ -38,13 +41,13 @@ pub async fn put(client: &Client, args: &PutArgs, screen: &mut Screen) -> Result
 pub async fn get(client: &Client, args: &GetArgs, screen: &mut Screen) -> Result<Code, Failure> {
     let (answer, staleness) = read(client, args, screen.encoding).await?;
     match screen.format {
-        Format::Json => {
-            let mut json = range_json(&answer, screen.encoding);
+        Format::Json => screen.response(|encoding| {
+            let mut json = range_json(&answer, encoding);
             if let Some(staleness) = staleness {
                 json["staleness_ms"] = json!(staleness.as_millis());
             }
-            screen.json(&json)?;
-        }
+            json
+        })?,
         _ if args.count_only => screen.line(answer.count.to_string())?,
         Format::Plain if args.keys_only => {
             for kv in &answer.kvs {
@@ -95,7 +98,7 @@ async fn read(
 pub async fn del(client: &Client, args: &DelArgs, screen: &mut Screen) -> Result<Code, Failure> {
     let answer = args.request(screen.encoding)?.on(client).await?;
     match screen.format {
-        Format::Json => screen.json(&delete_json(&answer, screen.encoding))?,
+        Format::Json => screen.response(|encoding| delete_json(&answer, encoding))?,
         Format::Plain | Format::Table => {
             screen.line(answer.deleted.to_string())?;
             show(&answer.prev_kvs, screen)?;
@@ -116,10 +119,11 @@ pub async fn compact(
         compact.await?
     };
     match screen.format {
-        Format::Json => {
+        // etcdctl prints the line below in every format.
+        Format::Json if !screen.like_etcdctl => {
             screen.json(&json!({ "header": output::header(answer.header.as_ref()) }))?;
         }
-        Format::Plain | Format::Table => {
+        _ => {
             screen.line(format!("compacted revision {}", args.revision))?;
         }
     }

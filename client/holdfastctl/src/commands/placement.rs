@@ -17,14 +17,14 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum PlacementCommand {
-    /// Show why a keyspace is where it is, who should lead it, and what that waits for
+    /// Explain the leader and the voters of a keyspace, and any pending move
     Explain {
-        /// Its name
+        /// Name of the keyspace
         name: String,
     },
-    /// Show what was decided, why, and what became of it: the last decisions, oldest first
+    /// List recent placement decisions with their reasons and results, oldest first
     History {
-        /// Only of this keyspace
+        /// List only the decisions for this keyspace
         name: Option<String>,
     },
 }

@@ -165,6 +165,14 @@ async fn ask_all(
     });
     let mut rows = BTreeMap::new();
     for (order, (endpoint, status, seen)) in together(asked).await.into_iter().enumerate() {
+        // A node of another cluster may have the same member id as one of ours.
+        let header = status.as_ref().ok().and_then(|status| status.header);
+        if header
+            .zip(client.cluster_id())
+            .is_some_and(|(header, ours)| header.cluster_id != ours)
+        {
+            continue;
+        }
         let seen_as = match &status {
             Ok(status) => status.header.map_or(0, |h| h.member_id),
             // Nobody there: the list of nodes may say who should be.

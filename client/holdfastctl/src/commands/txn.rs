@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{self, BufRead, IsTerminal, Read},
+    io::{self, BufRead, BufReader, IsTerminal, Read},
     path::Path,
 };
 
@@ -16,10 +16,13 @@ use super::kv;
 use crate::{
     args::TxnArgs,
     encoding::Encoding,
-    exit::{Code, Failure},
+    exit::{Code, Failure, warn},
     output::{self, Format, Screen},
     txn_json, txn_text,
 };
+
+/// Some editors put this at the start of a file.
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Reads the transaction from where the arguments say.
 pub fn read(args: &TxnArgs, screen: &Screen) -> Result<Txn, Failure> {
@@ -32,7 +35,7 @@ pub fn read(args: &TxnArgs, screen: &Screen) -> Result<Txn, Failure> {
         false => fs::File::open(path).and_then(|mut file| file.read_to_string(&mut text)),
     };
     result.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
-    txn_json::parse(&text, screen.encoding)
+    txn_json::parse(text.trim_start_matches(BYTE_ORDER_MARK), screen.encoding)
 }
 
 fn read_text(encoding: Encoding) -> Result<Txn, Failure> {
@@ -45,10 +48,31 @@ fn read_text(encoding: Encoding) -> Result<Txn, Failure> {
         }
     };
     ask(parser.prompt());
-    for line in stdin.lock().lines() {
+    let mut input = BufReader::new(stdin.lock());
+    for number in 1_u64.. {
+        let mut line = Vec::new();
+        if input.read_until(b'\n', &mut line)? == 0 {
+            if number == 1 {
+                warn("warning: standard input was empty, so the transaction does nothing");
+            }
+            break;
+        }
+        let line = String::from_utf8(line)
+            .map_err(|_| Failure::usage(format!("line {number}: the text is not UTF-8")))?;
         let before = parser.prompt();
-        parser.line(&line?)?;
+        parser.line(line.trim_start_matches(BYTE_ORDER_MARK))?;
+        if !line.ends_with('\n') && !line.trim().is_empty() {
+            warn(format_args!(
+                "warning: line {number} has no line end, so the input may be cut off; the line is used as it is"
+            ));
+        }
         if parser.is_complete() {
+            // Reading on could block: the writer may keep the pipe open until it has the result.
+            if !input.buffer().trim_ascii().is_empty() {
+                warn(format_args!(
+                    "warning: the third blank line (line {number}) ends the transaction; the text after it is ignored"
+                ));
+            }
             break;
         }
         if parser.prompt() != before {
@@ -61,7 +85,7 @@ fn read_text(encoding: Encoding) -> Result<Txn, Failure> {
 pub async fn run(client: &Client, txn: Txn, screen: &mut Screen) -> Result<Code, Failure> {
     let answer = txn.on(client).await?;
     match screen.format {
-        Format::Json => screen.json(&txn_json(&answer, screen.encoding))?,
+        Format::Json => screen.response(|encoding| txn_json(&answer, encoding))?,
         Format::Plain | Format::Table => show(&answer, screen)?,
     }
     Ok(Code::Ok)

@@ -19,10 +19,10 @@ use crate::{
 
 #[derive(Clone, Debug, Args)]
 pub struct WhatIfArgs {
-    /// What is lost: a zone by its name, a node as `node-5` or `5`; several may be lost at once
+    /// Zones or nodes that fail together, separated by commas; write a node as `node-5` or `5`
     #[arg(long, required = true, value_delimiter = ',', value_name = "ZONE|NODE")]
     pub lose: Vec<String>,
-    /// End with code 6 if a keyspace would stop or an objective would not hold
+    /// Exit with code 6 if anything would break, or if the endpoints belong to different clusters
     #[arg(long)]
     pub check: bool,
 }

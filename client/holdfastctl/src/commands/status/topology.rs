@@ -52,10 +52,16 @@ pub(super) fn show(
 }
 
 /// The state of a node in a word or two, as the node that was asked sees it.
-fn state(node: &PlacedNode) -> String {
+fn state(node: &PlacedNode, keyspaces: &[PlacedKeyspace]) -> String {
+    let is_unreplicated = |keyspace: &PlacedKeyspace| {
+        keyspace.voters.contains(&node.id)
+            && ![0, node.id].contains(&keyspace.leader)
+            && keyspace.lags.iter().all(|lag| lag.node_id != node.id)
+    };
     match node.health() {
         NodeHealth::Unspecified => "unknown".to_owned(),
         NodeHealth::Healthy => "alive".to_owned(),
+        NodeHealth::Sick if keyspaces.iter().any(is_unreplicated) => "not replicating".to_owned(),
         NodeHealth::Sick => "sick".to_owned(),
         NodeHealth::Down => format!("down {}", output::time(node.down_ms)),
     }
@@ -79,7 +85,7 @@ fn node_cells(node: &PlacedNode, row: Option<&Row>, keyspaces: &[PlacedKeyspace]
         node.zone.clone(),
         id(node.id),
         row.map_or_else(String::new, |row| strip(&row.endpoint).to_owned()),
-        state(node),
+        state(node, keyspaces),
         format!("{} of {}", led.len(), replicas.count()),
         naming::some_of(&led),
         lag,

@@ -1,0 +1,176 @@
+//! A cluster for one test, and a shell in which `holdfastctl` reaches it.
+
+use std::{
+    net::SocketAddr,
+    path::Path,
+    process::{Command, Stdio},
+    time::{Duration, Instant},
+};
+
+use holdfast_server::{Node, config::Config, stop::Step};
+use tempfile::TempDir;
+use tokio::{net::TcpSocket, runtime::Runtime, sync::watch};
+
+pub const THREE_ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The result of a script.
+#[derive(Debug)]
+pub struct Ran {
+    pub code: i32,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+pub struct Cluster {
+    /// The zone, client address and peer address of each node.
+    members: Vec<(String, SocketAddr, SocketAddr)>,
+    /// Bound but not listening: a node can use these ports, and the OS gives them to no other test.
+    reserved: Vec<TcpSocket>,
+    /// Each node has its own runtime, so that none of its tasks outlives it.
+    nodes: Vec<(Node, Runtime)>,
+    dir: TempDir,
+}
+
+impl Cluster {
+    /// Starts one node for each entry, with ids from 1, and waits until nothing is at risk.
+    pub fn start(zones: &[&str]) -> Self {
+        let mut cluster = Self {
+            members: Vec::new(),
+            reserved: Vec::new(),
+            nodes: Vec::new(),
+            dir: TempDir::new().unwrap(),
+        };
+        for zone in zones {
+            let member = (zone.to_string(), cluster.reserve(), cluster.reserve());
+            cluster.members.push(member);
+        }
+        // A new node waits for all members, so they start together.
+        cluster.nodes = std::thread::scope(|scope| {
+            let cluster = &cluster;
+            let starting: Vec<_> = (1..=zones.len())
+                .map(|id| scope.spawn(move || cluster.start_node(id)))
+                .collect();
+            starting
+                .into_iter()
+                .map(|node| node.join().unwrap())
+                .collect()
+        });
+        cluster.until(
+            "holdfastctl keyspace describe default; holdfastctl status --check",
+            |ran| ran.code == 0,
+        );
+        cluster
+    }
+
+    fn reserve(&mut self) -> SocketAddr {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = socket.local_addr().unwrap();
+        self.reserved.push(socket);
+        address
+    }
+
+    fn start_node(&self, id: usize) -> (Node, Runtime) {
+        let (zone, client, peer) = &self.members[id - 1];
+        let dir = self.dir.path().join(format!("node-{id}"));
+        let mut text = format!(
+            "[node]\nid = {id}\nzone = '{zone}'\ndata_dir = {dir:?}\nclient_addr = '{client}'\npeer_addr = '{peer}'\n"
+        );
+        for ((zone, client, peer), id) in self.members.iter().zip(1..) {
+            text += &format!(
+                "[[cluster.members]]\nid = {id}\nzone = '{zone}'\n\
+                 client_url = 'http://{client}'\npeer_url = 'http://{peer}'\n"
+            );
+        }
+        let config = Config::from_toml(&text).unwrap().resolve().unwrap();
+        let runtime = Runtime::new().unwrap();
+        (runtime.block_on(Node::start(config)).unwrap(), runtime)
+    }
+
+    /// Restarts a node on other ports. Only its own member list changes.
+    pub fn move_node(&mut self, id: usize) {
+        stop(self.nodes.remove(id - 1));
+        self.members[id - 1].1 = self.reserve();
+        self.members[id - 1].2 = self.reserve();
+        let node = self.start_node(id);
+        self.nodes.insert(id - 1, node);
+    }
+
+    pub fn endpoint(&self, id: usize) -> String {
+        self.members[id - 1].1.to_string()
+    }
+
+    /// A shell that runs `script` up to the first command that fails.
+    pub fn shell(&self, script: &str) -> Command {
+        let tools = Path::new(env!("CARGO_BIN_EXE_holdfastctl"))
+            .parent()
+            .unwrap();
+        let path = format!("{}:{}", tools.display(), std::env::var("PATH").unwrap());
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-ec", script])
+            .current_dir(self.dir.path())
+            .env_clear()
+            .env("PATH", path)
+            .env("HOLDFAST_ENDPOINTS", self.endpoint(1))
+            .stdin(Stdio::null());
+        shell
+    }
+
+    fn run(&self, script: &str) -> Ran {
+        let output = self.shell(script).output().unwrap();
+        Ran {
+            code: output.status.code().unwrap(),
+            stdout: String::from_utf8(output.stdout).unwrap(),
+            stderr: String::from_utf8(output.stderr).unwrap(),
+        }
+    }
+
+    #[track_caller]
+    pub fn exits(&self, code: i32, script: &str) -> Ran {
+        let ran = self.run(script);
+        assert_eq!(ran.code, code, "{script}: {ran:?}");
+        ran
+    }
+
+    /// The output of a script that must succeed.
+    #[track_caller]
+    pub fn output(&self, script: &str) -> String {
+        self.exits(0, script).stdout
+    }
+
+    #[track_caller]
+    pub fn json(&self, script: &str) -> serde_json::Value {
+        serde_json::from_str(&self.output(script)).unwrap()
+    }
+
+    /// Repeats a script until its result is as wanted.
+    #[track_caller]
+    pub fn until(&self, script: &str, mut is_wanted: impl FnMut(&Ran) -> bool) -> Ran {
+        let begun = Instant::now();
+        loop {
+            let ran = self.run(script);
+            if is_wanted(&ran) {
+                return ran;
+            }
+            assert!(begun.elapsed() < TIMEOUT, "{script}: {ran:?}");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+}
+
+fn stop((node, runtime): (Node, Runtime)) {
+    runtime.block_on(node.shutdown(&watch::Sender::new(Step::NotBegun)));
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        std::thread::scope(|scope| {
+            for node in self.nodes.drain(..) {
+                scope.spawn(|| stop(node));
+            }
+        });
+    }
+}
