@@ -14,15 +14,22 @@
 //! breaks a rule: a node that starts with a configuration nobody meant is worse than one that does
 //! not start. All broken rules are reported together, each with field, value and remedy.
 
+mod address;
+mod environment;
 mod error;
+pub mod etcd;
+mod kind;
 mod load;
+mod node_section;
 pub mod quantity;
 mod rules;
 mod sections;
 pub mod settings;
+mod warnings;
 
+pub use environment::unknown_variables;
 pub use error::{ConfigError, Origin, Problem};
-pub use load::{Given, load, unknown_variables};
+pub use load::{Given, load, load_with_warnings};
 pub use sections::{
     ClusterConfig, Config, EngineName, LimitsConfig, LogConfig, LogFormat, Member, NodeConfig,
     PeerRoute, RaftConfig, StorageConfig,

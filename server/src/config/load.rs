@@ -6,6 +6,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use holdfast_settings::{FileError, expand_home};
+
+use super::environment;
 use super::error::{ConfigError, Origin, Problem};
 use super::sections::Config;
 use super::settings::{SETTINGS, Setting};
@@ -15,7 +18,7 @@ use super::settings::{SETTINGS, Setting};
 pub struct Given {
     /// The configuration file.
     pub file: Option<PathBuf>,
-    /// Variables of the environment, by name. Only `HOLDFAST_*` is looked at.
+    /// Variables of the environment, by name. `HOLDFAST_*` is read; `ETCD_*` only causes warnings.
     pub environment: BTreeMap<String, String>,
     /// Flags, by name without the dashes; those given several times are joined by commas.
     pub flags: BTreeMap<String, String>,
@@ -23,10 +26,20 @@ pub struct Given {
 
 /// Merges all sources, fills in what follows and checks every rule.
 pub fn load(given: &Given) -> Result<Config, ConfigError> {
+    load_with_warnings(given, &mut Vec::new())
+}
+
+/// Like [`load`], and adds probable mistakes to `warnings`. They may explain an error, too.
+pub fn load_with_warnings(
+    given: &Given,
+    warnings: &mut Vec<String>,
+) -> Result<Config, ConfigError> {
     let mut table = toml::Table::new();
     let mut origins: BTreeMap<String, Origin> = BTreeMap::new();
     if let Some(path) = &given.file {
-        table = read_file(path)?;
+        let file = expand_home(path);
+        warnings.extend(file.warning);
+        table = read_file(&file.path)?;
         for setting in SETTINGS {
             let section = table.get(setting.section).and_then(toml::Value::as_table);
             if section.is_some_and(|section| section.contains_key(setting.name)) {
@@ -41,7 +54,7 @@ pub fn load(given: &Given) -> Result<Config, ConfigError> {
         let flag = format!("--{}", setting.flag);
         for (text, origin) in [
             (
-                given.environment.get(&variable),
+                environment::value(&given.environment, setting),
                 Origin::Environment(variable),
             ),
             (given.flags.get(setting.flag), Origin::Flag(flag)),
@@ -59,10 +72,12 @@ pub fn load(given: &Given) -> Result<Config, ConfigError> {
             origins.insert(setting.field(), origin);
         }
     }
+    let has_zone = origins.contains_key("node.zone");
+    warnings.extend(environment::warnings(&given.environment, has_zone));
     if !problems.is_empty() {
         return Err(ConfigError::Invalid(problems));
     }
-    let config: Config = table.try_into().map_err(|error: toml::de::Error| {
+    let mut config: Config = table.try_into().map_err(|error: toml::de::Error| {
         ConfigError::Invalid(vec![Problem {
             field: "configuration".to_owned(),
             value: String::new(),
@@ -70,7 +85,14 @@ pub fn load(given: &Given) -> Result<Config, ConfigError> {
             origin: None,
         }])
     })?;
-    config.resolve().map_err(|error| match error {
+    let data_dir = expand_home(&config.node.data_dir);
+    config.node.data_dir = data_dir.path;
+    warnings.extend(data_dir.warning);
+    let resolved = config
+        .clone()
+        .resolve()
+        .or_else(|error| with_short_timers(config, &origins, warnings).ok_or(error));
+    let config = resolved.map_err(|error| match error {
         ConfigError::Invalid(mut problems) => {
             for problem in &mut problems {
                 problem.origin = Some(origin_of(&origins, &problem.field));
@@ -78,7 +100,50 @@ pub fn load(given: &Given) -> Result<Config, ConfigError> {
             ConfigError::Invalid(problems)
         }
         other => other,
-    })
+    })?;
+    warnings.extend(config.warnings());
+    Ok(config)
+}
+
+/// Fills the unset Raft timers with their deprecated, short defaults, if that makes the configuration valid.
+///
+/// Existing installations may set one short timer and rely on these values for the others.
+fn with_short_timers(
+    mut config: Config,
+    origins: &BTreeMap<String, Origin>,
+    warnings: &mut Vec<String>,
+) -> Option<Config> {
+    let raft = &mut config.raft;
+    let mut filled = Vec::new();
+    for (field, value, ms) in [
+        (
+            "raft.heartbeat_interval_ms",
+            &mut raft.heartbeat_interval_ms,
+            40,
+        ),
+        (
+            "raft.election_timeout_min_ms",
+            &mut raft.election_timeout_min_ms,
+            100,
+        ),
+        (
+            "raft.election_timeout_max_ms",
+            &mut raft.election_timeout_max_ms,
+            160,
+        ),
+    ] {
+        if !origins.contains_key(field) {
+            *value = ms;
+            filled.push(format!("{field} = {ms}"));
+        }
+    }
+    let config = config.resolve().ok()?;
+    warnings.push(format!(
+        "the given Raft timers are too short for the defaults of the others, so the node uses {}; \
+         this is deprecated: set all Raft timers or none",
+        filled.join(", ")
+    ));
+    Some(config)
 }
 
 /// Where a field came from; parts of a list come from where the list came from.
@@ -89,16 +154,16 @@ fn origin_of(origins: &BTreeMap<String, Origin>, field: &str) -> Origin {
 
 /// Reads the file. It is read as a configuration first, because only then do errors have a line.
 fn read_file(path: &Path) -> Result<toml::Table, ConfigError> {
-    let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Unreadable {
+    let bytes = std::fs::read(path).map_err(|source| ConfigError::Unreadable {
         path: path.to_owned(),
         source,
     })?;
-    let refused = |error: toml::de::Error| ConfigError::File {
+    let refused = |error: FileError| ConfigError::File {
         path: path.to_owned(),
-        message: error.to_string().trim_end().to_owned(),
+        message: error.to_string(),
     };
-    Config::from_toml(&text).map_err(refused)?;
-    toml::from_str(&text).map_err(refused)
+    holdfast_settings::parse::<Config>(&bytes).map_err(refused)?;
+    holdfast_settings::parse(&bytes).map_err(refused)
 }
 
 fn insert(table: &mut toml::Table, setting: &Setting, value: toml::Value) {
@@ -108,28 +173,4 @@ fn insert(table: &mut toml::Table, setting: &Setting, value: toml::Value) {
     if let toml::Value::Table(section) = section {
         section.insert(setting.name.to_owned(), value);
     }
-}
-
-/// Names that look like variables of ours but are none: probably misspelt.
-pub fn unknown_variables(environment: &BTreeMap<String, String>) -> Vec<String> {
-    let sections = [
-        "NODE",
-        "CLUSTER",
-        "RAFT",
-        "LIMITS",
-        "STORAGE",
-        "PLACEMENT",
-        "LOG",
-    ];
-    let looks_like_ours = |name: &str| {
-        name.strip_prefix("HOLDFAST_")
-            .and_then(|rest| rest.split_once('_'))
-            .is_some_and(|(section, _)| sections.contains(&section))
-    };
-    let known = |name: &str| SETTINGS.iter().any(|setting| setting.variable() == name);
-    environment
-        .keys()
-        .filter(|name| looks_like_ours(name) && !known(name))
-        .cloned()
-        .collect()
 }

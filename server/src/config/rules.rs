@@ -5,8 +5,9 @@
 
 mod membership;
 
-use std::{collections::BTreeMap, num::NonZero};
+use std::num::NonZero;
 
+use super::address::default_url;
 use super::error::{ConfigError, Problem};
 use super::quantity::{format_bytes, format_ms};
 use super::sections::{Config, Member};
@@ -24,23 +25,30 @@ impl Config {
             Err(ConfigError::Invalid(problems))
         }
     }
-
-    /// What is allowed but probably not meant, as sentences for the operator.
-    pub fn warnings(&self) -> Vec<String> {
-        warnings(self)
-    }
 }
 
 /// Fills in what follows from other values.
 fn complete(config: &mut Config) {
+    let listed = config
+        .this_member()
+        .map(|member| (member.client_url.clone(), member.peer_url.clone()));
+    let (listed_client_url, listed_peer_url) = listed.unzip();
     let node = &mut config.node;
-    for (url, addr) in [
-        (&mut node.advertise_client_url, node.client_addr),
-        (&mut node.advertise_peer_url, node.peer_addr),
+    for (addresses, url, listed) in [
+        (
+            node.client_addrs(),
+            &mut node.advertise_client_url,
+            listed_client_url,
+        ),
+        (
+            vec![node.peer_addr],
+            &mut node.advertise_peer_url,
+            listed_peer_url,
+        ),
     ] {
-        // A wildcard is nothing that others can connect to: the rule about URLs then asks for one.
-        if url.is_empty() && !addr.ip().is_unspecified() && addr.port() != 0 {
-            *url = format!("http://{addr}");
+        // If there is no default, the rule about URLs asks for one.
+        if url.is_empty() {
+            *url = default_url(&addresses, listed.as_deref()).unwrap_or_default();
         }
         trim_slash(url);
     }
@@ -91,43 +99,6 @@ fn problems(config: &Config) -> Vec<Problem> {
     rules.placement(config);
     rules.log(config);
     rules.problems
-}
-
-/// What is allowed but probably not meant.
-fn warnings(config: &Config) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let members = &config.cluster.members;
-    if members.len().is_multiple_of(2) {
-        warnings.push(format!(
-            "cluster.members has {} nodes: an even number survives no more losses than one node fewer; \
-             use {} or {}",
-            members.len(),
-            members.len() - 1,
-            members.len() + 1
-        ));
-    }
-    for route in &config.node.peer_routes {
-        if !members.iter().any(|member| member.id == route.id) {
-            warnings.push(format!(
-                "node.peer_routes has a way to node {}, which is none of cluster.members: nobody takes it",
-                route.id
-            ));
-        }
-    }
-    let mut per_zone: BTreeMap<&str, usize> = BTreeMap::new();
-    for member in members {
-        *per_zone.entry(&member.zone).or_default() += 1;
-    }
-    for (zone, count) in per_zone {
-        if members.len() > 1 && count * 2 >= members.len() {
-            warnings.push(format!(
-                "zone {zone} has {count} of {} nodes: losing it loses the quorum; spread the nodes over \
-                 at least three zones",
-                members.len()
-            ));
-        }
-    }
-    warnings
 }
 
 struct Rules {

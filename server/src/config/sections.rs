@@ -4,9 +4,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use holdfast_settings::value;
 use serde::{Deserialize, Serialize};
 
-use super::quantity;
+use super::{node_section::NodeSection, quantity};
 use crate::limits;
 
 /// The configuration of a node. After [`Config::resolve`]:
@@ -35,7 +36,7 @@ pub struct Config {
 
 /// Who this node is and where it listens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(from = "NodeSection", into = "NodeSection")]
 pub struct NodeConfig {
     /// Number of the node, 1 or more, never used for another node again. 0 until it is given.
     pub id: u64,
@@ -45,6 +46,8 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     /// Where clients are listened for.
     pub client_addr: SocketAddr,
+    /// The other addresses, if the setting `client_addr` has several.
+    pub extra_client_addrs: Vec<SocketAddr>,
     /// How clients reach this node. Empty before `resolve` means `http://client_addr`.
     pub advertise_client_url: String,
     /// Where other nodes are listened for.
@@ -66,6 +69,7 @@ impl Default for NodeConfig {
             zone: String::new(),
             data_dir: PathBuf::new(),
             client_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 2379)),
+            extra_client_addrs: Vec::new(),
             advertise_client_url: String::new(),
             peer_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 2380)),
             advertise_peer_url: String::new(),
@@ -81,12 +85,18 @@ impl Default for NodeConfig {
 #[serde(deny_unknown_fields)]
 pub struct PeerRoute {
     /// Number of the other node.
+    #[serde(deserialize_with = "value::number")]
     pub id: u64,
     /// Where this node connects to reach it.
     pub url: String,
 }
 
 impl NodeConfig {
+    /// Returns every address on which the node listens for clients.
+    pub fn client_addrs(&self) -> Vec<SocketAddr> {
+        [&[self.client_addr], &self.extra_client_addrs[..]].concat()
+    }
+
     /// Where this node connects to reach the node `id`, which advertises `url`.
     pub fn route<'a>(&'a self, id: u64, url: &'a str) -> &'a str {
         let route = self.peer_routes.iter().find(|route| route.id == id);
@@ -118,6 +128,7 @@ impl Default for ClusterConfig {
 #[serde(deny_unknown_fields)]
 pub struct Member {
     /// Number of the node.
+    #[serde(deserialize_with = "value::number")]
     pub id: u64,
     /// Failure domain of the node.
     pub zone: String,
@@ -154,8 +165,10 @@ pub struct RaftConfig {
     #[serde(with = "quantity::ms")]
     pub worst_voter_rtt_ms: u64,
     /// Most entries in one append message.
+    #[serde(deserialize_with = "value::number")]
     pub max_payload_entries: u64,
     /// Entries of a group kept in the log behind its checkpoint. Commands that arrive together share one.
+    #[serde(deserialize_with = "value::number")]
     pub log_entries_max: u64,
     /// Bytes of a group kept in the log behind its checkpoint.
     #[serde(with = "quantity::bytes")]
@@ -207,20 +220,25 @@ pub struct LimitsConfig {
     #[serde(with = "quantity::bytes")]
     pub request_bytes_max: usize,
     /// Most operations in a list of a transaction.
+    #[serde(deserialize_with = "value::number")]
     pub txn_ops_max: usize,
     /// Most proposals of a group under way on this node.
+    #[serde(deserialize_with = "value::number")]
     pub proposals_in_flight_max: usize,
     /// Most bytes of proposals of a group under way on this node.
     #[serde(with = "quantity::bytes")]
     pub proposals_in_flight_bytes_max: usize,
     /// Most linearizable reads of a group waiting for their read index on this node.
+    #[serde(deserialize_with = "value::number")]
     pub reads_waiting_max: usize,
     /// Most requests queued for one peer.
+    #[serde(deserialize_with = "value::number")]
     pub forward_queue_requests_max: usize,
     /// Most bytes of snapshots sent per second, all receivers together.
     #[serde(with = "quantity::bytes")]
     pub snapshot_bytes_per_second_max: u64,
     /// Clients whose writes a new keyspace remembers.
+    #[serde(deserialize_with = "value::number")]
     pub retry_clients_max: usize,
     /// Bytes of answers that a new keyspace remembers.
     #[serde(with = "quantity::bytes")]
@@ -248,6 +266,7 @@ impl Default for LimitsConfig {
 #[serde(default, deny_unknown_fields)]
 pub struct StorageConfig {
     /// What keeps the state on disk.
+    #[serde(deserialize_with = "value::word")]
     pub engine: EngineName,
     /// Size of a segment of the log, in bytes.
     #[serde(with = "quantity::bytes")]
@@ -332,6 +351,7 @@ pub struct LogConfig {
     /// Which events: a level, or directives such as `info,holdfast_server::raft=debug`.
     pub level: String,
     /// In which form.
+    #[serde(deserialize_with = "value::word")]
     pub format: LogFormat,
 }
 

@@ -4,126 +4,7 @@
 //! environment variables, and the places of the values in the TOML file. A test holds the list and
 //! [`Config`](super::Config) against each other, so neither can have a value the other lacks.
 
-use std::net::SocketAddr;
-
-use super::quantity::{BYTES_FORM, MS_FORM, parse_bytes, parse_ms};
-
-/// What kind of value a setting takes on the command line and in the environment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    /// Any text.
-    Text,
-    /// A whole number of 0 or more.
-    Integer,
-    /// A size; bare numbers are bytes.
-    Bytes,
-    /// A time; bare numbers are milliseconds.
-    Millis,
-    /// IP address and port.
-    Address,
-    /// One of these words.
-    Choice(&'static [&'static str]),
-    /// `ID=ZONE=PEER_URL=CLIENT_URL`, separated by commas.
-    Members,
-    /// Names of domains, separated by commas.
-    Domains,
-    /// `ID=URL`, separated by commas.
-    Routes,
-}
-
-impl Kind {
-    /// Name of the value in the usage.
-    pub fn placeholder(self) -> &'static str {
-        match self {
-            Kind::Text => "TEXT",
-            Kind::Integer => "N",
-            Kind::Bytes => "SIZE",
-            Kind::Millis => "TIME",
-            Kind::Address => "IP:PORT",
-            Kind::Choice(_) => "WORD",
-            Kind::Members => "ID=ZONE=PEER_URL=CLIENT_URL,...",
-            Kind::Domains => "DOMAIN,...",
-            Kind::Routes => "ID=URL,...",
-        }
-    }
-
-    /// Whether it has several parts, which may be given one by one.
-    pub fn is_list(self) -> bool {
-        matches!(self, Kind::Members | Kind::Domains | Kind::Routes)
-    }
-
-    /// Reads a value; the error says what would be right.
-    pub fn parse(self, text: &str) -> Result<toml::Value, String> {
-        let integer = |value: Option<u64>, form: &str| {
-            value
-                .and_then(|value| i64::try_from(value).ok())
-                .map(toml::Value::Integer)
-                .ok_or_else(|| format!("must be {form}"))
-        };
-        match self {
-            Kind::Text => Ok(toml::Value::String(text.to_owned())),
-            Kind::Integer => integer(text.trim().parse().ok(), "a whole number of 0 or more"),
-            Kind::Bytes => integer(parse_bytes(text), BYTES_FORM),
-            Kind::Millis => integer(parse_ms(text), MS_FORM),
-            Kind::Address => match text.trim().parse::<SocketAddr>() {
-                Ok(addr) => Ok(toml::Value::String(addr.to_string())),
-                Err(_) => Err(
-                    "must be an IP address and a port, such as 127.0.0.1:2379 or [::]:2379"
-                        .to_owned(),
-                ),
-            },
-            Kind::Choice(words) if words.contains(&text.trim()) => {
-                Ok(toml::Value::String(text.trim().to_owned()))
-            }
-            Kind::Choice(words) => Err(format!("must be {}", words.join(" or "))),
-            Kind::Members => parse_members(text),
-            Kind::Domains => {
-                let domains = text
-                    .split(',')
-                    .map(str::trim)
-                    .filter(|part| !part.is_empty());
-                let domains = domains.map(|part| toml::Value::String(part.to_owned()));
-                Ok(toml::Value::Array(domains.collect()))
-            }
-            Kind::Routes => parse_routes(text),
-        }
-    }
-}
-
-fn parse_members(text: &str) -> Result<toml::Value, String> {
-    let members = text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(|part| {
-        let form = || format!("`{part}` must be ID=ZONE=PEER_URL=CLIENT_URL, such as 1=zone-a=http://10.0.0.1:2380=http://10.0.0.1:2379");
-        let fields: Vec<&str> = part.split('=').collect();
-        let [id, zone, peer_url, client_url] = fields[..] else {
-            return Err(form());
-        };
-        let id: i64 = id.parse().map_err(|_| form())?;
-        Ok(toml::Value::Table(toml::Table::from_iter([
-            ("id".to_owned(), toml::Value::Integer(id)),
-            ("zone".to_owned(), toml::Value::String(zone.to_owned())),
-            ("peer_url".to_owned(), toml::Value::String(peer_url.to_owned())),
-            ("client_url".to_owned(), toml::Value::String(client_url.to_owned())),
-        ])))
-    });
-    Ok(toml::Value::Array(members.collect::<Result<_, _>>()?))
-}
-
-fn parse_routes(text: &str) -> Result<toml::Value, String> {
-    let parts = text
-        .split(',')
-        .map(str::trim)
-        .filter(|part| !part.is_empty());
-    let routes = parts.map(|part| {
-        let form = || format!("`{part}` must be ID=URL, such as 2=http://127.0.0.1:7380");
-        let (id, url) = part.split_once('=').ok_or_else(form)?;
-        let id: i64 = id.parse().map_err(|_| form())?;
-        Ok(toml::Value::Table(toml::Table::from_iter([
-            ("id".to_owned(), toml::Value::Integer(id)),
-            ("url".to_owned(), toml::Value::String(url.to_owned())),
-        ])))
-    });
-    Ok(toml::Value::Array(routes.collect::<Result<_, String>>()?))
-}
+pub use super::kind::Kind;
 
 /// One value of the configuration.
 #[derive(Debug, Clone, Copy)]
@@ -180,7 +61,7 @@ pub const SETTINGS: &[Setting] = &[
         "id",
         Kind::Integer,
         Some(""),
-        "Number of this node, 1 or more. A number is never used for another node again",
+        "Number of this node, 1 or more. Never reuse it for another node",
     ),
     setting(
         "node",
@@ -196,15 +77,15 @@ pub const SETTINGS: &[Setting] = &[
         "data-dir",
         Kind::Text,
         Some(""),
-        "Directory that the node keeps everything in. One node per directory",
+        "Directory for all data of this node. Each node needs its own",
     ),
     setting(
         "node",
         "client_addr",
         "client-addr",
-        Kind::Address,
+        Kind::Addresses,
         None,
-        "Where to listen for clients",
+        "Addresses to listen on for clients. May be repeated",
     ),
     setting(
         "node",
@@ -212,7 +93,7 @@ pub const SETTINGS: &[Setting] = &[
         "advertise-client-url",
         Kind::Text,
         Some("http:// and the client address"),
-        "How clients reach this node. Needed when the client address is a wildcard",
+        "URL at which clients reach this node. Required if the client address is a wildcard such as 0.0.0.0",
     ),
     setting(
         "node",
@@ -220,7 +101,7 @@ pub const SETTINGS: &[Setting] = &[
         "peer-addr",
         Kind::Address,
         None,
-        "Where to listen for other nodes",
+        "Address to listen on for other nodes",
     ),
     setting(
         "node",
@@ -228,7 +109,7 @@ pub const SETTINGS: &[Setting] = &[
         "advertise-peer-url",
         Kind::Text,
         Some("http:// and the peer address"),
-        "How other nodes reach this node. Needed when the peer address is a wildcard",
+        "URL at which other nodes reach this node. Required if the peer address is a wildcard such as 0.0.0.0",
     ),
     setting(
         "node",
@@ -236,7 +117,7 @@ pub const SETTINGS: &[Setting] = &[
         "peer-route",
         Kind::Routes,
         Some("the peers' own URLs"),
-        "Where this node reaches other nodes, if not at the URLs that they advertise: through a tunnel, a port forward or a proxy. May be given several times",
+        "Connect to another node at this URL instead of its advertised one, for example through a tunnel or a proxy. May be repeated",
     ),
     setting(
         "node",
@@ -244,7 +125,7 @@ pub const SETTINGS: &[Setting] = &[
         "worker-threads",
         Kind::Integer,
         Some("one for each core"),
-        "Threads that serve requests and replicate. Where several nodes share a machine, its cores divided by them",
+        "Number of threads for requests and replication. If nodes share a machine, divide its cores among them",
     ),
     setting(
         "node",
@@ -252,7 +133,7 @@ pub const SETTINGS: &[Setting] = &[
         "keyspace-domains",
         Kind::Domains,
         Some("localhost"),
-        "Domains below which the name of a host names a keyspace: with example.com, orders.example.com is `orders`. Hosts elsewhere, and addresses, name none",
+        "Domains whose subdomains select a keyspace. With example.com, a request to orders.example.com uses the keyspace `orders`",
     ),
     setting(
         "cluster",
@@ -260,7 +141,7 @@ pub const SETTINGS: &[Setting] = &[
         "cluster-name",
         Kind::Text,
         None,
-        "Name of the cluster. Nodes of another name or other first members are refused",
+        "Name of the cluster. Nodes with a different cluster name or different initial members cannot connect",
     ),
     setting(
         "cluster",
@@ -268,7 +149,7 @@ pub const SETTINGS: &[Setting] = &[
         "initial-cluster",
         Kind::Members,
         Some("this node alone"),
-        "The nodes of the cluster, this one among them; the same on all of them. May be given several times. Which there are is settled at the first start; an address that changes is changed on all of them",
+        "All nodes of the cluster, including this one. Use the same list on every node. The first start fixes the set of nodes. To change an address later, change it on every node. May be repeated",
     ),
     setting(
         "raft",
@@ -276,7 +157,7 @@ pub const SETTINGS: &[Setting] = &[
         "heartbeat-interval-ms",
         Kind::Millis,
         None,
-        "Time between the heartbeats of a leader. Less than half of the shortest election timeout",
+        "Time between a leader's heartbeats. Must be less than half of the minimum election timeout",
     ),
     setting(
         "raft",
@@ -284,7 +165,7 @@ pub const SETTINGS: &[Setting] = &[
         "election-timeout-min-ms",
         Kind::Millis,
         None,
-        "Shortest time before a node stands for election though the failure detector sees nothing, counted from the end of the leader's lease. At least ten times the worst round trip between voters",
+        "Minimum time from the end of the leader's lease to an election. Must be at least ten times the worst round trip between voters",
     ),
     setting(
         "raft",
@@ -292,15 +173,15 @@ pub const SETTINGS: &[Setting] = &[
         "election-timeout-max-ms",
         Kind::Millis,
         None,
-        "Longest such time, and the length of the leader's lease. A backstop: a leader that the failure detector holds for dead is replaced at once",
+        "Maximum time from the end of the leader's lease to an election, and the length of that lease. Election timeouts are a fallback: the failure detector usually replaces a failed leader much sooner",
     ),
     setting(
         "raft",
         "quorum_loss_probe_interval_ms",
         "quorum-loss-probe-interval-ms",
         Kind::Millis,
-        Some("twice the longest election timeout"),
-        "How often a leader that has lost its quorum looks for one. At least twice the longest election timeout",
+        Some("twice the maximum election timeout"),
+        "How often a leader without a quorum tries to reach one. Must be at least twice the maximum election timeout",
     ),
     setting(
         "raft",
@@ -308,7 +189,7 @@ pub const SETTINGS: &[Setting] = &[
         "worst-voter-rtt-ms",
         Kind::Millis,
         None,
-        "Round trip to the farthest voter, as you measured it; the election timeout is checked against it",
+        "Your measured round-trip time to the farthest voter. The election timeout is checked against it",
     ),
     setting(
         "raft",
@@ -316,7 +197,7 @@ pub const SETTINGS: &[Setting] = &[
         "max-payload-entries",
         Kind::Integer,
         None,
-        "Most log entries in one message to a follower; the rest goes in the next",
+        "Maximum number of log entries in one message to a follower",
     ),
     setting(
         "raft",
@@ -324,7 +205,7 @@ pub const SETTINGS: &[Setting] = &[
         "log-entries-max",
         Kind::Integer,
         None,
-        "Entries of a keyspace that stay in the log behind its checkpoint. A follower that missed more gets a snapshot",
+        "Number of log entries that a keyspace keeps after flushing them. A follower that is further behind gets a snapshot",
     ),
     setting(
         "raft",
@@ -332,7 +213,7 @@ pub const SETTINGS: &[Setting] = &[
         "log-bytes-max",
         Kind::Bytes,
         None,
-        "Bytes of a keyspace that stay in the log behind its checkpoint. A follower that missed more gets a snapshot",
+        "Size of the log entries that a keyspace keeps after flushing them. A follower that is further behind gets a snapshot",
     ),
     setting(
         "limits",
@@ -340,7 +221,7 @@ pub const SETTINGS: &[Setting] = &[
         "request-bytes-max",
         Kind::Bytes,
         None,
-        "Largest request of a client. A larger one is refused (InvalidArgument, etcd's message)",
+        "Maximum size of a client request. Larger requests fail with InvalidArgument, as in etcd",
     ),
     setting(
         "limits",
@@ -348,7 +229,7 @@ pub const SETTINGS: &[Setting] = &[
         "txn-ops-max",
         Kind::Integer,
         None,
-        "Most operations in one list of a transaction. More are refused (InvalidArgument, etcd's message)",
+        "Maximum number of operations in each list of a transaction. Larger transactions fail with InvalidArgument, as in etcd",
     ),
     setting(
         "limits",
@@ -356,7 +237,7 @@ pub const SETTINGS: &[Setting] = &[
         "proposals-in-flight-max",
         Kind::Integer,
         None,
-        "Most writes of a keyspace under way on this node. More are refused at once (ResourceExhausted), with nothing done",
+        "Maximum number of pending writes per keyspace on this node. Further writes fail with ResourceExhausted and have no effect",
     ),
     setting(
         "limits",
@@ -364,7 +245,7 @@ pub const SETTINGS: &[Setting] = &[
         "proposals-in-flight-bytes-max",
         Kind::Bytes,
         None,
-        "Most bytes of writes of a keyspace under way on this node. More are refused at once (ResourceExhausted), with nothing done",
+        "Maximum total size of pending writes per keyspace on this node. Further writes fail with ResourceExhausted and have no effect",
     ),
     setting(
         "limits",
@@ -372,7 +253,7 @@ pub const SETTINGS: &[Setting] = &[
         "reads-waiting-max",
         Kind::Integer,
         None,
-        "Most linearizable reads of a keyspace waiting on this node. More are refused at once (ResourceExhausted)",
+        "Maximum number of waiting linearizable reads per keyspace on this node. Further reads fail with ResourceExhausted",
     ),
     setting(
         "limits",
@@ -380,7 +261,7 @@ pub const SETTINGS: &[Setting] = &[
         "forward-queue-requests-max",
         Kind::Integer,
         None,
-        "Most requests queued on their way to one other node. More are refused at once (ResourceExhausted), with nothing done",
+        "Maximum number of requests queued for one other node. Further requests fail with ResourceExhausted and have no effect",
     ),
     setting(
         "limits",
@@ -388,7 +269,7 @@ pub const SETTINGS: &[Setting] = &[
         "snapshot-bytes-per-second-max",
         Kind::Bytes,
         None,
-        "Most bytes of snapshots that this node sends per second. A transfer at the bound waits",
+        "Maximum amount of snapshot data that this node sends per second",
     ),
     setting(
         "limits",
@@ -396,7 +277,7 @@ pub const SETTINGS: &[Setting] = &[
         "retry-clients-max",
         Kind::Integer,
         None,
-        "Clients whose writes a keyspace remembers, so that they may be sent again; the one idle for longest gives way and must register again. Counts when a keyspace is founded; then it is part of the replicated state",
+        "Number of clients per keyspace that can safely retry writes. At the limit, the client that has been idle longest must register again. Applies to new keyspaces only",
     ),
     setting(
         "limits",
@@ -404,7 +285,7 @@ pub const SETTINGS: &[Setting] = &[
         "retry-bytes-max",
         Kind::Bytes,
         None,
-        "Bytes of the answers that a keyspace remembers; the clients idle for longest give way. Counts when a keyspace is founded; then it is part of the replicated state",
+        "Total size of the responses that a keyspace keeps for retries. At the limit, the clients that have been idle longest must register again. Applies to new keyspaces only",
     ),
     setting(
         "storage",
@@ -412,7 +293,7 @@ pub const SETTINGS: &[Setting] = &[
         "storage-engine",
         Kind::Choice(&["sled", "lsm-tree"]),
         None,
-        "What keeps the state on disk: sled or lsm-tree. A state made by the other is copied at the next start",
+        "Storage engine: lsm-tree or sled. After a change, the next start copies the data to the new engine",
     ),
     setting(
         "storage",
@@ -420,15 +301,15 @@ pub const SETTINGS: &[Setting] = &[
         "log-segment-bytes",
         Kind::Bytes,
         None,
-        "Size of the preallocated files of the log. Two requests of the largest size must fit",
+        "Size of each preallocated log file. Must hold two requests of the maximum size",
     ),
     setting(
         "storage",
         "log_bytes_max",
         "node-log-bytes-max",
         Kind::Bytes,
-        Some("twice raft.log_bytes_max and eight segments"),
-        "Size of all files of the log of this node. Beyond it, old entries are moved together or purged; a follower that still needs them gets a snapshot",
+        Some("twice raft.log_bytes_max plus eight segments"),
+        "Maximum total size of this node's log files. Above it, old entries are repacked or deleted. A follower that needs deleted entries gets a snapshot",
     ),
     setting(
         "storage",
@@ -436,7 +317,7 @@ pub const SETTINGS: &[Setting] = &[
         "table-bytes-max",
         Kind::Bytes,
         None,
-        "Memory for the newest writes of all keyspaces together; as much again is on its way to the disk. When both are full, writes wait",
+        "Size of the write buffer that all keyspaces share. A second buffer of this size is used during a flush. Writes wait when both are full",
     ),
     setting(
         "storage",
@@ -444,7 +325,7 @@ pub const SETTINGS: &[Setting] = &[
         "cache-bytes",
         Kind::Bytes,
         None,
-        "Memory for pages of the database of the node",
+        "Size of the storage engine's read cache",
     ),
     setting(
         "storage",
@@ -452,7 +333,7 @@ pub const SETTINGS: &[Setting] = &[
         "reserve-bytes",
         Kind::Bytes,
         None,
-        "Space that stays free on the disk, at most a quarter of it. Below it, writes that grow the data are refused (ResourceExhausted, etcd's message) until there is room again; deletions and compactions pass",
+        "Disk space to keep free, capped at a quarter of the disk. With less free space, writes that add data fail with ResourceExhausted. Deletes and compactions still work",
     ),
     setting(
         "storage",
@@ -460,7 +341,7 @@ pub const SETTINGS: &[Setting] = &[
         "flush-interval-ms",
         Kind::Millis,
         None,
-        "Longest time until applied writes reach the checkpoint. They are durable in the log before they are acknowledged",
+        "Maximum time before writes are flushed to the storage engine. Acknowledged writes are already durable in the log",
     ),
     setting(
         "placement",
@@ -468,7 +349,7 @@ pub const SETTINGS: &[Setting] = &[
         "dead-after-ms",
         Kind::Millis,
         None,
-        "Time without a sign of life after which other nodes take the place of one in the keyspaces that it has replicas of. Longer than a reboot: their data is copied",
+        "How long a node must be unreachable before its replicas move to other nodes. Moving copies the data, so allow enough time for a reboot",
     ),
     setting(
         "log",
@@ -476,7 +357,7 @@ pub const SETTINGS: &[Setting] = &[
         "log-level",
         Kind::Text,
         None,
-        "What to log to standard error: error, warn, info, debug, trace, off, or such directives as info,holdfast_server::raft=debug",
+        "What to log to standard error: error, warn, info, debug, trace, off, or a filter such as info,holdfast_server::raft=debug",
     ),
     setting(
         "log",
@@ -484,6 +365,6 @@ pub const SETTINGS: &[Setting] = &[
         "log-format",
         Kind::Choice(&["plain", "json"]),
         None,
-        "Form of the log lines: plain or json",
+        "Format of log lines: plain or json",
     ),
 ];

@@ -492,8 +492,8 @@ fn toml_of_another_shape_is_refused_with_the_place() {
         ),
         ("[limits]\nrequest_bytes_max = 1.5\n", "a size such as"),
         (
-            "[node]\nclient_addr = \"localhost:2379\"\n",
-            "invalid socket address",
+            "[node]\nclient_addr = \"127.0.1:2379\"\n",
+            "must be a host and a port",
         ),
         ("[log]\nformat = \"xml\"\n", "unknown variant `xml`"),
         ("[[cluster.members]]\nid = 1\n", "missing field `zone`"),
@@ -553,7 +553,7 @@ fn a_value_of_the_wrong_kind_names_its_source() {
     let mut given = Given::default();
     for (flag, text) in [
         ("id", "one"),
-        ("client-addr", "localhost:2379"),
+        ("client-addr", "127.0.1:2379"),
         ("log-format", "xml"),
         ("flush-interval-ms", "soon"),
         ("cache-bytes", "1MB"),
@@ -564,7 +564,7 @@ fn a_value_of_the_wrong_kind_names_its_source() {
     let message = load(&given).unwrap_err().to_string();
     for part in [
         "node.id = one (from --id): must be a whole number",
-        "node.client_addr = localhost:2379 (from --client-addr): must be an IP address and a port",
+        "node.client_addr = 127.0.1:2379 (from --client-addr): must be a host and a port",
         "log.format = xml (from --log-format): must be plain or json",
         "storage.flush_interval_ms = soon (from --flush-interval-ms): must be a time such as",
         "storage.cache_bytes = 1MB (from --cache-bytes): must be a size such as",

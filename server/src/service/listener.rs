@@ -35,7 +35,11 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{Stream, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::{
+    Stream, StreamExt,
+    future::BoxFuture,
+    stream::{FuturesUnordered, SelectAll},
+};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -43,6 +47,7 @@ use tokio::{
     sync::oneshot,
     time::Sleep,
 };
+use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::server::Connected;
 
 use self::handshake::Handshake;
@@ -65,16 +70,16 @@ pub(super) enum Settles {
     BySignature,
 }
 
-/// Takes connections as long as it is polled.
+/// Takes connections as long as it is polled. All `sockets` share one bound.
 pub(super) fn accept(
-    socket: TcpListener,
+    sockets: Vec<TcpListener>,
     name: &'static str,
     connections_max: usize,
     settles: Settles,
     doorway: Option<Doorway>,
 ) -> impl Stream<Item = io::Result<Connection<TcpStream>>> + Send {
     let entrance = Entrance {
-        socket,
+        sockets: sockets.into_iter().map(TcpListenerStream::new).collect(),
         door: Arc::new(Door::new(name, connections_max, settles)),
         doorway,
         silent: FuturesUnordered::new(),
@@ -90,7 +95,7 @@ pub(super) fn accept(
 /// - `silent` are those that have not said their first byte, where that decides. They have their places
 ///   already, so the bound of the door is theirs.
 struct Entrance {
-    socket: TcpListener,
+    sockets: SelectAll<TcpListenerStream>,
     door: Arc<Door>,
     doorway: Option<Doorway>,
     silent: FuturesUnordered<BoxFuture<'static, Option<Connection<TcpStream>>>>,
@@ -105,10 +110,10 @@ impl Entrance {
                     Some(connection) => return connection,
                     None => continue,
                 },
-                accepted = self.socket.accept() => accepted,
+                Some(accepted) = self.sockets.next() => accepted,
             };
             match accepted {
-                Ok((stream, _)) => {
+                Ok(stream) => {
                     // One that is gone already fails at its first read.
                     let _ = stream.set_nodelay(true);
                     match (self.door.enter(stream), &self.doorway) {

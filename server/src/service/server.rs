@@ -166,9 +166,12 @@ pub async fn serve_clients(
     context: Arc<ServiceContext>,
     connections_max: usize,
 ) -> Result<Serving, ServeError> {
-    let socket = bind("node.client_addr", context.config.node.client_addr).await?;
+    let mut sockets = Vec::new();
+    for address in context.config.node.client_addrs() {
+        sockets.push(bind("node.client_addr", address).await?);
+    }
     let incoming = listener::accept(
-        socket,
+        sockets,
         "clients",
         connections_max,
         Settles::ByHandshake,
@@ -234,7 +237,7 @@ pub async fn serve_peers(
 ) -> Result<Serving, ServeError> {
     let socket = bind("node.peer_addr", address).await?;
     let incoming = listener::accept(
-        socket,
+        vec![socket],
         "peers",
         connections_max,
         Settles::BySignature,

@@ -50,10 +50,11 @@ impl Rules {
             1,
             limits::WORKER_THREADS_MAX,
         );
-        for (field, addr) in [
-            ("node.client_addr", node.client_addr),
-            ("node.peer_addr", node.peer_addr),
-        ] {
+        let clients = node
+            .client_addrs()
+            .into_iter()
+            .map(|addr| ("node.client_addr", addr));
+        for (field, addr) in clients.chain([("node.peer_addr", node.peer_addr)]) {
             if addr.port() == 0 {
                 self.refuse(
                     field,
@@ -62,19 +63,18 @@ impl Rules {
                 );
             }
         }
-        if node.client_addr.port() == node.peer_addr.port()
-            && (node.client_addr.ip() == node.peer_addr.ip()
-                || node.client_addr.ip().is_unspecified()
-                || node.peer_addr.ip().is_unspecified())
-        {
-            self.refuse(
-                "node.peer_addr",
-                node.peer_addr,
-                format!(
-                    "is also node.client_addr ({}): give them different ports",
-                    node.client_addr
-                ),
-            );
+        for client in node.client_addrs() {
+            if client.port() == node.peer_addr.port()
+                && (client.ip() == node.peer_addr.ip()
+                    || client.ip().is_unspecified()
+                    || node.peer_addr.ip().is_unspecified())
+            {
+                self.refuse(
+                    "node.peer_addr",
+                    node.peer_addr,
+                    format!("is also node.client_addr ({client}): give them different ports"),
+                );
+            }
         }
         if node.client_addr.port() != 0 {
             self.url(
@@ -230,6 +230,9 @@ impl Rules {
 fn url_problem(url: &str) -> Option<&'static str> {
     if url.is_empty() {
         return Some("is needed here");
+    }
+    if url.contains(',') {
+        return Some("must be one URL, not a list");
     }
     let Ok(uri) = url.parse::<http::Uri>() else {
         return Some("is no URL");

@@ -1,0 +1,93 @@
+//! Listen addresses: `IP:PORT`, `HOST:PORT`, or etcd's `http://HOST:PORT`.
+
+use std::net::{SocketAddr, ToSocketAddrs};
+
+use holdfast_settings::value;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
+
+const FORM: &str = "must be a host and a port, such as 127.0.0.1:2379, localhost:2379 or [::]:2379";
+
+/// Parses one address and resolves its host name. The error says what would be right.
+pub(super) fn parse(text: &str) -> Result<SocketAddr, String> {
+    let text = text.trim().to_lowercase();
+    if text.contains(',') {
+        return Err("must be one address; 0.0.0.0:PORT listens on all interfaces".to_owned());
+    }
+    if text.starts_with("https://") {
+        return Err("asks for TLS, which this version does not serve".to_owned());
+    }
+    let text = text.trim_start_matches("http://").trim_end_matches('/');
+    if let Ok(address) = text.parse() {
+        return Ok(address);
+    }
+    let (host, port) = text.split_once(':').ok_or(FORM)?;
+    let port: u16 = port.parse().map_err(|_| FORM)?;
+    // The resolver would read a mistyped address such as 10.0.1 as 10.0.0.1.
+    if !host.contains(char::is_alphabetic) {
+        return Err(FORM.to_owned());
+    }
+    let found = (host, port).to_socket_addrs();
+    let found = found.map_err(|error| format!("cannot resolve `{host}`: {error}"))?;
+    // IPv4 comes first because many containers list ::1 for localhost but cannot bind it.
+    found
+        .min_by_key(SocketAddr::is_ipv6)
+        .ok_or_else(|| format!("`{host}` has no address"))
+}
+
+/// Reads one address from the file.
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<SocketAddr, D::Error> {
+    parse(&value::list(from)?.join(",")).map_err(Error::custom)
+}
+
+/// One or more different addresses.
+pub(super) struct Addresses {
+    pub(super) first: SocketAddr,
+    pub(super) rest: Vec<SocketAddr>,
+}
+
+impl Addresses {
+    /// Parses a comma-separated list.
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let mut items = value::split(text);
+        let first = parse(items.next().ok_or(FORM)?)?;
+        let mut rest = Vec::new();
+        for item in items {
+            let address = parse(item)?;
+            if address != first && !rest.contains(&address) {
+                rest.push(address);
+            }
+        }
+        Ok(Self { first, rest })
+    }
+}
+
+impl<'de> Deserialize<'de> for Addresses {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Self::parse(&value::list(from)?.join(",")).map_err(Error::custom)
+    }
+}
+
+impl Serialize for Addresses {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        if self.rest.is_empty() {
+            self.first.serialize(to)
+        } else {
+            to.collect_seq(std::iter::once(&self.first).chain(&self.rest))
+        }
+    }
+}
+
+/// Chooses the URL to advertise if none is given. `listed` is this node's URL in the member list.
+///
+/// Returns `None` for a wildcard address, because others cannot connect to it.
+pub(super) fn default_url(addresses: &[SocketAddr], listed: Option<&str>) -> Option<String> {
+    if let Some(url) = listed
+        && parse(url).is_ok_and(|address| addresses.contains(&address))
+    {
+        return Some(url.to_owned());
+    }
+    let address = addresses
+        .iter()
+        .min_by_key(|address| address.ip().is_loopback())?;
+    (!address.ip().is_unspecified() && address.port() != 0).then(|| format!("http://{address}"))
+}

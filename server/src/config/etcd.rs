@@ -1,0 +1,136 @@
+//! etcd's flags: an alias where the meaning is the same, a tip where it is not.
+
+/// Pairs of etcd's flag and the flag of `holdfast start` with the same meaning.
+const ALIASES: &[(&str, &str)] = &[
+    ("listen-client-urls", "client-addr"),
+    ("listen-peer-urls", "peer-addr"),
+    ("advertise-client-urls", "advertise-client-url"),
+    ("initial-advertise-peer-urls", "advertise-peer-url"),
+    ("initial-cluster-token", "cluster-name"),
+    ("heartbeat-interval", "heartbeat-interval-ms"),
+    ("max-request-bytes", "request-bytes-max"),
+    ("max-txn-ops", "txn-ops-max"),
+];
+
+/// Flags of etcd that are refused, and what to do instead. A final `*` matches any ending.
+const TIPS: &[(&[&str], &str)] = &[
+    (
+        &["name"],
+        "a node has a number and a zone; use --id 1 --zone zone-a",
+    ),
+    (
+        &["config-file"],
+        "use --config with a TOML file; etcd's YAML is not read",
+    ),
+    (
+        &["election-timeout"],
+        "leave it out, because the failure detector starts elections; the fallback timers are \
+         --election-timeout-min-ms and --election-timeout-max-ms",
+    ),
+    (
+        &[
+            "snapshot-count",
+            "snapshot-catchup-entries",
+            "max-snapshots",
+            "max-wals",
+        ],
+        "use --log-entries-max and --log-bytes-max to limit the Raft log",
+    ),
+    (&["wal-dir"], "the Raft log is always inside --data-dir"),
+    (
+        &["quota-backend-bytes"],
+        "each keyspace has its own quota (see `holdfastctl keyspace --help`); --reserve-bytes keeps disk space free",
+    ),
+    (
+        &["auto-compaction-*"],
+        "a node has no such flag; use `holdfastctl compact`",
+    ),
+    (
+        &["backend-*"],
+        "the closest flags are --flush-interval-ms and --table-bytes-max",
+    ),
+    (&["discovery*"], "list the nodes with --initial-cluster"),
+    (
+        &["force-new-cluster"],
+        "this version cannot change the members of a cluster",
+    ),
+    (
+        &[
+            "logger",
+            "log-output*",
+            "log-rotation-*",
+            "enable-log-rotation",
+            "debug",
+        ],
+        "logs go to standard error; use --log-level and --log-format",
+    ),
+    (
+        &[
+            "metrics",
+            "listen-metrics-urls",
+            "listen-client-http-urls",
+            "enable-grpc-gateway",
+            "enable-pprof",
+            "enable-v2",
+            "cors",
+        ],
+        "this version serves only gRPC; monitor it with `holdfastctl status`",
+    ),
+    (
+        &[
+            "cert-file",
+            "key-file",
+            "trusted-ca-file",
+            "auto-tls",
+            "client-cert-*",
+            "client-key-file",
+            "client-crl-file",
+            "peer-cert-*",
+            "peer-key-file",
+            "peer-client-*",
+            "peer-trusted-ca-file",
+            "peer-auto-tls",
+            "peer-crl-file",
+            "cipher-suites",
+            "tls-*",
+            "auth-token*",
+            "bcrypt-cost",
+        ],
+        "this version has no TLS and no authentication; run it only on a trusted network",
+    ),
+    (
+        &["unsafe-no-fsync"],
+        "leave it out; every write is synced to disk",
+    ),
+    (
+        &[
+            "pre-vote",
+            "strict-reconfig-check",
+            "initial-election-tick-advance",
+            "max-concurrent-streams",
+            "grpc-keepalive-*",
+            "socket-reuse-*",
+            "watch-progress-notify-interval",
+            "feature-gates",
+            "experimental-*",
+        ],
+        "leave it out; Holdfast has no such setting",
+    ),
+];
+
+/// Returns etcd's name for a flag of `holdfast start`, if the name differs. Names have no leading dashes.
+pub fn alias(flag: &str) -> Option<&'static str> {
+    ALIASES
+        .iter()
+        .find_map(|(etcd, ours)| (*ours == flag).then_some(*etcd))
+}
+
+/// Says what to use in place of a flag that only etcd has.
+pub fn tip(flag: &str) -> Option<&'static str> {
+    let matches = |pattern: &&str| match pattern.strip_suffix('*') {
+        Some(prefix) => flag.starts_with(prefix),
+        None => flag == *pattern,
+    };
+    TIPS.iter()
+        .find_map(|(patterns, tip)| patterns.iter().any(matches).then_some(*tip))
+}
