@@ -4,14 +4,18 @@
 //! variables and the TOML file cannot drift apart. What a command line means is decided here, and
 //! nothing is done: [`parse`] returns an [`Invocation`].
 
+mod etcd;
+mod help;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args as _, Command, FromArgMatches as _};
 
 use holdfast_server::config::settings::{SETTINGS, Setting};
-use holdfast_server::config::{Config, Given};
+use holdfast_server::config::{self, Config, Given};
 
 use crate::dev::DevArgs;
 
@@ -36,21 +40,21 @@ pub fn command() -> Command {
     Command::new("holdfast")
         .version(version())
         .about("Holdfast: an active-active replicated key-value store that speaks the etcd v3 API")
-        .after_help(
-            "Exit codes: 0 done or stopped as asked, 1 failed, 2 the command line or the configuration is refused. \
-             Of a node also: 3 its disk is full, 4 its disk failed or holds damage, 5 its stop was forced.",
-        )
+        .after_help(help::EXIT_CODES)
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(start_command())
-        .subcommand(DevArgs::augment_args(Command::new("dev")))
+        .subcommand(dev_command())
         .subcommand(
-            Command::new("completions").about("Print the completions for a shell").arg(
-                Arg::new("shell")
-                    .value_name("SHELL")
-                    .required(true)
-                    .value_parser(clap::value_parser!(clap_complete::Shell)),
-            ),
+            help::with_samples(Command::new("completions"), help::COMPLETIONS_SAMPLES)
+                .about("Print a shell completion script")
+                .arg(
+                    Arg::new("shell")
+                        .value_name("SHELL")
+                        .help("The shell that will load the script")
+                        .required(true)
+                        .value_parser(clap::value_parser!(clap_complete::Shell)),
+                ),
         )
 }
 
@@ -60,7 +64,10 @@ pub fn parse(
     args: impl IntoIterator<Item = OsString>,
     environment: BTreeMap<String, String>,
 ) -> Result<Invocation, clap::Error> {
-    let matches = command().try_get_matches_from(args)?;
+    let args: Vec<OsString> = args.into_iter().collect();
+    let matches = command()
+        .try_get_matches_from(&args)
+        .map_err(|error| etcd::add_tips(error, &args))?;
     match matches.subcommand() {
         Some(("start", start)) => Ok(Invocation::Start {
             given: given(start, environment),
@@ -68,10 +75,12 @@ pub fn parse(
         }),
         Some(("dev", dev)) => {
             let args = DevArgs::from_arg_matches(dev)?;
-            args.check().map_err(|message| {
-                let mut command = command();
-                command.error(clap::error::ErrorKind::ValueValidation, message)
-            })?;
+            check_kill(dev)
+                .and_then(|()| args.check())
+                .map_err(|message| {
+                    let mut command = command();
+                    command.error(clap::error::ErrorKind::ValueValidation, message)
+                })?;
             Ok(Invocation::Dev(args))
         }
         Some(("completions", completions)) => {
@@ -89,24 +98,35 @@ pub fn parse(
     }
 }
 
+fn dev_command() -> Command {
+    help::with_samples(
+        DevArgs::augment_args(Command::new("dev")),
+        help::DEV_SAMPLES,
+    )
+}
+
+/// Refuses `dev --base-port 3000 kill zone-a`. Ignoring the flag could kill a zone of another cluster.
+fn check_kill(dev: &ArgMatches) -> Result<(), String> {
+    let is_other_flag = |arg: &Arg| {
+        !arg.is_global_set()
+            && dev.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
+    };
+    if dev.subcommand().is_some() && dev_command().get_arguments().any(is_other_flag) {
+        return Err(
+            "`holdfast dev kill` finds its cluster by --data-dir and takes no other flag"
+                .to_owned(),
+        );
+    }
+    Ok(())
+}
+
 fn start_command() -> Command {
     let defaults: toml::Table = toml::from_str(&Config::default().to_toml())
         .expect("the default configuration has a form in TOML");
-    let mut command = Command::new("start")
+    let mut command = help::with_samples(Command::new("start"), help::START_SAMPLES)
         .about("Run a node")
-        .long_about(
-            "Run a node.\n\n\
-             A value is taken from its flag, else from its environment variable, else from the file given by \
-             --config, else its default. Sizes are bytes or such as 64KiB, 1.5MiB, 1GiB; times are milliseconds \
-             or such as 50ms, 1.5s, 2m. The file is TOML; an unknown field in it is refused.\n\n\
-             SIGTERM and SIGINT stop the node gracefully: it hands its leaderships over first. A second signal, \
-             or 10 seconds, end it at once (exit code 5). A node ends by itself when its disk is full and it cannot \
-             go on (3), and when its disk fails or holds damage (4).",
-        )
-        .after_long_help(concat!(
-            "A configuration file with every section, as in deploy/holdfast.toml:\n\n",
-            include_str!("../../../deploy/holdfast.toml")
-        ))
+        .long_about(help::START)
+        .arg(etcd::cluster_state())
         .arg(
             Arg::new("config")
                 .long("config")
@@ -118,7 +138,7 @@ fn start_command() -> Command {
             Arg::new("check")
                 .long("check")
                 .action(ArgAction::SetTrue)
-                .help("Only check the configuration and print it, complete, as TOML"),
+                .help("Check the configuration, print every setting as TOML, and exit"),
         );
     for setting in SETTINGS {
         let action = if setting.kind.is_list() {
@@ -129,6 +149,7 @@ fn start_command() -> Command {
         command = command.arg(
             Arg::new(setting.flag)
                 .long(setting.flag)
+                .visible_aliases(config::etcd::alias(setting.flag))
                 .value_name(setting.kind.placeholder())
                 .allow_hyphen_values(true)
                 .action(action)
@@ -142,10 +163,11 @@ fn start_command() -> Command {
 fn heading(section: &'static str) -> &'static str {
     match section {
         "node" => "This node [node]",
-        "cluster" => "The cluster at its creation [cluster]",
+        "cluster" => "Cluster [cluster]",
         "raft" => "Replication [raft]",
         "limits" => "Limits [limits]",
         "storage" => "Storage [storage]",
+        "placement" => "Replica placement [placement]",
         "log" => "Log output [log]",
         other => other,
     }
@@ -167,10 +189,12 @@ fn help(setting: &Setting, defaults: &toml::Table) -> String {
 }
 
 fn given(matches: &ArgMatches, environment: BTreeMap<String, String>) -> Given {
-    let file = matches
-        .get_one::<PathBuf>("config")
-        .cloned()
-        .or_else(|| environment.get("HOLDFAST_CONFIG").map(PathBuf::from));
+    let file = matches.get_one::<PathBuf>("config").cloned().or_else(|| {
+        environment
+            .get("HOLDFAST_CONFIG")
+            .filter(|path| !path.trim().is_empty())
+            .map(PathBuf::from)
+    });
     let flags = SETTINGS
         .iter()
         .filter_map(|setting| {
@@ -210,6 +234,6 @@ fn version() -> &'static str {
 pub fn environment() -> BTreeMap<String, String> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .filter(|(name, _)| name.starts_with("HOLDFAST_"))
+        .filter(|(name, _)| name.starts_with("HOLDFAST_") || name.starts_with("ETCD_"))
         .collect()
 }

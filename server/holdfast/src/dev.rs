@@ -11,6 +11,7 @@
 //!              ──▶ supervisor ── child ──▶ holdfast start ×3
 //!                     │      ◀─ watcher ── WatchGroups of each node
 //!                     └─ view (pure): observations ─▶ news ─▶ screen
+//!              ──▶ kill       socket for `holdfast dev kill`
 //!              ──▶ demo       writers ─▶ kill ─▶ audit ─▶ summary   (only with --demo)
 //!              ──▶ trials     the same for the leader, again and again (only with --trials)
 //! ```
@@ -25,6 +26,7 @@ mod claim;
 pub mod cluster_file;
 mod demo;
 mod distance;
+pub mod kill;
 mod layout;
 mod news;
 mod screen;
@@ -40,7 +42,7 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::sync::mpsc;
 
-pub use args::DevArgs;
+pub use args::{DevArgs, DevCommand};
 use distance::Proxies;
 use layout::NodePlan;
 use screen::Screen;
@@ -66,6 +68,8 @@ pub async fn run(args: DevArgs) -> anyhow::Result<bool> {
         nodes: nodes.clone(),
         node_flags: args.node_flags.clone(),
         restart_after: args.restart.then_some(args.restart_delay),
+        // A demonstration ends by itself.
+        needs_reader: !args.demo,
     };
     let passed = supervise(&args, plan, screen).await;
     drop(lock);
@@ -78,9 +82,17 @@ async fn supervise(args: &DevArgs, plan: Plan, screen: Screen) -> anyhow::Result
     let (supervisor, status) = Supervisor::new(plan, screen);
     let _proxies = Proxies::start(&nodes, &status, screen);
     let (orders, inbox) = mpsc::channel(8);
+    let requests = kill::serve(
+        data_dir.clone(),
+        nodes.clone(),
+        status.clone(),
+        orders.downgrade(),
+    );
+    // Waits for both, so that a request that kills the last node is still answered.
+    let running = async { tokio::join!(supervisor.run(inbox), requests).0 };
     if !args.demo {
         // `orders` lives on here, so that its end is not taken for an order to stop.
-        supervisor.run(inbox).await?;
+        running.await?;
         screen.event("all nodes have stopped");
         drop(orders);
         return Ok(true);
@@ -90,7 +102,7 @@ async fn supervise(args: &DevArgs, plan: Plan, screen: Screen) -> anyhow::Result
         let settings = trials::Settings { trials, fault };
         let trials = trials::run(settings, nodes, data_dir, status, orders, screen);
         let trials = tokio::spawn(trials);
-        supervisor.run(inbox).await?;
+        running.await?;
         let report = trials.await.context("the trials broke off")??;
         screen.plain(report.to_string());
         return Ok(report.passed());
@@ -101,10 +113,17 @@ async fn supervise(args: &DevArgs, plan: Plan, screen: Screen) -> anyhow::Result
         restart_delay: args.restart_delay,
     };
     let demo = tokio::spawn(demo::run(settings, nodes, status, orders, screen));
-    supervisor.run(inbox).await?;
+    running.await?;
     let report = demo.await.context("the demonstration broke off")??;
     screen.plain(report.to_string());
     Ok(report.passed())
+}
+
+/// Returns the directory that `--data-dir` names, or the default.
+pub fn data_dir(given: Option<&Path>) -> PathBuf {
+    let expanded = holdfast_settings::expand_home(given.unwrap_or(Path::new("holdfast-data")));
+    expanded.warning.into_iter().for_each(crate::warn);
+    expanded.path
 }
 
 /// The data directory, and whether it goes away afterwards.
@@ -116,12 +135,8 @@ struct Directory {
 impl Directory {
     fn choose(args: &DevArgs) -> anyhow::Result<Directory> {
         match (&args.data_dir, args.demo) {
-            (Some(path), _) => Ok(Directory {
-                path: path.clone(),
-                temporary: false,
-            }),
-            (None, false) => Ok(Directory {
-                path: "holdfast-data".into(),
+            (Some(_), _) | (None, false) => Ok(Directory {
+                path: data_dir(args.data_dir.as_deref()),
                 temporary: false,
             }),
             (None, true) => {

@@ -8,6 +8,7 @@ use holdfast_server::exit::{Cause, EXIT_FAILED, EXIT_REFUSED, exit_code};
 use holdfast_server::{Node, NodeFailure, StartError};
 
 use cli::Invocation;
+use dev::{DevArgs, DevCommand, kill};
 use stop::StopWatch;
 
 mod cli;
@@ -27,6 +28,18 @@ fn main() -> ExitCode {
     };
     match invocation {
         Invocation::Start { given, check } => start(&given, check),
+        Invocation::Dev(DevArgs {
+            command: Some(DevCommand::Kill { name }),
+            data_dir,
+            ..
+        }) => {
+            let data_dir = dev::data_dir(data_dir.as_deref());
+            match run(Some(1), kill::request(&data_dir, &name)) {
+                Ok(kill::Reply::Killed(text)) => print(text.as_bytes()),
+                Ok(kill::Reply::UnknownName(text)) => fail(EXIT_REFUSED, text),
+                Err(error) => fail(EXIT_FAILED, format!("{error:#}")),
+            }
+        }
         Invocation::Dev(args) => match run(None, dev::run(args)) {
             Ok(true) => ExitCode::SUCCESS,
             Ok(false) => ExitCode::from(EXIT_FAILED),
@@ -58,14 +71,17 @@ fn start(given: &Given, check: bool) -> ExitCode {
         Ok(planted) => planted,
         Err(error) => return fail(EXIT_REFUSED, error),
     };
-    let config = match config::load(given) {
+    let mut warnings = Vec::new();
+    let loaded = config::load_with_warnings(given, &mut warnings);
+    // A node that starts writes them to its log instead.
+    if check || loaded.is_err() {
+        warnings.iter().for_each(warn);
+    }
+    let config = match loaded {
         Ok(config) => config,
         Err(error) => return fail(EXIT_REFUSED, error),
     };
     if check {
-        for warning in config.warnings() {
-            let _ = writeln!(std::io::stderr(), "warning: {warning}");
-        }
         return print(config.to_toml().as_bytes());
     }
     if let Err(error) = logging::init(&config.log) {
@@ -75,13 +91,8 @@ fn start(given: &Given, check: bool) -> ExitCode {
     if let Some(planted) = planted {
         tracing::warn!("{planted}");
     }
-    for warning in config.warnings() {
+    for warning in warnings {
         tracing::warn!("{warning}");
-    }
-    for name in config::unknown_variables(&given.environment) {
-        tracing::warn!(
-            "the environment variable {name} is none of ours and changes nothing; see `holdfast start --help`"
-        );
     }
     let code = match run(Some(config.node.worker_threads), serve(config)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -152,6 +163,10 @@ fn run<T>(
     // What matters was awaited; dropping the runtime would wait for whatever still reads from a disk.
     runtime.shutdown_background();
     outcome
+}
+
+fn warn(warning: impl std::fmt::Display) {
+    let _ = writeln!(std::io::stderr(), "warning: {warning}");
 }
 
 fn fail(code: u8, error: impl std::fmt::Display) -> ExitCode {

@@ -8,7 +8,10 @@
 //! Signals are heeded by a thread of its own with a runtime of its own, because what hangs may be
 //! every thread of the node: a disk that does not answer blocks whoever asks it.
 
-use std::{io, thread, time::Duration};
+use std::{
+    io, thread,
+    time::{Duration, Instant},
+};
 
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -16,6 +19,11 @@ use tokio::{
 };
 
 use holdfast_server::{exit::EXIT_FORCED, limits, stop::Step};
+
+/// Signals this soon after the first one are the same request to stop.
+///
+/// `timeout` signals a process and then its process group, so the process gets two.
+pub const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(250);
 
 /// Why a stop was not waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +46,17 @@ impl Signals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
         })
+    }
+
+    /// Waits for a signal that is not a duplicate of the one just received.
+    async fn second(&mut self) -> &'static str {
+        let first = Instant::now();
+        loop {
+            let name = self.next().await;
+            if first.elapsed() >= DUPLICATE_SIGNAL_WINDOW {
+                return name;
+            }
+        }
     }
 
     async fn next(&mut self) -> &'static str {
@@ -75,7 +94,7 @@ impl StopWatch {
                 // Nobody listens any more when the node gives up by itself just now.
                 let _ = asks.send(first);
                 let limit = Duration::from_millis(limits::STOP_MS_MAX);
-                let why = impatience(signals.next(), limit).await;
+                let why = impatience(signals.second(), limit).await;
                 end(why, *steps.borrow());
             });
         })?;

@@ -9,19 +9,19 @@ use super::distance::{self, Distance};
 use super::layout::{Shape, ZONES_MAX};
 use super::trials::Fault;
 
-/// Run a cluster of three zones on this machine: three processes, one for each zone.
+/// Run a local cluster with three zones, one process per node.
 ///
-/// Prints `ready` on a line of its own when all groups have leaders, and then a line for each event.
-/// Ctrl-C and SIGTERM stop it gracefully, leaders hand over first; a second one stops it at once.
+/// Prints the line `ready` when the cluster accepts requests, and one line per event. Ctrl-C or SIGTERM
+/// stops the nodes gracefully. A second signal kills them.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 pub struct DevArgs {
-    /// Directory of the nodes, their logs and cluster.json. Kept between runs
-    /// [default: ./holdfast-data; for --demo a temporary one]
-    #[arg(long, value_name = "DIR")]
+    /// Directory for the nodes' data, their logs and cluster.json. It is kept between runs [default:
+    /// ./holdfast-data, or a temporary directory with --demo]
+    #[arg(long, value_name = "DIR", global = true)]
     pub data_dir: Option<PathBuf>,
 
-    /// Client port of the first node; those of the others are 10, 20 and so on above, and each peer
-    /// port is one above its client port
+    /// Client port of the first node. Each further node adds 10. A node's peer port is its client port plus
+    /// 1
     #[arg(long, value_name = "PORT", default_value_t = 2379, value_parser = clap::value_parser!(u16).range(1..=LAST_BASE_PORT))]
     pub base_port: u16,
 
@@ -33,41 +33,40 @@ pub struct DevArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(ZONES_MAX)))]
     pub nodes_per_zone: u16,
 
-    /// Round trips between zones, such as zone-a:zone-b=60ms,zone-a:zone-c=80ms. What nodes of two zones
-    /// say to each other takes half of it each way; a second table tells the addresses at which clients
-    /// of a zone feel it too. Without it zones are next to each other
+    /// Simulate round-trip times between zones, such as zone-a:zone-b=60ms,zone-a:zone-c=80ms. An extra
+    /// table lists client addresses with the same delays
     #[arg(long, value_name = "ZONE:ZONE=TIME,...", value_delimiter = ',')]
     pub rtt: Vec<Distance>,
 
-    /// Start a node again when it has died
+    /// Restart nodes that die
     #[arg(long, value_name = "BOOL", default_value_t = true, default_missing_value = "true",
           num_args = 0..=1, require_equals = true, action = clap::ArgAction::Set)]
     pub restart: bool,
 
-    /// Time until a dead node is started again, in milliseconds or such as 3s
+    /// Time before a dead node is restarted, such as 500ms or 3s
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = time)]
     pub restart_delay: Duration,
 
-    /// Show what a loss costs: write through all zones, kill the leader's zone with SIGKILL, and
-    /// check every acknowledged write afterwards on every node. Exit code 0 only if nothing was lost
+    /// Write through all zones, kill the leader's zone, then check every acknowledged write on every node.
+    /// Exits with 0 only if no write was lost
     #[arg(long)]
     pub demo: bool,
 
-    /// Writes per second through each zone, from 1 to 2000
+    /// Writes per second through each zone with --demo, from 1 to 2000
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=2000))]
     pub demo_rate: u32,
 
-    /// Time of writing, in milliseconds or such as 10s; the kill comes after a third of it. Writing
-    /// goes on until the killed node has caught up
+    /// How long --demo writes. The zone is killed after a third of this time. Writing continues until it
+    /// has caught up
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time)]
     pub demo_time: Duration,
 
-    /// Hit the node that leads so often, each time under load, and show how long writes stopped: median
-    /// and worst. Exit code 0 only if nothing was lost
+    /// With --demo: fail the leader N times under load, and report the median and the longest pause in
+    /// writes
     #[arg(long, value_name = "N", requires = "demo", conflicts_with_all = ["demo_rate", "demo_time"], value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub trials: Option<u32>,
 
-    /// What hits it
+    /// How the leader fails in each trial
     #[arg(
         long,
         value_name = "FAULT",
@@ -77,9 +76,26 @@ pub struct DevArgs {
     )]
     pub fault: Fault,
 
-    /// Flags of `holdfast start` for all nodes
+    /// Flags of `holdfast start` to pass to every node
     #[arg(last = true, value_name = "NODE FLAGS")]
     pub node_flags: Vec<String>,
+
+    /// Set to act on a running cluster instead of starting one.
+    #[command(subcommand)]
+    pub command: Option<DevCommand>,
+}
+
+/// A command for a running cluster.
+#[derive(Debug, Clone, PartialEq, Eq, clap::Subcommand)]
+pub enum DevCommand {
+    /// Kill a zone or a node of a running `holdfast dev` with SIGKILL.
+    ///
+    /// Run this in the directory where you started the cluster, or give the same --data-dir.
+    /// The cluster restarts the nodes after its --restart-delay.
+    Kill {
+        /// A zone such as zone-a, or a node such as node-1
+        name: String,
+    },
 }
 
 /// Highest base port whose last peer port (21 above) is still a port.

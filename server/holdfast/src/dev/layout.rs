@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! <data-dir>/dev.lock        held while a supervisor runs
+//! <data-dir>/dev.sock        socket for `holdfast dev kill`
 //! <data-dir>/cluster.json    the nodes as they run now
 //! <data-dir>/node-1/         data directory of node 1
 //! <data-dir>/node-1.log      what node 1 wrote to standard output and error

@@ -4,8 +4,7 @@ use std::fmt;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-/// Writes lines to standard output. A reader that has gone away does not stop the cluster, so
-/// failures to write are ignored.
+/// Writes lines to standard output. Only [`Screen::try_plain`] reports a failure to write.
 #[derive(Debug, Clone, Copy)]
 pub struct Screen {
     started: Instant,
@@ -21,9 +20,14 @@ impl Screen {
 
     /// A line as it is.
     pub fn plain(&self, text: impl AsRef<str>) {
+        let _ = self.try_plain(text.as_ref());
+    }
+
+    /// Like [`Screen::plain`], but returns the error.
+    pub fn try_plain(&self, text: &str) -> std::io::Result<()> {
         let mut out = std::io::stdout().lock();
-        let _ = writeln!(out, "{}", text.as_ref());
-        let _ = out.flush();
+        writeln!(out, "{text}")?;
+        out.flush()
     }
 
     /// A line with the time since the start in front.

@@ -3,9 +3,11 @@
 //! SIGHUP, which a terminal sends as it closes, is one of them unless the process was started to ignore it, as `nohup`
 //! does: whoever listens for a signal ignores it no longer.
 
-use std::{future::pending, io, mem::MaybeUninit, ptr};
+use std::{future::pending, io, mem::MaybeUninit, ptr, time::Instant};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::stop::DUPLICATE_SIGNAL_WINDOW;
 
 /// The signals that end the supervisor.
 pub struct Signals {
@@ -13,6 +15,8 @@ pub struct Signals {
     terminate: Signal,
     /// None if it is ignored.
     hangup: Option<Signal>,
+    /// When the first signal arrived.
+    first: Option<Instant>,
 }
 
 impl Signals {
@@ -26,11 +30,25 @@ impl Signals {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
             hangup,
+            first: None,
         })
     }
 
-    /// Waits for the next one and names it.
+    /// Waits for the next signal and names it. Duplicates of the first one are skipped.
     pub async fn recv(&mut self) -> &'static str {
+        loop {
+            let name = self.next().await;
+            if self
+                .first
+                .is_none_or(|first| first.elapsed() >= DUPLICATE_SIGNAL_WINDOW)
+            {
+                self.first.get_or_insert_with(Instant::now);
+                return name;
+            }
+        }
+    }
+
+    async fn next(&mut self) -> &'static str {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,

@@ -48,6 +48,8 @@ pub struct Plan {
     pub node_flags: Vec<String>,
     /// Time until a dead node is started again; `None` leaves it dead.
     pub restart_after: Option<Duration>,
+    /// Stop if the reader of the output leaves before the line `ready`.
+    pub needs_reader: bool,
 }
 
 /// An order to the supervisor.

@@ -49,11 +49,11 @@ const AUDIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// What hits the node that leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
-    /// SIGKILL: the process is gone, as when a machine loses power.
+    /// SIGKILL: the process dies at once.
     Kill,
-    /// SIGSTOP: the process is there, and silent.
+    /// SIGSTOP: the process freezes, and its connections stay open.
     Pause,
-    /// SIGTERM: it hands its leaderships over first.
+    /// SIGTERM: the node transfers leadership and stops.
     Term,
 }
 

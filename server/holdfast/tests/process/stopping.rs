@@ -83,6 +83,8 @@ fn a_second_signal_ends_a_stop_that_waits() {
         let node = cluster.node_mut(left);
         node.signal(libc::SIGTERM);
         until_logged(node, "hands its leaderships over and stops").await;
+        // Within 250 ms, a signal counts as a duplicate of the first.
+        tokio::time::sleep(Duration::from_millis(300)).await;
         node.signal(libc::SIGTERM);
         let begun = Instant::now();
         let status = node.exit(STOPS_WITHIN).await;

@@ -1,5 +1,7 @@
 //! What others learn of the processes: the screen, cluster.json, and whoever follows the status.
 
+use std::io::ErrorKind::BrokenPipe;
+
 use anyhow::Context;
 
 use super::{Node, NodeStatus, Status, Supervisor};
@@ -56,11 +58,17 @@ impl Supervisor {
             })
     }
 
-    pub(super) fn publish_news(&self, news: Vec<News>) {
+    pub(super) fn publish_news(&mut self, news: Vec<News>) {
         for item in news {
             self.screen.event(item.named(|id| self.name(id)));
             if let News::Ready { .. } = item {
-                self.screen.plain("ready");
+                // `head` has left by now, and its pipeline waits for this process. A script that
+                // reads up to `ready` may close the pipe afterwards and keeps its cluster.
+                let written = self.screen.try_plain("ready");
+                if self.plan.needs_reader && written.is_err_and(|error| error.kind() == BrokenPipe)
+                {
+                    self.stop();
+                }
             }
         }
     }

@@ -9,13 +9,16 @@ use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-#[path = "../src/dev/cluster_file.rs"]
+#[path = "../../src/dev/cluster_file.rs"]
 #[allow(dead_code, reason = "the tests only read it")]
 mod cluster_file;
+mod help_samples;
+mod kill_command;
+mod shell;
 
 use cluster_file::ClusterFile;
 use holdfast_client::Client;
@@ -24,6 +27,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One cluster at a time: three nodes are enough for a small machine.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+
+fn one_at_a_time() -> MutexGuard<'static, ()> {
+    ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 fn command(data_dir: &Path, base_port: u16, more: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
@@ -157,6 +164,25 @@ fn cluster(data_dir: &Path) -> ClusterFile {
     serde_json::from_str(&std::fs::read_to_string(data_dir.join("cluster.json")).unwrap()).unwrap()
 }
 
+/// Writes a key through one port, and retries until the node accepts it.
+fn put(port: u16) {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let attempt = async || {
+        let client = Client::builder()
+            .endpoints([format!("127.0.0.1:{port}")])
+            .discover(false);
+        client.connect().await?.put("key", "value").await
+    };
+    wait_for("a write succeeds", || runtime.block_on(attempt()).is_ok());
+}
+
+/// Builds a command line of `holdfast` that runs in `dir`.
+fn holdfast_in(dir: &Path, args: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+    command.current_dir(dir).args(args.split_whitespace());
+    command
+}
+
 fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
@@ -206,9 +232,7 @@ fn arguments_that_make_no_sense_are_refused() {
 
 #[test]
 fn a_port_in_use_is_named_before_anything_is_started() {
-    let _one = ONE_AT_A_TIME
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    let _one = one_at_a_time();
     let dir = tempfile::tempdir().unwrap();
     let base = free_base_port();
     let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, base + 11)).unwrap();
@@ -228,9 +252,7 @@ fn a_port_in_use_is_named_before_anything_is_started() {
 
 #[test]
 fn a_demonstration_that_cannot_begin_leaves_nothing_behind() {
-    let _one = ONE_AT_A_TIME
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    let _one = one_at_a_time();
     let dir = tempfile::tempdir().unwrap();
     let base = free_base_port();
     let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, base)).unwrap();
@@ -246,9 +268,7 @@ fn a_demonstration_that_cannot_begin_leaves_nothing_behind() {
 
 #[test]
 fn a_refused_configuration_is_shown_and_not_tried_again() {
-    let _one = ONE_AT_A_TIME
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    let _one = one_at_a_time();
     let dir = tempfile::tempdir().unwrap();
     let output = run(
         dir.path(),
@@ -282,9 +302,7 @@ fn a_refused_configuration_is_shown_and_not_tried_again() {
 /// graceful end, and the same data served again by the next run, which is killed.
 #[test]
 fn three_zones_come_up_survive_a_kill_and_stop() {
-    let _one = ONE_AT_A_TIME
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    let _one = one_at_a_time();
     let dir = tempfile::tempdir().unwrap();
     let base = free_base_port();
     let mut dev = Dev::start(dir.path(), base, &["--restart-delay", "500ms"]);
@@ -361,9 +379,7 @@ fn three_zones_come_up_survive_a_kill_and_stop() {
 
 #[test]
 fn a_cluster_started_with_nohup_outlives_its_terminal() {
-    let _one = ONE_AT_A_TIME
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    let _one = one_at_a_time();
     let dir = tempfile::tempdir().unwrap();
     let plain = command(dir.path(), free_base_port(), &["--restart-delay", "100ms"]);
     let mut nohup = Command::new("nohup");
@@ -381,9 +397,7 @@ fn a_cluster_started_with_nohup_outlives_its_terminal() {
 /// What zones say to each other takes its time, and so does what a client says to another zone.
 #[test]
 fn zones_that_lie_apart_feel_the_distance() {
-    let _one = ONE_AT_A_TIME
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    let _one = one_at_a_time();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(feel_the_distance());
 }
@@ -446,9 +460,7 @@ async fn feel_the_distance() {
 
 #[test]
 fn the_demonstration_loses_nothing() {
-    let _one = ONE_AT_A_TIME
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    let _one = one_at_a_time();
     let dir = tempfile::tempdir().unwrap();
     let args = [
         "--demo",

@@ -5,6 +5,8 @@
     reason = "clippy knows test functions, not the functions that they share"
 )]
 
+mod input;
+
 use std::process::{Command, Output};
 
 use holdfast_server::config::Config;

@@ -1,0 +1,66 @@
+//! The longer help texts and the samples. The tests run every sample.
+
+use clap::Command;
+
+pub const EXIT_CODES: &str = "\
+Exit codes:
+  0  success, or stopped on request
+  1  failure
+  2  invalid command line or configuration
+  3  the node's disk is full
+  4  the node's disk failed or its data is damaged
+  5  the node was forced to stop";
+
+pub const START: &str = "\
+Run a node.
+
+A flag overrides an environment variable, which overrides the configuration file. Sizes are bytes, or have \
+a unit: 64KiB, 1.5MiB, 1GiB. Times are milliseconds, or have a unit: 50ms, 1.5s, 2m.
+
+On SIGTERM or SIGINT, the node transfers leadership and stops. After a second signal or 10 seconds, it \
+exits at once with code 5.";
+
+pub const START_SAMPLES: &str = r#"Examples:
+  holdfast start --id 1 --zone zone-a --data-dir node-1
+  holdfast start --config holdfast.toml --check
+  holdfast start --config holdfast.toml
+
+A sample holdfast.toml:
+
+[node]
+id = 1
+zone = "zone-a"
+data_dir = "node-1"
+client_addr = "127.0.0.1:2379"
+peer_addr = "127.0.0.1:2380"
+
+# Repeat this for each node.
+[[cluster.members]]
+id = 1
+zone = "zone-a"
+client_url = "http://127.0.0.1:2379"
+peer_url = "http://127.0.0.1:2380"
+
+[storage]
+cache_bytes = "64 MiB"
+"#;
+
+pub const DEV_SAMPLES: &str = "\
+Examples:
+  holdfast dev
+  holdfast dev kill zone-a
+  holdfast dev --rtt zone-a:zone-b=60ms -- --cache-bytes 128MiB
+";
+
+pub const COMPLETIONS_SAMPLES: &str = "\
+Examples:
+  holdfast completions bash
+";
+
+/// Ends the help of a command with samples.
+///
+/// They go into the template because clap wraps all other text, and a wrapped sample breaks when copied.
+pub fn with_samples(command: Command, samples: &str) -> Command {
+    const LAYOUT: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n{all-args}{after-help}";
+    command.help_template(format!("{LAYOUT}\n\n{samples}"))
+}
