@@ -40,15 +40,39 @@ use clap::{Parser, Subcommand};
 /// Exit code of everything that is no verdict.
 const EXIT_ERROR: u8 = 2;
 
+const AFTER_HELP: &str = "\
+A workload is what the clients do. A nemesis is a kind of fault, or a group of such kinds.
+
+SIGINT, SIGTERM, SIGHUP and SIGQUIT end a run early: it undoes its faults and writes its report. \
+A second signal ends it at once.
+
+Exit codes:
+  0  valid
+  1  invalid: a checker found an anomaly
+  2  unknown: the run proves nothing, or the harness failed";
+
+/// The samples are in the template because clap wraps all other text. A test runs them.
+const HELP_TEMPLATE: &str = "\
+{about-with-newline}
+{usage-heading} {usage}
+
+{all-args}{after-help}
+
+Examples:
+  holdfast-jepsen list
+  holdfast-jepsen run --nemesis kill-one --time 5s --seed 1 --out first-run
+  holdfast-jepsen check first-run
+  holdfast-jepsen heal first-run
+  holdfast-jepsen suite smoke --list
+";
+
 #[derive(Parser)]
 #[command(
     name = "holdfast-jepsen",
     version,
-    about = "Breaks a cluster that speaks the etcd v3 API, and judges what it did",
-    after_help = "Exit codes: 0 valid, 1 invalid, 2 unknown or the harness could not do its work; of heal: 0 nothing is \
-                  broken any more, 2 something is.\n\
-                  SIGINT, SIGTERM, SIGHUP and SIGQUIT end a run: it heals, and writes what there is. A second one ends \
-                  it at once.",
+    about = "Injects faults into a cluster that speaks the etcd v3 API, and checks its answers",
+    after_help = AFTER_HELP,
+    help_template = HELP_TEMPLATE,
     arg_required_else_help = true
 )]
 struct Cli {
@@ -58,44 +82,47 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run one workload under nemeses, and judge it
+    /// Run one workload with faults, and check the history
     Run {
         #[command(flatten)]
         scenario: Box<Scenario>,
-        /// Directory for the evidence; must not hold a run. Default: holdfast-jepsen-runs/<time>-<workload>
+        /// Directory for the history, logs and report. It must not contain another run [default:
+        /// holdfast-jepsen-runs/TIME-WORKLOAD]
         #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
     },
-    /// Run many scenarios and print a scoreboard
+    /// Run a list of scenarios and print a scoreboard
     Suite(SuiteArgs),
-    /// Judge the history of an earlier run again
+    /// Check the history of an earlier run again
     Check {
         /// Directory of the run, or a history.jsonl
         dir: PathBuf,
-        /// Judge what there is of a history that was cut off
+        /// Accept a history that was cut off, and check the part that exists
         #[arg(long)]
         truncated: bool,
-        /// How long a checker may search before its verdict is `unknown`
+        /// Time limit for each checker. After it, the verdict is `unknown`
         #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_time)]
         check_limit: Duration,
-        /// Also write the history in Jepsen's form to this file
+        /// Also write the history to this file in Jepsen's EDN format
         #[arg(long, value_name = "FILE")]
         edn: Option<PathBuf>,
     },
-    /// Put two runs of one seed side by side, such as a Holdfast and an etcd, or before and after a change
+    /// Compare two runs with the same seed, such as Holdfast and etcd
     Compare {
         /// Directory of a run
         first: PathBuf,
         /// Directory of another run with the same workload, seed and nemeses
         second: PathBuf,
-        /// Also write a page to this file
+        /// File for the HTML version of the comparison
         #[arg(long, value_name = "FILE", default_value = "comparison.html")]
         html: PathBuf,
     },
-    /// Mend what a run has left broken that was ended before it could: nodes of an existing cluster,
-    /// processes and networks of this machine
+    /// Undo the faults that a killed run left behind.
+    ///
+    /// Restores the nodes of an existing cluster, and removes the local processes and networks of the run.
+    /// Exits with 0 if nothing is left broken, and with 2 otherwise.
     Heal {
-        /// Directory of the run, or of many
+        /// Directory of a run, or a directory that contains runs
         #[arg(default_value = suite::RUNS)]
         dir: PathBuf,
     },
@@ -105,30 +132,31 @@ enum Command {
 
 #[derive(clap::Args)]
 struct SuiteArgs {
-    /// Which
+    /// The suite to run
     suite: Suite,
-    /// Directory for the evidence. Default: holdfast-jepsen-runs/<time>-<suite>
+    /// Directory for the runs and the scoreboard [default: holdfast-jepsen-runs/TIME-SUITE]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Seed from which those of the scenarios follow; drawn and printed if it is not given
+    /// Seed from which each scenario's seed is derived [default: random, and printed]
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// Only scenarios whose name contains one of these, separated by commas
+    /// Run only the scenarios whose names contain one of these comma-separated words
     #[arg(long, value_name = "WORDS", value_delimiter = ',')]
     only: Vec<String>,
-    /// What the clusters are made of: holdfast, or etcd 3.4 or later
+    /// Server to test: holdfast, or etcd (3.4 or later)
     #[arg(long, value_name = "NAME", default_value_t = Target::Holdfast)]
     target: Target,
-    /// The program; by default `holdfast` beside this program or in PATH, `etcd` in PATH
+    /// Path of the server program [default: `holdfast` next to this program or in PATH; `etcd` in PATH]
     #[arg(long, value_name = "FILE")]
     bin: Option<PathBuf>,
-    /// Seeds with which each planted bug is hunted, and the clean server run (suite planted)
+    /// For `planted`: number of seeds to run for each bug and for the server without bugs
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
     seeds: u64,
-    /// Directory of Holdfast's source, from which the server with planted bugs is built (suite planted)
-    #[arg(long, value_name = "DIR", default_value = planted::SOURCE)]
-    source: PathBuf,
-    /// Only name the scenarios
+    /// For `planted`: checkout of Holdfast in which cargo builds the server with bugs [default: the
+    /// checkout of this program, or the current one]
+    #[arg(long, value_name = "DIR")]
+    source: Option<PathBuf>,
+    /// List the scenarios without running them
     #[arg(long)]
     list: bool,
 }
@@ -198,6 +226,9 @@ fn drawn(seed: Option<u64>) -> u64 {
 }
 
 async fn run(scenario: &Scenario, out: Option<PathBuf>) -> anyhow::Result<ExitCode> {
+    if scenario.cluster_file.is_some() && scenario.cluster != ClusterKind::Existing {
+        terminal::note("warning: --cluster-file is ignored without --cluster existing");
+    }
     let seed = drawn(scenario.seed);
     let dir = out.unwrap_or_else(|| suite::default_dir(scenario.workload.name()));
     terminal::note(format_args!(
@@ -221,6 +252,7 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
     if args.suite == Suite::Planted {
         let hunt = planted::Hunt {
             source: args.source,
+            bin: args.bin,
             seeds: args.seeds,
             seed: drawn(args.seed),
             only: args.only,
@@ -393,7 +425,7 @@ fn list() {
     for (name, _, what) in names::FAULTS {
         terminal::print(format_args!("  {name:<18} {what}"));
     }
-    terminal::print("\nGroups of nemeses (each draws its members in a random order):");
+    terminal::print("\nGroups of nemeses (each runs its faults in random order):");
     for (name, members) in names::GROUPS {
         terminal::print(format_args!("  {name:<18} {}", members.join(", ")));
     }

@@ -13,6 +13,7 @@
 
 pub mod availability;
 pub mod compare;
+pub(crate) mod coverage;
 pub mod errors;
 pub mod expected;
 pub mod keyspaces;

@@ -34,6 +34,7 @@ mod patient;
 mod placement;
 mod process;
 pub mod radius;
+mod requirements;
 mod scarcity;
 pub mod schedule;
 pub mod target;

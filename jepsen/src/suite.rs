@@ -3,6 +3,7 @@
 //! A suite is a list of scenarios, run one after the other, each on a cluster of its own. Every
 //! scenario's seed follows from the suite's seed and its name, so one of them can be run again alone.
 
+mod checkout;
 mod elsewhere;
 mod matrix;
 pub mod planted;

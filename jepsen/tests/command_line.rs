@@ -225,3 +225,89 @@ fn namespaces_without_root_are_refused() {
     assert!(error.contains("need root"), "{error}");
     assert!(error.contains("choose the local cluster"), "{error}");
 }
+
+#[test]
+fn a_nemesis_without_its_command_is_refused_before_the_run() {
+    let dir = tempdir().unwrap();
+    let ports = holdfast_jepsen::cluster::ports::free(2).unwrap();
+    let node = |id: usize| {
+        let address = ports[id - 1].local_addr().unwrap();
+        format!(
+            "[[nodes]]\nid = {id}\nzone = 'a'\nendpoint = '{address}'\nkill = 'true'\nstart = 'true'\n"
+        )
+    };
+    let text = node(1) + &node(2) + "pause = 'true'\nresume = 'true'\n";
+    fs::write(dir.path().join("cluster.toml"), text).unwrap();
+    drop(ports);
+    for (nemeses, message) in [
+        ("kill,pause", "needs `pause`, which is missing for node 1\n"),
+        ("restart", "needs `stop`"),
+        ("partition", "needs `isolate`"),
+        ("zone-loss", "needs `isolate`"),
+        ("wipe", "needs `data_dir`"),
+        ("kill,clock", "clock is not possible"),
+        // These have all they need, so the harness goes on to connect.
+        ("kill,compact", "not reachable"),
+    ] {
+        let args = [
+            "run",
+            "--cluster=existing",
+            "--cluster-file=cluster.toml",
+            "--nemesis",
+            nemeses,
+        ];
+        refused(dir.path(), &args, &[message]);
+    }
+}
+
+#[test]
+fn a_run_with_almost_no_operations_during_its_faults_is_unknown() {
+    let dir = tempdir().unwrap();
+    let bin = nodes::holdfast().display().to_string();
+    let args = "run --nemesis pause --rate 0.01 --time 6s --interval 1s --hold 1s --seed 1 --out run --bin";
+    let args: Vec<&str> = args.split(' ').chain([bin.as_str()]).collect();
+    for args in [&args[..], &["check", "run"]] {
+        let output = jepsen(dir.path(), args);
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+        assert!(
+            text.contains("too few operations ran during the faults"),
+            "{output:?}"
+        );
+    }
+}
+
+#[test]
+fn an_installed_program_runs_the_samples_in_its_help() {
+    let dir = tempdir().unwrap();
+    let (bin, path) = (dir.path().join("bin"), dir.path().join("path"));
+    fs::create_dir(&bin).unwrap();
+    fs::create_dir(&path).unwrap();
+    // Copied by `cp`: a child of another test could inherit our open file and keep it from being run.
+    let copy = Command::new("cp")
+        .arg(env!("CARGO_BIN_EXE_holdfast-jepsen"))
+        .arg(&bin)
+        .status();
+    assert!(copy.unwrap().success());
+    let run = |args: &str, code: i32| {
+        let output = Command::new(bin.join("holdfast-jepsen"))
+            .args(args.split(' '))
+            .current_dir(dir.path())
+            .env_clear()
+            .env("PATH", &path)
+            .env("COLUMNS", "40")
+            .output()
+            .unwrap();
+        assert_eq!(output.status.code(), Some(code), "{args}: {output:?}");
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    assert!(run("run", 2).contains("install it"));
+    assert!(run("suite planted --source .", 2).contains("not a checkout"));
+
+    std::os::unix::fs::symlink(nodes::holdfast(), path.join("holdfast")).unwrap();
+    let help = run("--help", 0);
+    for sample in help.split_once("Examples:\n").unwrap().1.lines() {
+        run(sample.strip_prefix("  holdfast-jepsen ").unwrap(), 0);
+    }
+    assert!(dir.path().join("first-run/report.html").is_file());
+}

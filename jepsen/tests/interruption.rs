@@ -140,6 +140,9 @@ async fn every_signal_heals_and_writes_what_there_is() {
         // As when the terminal goes away: nobody reads any more.
         drop((run.stdout.take(), run.stderr.take()));
         send(&run, signal);
+        // `timeout` sends its signal twice. The pause keeps the kernel from merging the two.
+        std::thread::sleep(Duration::from_millis(5));
+        send(&run, signal);
         let status = run.wait().unwrap();
         assert_eq!(status.code(), Some(2), "{name}");
         assert_eq!(existing.paused(), 0, "{name}");
@@ -187,6 +190,8 @@ async fn a_second_signal_ends_at_once_and_says_what_is_left_broken() {
         history.contains("\"heal\"")
     };
     wait("it begins to heal", healing);
+    // Within 250 ms, a signal counts as a duplicate of the first.
+    std::thread::sleep(Duration::from_millis(300));
     send(&run, libc::SIGTERM);
     let ended = run.wait_with_output().unwrap();
     assert_eq!(ended.status.code(), Some(2));

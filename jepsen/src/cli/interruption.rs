@@ -4,7 +4,11 @@
 //!   as SIGHUP under nohup, stays ignored.
 //! - The second one ends the program at once, and says what is left broken and what mends it.
 
-use std::{mem::MaybeUninit, process::exit};
+use std::{
+    mem::MaybeUninit,
+    process::exit,
+    time::{Duration, Instant},
+};
 
 use anyhow::Context;
 use tokio::{
@@ -19,6 +23,8 @@ use crate::{
 };
 
 const SIGNALS: [i32; 4] = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT];
+/// A signal that repeats this soon is the same request: `timeout` signals a process and then its group.
+const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(250);
 
 /// Becomes true at the first signal; the second one ends the program.
 pub(super) fn interruption() -> anyhow::Result<watch::Receiver<bool>> {
@@ -35,7 +41,12 @@ pub(super) fn interruption() -> anyhow::Result<watch::Receiver<bool>> {
 }
 
 async fn obey(mut caught: Signal, asked: watch::Sender<bool>) {
+    let mut first: Option<Instant> = None;
     while caught.recv().await.is_some() {
+        if first.is_some_and(|first| first.elapsed() < DUPLICATE_SIGNAL_WINDOW) {
+            continue;
+        }
+        first = Some(Instant::now());
         if asked.send_replace(true) {
             for line in left_broken() {
                 terminal::note(line);

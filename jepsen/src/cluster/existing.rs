@@ -87,7 +87,16 @@ impl ExistingCluster {
     /// Reads the file and asks every node for its state. Fails unless all of them answer. What is broken
     /// later is noted in `journal` first.
     pub async fn connect(path: &Path, journal: Journal) -> Result<Self, ExistingError> {
-        let mut cluster = Self::assemble(path, File::load(path)?, journal);
+        Self::connect_loaded(path, File::load(path)?, journal).await
+    }
+
+    /// Like [`Self::connect`], with a file that was already loaded from `path`.
+    pub(crate) async fn connect_loaded(
+        path: &Path,
+        file: File,
+        journal: Journal,
+    ) -> Result<Self, ExistingError> {
+        let mut cluster = Self::assemble(path, file, journal);
         let mut silent = Vec::new();
         for node in &cluster.nodes {
             for addr in BTreeSet::from([&node.endpoint, &node.direct]) {

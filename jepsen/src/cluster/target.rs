@@ -117,7 +117,9 @@ pub enum BinaryError {
 
 fn remedy(target: Target) -> &'static str {
     match target {
-        Target::Holdfast => "build it with `cargo build -p holdfast`, or give its path with --bin",
+        Target::Holdfast => {
+            "install it (in a checkout: `cargo build -p holdfast`), or give its path with --bin"
+        }
         Target::Etcd => "install it, or give its path with --bin",
     }
 }

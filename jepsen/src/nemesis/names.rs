@@ -7,7 +7,7 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "kill-one",
         Fault::Kill(Target::One),
-        "SIGKILL to one node; started again",
+        "SIGKILL to one node, then a restart",
     ),
     (
         "kill-leader",
@@ -17,7 +17,7 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "kill-minority",
         Fault::Kill(Target::Minority),
-        "SIGKILL to as many nodes as the cluster survives",
+        "SIGKILL to the largest minority of nodes",
     ),
     (
         "kill-majority",
@@ -32,23 +32,22 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "kill-staggered",
         Fault::KillStaggered,
-        "SIGKILL to one node, a while later to the rest; the one that lags is started first",
+        "SIGKILL to one node, later to the rest; the lagging node restarts first",
     ),
     (
         "kill-leader-last",
         Fault::KillLeaderLast,
-        "SIGKILL to all but the leader, a while later to the leader; it is started last",
+        "SIGKILL to the followers, later to the leader; the leader restarts last",
     ),
     (
         "kill-leader-silently",
         Fault::KillSilently,
-        "SIGKILL to the leader, while its proxies go on taking connections and keep them open: only silence tells",
+        "SIGKILL to the leader while its connections stay open",
     ),
     (
         "lagging-candidate",
         Fault::LaggingCandidate,
-        "SIGSTOP to a minority, a while later the leader is killed silently; when its lease is over, those that lag go on \
-         and stand for election first (made for election timeouts of 1.5 to 2 s)",
+        "a minority is paused, the leader dies silently, and the lagging nodes start the election (for election timeouts of 1.5 to 2 s)",
     ),
     (
         "zone-kill",
@@ -63,7 +62,7 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "zone-cut",
         Fault::ZoneCut,
-        "all links between a zone and the others cut; the clients of its nodes reach them",
+        "a zone is cut off from the others; clients still reach it",
     ),
     (
         "zone-slow",
@@ -73,7 +72,7 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "zone-flap",
         Fault::ZoneFlap,
-        "the links between two zones cut and healed several times a second, while both see a third zone",
+        "the links between two zones fail several times a second; both still reach a third zone",
     ),
     (
         "pause-one",
@@ -93,7 +92,7 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "restart-one",
         Fault::Restart(Target::One),
-        "SIGTERM to one node; started again",
+        "SIGTERM to one node, then a restart",
     ),
     (
         "restart-leader",
@@ -148,12 +147,12 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "partition-ring",
         Fault::PartitionRing,
-        "every node sees a majority, no two the same (three nodes: one pair is cut)",
+        "each node reaches a different majority (with three nodes, one link is cut)",
     ),
     (
         "partition-one-way",
         Fault::PartitionOneWay,
-        "one node hears and is not heard, or the reverse",
+        "one node can receive but not send, or the reverse",
     ),
     (
         "partition-direction",
@@ -163,17 +162,17 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "direction-followers",
         Fault::DirectionFollowers,
-        "what one follower sends another is lost, and nothing else",
+        "messages from one follower to another are dropped",
     ),
     (
         "direction-from-leader",
         Fault::DirectionFromLeader,
-        "what the leader sends one follower is lost, and nothing else",
+        "messages from the leader to one follower are dropped",
     ),
     (
         "direction-to-leader",
         Fault::DirectionToLeader,
-        "what one follower sends the leader is lost, and nothing else",
+        "messages from one follower to the leader are dropped",
     ),
     (
         "partition-clients",
@@ -194,7 +193,7 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "reset",
         Fault::Reset,
-        "connections of one node reset, again and again",
+        "the connections of one node are reset repeatedly",
     ),
     (
         "lose-answers",
@@ -214,12 +213,12 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "full-disk",
         Fault::FullDisk(Target::One),
-        "one node has no room to write",
+        "the disk of one node is full",
     ),
     (
         "full-disk-all",
         Fault::FullDisk(Target::All),
-        "no node has room to write",
+        "the disks of all nodes are full",
     ),
     (
         "slow-fsync",
@@ -234,12 +233,12 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "stall-leader-disk",
         Fault::StallDisk(Target::Leader),
-        "no fsync of the leader returns for two seconds",
+        "fsync blocks for two seconds on the leader",
     ),
     (
         "stall-one-disk",
         Fault::StallDisk(Target::One),
-        "no fsync of one node returns for two seconds",
+        "fsync blocks for two seconds on one node",
     ),
     ("fail-fsync", Fault::FailFsync, "fsync of one node fails"),
     (
@@ -250,7 +249,7 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "idle-connections",
         Fault::IdleConnections,
-        "hundreds of connections to every node over which nothing is said (see --nofile)",
+        "hundreds of idle connections to every node (see --nofile)",
     ),
     (
         "hang-disk",
@@ -260,7 +259,7 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "slow-install",
         Fault::SlowInstall,
-        "a node that needs a snapshot gets a disk whose every fsync takes 8 s when it begins to install it",
+        "each fsync takes 8 s on a node while it installs a snapshot",
     ),
     (
         "tear-log",
@@ -280,12 +279,12 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "wipe",
         Fault::Wipe,
-        "one node loses its disk: it must stay out and say so",
+        "one node loses its data; it must refuse to rejoin and report why",
     ),
     (
         "lose-log",
         Fault::LoseLog,
-        "one node loses its log while the others lag or are down: it must stay out and say so",
+        "one node loses its log while the others lag or are down; it must refuse to rejoin",
     ),
     (
         "old-copy-follower",
@@ -295,7 +294,7 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "old-copy-leader",
         Fault::OldCopyLeader,
-        "the leader comes back with a copy of its files that was made while it led",
+        "the leader restarts with an old copy of its files",
     ),
     ("compact", Fault::Compact, "old versions are compacted away"),
     (
@@ -316,8 +315,7 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "busy-machine",
         Fault::BusyMachine,
-        "twice as many busy loops as the machine has cores, and 200 MB written and synced beside the nodes' data, \
-         again and again",
+        "two busy loops per core, and repeated synced writes of 200 MB next to the nodes' data",
     ),
 ];
 

@@ -15,7 +15,7 @@ use super::judge::{Afterwards, judge};
 use crate::{
     checker::convergence::NodeState,
     cluster::{Description, Node},
-    evidence::{Results, Run, expected::Expected, keyspaces::Keyspace},
+    evidence::{Results, Run, coverage, expected::Expected, keyspaces::Keyspace},
     history::{History, NodeId, Op, What},
     nemesis::Nemesis,
 };
@@ -78,6 +78,9 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
         if !applied.is_empty() && applied.iter().all(|applied| *applied == 0) {
             results.doubt(format!("{name} was asked for and nothing of it was done"));
         }
+    }
+    if let Some(reason) = coverage::shortfall(history, &results.availability.faults) {
+        results.doubt(reason);
     }
     for (node, why) in &out {
         let key = format!("node {node} was out");

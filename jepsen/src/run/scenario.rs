@@ -15,14 +15,14 @@ use crate::{
 /// Longest time that a run or a part of it may be given.
 const TIME_MAX: Duration = Duration::from_secs(7 * 86_400);
 
-/// What kind of cluster is driven.
+/// Where the nodes run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ClusterKind {
     /// Processes on this machine behind user-space proxies. Needs no root.
     Local,
-    /// Processes in network namespaces of their own. Needs root, ip and nft.
+    /// Processes in separate network namespaces. Needs root, ip and nft.
     Netns,
-    /// A cluster that is there already, described by --cluster-file.
+    /// A running cluster, described by --cluster-file.
     Existing,
 }
 
@@ -39,96 +39,105 @@ impl ClusterKind {
 /// One run.
 #[derive(Args, Clone, Debug)]
 pub struct Scenario {
-    /// What the clients ask; see `holdfast-jepsen list`
+    /// What the clients do; see `holdfast-jepsen list`
     #[arg(long, value_name = "NAME", default_value = "register")]
     pub workload: Workload,
-    /// What is broken, separated by commas, or `none`; see `holdfast-jepsen list`
+    /// Faults to inject, separated by commas, or `none`; see `holdfast-jepsen list`
     #[arg(long, value_name = "NAMES", default_value = "none", value_parser = nemesis_list)]
     pub nemesis: String,
-    /// How long the clients ask
+    /// How long the workload runs
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_time)]
     pub time: Duration,
-    /// Seed of all random choices; drawn and printed if it is not given
+    /// Seed for all random choices [default: random, and printed]
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
-    /// Clients that ask at the same time
+    /// Number of concurrent clients
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=1000))]
     pub concurrency: u64,
-    /// Operations per second of all clients together; 0 for as many as are answered
+    /// Total operations per second, or 0 for no limit. If almost no operations run during the faults, the
+    /// verdict is `unknown`
     #[arg(long, value_name = "N", default_value_t = 500.0, value_parser = parse_rate)]
     pub rate: f64,
-    /// Keys (sets, lists, accounts, counters) in use at the same time; by default what fits the workload
+    /// Number of keys, sets, lists, accounts or counters in use at a time [default: depends on the
+    /// workload]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100))]
     pub keys: Option<u64>,
-    /// Operations on a key after which it is given up for a new one; 0 for never
+    /// Switch to a new key after this many operations; 0 never switches
     #[arg(long, value_name = "N", default_value_t = 200)]
     pub ops_per_key: u64,
-    /// Bytes of a value, at least
+    /// Minimum size of a value in bytes
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = parse_value_bytes)]
     pub value_bytes: usize,
-    /// How long a request may take before its outcome is unknown
+    /// Request timeout. A request that times out has an unknown outcome
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_time)]
     pub timeout: Duration,
-    /// Time between two faults of one nemesis, on average
+    /// Average time between two faults of one nemesis
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = parse_time)]
     pub interval: Duration,
-    /// Time for which a fault is held, on average
+    /// Average duration of a fault
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = parse_time)]
     pub hold: Duration,
-    /// Most nodes that several nemeses may take together: minority, majority, all, or a number. One that takes more by
-    /// its name, such as kill-all, takes that
+    /// Maximum number of nodes that overlapping faults may take down: minority, majority, all, or a number.
+    /// Faults that name more nodes, such as kill-all, may exceed it
     #[arg(long, value_name = "NODES", default_value_t = BlastRadius::Minority)]
     pub blast_radius: BlastRadius,
-    /// How long a checker may search before its verdict is `unknown`
+    /// Time limit for each checker. After it, the verdict is `unknown`
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_time)]
     pub check_limit: Duration,
-    /// Judge while it goes on, and end as soon as something is wrong
+    /// Check during the run, and stop at the first anomaly
     #[arg(long)]
     pub stop_when_invalid: bool,
-    /// What kind of cluster is driven
+    /// Where the nodes run
     #[arg(long, value_enum, default_value_t = ClusterKind::Local)]
     pub cluster: ClusterKind,
-    /// The file that describes an existing cluster
+    /// For --cluster existing: a TOML file with the nodes and the commands that inject faults. Every node
+    /// needs the commands for the chosen nemeses
     #[arg(long, value_name = "FILE", required_if_eq("cluster", "existing"))]
     pub cluster_file: Option<PathBuf>,
-    /// What program a cluster of this machine is made of: holdfast, or etcd 3.4 or later
+    /// Server to start: holdfast, or etcd (3.4 or later)
     #[arg(long, value_name = "NAME", default_value_t = Target::Holdfast)]
     pub target: Target,
-    /// The program; by default `holdfast` beside this program or in PATH, `etcd` in PATH
+    /// Path of the server program [default: `holdfast` next to this program or in PATH; `etcd` in PATH]
     #[arg(long, value_name = "FILE")]
     pub bin: Option<PathBuf>,
-    /// Nodes of the cluster
+    /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
     pub nodes: u64,
-    /// Zones over which the nodes are spread; by default each node is its own
+    /// Number of zones [default: one per node]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     pub zones: Option<u64>,
-    /// Keyspaces that are made for the load, at home in the zones in turn, each asked from every zone and judged by itself;
-    /// 0 for the one that clients reach who name none (only Holdfast has others)
+    /// Number of keyspaces to create, with home zones spread over all zones. Each is used from every zone
+    /// and checked separately. 0 uses the default keyspace. Holdfast only
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=100))]
     pub keyspaces: u64,
-    /// A further argument of every node, such as --server-arg=--log-entries-max=500; may be repeated
+    /// Extra argument for every node, such as --server-arg=--log-entries-max=500. May be repeated
     #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     pub server_arg: Vec<String>,
-    /// A variable of every node, NAME=VALUE; may be repeated
+    /// Environment variable for every node. May be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_variable)]
     pub server_env: Vec<(String, String)>,
-    /// Size of each node's disk in MiB, for full disks (only with --cluster netns)
+    /// Size of each node's disk in MiB, for the full-disk faults. Needs --cluster netns
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(64..=65_536))]
     pub disk_mib: Option<u64>,
-    /// Most descriptors that each node may have open, for idle connections
+    /// Limit of open files for each node, for the idle-connections fault
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(64..=1_048_576))]
     pub nofile: Option<u64>,
-    /// Most MiB that the log of each node may take on its disk; more is no pass
+    /// Pass only if each node's Raft log stays within this many MiB
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=1_048_576))]
     pub log_mib_max: Option<u64>,
-    /// A run in which no node got a snapshot is no pass
+    /// Pass only if at least one node received a snapshot
     #[arg(long)]
     pub needs_snapshot: bool,
-    /// What is expected besides a correct store, separated by commas: `steady` (no group elects unless a fault took its
-    /// leader), `answered` (no request fails), `replaced-within=TIME` (a write begun after a fault took nodes succeeds by
-    /// then), `unhurt-within=TIME` (while zones are lost, no request of a keyspace that is at home elsewhere fails, and none
-    /// takes so much longer than before; needs --keyspaces)
+    /// Extra conditions for a pass, separated by commas.
+    ///
+    /// `steady`: no election happens unless a fault hits the leader.
+    ///
+    /// `answered`: no request fails.
+    ///
+    /// `replaced-within=TIME`: a new write succeeds within TIME after a fault takes nodes down.
+    ///
+    /// `unhurt-within=TIME`: while a zone is down, requests to keyspaces with another home zone succeed and
+    /// take at most TIME longer than before. Needs --keyspaces.
     #[arg(long, value_name = "WHAT", default_value_t = Expected::default())]
     pub expected: Expected,
 }

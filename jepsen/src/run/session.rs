@@ -22,7 +22,7 @@ use super::{
 use crate::{
     cluster::{
         Cluster, Node,
-        existing::ExistingCluster,
+        existing::{ExistingCluster, File},
         local::{LocalCluster, LocalOptions},
         netns::{NetnsCluster, NetnsOptions, Topology},
     },
@@ -263,11 +263,20 @@ async fn start(
         ClusterKind::Existing => {
             let file = scenario.cluster_file.as_deref();
             let file = file.expect("the command line asks for the file");
+            let contents = File::load(file).map_err(|e| fault(&e))?;
+            let nemeses = scenario.nemeses();
+            let unmet: Vec<String> = nemeses
+                .iter()
+                .flat_map(|nemesis| nemesis.unmet_requirements(&contents))
+                .collect();
+            if !unmet.is_empty() {
+                return Err(fault(&format!("{}: {}", file.display(), unmet.join("; "))));
+            }
             let journal = Journal::open(dir).map_err(|error| SessionError::Directory {
                 path: dir.to_owned(),
                 error,
             })?;
-            let cluster = ExistingCluster::connect(file, journal).await;
+            let cluster = ExistingCluster::connect_loaded(file, contents, journal).await;
             Arc::new(cluster.map_err(|e| fault(&e))?)
         }
     })

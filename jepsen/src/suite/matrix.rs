@@ -20,13 +20,13 @@ use crate::{
 /// A list of scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Suite {
-    /// About three minutes: what a change must pass before it lands
+    /// A few scenarios, for checking a change; about three minutes
     Smoke,
-    /// At most ten minutes: every workload, every family of faults
+    /// Every workload and every family of faults; about ten minutes
     Quick,
-    /// About an hour: every workload under every family of faults and their combinations
+    /// Every workload with every family of faults, and combinations; about an hour
     Full,
-    /// Proves that the harness finds bugs: plants real mistakes in Holdfast one at a time
+    /// Tests the harness: it must find bugs planted in Holdfast. Needs cargo and a checkout
     Planted,
 }
 

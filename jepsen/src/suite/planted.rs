@@ -19,7 +19,7 @@ use tokio::{process::Command, sync::watch, task::spawn_blocking};
 
 pub use self::report::{Catch, Report};
 use self::{bugs::BUGS, report::Caught};
-use super::{Surroundings, discard_data, seed_of};
+use super::{Surroundings, checkout, discard_data, seed_of};
 use crate::{
     checker::Verdict,
     cluster::target::Target,
@@ -32,8 +32,6 @@ use crate::{
     terminal,
 };
 
-/// Where the source of Holdfast was when this program was built.
-pub const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Variable of a node that chooses the bug.
 const VARIABLE: &str = "HOLDFAST_PLANTED_BUG";
 /// What a server says of itself that has bugs planted.
@@ -42,8 +40,10 @@ const CONFESSION: &str = "planted bugs";
 /// What is hunted, and how.
 #[derive(Debug)]
 pub struct Hunt {
-    /// Directory of Holdfast's source.
-    pub source: PathBuf,
+    /// Directory of Holdfast's source; searched for if not given.
+    pub source: Option<PathBuf>,
+    /// The server without bugs; searched for if not given.
+    pub bin: Option<PathBuf>,
     /// Seeds for each bug.
     pub seeds: u64,
     /// From which they follow.
@@ -77,8 +77,9 @@ pub async fn hunt(hunt: Hunt, interrupted: watch::Receiver<bool>) -> anyhow::Res
         }
         return Ok(Verdict::Valid);
     }
-    let clean = Target::Holdfast.find(None)?;
-    let planted = build(&hunt.source).await?;
+    let source = checkout::find(hunt.source.as_deref())?;
+    let clean = Target::Holdfast.find(hunt.bin.as_deref())?;
+    let planted = build(&source).await?;
     let mut report = Report::new(Surroundings::here(), hunt.seed);
     std::fs::create_dir_all(&hunt.out)?;
     let mut scenarios: BTreeMap<&str, Scenario> = BTreeMap::new();
@@ -175,17 +176,6 @@ async fn caught(results: &Results, dir: &Path) -> anyhow::Result<Catch> {
 
 /// Builds the server with the bugs in it. Returns its program.
 async fn build(source: &Path) -> anyhow::Result<PathBuf> {
-    let manifest = source.join("Cargo.toml");
-    let source = source
-        .canonicalize()
-        .ok()
-        .filter(|_| manifest.is_file())
-        .with_context(|| {
-            format!(
-                "{} is not the source of Holdfast; give its directory with --source",
-                source.display()
-            )
-        })?;
     let target = source.join("target").join("planted");
     terminal::note(format_args!(
         "building the server with planted bugs into {}",
@@ -193,7 +183,7 @@ async fn build(source: &Path) -> anyhow::Result<PathBuf> {
     ));
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let status = Command::new(cargo)
-        .current_dir(&source)
+        .current_dir(source)
         .args(["build", "--package", "holdfast", "--bin", "holdfast"])
         .args(["--profile", bugs::PROFILE, "--features", "planted-bugs"])
         .arg("--target-dir")

@@ -4,7 +4,7 @@ use std::{fmt, fs, path::Path, process::Command, time::SystemTime};
 
 use serde::Serialize;
 
-use super::planted::SOURCE;
+use super::checkout;
 
 /// Time, machine and commit.
 #[derive(Clone, Debug, Serialize)]
@@ -68,14 +68,8 @@ fn memory_gib() -> Option<f64> {
 
 fn commit() -> Option<String> {
     let described = Command::new("git")
-        .args([
-            "-C",
-            SOURCE,
-            "describe",
-            "--always",
-            "--dirty",
-            "--exclude=*",
-        ])
+        .current_dir(checkout::of_this_program()?)
+        .args(["describe", "--always", "--dirty", "--exclude=*"])
         .output()
         .ok()?;
     let text = String::from_utf8(described.stdout).ok()?;

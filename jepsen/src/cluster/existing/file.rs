@@ -6,9 +6,10 @@ use std::{
     time::Duration,
 };
 
+use holdfast_settings::{expand_home, value};
 use serde::Deserialize;
 
-use crate::history::NodeId;
+use crate::{history::NodeId, terminal};
 
 /// Bound of a command if the file gives none.
 const COMMAND_WITHIN_SECONDS: f64 = 30.0;
@@ -32,7 +33,7 @@ pub enum FileError {
         /// The file.
         file: PathBuf,
         /// Where, and what was expected there.
-        error: Box<toml::de::Error>,
+        error: holdfast_settings::FileError,
     },
     /// A value makes no sense.
     #[error("{}: {field} = {value}: {wanted}", file.display())]
@@ -56,7 +57,7 @@ pub struct File {
     #[serde(default = "unnamed")]
     pub target: String,
     /// Seconds that each command may take.
-    #[serde(default = "command_within_seconds")]
+    #[serde(default = "command_within_seconds", deserialize_with = "value::number")]
     pub command_within_seconds: f64,
     /// Its nodes.
     #[serde(default)]
@@ -68,6 +69,7 @@ pub struct File {
 #[serde(deny_unknown_fields)]
 pub struct NodeEntry {
     /// 1 and up.
+    #[serde(deserialize_with = "value::number")]
     pub id: NodeId,
     /// Its failure domain.
     pub zone: String,
@@ -104,14 +106,15 @@ fn command_within_seconds() -> f64 {
 impl File {
     /// Reads and checks a file.
     pub fn load(file: &Path) -> Result<Self, FileError> {
-        let text = std::fs::read_to_string(file).map_err(|error| FileError::Unreadable {
+        let bytes = std::fs::read(file).map_err(|error| FileError::Unreadable {
             file: file.to_owned(),
             error,
         })?;
-        let parsed: Self = toml::from_str(&text).map_err(|error| FileError::Malformed {
-            file: file.to_owned(),
-            error: Box::new(error),
-        })?;
+        let mut parsed: Self =
+            holdfast_settings::parse(&bytes).map_err(|error| FileError::Malformed {
+                file: file.to_owned(),
+                error,
+            })?;
         let checked = parsed.check();
         checked.map_err(|(field, value, wanted)| FileError::Invalid {
             file: file.to_owned(),
@@ -119,6 +122,13 @@ impl File {
             value,
             wanted: wanted.to_owned(),
         })?;
+        for dir in parsed.nodes.iter_mut().flat_map(|node| &mut node.data_dir) {
+            let expanded = expand_home(dir);
+            *dir = expanded.path;
+            if let Some(warning) = expanded.warning {
+                terminal::note(format_args!("warning: {warning}"));
+            }
+        }
         Ok(parsed)
     }
 

@@ -54,6 +54,20 @@ fn the_annotated_example_is_right() {
 }
 
 #[test]
+fn a_file_is_read_as_editors_save_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = write(dir.path(), &nodes(""));
+    let expected = File::load(&file).unwrap();
+    let text = format!("\u{feff}command_within_seconds = '30'\n{}", nodes(""));
+    let text = text.replace("id = 2", "id = '2'").replace('\n', "\r");
+    let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(&file, bytes).unwrap();
+    assert_eq!(File::load(&file).unwrap(), expected);
+    let error = refusal(&nodes("start = “x”"));
+    assert!(error.contains("line 5: found a curly quote"), "{error}");
+}
+
+#[test]
 fn what_is_wrong_with_a_file_is_told_with_its_place() {
     let good = nodes("");
     for (text, told) in [
