@@ -1,6 +1,6 @@
 //! Keys of the gRPC metadata that Holdfast gives a meaning to, each written once: here.
 //!
-//! `docs/metadata.md` describes them for those who write a client of their own.
+//! `docs/client-protocol.md` describes them for those who write a client of their own.
 //!
 //! ```text
 //!   client ──▶ node   KEYSPACE  CLIENT_ID  REQUEST_SEQ  RETRY  HAS_LEADER  TIMEOUT  MAX_STALENESS

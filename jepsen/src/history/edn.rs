@@ -20,7 +20,7 @@
 //! `:type` is `:invoke`, `:ok`, `:fail` or `:info`. What failed or is not known carries the value
 //! that was invoked: a compare-and-set that found another value is `:fail`, whatever it found.
 //! `[k v]` stand for tuples of `jepsen.independent`, which EDN has no form for: a reader makes them, as
-//! `docs/testing.md` shows. Sets and counters are such pairs too, `[set x]` and `[k 1]`, if the history
+//! `docs/fault-testing.md` shows. Sets and counters are such pairs too, `[set x]` and `[k 1]`, if the history
 //! has more than one of them.
 //!
 //! A key that does not exist is `:absent`, not `nil`: Knossos takes a read of `nil` as one that fits any
