@@ -1,0 +1,168 @@
+//! A reader's terminal: an empty directory, the programs in `PATH`, and a cluster on free ports.
+
+use std::{
+    env, fs,
+    net::{Ipv4Addr, TcpListener},
+    path::Path,
+    process::{Child, Command, Stdio},
+    thread,
+    time::{Duration, Instant},
+};
+
+use tempfile::TempDir;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The ports of the manual and their distance from the base port: three nodes, then etcd.
+const PORTS: [(u16, u16); 4] = [(2379, 0), (2389, 10), (2399, 20), (12379, 30)];
+/// Another process can take a free port before a node binds it.
+const START_ATTEMPTS: usize = 3;
+
+/// A process that is killed when it is dropped. The nodes of `holdfast dev` die with it.
+struct Background(Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Runs commands with `bash`.
+pub struct Terminal {
+    jobs: Vec<Background>,
+    cluster: Option<Background>,
+    base_port: u16,
+    /// Dropped last, after the processes that write to it.
+    directory: TempDir,
+}
+
+impl Terminal {
+    pub fn new() -> Self {
+        Terminal {
+            jobs: Vec::new(),
+            cluster: None,
+            base_port: free_base_port(),
+            directory: TempDir::new().unwrap(),
+        }
+    }
+
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// Runs a command that must succeed, and returns its standard output.
+    pub fn run(&self, line: &str) -> String {
+        self.try_run(line).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    pub fn repeat_until_success(&self, line: &str) -> String {
+        wait_for(|| self.try_run(line))
+    }
+
+    /// Starts a command that runs until the terminal is dropped.
+    pub fn spawn(&mut self, line: &str) {
+        self.jobs.push(self.background(line));
+    }
+
+    pub fn ensure_cluster(&mut self) {
+        if self.cluster.is_none() {
+            self.start_cluster("holdfast dev");
+        }
+    }
+
+    /// Starts a `holdfast dev` command and waits until it prints `ready`.
+    pub fn start_cluster(&mut self, line: &str) {
+        assert!(self.cluster.is_none(), "a page starts one cluster");
+        let log = self.directory().join("dev.log");
+        let read_log = || fs::read_to_string(&log).unwrap_or_default();
+        for _ in 0..START_ATTEMPTS {
+            self.base_port = free_base_port();
+            let line = format!("{line} --base-port {} &>dev.log", self.base_port);
+            let mut cluster = self.background(&line);
+            let is_ready = wait_for(|| match cluster.0.try_wait().unwrap() {
+                Some(_) => Ok(false),
+                None if read_log().contains("\nready\n") => Ok(true),
+                None => Err(read_log()),
+            });
+            if is_ready {
+                self.cluster = Some(cluster);
+                return;
+            }
+            self.run("rm -rf holdfast-data");
+        }
+        panic!("`{line}` did not start:\n{}", read_log());
+    }
+
+    fn background(&self, line: &str) -> Background {
+        Background(self.command(&format!("exec {line}")).spawn().unwrap())
+    }
+
+    fn try_run(&self, line: &str) -> Result<String, String> {
+        let output = self.command(line).output().unwrap();
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        if output.status.success() {
+            Ok(stdout.into_owned())
+        } else {
+            Err(format!("`{line}`: {}\n{stdout}{stderr}", output.status))
+        }
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let address = |offset: u16| format!("127.0.0.1:{}", self.base_port + offset);
+        let mut line = line.to_owned();
+        for (port, offset) in PORTS {
+            line = line.replace(&format!("localhost:{port}"), &address(offset));
+        }
+        let path = format!("{}:{}", programs().display(), env::var("PATH").unwrap());
+        let mut command = Command::new("bash");
+        command
+            .args(["-euo", "pipefail", "-c", &line])
+            .current_dir(self.directory())
+            .stdin(Stdio::null())
+            .env_clear()
+            .env("PATH", path)
+            .env("HOLDFAST_ENDPOINTS", address(0));
+        command
+    }
+}
+
+/// The directory of the three programs. `cargo test -p holdfast` builds only one, so this builds the rest.
+fn programs() -> &'static Path {
+    let directory = Path::new(env!("CARGO_BIN_EXE_holdfast")).parent().unwrap();
+    for name in ["holdfastctl", "holdfast-jepsen"] {
+        if !directory.join(name).exists() {
+            let mut build = Command::new(env!("CARGO"));
+            build.args(["build", "-p", name]);
+            if !cfg!(debug_assertions) {
+                build.arg("--release");
+            }
+            assert!(build.status().unwrap().success(), "cannot build {name}");
+        }
+    }
+    directory
+}
+
+/// A port from the operating system, with enough free ports above it for [`PORTS`].
+fn free_base_port() -> u16 {
+    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+    let (_, last_offset) = PORTS[PORTS.len() - 1];
+    wait_for(|| {
+        let base = bind(0).unwrap().local_addr().unwrap().port();
+        let last = base.checked_add(last_offset);
+        let is_free = last.is_some_and(|last| (base..=last).all(|port| bind(port).is_ok()));
+        is_free.then_some(base).ok_or("no free ports".to_owned())
+    })
+}
+
+fn wait_for<T>(mut probe: impl FnMut() -> Result<T, String>) -> T {
+    let start = Instant::now();
+    loop {
+        match probe() {
+            Ok(value) => return value,
+            Err(error) => assert!(start.elapsed() < TIMEOUT, "after {TIMEOUT:?}: {error}"),
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
