@@ -14,8 +14,11 @@ use crate::{raft::NodeId, storage::cause::Cause};
 
 pub(super) const IDENTITY: &str = "identity.json";
 pub(super) const PEERS: &str = "peers.json";
-/// Format 1 knew neither the log nor sessions; it is read, and written anew as this one.
-pub(super) const FORMAT: u32 = 2;
+/// The format of the data directory. Older formats are read, and the first start raises the number.
+///
+/// - 2 added the id of the log and sessions.
+/// - 3 stores long keys as single records, and the store may hold a part of an unfinished deletion.
+pub(super) const FORMAT: u32 = 3;
 
 /// Why a data directory cannot be used. The text says what to do.
 #[derive(Debug, thiserror::Error)]
