@@ -1,6 +1,6 @@
 //! Every bound of the server.
 //!
-//! A node never holds an unbounded queue, buffer, batch or cache. This file is where the bounds
+//! A node never holds an unbounded queue, buffer, batch or cache. This module is where the bounds
 //! are, so that they can be read together and checked against each other: the compiler evaluates the
 //! assertions of `relations`. Names end with the unit and `_MAX` (or `_MIN`); the
 //! documentation says what happens at the bound, which is one of
@@ -13,7 +13,13 @@
 //! Bounds that an operator may need to move are defaults of [`crate::config::Config`]; here they
 //! carry `_DEFAULT`, and the range within which the configuration accepts them stands beside them.
 
+mod failover;
+mod relations;
+mod storage;
+
 use std::time::Duration;
+
+pub use self::{failover::*, storage::*};
 
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
@@ -346,155 +352,6 @@ pub const SCRUB_STEP_RECORDS_MAX: usize = 512;
 /// and its batches become larger.
 pub const PEER_BATCHES_QUEUED_MAX: usize = 4;
 
-// ---- the log ---------------------------------------------------------------------------------
-
-/// Size of a segment file of the log, in bytes; it is allocated as a whole. A batch that does not
-/// fit goes to the next segment.
-pub const LOG_SEGMENT_BYTES_DEFAULT: u64 = 16 * MIB;
-/// Smallest value that `storage.log_segment_bytes` accepts.
-pub const LOG_SEGMENT_BYTES_MIN: u64 = MIB;
-/// Largest value that `storage.log_segment_bytes` accepts: allocation of a segment must stay short.
-pub const LOG_SEGMENT_BYTES_CEILING: u64 = GIB;
-
-/// Bytes of commands of all groups that wait to be written to the log. At the bound: wait. One command
-/// that is larger waits for an empty queue.
-pub const LOG_QUEUE_BYTES_MAX: u32 = 32 * MIB as u32;
-/// Commands of all groups that wait to be written to the log. At the bound: wait.
-pub const LOG_QUEUE_COMMANDS_MAX: usize = 16 * 1024;
-/// Bytes of one write to the log and its sync, unless a single command is larger. At the bound: cut.
-pub const LOG_BATCH_BYTES_MAX: u32 = 4 * MIB as u32;
-/// Bytes of recent entries of all groups that stay in memory for replication and applying. At the
-/// bound the oldest leave, and are read from disk. Entries that are not written yet come on top; the
-/// bound of the queue is theirs.
-pub const LOG_CACHE_BYTES_MAX: u64 = 64 * MIB;
-/// Appends whose entries stay in memory, however small they are. At the bound the oldest leave.
-pub const LOG_CACHED_APPENDS_MAX: usize = 256 * 1024;
-/// Files of purged segments that are kept to be used again. More are deleted.
-pub const LOG_FREE_SEGMENTS_MAX: usize = 4;
-/// Longest time that a committed mark waits for another write to the log to ride with.
-pub const LOG_MARK_DELAY_MAX: Duration = Duration::from_millis(100);
-
-/// Entries of a group that stay in the log behind its checkpoint, for followers that were away. At
-/// the bound: purged, and a follower that needs them gets a snapshot.
-pub const LOG_ENTRIES_DEFAULT: u64 = 200_000;
-/// The same for the system keyspace, whose entries stay in memory and whose snapshot is small.
-pub const SYSTEM_LOG_ENTRIES_MAX: u64 = 5_000;
-/// Bytes of a group that stay in the log behind its checkpoint. At the bound: as above.
-pub const LOG_BYTES_DEFAULT: u64 = 256 * MIB;
-/// How many times as much stays while a follower is being sent a snapshot and will need what comes after it. At the
-/// bound: purged, and the follower gets another snapshot.
-pub const LOG_FOR_SNAPSHOTS_FACTOR: u64 = 4;
-
-/// Segments more than two groups with full logs that the log of a node may have, unless
-/// `storage.log_bytes_max` says otherwise: the active one, the prepared one, those kept to be used again,
-/// and some that are partly live.
-pub const LOG_BUDGET_SLACK_SEGMENTS: u64 = 8;
-/// Interval between two looks at the size of a node's log.
-pub const LOG_BUDGET_INTERVAL: Duration = Duration::from_secs(1);
-/// A segment of which at most one part in so many is live is emptied by writing that part again. At the
-/// bound: the groups that hold it are purged instead.
-pub const LOG_VACATE_FRACTION: u64 = 8;
-/// Longest time that a log is over its budget before that is told, and between two times.
-pub const LOG_OVER_BUDGET_MAX: Duration = Duration::from_secs(60);
-
-/// Bytes of the log that one read from the disk covers; a longer record is read alone. At the bound: cut.
-pub const LOG_READ_SPAN_BYTES_MAX: usize = MIB as usize;
-/// Bytes of records of other groups that are read over; longer ones are jumped.
-pub const LOG_READ_GAP_BYTES_MAX: usize = 32 * KIB as usize;
-/// Bytes of entries that one command moves out of an old segment, unless one is longer. At the bound: cut.
-pub const LOG_MOVE_BYTES_MAX: u64 = MIB;
-
-// ---- state -----------------------------------------------------------------------------------
-
-/// Bytes of the memory tables of all groups. When they are full they go to the database while others fill;
-/// when those are full too, applying waits.
-pub const TABLE_BYTES_DEFAULT: u64 = 32 * MIB;
-/// Smallest value that `storage.table_bytes_max` accepts.
-pub const TABLE_BYTES_MIN: u64 = 4 * MIB;
-/// Runs of ascending records that a received snapshot may consist of. At the bound: the rest is collected.
-pub const LOAD_RUNS_MAX: u32 = 8;
-/// Bytes of a received snapshot that are collected before they go to the engine, unless one chunk is
-/// larger. At the bound: cut.
-pub const LOAD_BYTES_MAX: u64 = 4 * MIB;
-/// Records of a state that nobody uses that are deleted in one batch. At the bound: the next is begun.
-pub const SWEPT_RECORDS_MAX: usize = 32_768;
-/// Tables of groups that hold something and were not cut yet. At the bound: all are cut.
-pub const FILLING_TABLES_MAX: usize = 4096;
-/// How often the copy of a state into another database tells how far it is.
-pub const IMPORT_TOLD_EVERY: Duration = Duration::from_secs(5);
-/// Runs of unmerged tables in an LSM tree, each looked at by every read. At the bound: a batch waits.
-pub const LSM_RUNS_MAX: usize = 12;
-/// Unmerged runs while no merge fits on the disk. At the bound: a batch fails as on a full disk.
-pub const LSM_RUNS_CEILING: usize = 128;
-/// Unmerged runs in an LSM tree at which they are merged into the next level: fewer cost more merging,
-/// more cost more looks of every read.
-pub const LSM_TABLES_MERGED_AT: u8 = 8;
-/// Records that a merge takes between two rests: some milliseconds of work.
-pub const LSM_MERGED_BETWEEN_RESTS: usize = 4096;
-/// How long a merge rests, as a multiple of the time that it has worked, while batches come in and no more lies
-/// unmerged than what it merges. Less as more gathers; not at all before a batch would wait.
-pub const LSM_MERGING_REST_FACTOR_MAX: f64 = 4.0;
-/// Time after the last batch within which a merge rests: later there is nobody to give way to.
-pub const LSM_MERGING_RESTS_WITHIN: Duration = Duration::from_secs(10);
-/// Niceness of the thread that merges, as of nice(2). What serves goes first; a batch that waits for
-/// [`LSM_RUNS_MAX`] bounds how far it falls behind.
-pub const LSM_MERGING_NICENESS: i32 = 5;
-/// Size of a level of an LSM tree, as a multiple of the level above it.
-pub const LSM_LEVEL_RATIO: u64 = 10;
-/// Bytes of unmerged tables that one merge takes. At the bound: the rest waits for the next merge.
-pub const LSM_MERGE_INPUT_BYTES_MAX: u64 = 384 * MIB;
-/// Full tables that one step of a merge replaces. Beyond: the step is committed, which frees them.
-pub const LSM_MERGE_STEP_TABLES: u64 = 4;
-/// Tables of the next level that a merged table overlaps. At the bound: a new table starts.
-pub const LSM_OVERLAPPED_TABLES_MAX: usize = 16;
-/// Space that a merge leaves free on the disk, in full tables. At the bound: the merge is given up.
-pub const LSM_MERGE_LEAVES_TABLES: u64 = 2;
-/// Full tables that fit on a disk. On a smaller disk, tables are smaller.
-pub const LSM_TABLES_PER_DISK_MIN: u64 = 64;
-/// Time between two checks whether a postponed merge can run.
-pub const LSM_MERGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time after which a merge that was given up is begun again although there is no more room than then.
-pub const LSM_MERGED_AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// Records that a merge reads for each tombstone. Below: the merge runs at once.
-pub const LSM_RECORDS_PER_TOMBSTONE_MAX: u64 = 5;
-/// Tombstones that are worth a cleanup merge although they are a small share of its records.
-pub const LSM_CLEANUP_TOMBSTONES_MIN: u64 = 4096;
-/// Bytes that cleanup merges write in a burst. At the bound: they wait.
-pub const LSM_CLEANUP_BURST_BYTES: u64 = GIB;
-/// Bytes that cleanup merges write each second on average.
-pub const LSM_CLEANUP_BYTES_PER_SECOND: u64 = MIB;
-/// Free space, and at most half of the disk, below which any tombstone is worth a cleanup merge.
-pub const LSM_LOW_SPACE_BYTES: u64 = GIB;
-/// Files of tables that an LSM tree keeps open. At the bound: the least used is closed.
-pub const LSM_OPEN_TABLES_MAX: usize = 48;
-/// Records that are counted for a figure of how much of a table is whose. At the bound: the rest is shared out.
-pub const SIZE_COUNTED_RECORDS_MAX: usize = 500;
-/// Size of a table that a compaction writes, and of the least that is merged. At the bound: the next is begun.
-pub const LSM_TABLE_BYTES: u64 = 32 * MIB;
-/// Bytes of pages that the database of a node keeps in memory. At the bound: the least used go.
-pub const CACHE_BYTES_DEFAULT: u64 = 64 * MIB;
-/// Smallest value that `storage.cache_bytes` accepts.
-pub const CACHE_BYTES_MIN: u64 = 4 * MIB;
-
-/// Bytes that stay free on the disk, and at most a quarter of it. At the bound: what grows the data is
-/// refused. What was acknowledged still goes down, and deletions and compactions pass.
-pub const RESERVE_BYTES_DEFAULT: u64 = 256 * MIB;
-/// Time between two checks that the files of the data directory are still in place.
-pub const FILES_CHECKED_EVERY: Duration = Duration::from_secs(1);
-/// Time between two looks at the free space of the disk.
-pub const ROOM_LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Shortest time between two attempts to hand a leadership over because the disk is nearly full.
-pub const ROOM_HAND_OVER_EVERY: Duration = Duration::from_secs(10);
-
-/// Bytes from which on a value that was read keeps the block of lsm-tree's cache that it lies in. A smaller
-/// one is copied, so that it does not hold the memory of the values around it.
-pub const LSM_SHARED_VALUE_BYTES_MIN: usize = 4 * KIB as usize;
-/// Bytes from which on a value that was read keeps its page of sled. A smaller one is copied.
-pub const SLED_SHARED_VALUE_BYTES_MIN: usize = 32 * KIB as usize;
-/// Longest wait for the lock of a sled database just closed: sled's own threads let go of it a moment
-/// after the last handle is dropped. At the bound: the database is not opened.
-pub const SLED_LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
-
 // ---- output of the log -------------------------------------------------------------------------
 
 /// Bytes of lines that wait to be written to standard error. At the bound: lost, and counted.
@@ -529,141 +386,6 @@ pub const HELLO_GRACE: Duration = Duration::from_millis(500);
 /// Interval at which what peers have promised is written down. A crash of all nodes forgets as much.
 pub const PROMISES_SAVED_EVERY: Duration = Duration::from_secs(2);
 
-// ---- failure detection -----------------------------------------------------------------------
-
-/// Interval between two messages of a detector to each peer.
-pub const BEAT_INTERVAL: Duration = Duration::from_millis(40);
-/// What a peer may be silent beyond its round trip, two beats and the measured delays of both ends,
-/// before it is suspected.
-pub const SILENCE_SLACK: Duration = Duration::from_millis(120);
-/// By how much more than the lateness of a detector silence is borne: it may be late when it sends, and
-/// again when it answers.
-pub const LATENESS_FACTOR: u32 = 2;
-/// Longest lateness of a detector that is counted. At the bound: cut.
-pub const LATENESS_COUNTED_MAX: Duration = Duration::from_millis(300);
-/// Lateness of a detector beyond which its process was stopped rather than late: not counted.
-pub const LATENESS_STOPPED_MIN: Duration = Duration::from_millis(700);
-/// Longest round trip that is counted. At the bound: cut.
-pub const ROUND_TRIP_COUNTED_MAX: Duration = Duration::from_secs(2);
-/// The same of what was on its way while the peer was suspected, beyond the first moments. TCP sends a lost segment
-/// again within this time, twice if need be (RFC 6298, 2 and 5.5, with the 200 ms that kernels begin with).
-pub const ROUND_TRIP_OF_OUTAGE_MAX: Duration = Duration::from_millis(500);
-/// Delay of a detector after which the silence of all peers counts anew.
-pub const OWN_DELAY_MIN: Duration = Duration::from_millis(30);
-/// Times in a row that the silence of a peer counts anew. At the bound the delay alone is left out, so
-/// that a machine which always has too much to do suspects in the end.
-pub const SILENCE_RESTARTS_MAX: u32 = 3;
-/// Shortest time without a message on a connection of the peer's own before a peer is suspected that
-/// answers on those of this node: it could not lead anybody.
-pub const ONE_WAY_SILENCE_MIN: Duration = Duration::from_secs(1);
-/// Time after the start of a detector in which a peer that was never heard is not called silent. Who holds a peer for
-/// dead for as long has heard no later start of it.
-pub const MEETING_GRACE: Duration = Duration::from_secs(2);
-/// Suspicions that a message of a detector tells. At the bound: left out.
-pub const SUSPICIONS_TOLD_MAX: usize = 64;
-/// Longest time until a connection of a detector is made. At the bound: given up.
-pub const DIAL_MAX: Duration = Duration::from_secs(1);
-/// Longest time until a connection of a detector that is made is answered. At the bound: closed.
-pub const DIAL_ANSWER_MAX: Duration = Duration::from_secs(3);
-/// Shortest life of a connection after whose end a detector dials again without a pause.
-pub const DIAL_LASTS_MIN: Duration = Duration::from_secs(1);
-/// Pause before a detector dials again after the second failure; it doubles with each one.
-pub const DIAL_PAUSE_MIN: Duration = Duration::from_millis(10);
-/// Longest pause before a detector dials a peer again whose port refuses or closes.
-pub const DIAL_PAUSE_REFUSED_MAX: Duration = Duration::from_millis(250);
-/// Longest pause before a detector dials a peer again that does not answer: each attempt stays in the
-/// queue of a process that is stopped.
-pub const DIAL_PAUSE_SILENT_MAX: Duration = Duration::from_secs(3);
-/// Connections to the detector that one peer has open. At the bound the oldest is closed.
-pub const DETECTOR_INCOMING_PER_PEER_MAX: usize = 4;
-/// Connections to the detector of this node whose ends have not said yet who they are. At the bound the
-/// new one is closed.
-pub const DETECTOR_STRANGERS_MAX: usize = 16;
-/// Files of a detector beside its connections with peers: strangers, and what it waits with.
-pub const DETECTOR_DESCRIPTORS: u64 = DETECTOR_STRANGERS_MAX as u64 + 4;
-/// Longest time until such a connection says who it is. At the bound: closed.
-pub const DETECTOR_GREETING_MAX: Duration = Duration::from_secs(2);
-/// Sockets that a detector serves in one turn. The others follow in the next one.
-pub const DETECTOR_EVENTS_MAX: usize = 256;
-/// Reads of one socket of a detector in one turn. At the bound: the others come first.
-pub const DETECTOR_READS_PER_TURN_MAX: usize = 16;
-/// Niceness that the thread of a detector asks for.
-pub const DETECTOR_NICE: i32 = -10;
-/// Addresses of one peer that a detector dials. At the bound: left out.
-pub const ADDRESSES_PER_PEER_MAX: usize = 8;
-/// Shortest time between two look-ups of the name of a peer.
-pub const LOOKUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// State machines at work at a time whose progress is watched. At the bound: not watched.
-pub const APPLIES_WATCHED_MAX: usize = 64;
-/// Time between two checks that the state disk makes progress, while applying waits for it.
-pub const STATE_PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Shortest stall of a part of a node that the node tells its peers of.
-pub const STALL_TOLD_MIN: Duration = Duration::from_millis(200);
-
-// ---- failover ----------------------------------------------------------------------------------
-
-/// Waits of the consensus library below this end at once: its runtime counts in milliseconds.
-pub const TIMER_WAIT_MIN: Duration = Duration::from_micros(100);
-/// Heartbeats of a leader that may be missed before its followers ask whether it leads.
-pub const HEARTBEATS_MISSED_MAX: u32 = 2;
-/// How late a heartbeat may be beside that.
-pub const HEARTBEAT_DELAY_MAX: Duration = Duration::from_millis(500);
-/// Time in which an election finds a leader, beside two round trips, or else is held to have found none. A
-/// leader that has won is heard within it; before, nobody stands against it.
-pub const ELECTION_SETTLES_WITHIN: Duration = Duration::from_millis(120);
-/// Longest wait for a vote that is on its way to the disk before this node stands for election. At the
-/// bound it does not.
-pub const CAMPAIGN_BEGINS_WITHIN: Duration = Duration::from_millis(200);
-/// Longest time that a vote of a candidate for itself takes to reach the disk. At the bound others stand.
-pub const CAMPAIGN_SYNC_MAX: Duration = Duration::from_millis(500);
-/// Longest time that a campaign waits for others of its node before other nodes stand.
-pub const CAMPAIGN_QUEUED_MAX: Duration = Duration::from_secs(1);
-/// Campaigns under way on a node. At the bound: wait.
-pub const CAMPAIGNS_MAX: usize = 32;
-/// Time that a voter which is better placed has to stand before the next one does, beside four round trips.
-pub const CAMPAIGN_TURN_MIN: Duration = Duration::from_millis(60);
-/// The longest such time, for voters that stood in vain.
-pub const CAMPAIGN_TURN_MAX: Duration = Duration::from_secs(1);
-/// Turns of others that a voter waits for at most.
-pub const CAMPAIGN_TURNS_MAX: u32 = 8;
-/// Groups in one message of a survey. At the bound: cut.
-pub const SURVEY_GROUPS_MAX: usize = 1024;
-/// Longest wait for the answer of a voter to a survey, beside four round trips. It is doubled for each
-/// survey in a row that the voter did not answer.
-pub const SURVEY_WAIT_MIN: Duration = Duration::from_millis(60);
-/// The longest such wait.
-pub const SURVEY_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Pause between two surveys of a group, doubled each time, beside a round trip.
-pub const SURVEY_PAUSE_MIN: Duration = Duration::from_millis(4);
-/// The longest such pause.
-pub const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Longest time between two looks at the groups of a node: one for all of them.
-pub const FAILOVER_LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A look that comes so late shows that the node did not run: it makes sure that it still leads.
-pub const FAILOVER_OVERSLEPT_MIN: Duration = Duration::from_millis(200);
-/// Time after which a leader that reaches no quorum refuses requests.
-pub const POWERLESS_AFTER: Duration = Duration::from_millis(200);
-/// Time after which a leader whose transfer found nobody says that it leads no longer.
-pub const HAND_OVER_STUCK_AFTER: Duration = Duration::from_secs(1);
-/// Leaderships that a sick node hands over at a time. At the bound: wait.
-pub const HAND_OVERS_MAX: usize = 16;
-/// A node whose parts all get on within this time is well: it may lead.
-pub const WELL_STALL_MAX: Duration = Duration::from_millis(300);
-/// A leader of which a part has not got on for so long hands over.
-pub const SICK_AFTER: Duration = Duration::from_millis(800);
-/// If it still leads after this time, the others stand against it.
-pub const SICK_OVERDUE_AFTER: Duration = Duration::from_millis(1_600);
-/// Shortest time between two attempts to hand over because of that.
-pub const SICK_HAND_OVER_EVERY: Duration = Duration::from_secs(2);
-/// Time between two looks at a stall that goes on.
-pub const SICK_LOOK_EVERY: Duration = Duration::from_millis(100);
-
-/// Entries that a voter may lack and still be handed the leadership: it gets them within the transfer.
-/// Beyond: another voter is chosen, or none.
-pub const HAND_OVER_LAG_ENTRIES_MAX: u64 = 1_000;
-/// Longest time that a leadership is handed over in on request. At the bound: the request fails.
-pub const HAND_OVER_REQUEST_MAX: Duration = Duration::from_secs(5);
-
 // ---- shutdown --------------------------------------------------------------------------------
 
 /// Longest time that a node which was asked to stop spends on handing its leaderships over, in
@@ -679,5 +401,3 @@ pub const STOP_MS_MAX: u64 = 10_000;
 /// Longest time that a supervisor waits for a node which was asked to stop, in milliseconds. At the
 /// bound it is killed.
 pub const NODE_STOP_MS_MAX: u64 = 12_000;
-
-mod relations;

@@ -22,8 +22,6 @@ const TEST_LINES_MAX: usize = 600;
 const LONGER: &[(&str, usize)] = &[
     ("server/src/config/tests.rs", 702),
     ("server/src/group/failover/simulation.rs", 640),
-    // One place for all bounds is worth more than a short file.
-    ("server/src/limits.rs", 650),
     ("server/src/storage/state/tests.rs", 762),
 ];
 
@@ -76,6 +74,10 @@ impl Text {
     fn is_test(&self) -> bool {
         let stem = self.path.trim_end_matches(".rs");
         stem.ends_with("/tests") || stem.ends_with("_tests") || stem.contains("/tests/")
+    }
+
+    fn defines_bounds(&self) -> bool {
+        self.path.starts_with("server/src/limits") && !self.path.ends_with("/relations.rs")
     }
 
     /// The lines before the tests at the end of the file.
@@ -208,10 +210,7 @@ fn every_bound_of_the_library_stands_in_one_file() {
     let endings = ["_MAX", "_MIN", "_DEFAULT", "_CEILING"];
     let mut found = BTreeSet::new();
     for file in rust() {
-        if !file.path.starts_with("server/src/")
-            || file.path.ends_with("/limits.rs")
-            || file.is_test()
-        {
+        if !file.path.starts_with("server/src/") || file.defines_bounds() || file.is_test() {
             continue;
         }
         for (_, line) in file.code() {
@@ -243,14 +242,13 @@ fn every_bound_of_the_library_stands_in_one_file() {
 #[test]
 fn every_bound_is_used() {
     let files = rust();
-    let limits = files
-        .iter()
-        .find(|file| file.path == "server/src/limits.rs")
-        .unwrap();
-    let names = limits.text.lines().filter_map(|line| {
-        let rest = line.strip_prefix("pub const ")?;
-        Some(rest.split(':').next().unwrap())
-    });
+    let limits = files.iter().filter(|file| file.defines_bounds());
+    let names = limits
+        .flat_map(|file| file.text.lines())
+        .filter_map(|line| {
+            let rest = line.strip_prefix("pub const ")?;
+            Some(rest.split(':').next().unwrap())
+        });
     let is_word = |text: &str, name: &str| {
         text.match_indices(name).any(|(at, _)| {
             let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
@@ -261,7 +259,7 @@ fn every_bound_is_used() {
         .filter(|name| {
             !files
                 .iter()
-                .any(|file| file.path != limits.path && is_word(&file.text, name))
+                .any(|file| !file.defines_bounds() && is_word(&file.text, name))
         })
         .map(str::to_owned)
         .collect();
