@@ -14,16 +14,17 @@
 //! - Nothing waits for a fixed time and then hopes: a wait names its condition, and a wait that is
 //!   not met tells the last state that it saw.
 //! - A failed test keeps its directory and prints where it is, with the seed of its random choices.
-//! - Tests run one at a time: three nodes and their load are as much as a small machine carries.
+//! - Tests run side by side and never share a port. A test that measures time uses [`run_alone`].
 
 mod check;
 mod load;
 mod node;
+mod ports;
+mod runner;
 mod wire;
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -33,13 +34,15 @@ use holdfast_server::{
     DEFAULT_KEYSPACE,
     config::{Config, Member},
 };
-use rand::{RngExt, SeedableRng, rngs::StdRng};
+use rand::rngs::StdRng;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 pub use self::{
     load::Load,
     node::{Node, channel},
+    ports::free_ports,
+    runner::{run, run_alone},
     wire::{Ending, Wire},
 };
 pub use holdfast::unique_writes::History;
@@ -53,29 +56,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Groups that every node runs by itself.
 const GROUPS_OF_ALL: usize = 2;
-/// Ports come from here: below what the system hands out for outgoing connections.
-const PORTS: std::ops::Range<u16> = 10_000..32_000;
-/// Variable that repeats the random choices of a failed test.
-const SEED: &str = "HOLDFAST_TEST_SEED";
-
-/// Runs a test on a runtime of its own, alone, with random choices that can be repeated.
-pub fn run(test: impl AsyncFnOnce(&mut StdRng)) {
-    static ALONE: Mutex<()> = Mutex::new(());
-    // A test that failed leaves nothing behind that the next one could trip over.
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let seed = match std::env::var(SEED) {
-        Ok(seed) => seed.parse().expect("the seed is a number"),
-        Err(_) => rand::random::<u64>(),
-    };
-    println!("{SEED}={seed}");
-    let mut rng = StdRng::seed_from_u64(seed);
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .expect("a runtime")
-        .block_on(test(&mut rng));
-}
 
 /// Looks until `probe` succeeds. Its error says what is still missing.
 pub async fn until<T>(
@@ -485,16 +465,4 @@ fn configs(
             config
         })
         .collect()
-}
-
-/// Ports that are free now. All are held until the last is found, so they differ.
-pub fn free_ports(rng: &mut StdRng, wanted: usize) -> Vec<u16> {
-    let mut held = Vec::new();
-    while held.len() < wanted {
-        let port = rng.random_range(PORTS);
-        if let Ok(listener) = std::net::TcpListener::bind(("127.0.0.1", port)) {
-            held.push((port, listener));
-        }
-    }
-    held.into_iter().map(|(port, _)| port).collect()
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use holdfast_proto::v1::{PeerState, PeersRequest};
 
-use crate::harness::{Cluster, PATIENCE, run, until};
+use crate::harness::{Cluster, PATIENCE, run_alone, until};
 
 /// Waits until every other node has logged `line` of `subject` after the bytes of its log in `skip`.
 async fn all_say(cluster: &Cluster, skip: &[(u64, usize)], subject: u64, line: &str) {
@@ -56,7 +56,7 @@ fn lengths(cluster: &Cluster, ids: &[u64]) -> Vec<(u64, usize)> {
 
 #[test]
 fn who_is_killed_is_gone_who_hangs_is_silent_and_who_is_asked_to_go_says_so() {
-    run(async |rng| {
+    run_alone(async |rng| {
         let mut cluster = Cluster::start(rng).await;
 
         let killed = cluster.leader().await;

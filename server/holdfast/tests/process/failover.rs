@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use crate::harness::{Cluster, PATIENCE, default_group, run, until};
+use crate::harness::{Cluster, PATIENCE, default_group, run_alone, until};
 
 const WRITERS: usize = 16;
 const SOME: u64 = 200;
@@ -22,7 +22,7 @@ async fn term(cluster: &Cluster, id: u64) -> u64 {
 
 #[test]
 fn a_leader_that_is_killed_is_replaced_at_once() {
-    run(async |rng| {
+    run_alone(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         let load = cluster.load(WRITERS).await;
         load.until_more(SOME).await;
@@ -45,7 +45,7 @@ fn a_leader_that_is_killed_is_replaced_at_once() {
 
 #[test]
 fn a_leader_that_hangs_is_replaced_soon_and_leads_no_more_when_it_comes_back() {
-    run(async |rng| {
+    run_alone(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         let load = cluster.load(WRITERS).await;
         load.until_more(SOME).await;
@@ -79,7 +79,7 @@ fn a_leader_that_hangs_is_replaced_soon_and_leads_no_more_when_it_comes_back() {
 /// Each comes back with a vote for a leader that leads no longer.
 #[test]
 fn a_cluster_that_starts_again_elects_before_any_timer_does() {
-    run(async |rng| {
+    run_alone(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         let history = cluster.load_of(WRITERS, SOME).await.finish().await;
         for node in &mut cluster.nodes {
@@ -108,7 +108,7 @@ fn a_cluster_that_starts_again_elects_before_any_timer_does() {
 /// The leader and the others rest; nothing happens, and the first write after that is served.
 #[test]
 fn a_quiet_group_keeps_its_leader_and_serves_its_first_write() {
-    run(async |rng| {
+    run_alone(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         let leader = cluster.leader().await;
         let before = term(&cluster, leader).await;

@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::task::JoinSet;
 use tonic::{Code, Request, Response, Status, transport::Channel};
 
-use crate::harness::{Cluster, PATIENCE, run, until};
+use crate::harness::{Cluster, PATIENCE, run_alone, until};
 
 const KEY: &str = "counter";
 const DEADLINE: Duration = Duration::from_secs(3);
@@ -62,7 +62,7 @@ async fn ask(
 
 #[test]
 fn a_node_that_is_cut_off_refuses_what_may_be_too_old_and_answers_the_rest() {
-    run(async |rng| {
+    run_alone(async |rng| {
         let cluster = Cluster::start(rng).await;
         let cut = cluster.others(cluster.leader().await)[0];
         let kv = || cluster.node(cut).kv();
@@ -141,7 +141,7 @@ struct Met {
 
 #[test]
 fn no_answer_is_older_than_it_says_or_may_be_while_leaders_die_and_hang() {
-    run(async |rng| {
+    run_alone(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         let acknowledged = Arc::new(Acknowledged::default());
         let over = Arc::new(AtomicBool::new(false));
