@@ -46,6 +46,10 @@ impl Group {
             return true;
         }
         drop(state);
+        // A keyspace that was never written is empty. Its first write starts the first count.
+        if max == 0 || self.read().0.revisions.current <= 1 {
+            return false;
+        }
         let is_refused = self.admit_bytes(bytes, || true).is_err();
         self.quota.state.lock().refusal.confirmed = is_refused.then(|| (Instant::now(), max));
         is_refused
