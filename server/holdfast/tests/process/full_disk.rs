@@ -28,10 +28,10 @@ const VALUE_BYTES: usize = 64 << 10;
 const PUTS_MAX: usize = 1000;
 
 /// A tmpfs, unmounted on drop.
-struct Disk(PathBuf);
+pub struct Disk(PathBuf);
 
 impl Disk {
-    fn mount(at: &Path, bytes: u64) -> Self {
+    pub fn mount(at: &Path, bytes: u64) -> Self {
         fs::create_dir_all(at).unwrap();
         assert!(set_size(at, bytes, 0), "this process may mount a tmpfs");
         Self(at.to_owned())

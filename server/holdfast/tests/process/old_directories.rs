@@ -1,0 +1,106 @@
+//! Data directories of earlier versions open whole. `testdata/record-data-directory` recorded them.
+
+use std::{collections::BTreeMap, path::Path, process::Command};
+
+use holdfast_client::Client;
+
+use crate::harness::{Cluster, Node, run};
+
+const COMPACTED: i64 = 26;
+
+/// A key, and its new value or `None` for a delete.
+type Write = (String, Option<String>);
+
+fn long_key() -> String {
+    "0".repeat(32_800)
+}
+
+/// The recorded writes, from revision 2 on. The last two are only in the log.
+fn recorded(keyspace: &str) -> Vec<Write> {
+    let value = |text: String| Some(format!("{keyspace}-{text}"));
+    let mut writes = Vec::new();
+    writes.extend((10..30).map(|n| (format!("key-{n}"), value(format!("first-{n}")))));
+    writes.extend((10..20).map(|n| (format!("key-{n}"), value(format!("second-{n}")))));
+    writes.extend((25..30).map(|n| (format!("key-{n}"), None)));
+    writes.extend((1..=3).map(|n| (long_key(), value(format!("long-{n}")))));
+    writes.push(("only-in-log".into(), value("last".into())));
+    writes.push(("key-10".into(), None));
+    writes
+}
+
+/// Compares every revision that was not compacted with a replay of the writes.
+async fn assert_history(client: &Client, writes: &[Write]) {
+    let mut model = BTreeMap::new();
+    for (revision, (key, value)) in (2..).zip(writes) {
+        match value {
+            Some(value) => model.insert(key.as_bytes(), (value.as_bytes(), revision)),
+            None => model.remove(key.as_bytes()),
+        };
+        let read = client.get("\0").from_key().revision(revision).await;
+        if revision < COMPACTED {
+            assert!(read.unwrap_err().to_string().contains("compacted"));
+            continue;
+        }
+        let read = read.unwrap();
+        assert_eq!(read.header.unwrap().revision, writes.len() as i64 + 1);
+        let found = read
+            .kvs
+            .iter()
+            .map(|kv| (&kv.key[..], (&kv.value[..], kv.mod_revision)));
+        assert!(found.eq(model.clone()), "revision {revision} differs");
+        let single = client
+            .get(key.clone())
+            .revision(revision)
+            .first()
+            .await
+            .unwrap();
+        assert_eq!(single.map(|kv| kv.value), value.clone().map(Into::into));
+    }
+}
+
+fn opens_whole(version: &str, keyspaces: &[&str]) {
+    run(async |rng| {
+        let mut cluster = Cluster::down(rng, |_| {});
+        cluster.groups = 1 + keyspaces.len();
+        let archive =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/testdata/{version}.tar.gz"));
+        assert!(
+            Command::new("tar")
+                .arg("-xzf")
+                .arg(archive)
+                .current_dir(cluster.dir())
+                .status()
+                .unwrap()
+                .success()
+        );
+        // The second start reads what this version has written on top of the old files.
+        for start in 0..2 {
+            cluster.nodes.iter_mut().for_each(Node::start);
+            cluster.until_leaders().await;
+            for keyspace in keyspaces {
+                let client = cluster.client(1).await.keyspace(keyspace).unwrap();
+                let mut writes = recorded(keyspace);
+                writes.extend(vec![(long_key(), Some("new".into())); start]);
+                assert_history(&client, &writes).await;
+                client.put(long_key(), "new").await.unwrap();
+            }
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            cluster.same_hash(&[1, 2, 3]).await;
+            for node in &mut cluster.nodes {
+                assert!(node.term().await.success());
+                let log = node.log();
+                assert!(!log.contains("moved aside") && !log.contains("from a peer"));
+            }
+        }
+    });
+}
+
+#[test]
+fn a_directory_of_a6b908e_opens_whole() {
+    opens_whole("a6b908e", &["default"]);
+}
+
+#[test]
+fn a_directory_of_d7db7c0_opens_whole() {
+    opens_whole("d7db7c0", &["default", "orders", "users"]);
+}
