@@ -17,6 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use tokio::{sync::watch, task::JoinHandle};
 
@@ -111,7 +112,14 @@ struct Inner {
 
 impl Node {
     /// Starts a node. It answers at once and takes part in its cluster as soon as it may.
-    pub async fn start(config: Config) -> Result<Self, StartError> {
+    // An `async fn` is compiled in the crate that polls it. The box keeps the program from compiling
+    // most of this crate a second time.
+    #[inline(never)]
+    pub fn start(config: Config) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::assemble(config))
+    }
+
+    async fn assemble(config: Config) -> Result<Self, StartError> {
         let data = Arc::new(DataDir::open(
             &config.node.data_dir,
             &config.cluster.name,
