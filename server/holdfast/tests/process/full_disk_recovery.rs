@@ -1,6 +1,6 @@
 //! Disks that stay full for a long time: nothing acknowledged is lost, and deleting keys brings writes back.
 //!
-//! By default the disks have 64 MiB and stay full for 15 s. With `HOLDFAST_TEST_FULL_SIZE=1` they have 300 MiB
+//! By default the disks have 160 MiB and stay full for 15 s. With `HOLDFAST_TEST_FULL_SIZE=1` they have 300 MiB
 //! and stay full for ten minutes.
 
 use std::{
@@ -20,6 +20,8 @@ use crate::{
 
 const MIB: u64 = 1 << 20;
 const CONCURRENT_REQUESTS: usize = 32;
+/// Time between two attempts on a full disk.
+const PAUSE: Duration = Duration::from_millis(100);
 
 fn key(id: u64) -> String {
     format!("key-{id:020}")
@@ -31,7 +33,7 @@ fn is_full_size() -> bool {
 
 /// Bytes that do not compress. Larger values fill the disks of the short test sooner.
 fn value(id: u64) -> Vec<u8> {
-    let mut value = vec![0; if is_full_size() { 4 << 10 } else { 16 << 10 }];
+    let mut value = vec![0; if is_full_size() { 4 << 10 } else { 64 << 10 }];
     StdRng::seed_from_u64(id).fill_bytes(&mut value);
     value
 }
@@ -76,7 +78,7 @@ async fn crash_and_verify(cluster: &mut Cluster, live: &BTreeSet<u64>) {
             .count,
         live.len() as i64
     );
-    for page in Vec::from_iter(live).chunks(200) {
+    for page in Vec::from_iter(live).chunks(50) {
         let end = key(*page[page.len() - 1]) + "\0";
         let found = client.range(key(*page[0]), end).await.unwrap().kvs;
         assert_eq!(found.len(), page.len());
@@ -100,7 +102,7 @@ mod needs_mount {
         let (disk_bytes, full_seconds) = if is_full_size() {
             (300 * MIB, 600)
         } else {
-            (64 * MIB, 15)
+            (160 * MIB, 15)
         };
         run(async |rng| {
             let disks = RefCell::new(Vec::new());
@@ -116,18 +118,20 @@ mod needs_mount {
             .await;
             let client = cluster.client(1).await;
             let mut live = BTreeSet::new();
-            while put_some(&client, &mut live, rng).await {}
             // The log shrinks when space is short, so more puts succeed after the first refusal.
-            let first_refusal = Instant::now();
-            let mut pace = tokio::time::interval(Duration::from_millis(100));
-            let mut last_success = first_refusal;
-            while first_refusal.elapsed().as_secs() < full_seconds
-                || last_success.elapsed().as_secs() < 3
-            {
-                pace.tick().await;
-                while put_some(&client, &mut live, rng).await {
+            let mut last_success = Instant::now();
+            while last_success.elapsed().as_secs() < 3 {
+                let before = live.len();
+                if !put_some(&client, &mut live, rng).await {
+                    tokio::time::sleep(PAUSE).await;
+                }
+                if live.len() > before {
                     last_success = Instant::now();
                 }
+            }
+            while last_success.elapsed().as_secs() < full_seconds {
+                tokio::time::sleep(PAUSE).await;
+                put_some(&client, &mut live, rng).await;
                 let id = *live.iter().nth(rng.random_range(0..live.len())).unwrap();
                 client.delete(key(id)).await.unwrap();
                 live.remove(&id);
