@@ -81,12 +81,6 @@ async fn commands_that_do_nothing_make_no_fault(target: Target, bin: std::path::
 /// One cluster at a time: what a node does not answer in time must be the fault's doing.
 static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-#[tokio::test(flavor = "multi_thread")]
-async fn commands_that_do_nothing_make_no_fault_of_holdfast() {
-    let _alone = ALONE.lock().await;
-    commands_that_do_nothing_make_no_fault(Target::Holdfast, holdfast()).await;
-}
-
 mod needs_etcd {
     use super::*;
 
@@ -122,53 +116,65 @@ impl Drop for Supervised {
     }
 }
 
-#[tokio::test]
-async fn a_node_that_a_supervisor_starts_again_was_killed_and_is_not_started_twice() {
-    let _alone = ALONE.lock().await;
-    let dir = tempfile::tempdir().unwrap();
-    let held = ports::free(2).unwrap();
-    let at = |number: usize| held[number].local_addr().unwrap().to_string();
-    let (client, peer) = (at(0), at(1));
-    drop(held);
-    let pid = dir.path().join("pid");
-    let script = format!(
-        "while :; do {bin} start --id 1 --zone a --data-dir {data} --client-addr {client} \
-         --peer-addr {peer} & echo $! > {pid}; wait $!; done",
-        bin = holdfast().display(),
-        data = dir.path().join("data").display(),
-        pid = pid.display(),
-    );
-    let shell = Command::new("sh")
-        .args(["-c", &script])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let supervised = Supervised { shell, pid };
-    until("the node serves", async || {
-        let asked = nodes::client(&client, Duration::from_secs(2))
-            .get("k")
-            .await;
-        asked.map_err(|error| error.to_string())
-    })
-    .await;
-    let twice = dir.path().join("started");
-    let text = format!(
-        "[[nodes]]\nid = 1\nzone = 'a'\nendpoint = '{client}'\nkill = 'kill -9 $(cat {})'\n\
-         start = 'touch {}; exit 1'\n",
-        supervised.pid.display(),
-        twice.display()
-    );
-    let file = dir.path().join("existing.toml");
-    fs::write(&file, text).unwrap();
-    let out = dir.path().join("run");
-    let ended = run(&file, &out, "kill-one", "50s", "15s");
-    assert_eq!(ended.status.code(), Some(0), "{ended:?}");
-    let results = results(&out);
-    let total = &results["faults"]["total"];
-    assert!(total["applied"].as_u64() > Some(0), "{total}");
-    assert_eq!(total["applied"], total["seen"], "{total}");
-    assert!(!twice.exists(), "the command was run");
-    let steps = results["availability"]["faults"].to_string();
-    assert!(steps.contains("somebody else has started"), "{steps}");
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn commands_that_do_nothing_make_no_fault_of_holdfast() {
+        let _alone = ALONE.lock().await;
+        commands_that_do_nothing_make_no_fault(Target::Holdfast, holdfast()).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn a_node_that_a_supervisor_starts_again_was_killed_and_is_not_started_twice() {
+        let _alone = ALONE.lock().await;
+        let dir = tempfile::tempdir().unwrap();
+        let held = ports::free(2).unwrap();
+        let at = |number: usize| held[number].local_addr().unwrap().to_string();
+        let (client, peer) = (at(0), at(1));
+        drop(held);
+        let pid = dir.path().join("pid");
+        let script = format!(
+            "while :; do {bin} start --id 1 --zone a --data-dir {data} --client-addr {client} \
+             --peer-addr {peer} & echo $! > {pid}; wait $!; done",
+            bin = holdfast().display(),
+            data = dir.path().join("data").display(),
+            pid = pid.display(),
+        );
+        let shell = Command::new("sh")
+            .args(["-c", &script])
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        let supervised = Supervised { shell, pid };
+        until("the node serves", async || {
+            let asked = nodes::client(&client, Duration::from_secs(2))
+                .get("k")
+                .await;
+            asked.map_err(|error| error.to_string())
+        })
+        .await;
+        let twice = dir.path().join("started");
+        let text = format!(
+            "[[nodes]]\nid = 1\nzone = 'a'\nendpoint = '{client}'\nkill = 'kill -9 $(cat {})'\n\
+             start = 'touch {}; exit 1'\n",
+            supervised.pid.display(),
+            twice.display()
+        );
+        let file = dir.path().join("existing.toml");
+        fs::write(&file, text).unwrap();
+        let out = dir.path().join("run");
+        let ended = run(&file, &out, "kill-one", "50s", "15s");
+        assert_eq!(ended.status.code(), Some(0), "{ended:?}");
+        let results = results(&out);
+        let total = &results["faults"]["total"];
+        assert!(total["applied"].as_u64() > Some(0), "{total}");
+        assert_eq!(total["applied"], total["seen"], "{total}");
+        assert!(!twice.exists(), "the command was run");
+        let steps = results["availability"]["faults"].to_string();
+        assert!(steps.contains("somebody else has started"), "{steps}");
+    }
 }

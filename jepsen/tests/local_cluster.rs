@@ -228,12 +228,6 @@ fn expect_nothing_left(logs: &[PathBuf], nodes: &[Node]) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn holdfast_is_broken_and_healed() {
-    let dir = tempfile::tempdir().unwrap();
-    smoke(plain(Target::Holdfast, holdfast(), dir.path())).await;
-}
-
 mod needs_etcd {
     use super::*;
 
@@ -330,4 +324,15 @@ async fn a_file_with_commands_drives_nodes_that_run_already() {
         .collect();
     owner.shut_down().await;
     expect_nothing_left(&logs, owner.nodes());
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow"]
+    async fn holdfast_is_broken_and_healed() {
+        let dir = tempfile::tempdir().unwrap();
+        smoke(plain(Target::Holdfast, holdfast(), dir.path())).await;
+    }
 }

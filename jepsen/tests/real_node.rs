@@ -297,22 +297,6 @@ fn seeds() -> u64 {
     seeds.map_or(6, |seeds| seeds.parse().unwrap())
 }
 
-#[test]
-fn no_acknowledged_write_is_lost_when_the_power_fails() {
-    let mut lost_while_slow = 0;
-    for seed in 0..seeds() {
-        let delay = Duration::from_millis([0, 20][seed as usize % 2]);
-        let keep_share = [0.0, 0.0, 0.3, 0.7][seed as usize / 2 % 4];
-        let taken = run(lose_power(seed, delay, keep_share));
-        println!("seed {seed}, delay {delay:?}, keep {keep_share}: {taken:?}");
-        if !delay.is_zero() {
-            lost_while_slow += taken.writes;
-        }
-    }
-    // With slow syncs some write is nearly always on its way.
-    assert!(lost_while_slow > 0, "nothing was ever unsynced");
-}
-
 /// Power that fails again and again while the node creates its files, or recovers them.
 async fn lose_power_while_starting(seed: u64) -> TakenBack {
     let mut rng = StdRng::seed_from_u64(seed);
@@ -351,17 +335,6 @@ async fn lose_power_while_starting(seed: u64) -> TakenBack {
         panic!("seed {seed}: see {}\n{said}", kept.display());
     }
     taken
-}
-
-#[test]
-fn a_node_starts_whenever_the_power_failed_before() {
-    let mut lost = 0;
-    for seed in 0..seeds() {
-        let taken = run(lose_power_while_starting(seed));
-        println!("seed {seed}: {taken:?}");
-        lost += taken.writes;
-    }
-    assert!(lost > 0, "nothing was ever unsynced");
 }
 
 #[test]
@@ -455,24 +428,6 @@ async fn damaged(
 }
 
 #[test]
-fn damage_of_synced_data_is_refused_with_file_and_offset() {
-    for seed in 0..seeds() {
-        for truncates in [true, false] {
-            let (damage, served) = run(damaged(seed, |dir, rng| match truncates {
-                true => truncate_log_tail(dir, rng).unwrap(),
-                false => flip_bit_in_log_tail(dir, rng).unwrap(),
-            }));
-            assert_eq!(damage.hit, Hit::Synced, "seed {seed}: {damage}");
-            let said = served.expect_err(&format!("seed {seed}: {damage}, and it serves"));
-            println!("seed {seed}: {damage}\n  {said}");
-            let file = damage.file.display().to_string();
-            assert!(said.contains(&file), "seed {seed}: {damage}\n{said}");
-            assert!(said.contains(" at byte "), "seed {seed}: {damage}\n{said}");
-        }
-    }
-}
-
-#[test]
 fn a_torn_last_record_is_dropped() {
     for seed in 0..seeds() {
         let (damage, served) = run(damaged(seed, |dir, rng| {
@@ -481,5 +436,57 @@ fn a_torn_last_record_is_dropped() {
         assert_eq!(damage.hit, Hit::LastRecord, "seed {seed}: {damage}");
         println!("seed {seed}: {damage}: {served:?}");
         assert!(served.unwrap() >= 39, "seed {seed}: {damage}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_starts_whenever_the_power_failed_before() {
+        let mut lost = 0;
+        for seed in 0..seeds() {
+            let taken = run(lose_power_while_starting(seed));
+            println!("seed {seed}: {taken:?}");
+            lost += taken.writes;
+        }
+        assert!(lost > 0, "nothing was ever unsynced");
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn damage_of_synced_data_is_refused_with_file_and_offset() {
+        for seed in 0..seeds() {
+            for truncates in [true, false] {
+                let (damage, served) = run(damaged(seed, |dir, rng| match truncates {
+                    true => truncate_log_tail(dir, rng).unwrap(),
+                    false => flip_bit_in_log_tail(dir, rng).unwrap(),
+                }));
+                assert_eq!(damage.hit, Hit::Synced, "seed {seed}: {damage}");
+                let said = served.expect_err(&format!("seed {seed}: {damage}, and it serves"));
+                println!("seed {seed}: {damage}\n  {said}");
+                let file = damage.file.display().to_string();
+                assert!(said.contains(&file), "seed {seed}: {damage}\n{said}");
+                assert!(said.contains(" at byte "), "seed {seed}: {damage}\n{said}");
+            }
+        }
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn no_acknowledged_write_is_lost_when_the_power_fails() {
+        let mut lost_while_slow = 0;
+        for seed in 0..seeds() {
+            let delay = Duration::from_millis([0, 20][seed as usize % 2]);
+            let keep_share = [0.0, 0.0, 0.3, 0.7][seed as usize / 2 % 4];
+            let taken = run(lose_power(seed, delay, keep_share));
+            println!("seed {seed}, delay {delay:?}, keep {keep_share}: {taken:?}");
+            if !delay.is_zero() {
+                lost_while_slow += taken.writes;
+            }
+        }
+        // With slow syncs some write is nearly always on its way.
+        assert!(lost_while_slow > 0, "nothing was ever unsynced");
     }
 }

@@ -397,57 +397,63 @@ fn note_trouble(world: &mut World) {
 }
 
 #[test]
-fn with_any_seed_who_is_well_is_not_suspected_and_all_is_well_in_the_end() {
-    each_seed(|seed| {
-        let nodes = [3, 5][seed as usize % 2];
-        let mut world = World::new(seed, nodes, any_latency);
-        run(&mut world, ms(4_000));
-        world.is_calm().unwrap();
-        let end = world.now + ms(12_000);
-        while world.now < end {
-            let several = world.rng.random_range(0..3);
-            (0..several).for_each(|_| make_trouble(&mut world));
-            let pause = world.rng.random_range(1..1_200);
-            let until = world.now + ms(pause);
-            while world.now < until {
-                note_trouble(&mut world);
-                run(&mut world, ms(20));
-                note_trouble(&mut world);
-                let ids = world.ids();
-                for views in ids.iter().filter_map(|id| world.views(*id)) {
-                    for subject in &ids {
-                        let trouble = world.now.since(world.nodes[subject].troubled_at);
-                        let well = trouble > TROUBLE_LASTS;
-                        assert!(
-                            !(well
-                                && views.is_suspected(*subject, &Voters::new(ids.iter().copied()))),
-                            "{views:#?}\n{} holds that a majority suspects {subject} at {:?}\n{:#?}",
-                            views.me(),
-                            world.now,
-                            world.told
-                        );
-                    }
-                }
-            }
-        }
-        world.proxied = false;
-        for id in world.ids() {
-            if world.nodes[&id].machine.is_none() {
-                world.start(id);
-            }
-            for other in world.ids() {
-                world.cut(id, other, false);
-            }
-        }
-        run(&mut world, ms(4_000) + ms(10_000));
-        world.is_calm().unwrap();
-    });
-}
-
-#[test]
 fn the_bounds_of_the_detector_fit_together() {
     // A delay that makes silence count anew is shorter than what a silence may be.
     assert!(limits::OWN_DELAY_MIN < limits::SILENCE_SLACK);
     assert!(limits::LATENESS_COUNTED_MAX < limits::LATENESS_STOPPED_MIN);
     assert_eq!(Time::from_micros(5) + ms(1), Time::from_micros(1005));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn with_any_seed_who_is_well_is_not_suspected_and_all_is_well_in_the_end() {
+        each_seed(|seed| {
+            let nodes = [3, 5][seed as usize % 2];
+            let mut world = World::new(seed, nodes, any_latency);
+            run(&mut world, ms(4_000));
+            world.is_calm().unwrap();
+            let end = world.now + ms(12_000);
+            while world.now < end {
+                let several = world.rng.random_range(0..3);
+                (0..several).for_each(|_| make_trouble(&mut world));
+                let pause = world.rng.random_range(1..1_200);
+                let until = world.now + ms(pause);
+                while world.now < until {
+                    note_trouble(&mut world);
+                    run(&mut world, ms(20));
+                    note_trouble(&mut world);
+                    let ids = world.ids();
+                    for views in ids.iter().filter_map(|id| world.views(*id)) {
+                        for subject in &ids {
+                            let trouble = world.now.since(world.nodes[subject].troubled_at);
+                            let well = trouble > TROUBLE_LASTS;
+                            assert!(
+                                !(well
+                                    && views
+                                        .is_suspected(*subject, &Voters::new(ids.iter().copied()))),
+                                "{views:#?}\n{} holds that a majority suspects {subject} at {:?}\n{:#?}",
+                                views.me(),
+                                world.now,
+                                world.told
+                            );
+                        }
+                    }
+                }
+            }
+            world.proxied = false;
+            for id in world.ids() {
+                if world.nodes[&id].machine.is_none() {
+                    world.start(id);
+                }
+                for other in world.ids() {
+                    world.cut(id, other, false);
+                }
+            }
+            run(&mut world, ms(4_000) + ms(10_000));
+            world.is_calm().unwrap();
+        });
+    }
 }

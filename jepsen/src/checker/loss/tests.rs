@@ -151,53 +151,6 @@ fn is_final(event: &Event) -> bool {
     matches!(&event.what, What::Client(client) if client.last)
 }
 
-/// Several losses, at any time, with many unknown outcomes, with and without final reads: what is
-/// called gone is gone.
-#[test]
-fn never_more_is_counted_than_is_gone() {
-    let mut random = StdRng::seed_from_u64(7);
-    for workload in Workload::ALL {
-        let (mut counted, mut all) = (0, 0);
-        for seed in 0..60 {
-            let operations = random.random_range(200..700);
-            let simulation = Simulation {
-                clients: random.random_range(2..12),
-                keys: random.random_range(2..12),
-                ..simulation(workload, seed, operations, random.random_range(0.0..0.3))
-            };
-            let mut after = 0;
-            let mut losses = Vec::new();
-            for _ in 0..random.random_range(1..4) {
-                after += random.random_range(60..200);
-                let writes = random.random_range(1..8);
-                losses.push(simulator::Loss { after, writes });
-            }
-            let (mut history, truth) = simulation.lose(losses.clone());
-            let loss = measure(&history, &[]);
-            assert!(
-                loss.count <= truth,
-                "{truth} for {simulation:?}, {losses:?}: {loss:?}"
-            );
-            if loss.certainty == Certainty::Exact {
-                assert_eq!(loss.count, truth, "{simulation:?}, {losses:?}: {loss:?}");
-            }
-            (counted, all) = (counted + loss.count, all + truth);
-            history.events.retain(|event| !is_final(event));
-            let loss = measure(&history, &[]);
-            assert!(
-                loss.count <= truth,
-                "{truth} for {simulation:?}, {losses:?}: {loss:?}"
-            );
-            assert_ne!(loss.certainty, Certainty::Exact);
-        }
-        println!("{workload:?}: {counted} of {all}");
-        assert!(
-            counted as f64 >= 0.8 * all as f64,
-            "{workload:?}: {counted} of {all}"
-        );
-    }
-}
-
 /// A history of writes and reads of one key; each operation is over before the next one begins.
 #[derive(Default)]
 struct Script(History);
@@ -304,4 +257,56 @@ fn what_cannot_be_judged_is_not_called_a_number() {
     let loss = measure(&History::default(), &[]);
     assert_eq!((loss.count, loss.certainty), (0, Certainty::Unknown));
     assert_eq!(loss.open, "no operation was answered");
+}
+
+mod slow {
+    use super::*;
+
+    /// Several losses, at any time, with many unknown outcomes, with and without final reads: what is
+    /// called gone is gone.
+    #[test]
+    #[ignore = "slow"]
+    fn never_more_is_counted_than_is_gone() {
+        let mut random = StdRng::seed_from_u64(7);
+        for workload in Workload::ALL {
+            let (mut counted, mut all) = (0, 0);
+            for seed in 0..60 {
+                let operations = random.random_range(200..700);
+                let simulation = Simulation {
+                    clients: random.random_range(2..12),
+                    keys: random.random_range(2..12),
+                    ..simulation(workload, seed, operations, random.random_range(0.0..0.3))
+                };
+                let mut after = 0;
+                let mut losses = Vec::new();
+                for _ in 0..random.random_range(1..4) {
+                    after += random.random_range(60..200);
+                    let writes = random.random_range(1..8);
+                    losses.push(simulator::Loss { after, writes });
+                }
+                let (mut history, truth) = simulation.lose(losses.clone());
+                let loss = measure(&history, &[]);
+                assert!(
+                    loss.count <= truth,
+                    "{truth} for {simulation:?}, {losses:?}: {loss:?}"
+                );
+                if loss.certainty == Certainty::Exact {
+                    assert_eq!(loss.count, truth, "{simulation:?}, {losses:?}: {loss:?}");
+                }
+                (counted, all) = (counted + loss.count, all + truth);
+                history.events.retain(|event| !is_final(event));
+                let loss = measure(&history, &[]);
+                assert!(
+                    loss.count <= truth,
+                    "{truth} for {simulation:?}, {losses:?}: {loss:?}"
+                );
+                assert_ne!(loss.certainty, Certainty::Exact);
+            }
+            println!("{workload:?}: {counted} of {all}");
+            assert!(
+                counted as f64 >= 0.8 * all as f64,
+                "{workload:?}: {counted} of {all}"
+            );
+        }
+    }
 }

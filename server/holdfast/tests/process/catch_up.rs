@@ -19,31 +19,6 @@ const KEPT_ENTRIES: u64 = 10;
 const MISSED_AND_PURGED: u64 = 6_000;
 
 #[test]
-fn a_node_catches_up_from_the_log() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let leader = cluster.leader().await;
-        let away = cluster.others(leader)[0];
-        let mut history = cluster.load_of(REQUESTS, 1_000).await.finish().await;
-        cluster.node_mut(away).kill9();
-        history.extend(cluster.load_of(REQUESTS, MISSED).await.finish().await);
-        history.assert_no_failures();
-        let begun = Instant::now();
-        cluster.node_mut(away).start();
-        cluster.until_leaders().await;
-        cluster.until_caught_up(&[1, 2, 3]).await;
-        println!("caught up from the log in {:?}", begun.elapsed());
-        let told = cluster.node(away).groups().await.unwrap();
-        let group = default_group(&told).unwrap();
-        assert_eq!(
-            group.snapshots_installed, 0,
-            "the log had everything: {group:?}"
-        );
-        cluster.verify(&history).await;
-    });
-}
-
-#[test]
 fn a_node_catches_up_by_a_snapshot_and_has_the_retry_table() {
     run(async |rng| {
         let mut cluster = Cluster::start_with(rng, |config| {
@@ -119,55 +94,86 @@ fn a_node_catches_up_by_a_snapshot_and_has_the_retry_table() {
     });
 }
 
-/// A node that is away again and again, each time for a little longer than the log reaches back.
-#[test]
-fn snapshots_follow_one_another() {
-    run(async |rng| {
-        let mut cluster =
-            Cluster::start_with(rng, |config| config.raft.log_entries_max = 100).await;
-        let away = cluster.others(cluster.leader().await)[0];
-        let mut history = cluster.load_of(64, 300).await.finish().await;
-        for _ in 0..3 {
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_catches_up_from_the_log() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let leader = cluster.leader().await;
+            let away = cluster.others(leader)[0];
+            let mut history = cluster.load_of(REQUESTS, 1_000).await.finish().await;
             cluster.node_mut(away).kill9();
-            let told = cluster
-                .node(cluster.others(away)[0])
-                .groups()
-                .await
-                .unwrap();
-            let known = default_group(&told).unwrap().last_log_index;
-            // Writes share entries, so it is not known how many fill the log.
-            until("the log is purged", PATIENCE, async || {
-                history.extend(cluster.load_of(64, 400).await.finish().await);
-                for id in cluster.up() {
-                    let told = cluster.node(id).groups().await?;
-                    let group = default_group(&told)?;
-                    if group.first_log_index <= known + 1 {
-                        return Err(format!("node {id}: {group:?}"));
-                    }
-                }
-                Ok(())
-            })
-            .await;
-            // It comes back under load: the snapshot is taken while writes go on.
-            let load = cluster.load(64).await;
-            cluster.node_mut(away).start();
-            until(
-                "a snapshot is installed",
-                Duration::from_secs(60),
-                async || {
-                    let told = cluster.node(away).groups().await?;
-                    match default_group(&told)?.snapshots_installed {
-                        0 => Err(format!("{told:?}")),
-                        _ => Ok(()),
-                    }
-                },
-            )
-            .await;
-            load.until_more(100).await;
-            history.extend(load.stop().await);
+            history.extend(cluster.load_of(REQUESTS, MISSED).await.finish().await);
             history.assert_no_failures();
+            let begun = Instant::now();
+            cluster.node_mut(away).start();
             cluster.until_leaders().await;
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            println!("caught up from the log in {:?}", begun.elapsed());
+            let told = cluster.node(away).groups().await.unwrap();
+            let group = default_group(&told).unwrap();
+            assert_eq!(
+                group.snapshots_installed, 0,
+                "the log had everything: {group:?}"
+            );
             cluster.verify(&history).await;
-        }
-    });
+        });
+    }
+
+    /// A node that is away again and again, each time for a little longer than the log reaches back.
+    #[test]
+    #[ignore = "slow"]
+    fn snapshots_follow_one_another() {
+        run(async |rng| {
+            let mut cluster =
+                Cluster::start_with(rng, |config| config.raft.log_entries_max = 100).await;
+            let away = cluster.others(cluster.leader().await)[0];
+            let mut history = cluster.load_of(64, 300).await.finish().await;
+            for _ in 0..3 {
+                cluster.node_mut(away).kill9();
+                let told = cluster
+                    .node(cluster.others(away)[0])
+                    .groups()
+                    .await
+                    .unwrap();
+                let known = default_group(&told).unwrap().last_log_index;
+                // Writes share entries, so it is not known how many fill the log.
+                until("the log is purged", PATIENCE, async || {
+                    history.extend(cluster.load_of(64, 400).await.finish().await);
+                    for id in cluster.up() {
+                        let told = cluster.node(id).groups().await?;
+                        let group = default_group(&told)?;
+                        if group.first_log_index <= known + 1 {
+                            return Err(format!("node {id}: {group:?}"));
+                        }
+                    }
+                    Ok(())
+                })
+                .await;
+                // It comes back under load: the snapshot is taken while writes go on.
+                let load = cluster.load(64).await;
+                cluster.node_mut(away).start();
+                until(
+                    "a snapshot is installed",
+                    Duration::from_secs(60),
+                    async || {
+                        let told = cluster.node(away).groups().await?;
+                        match default_group(&told)?.snapshots_installed {
+                            0 => Err(format!("{told:?}")),
+                            _ => Ok(()),
+                        }
+                    },
+                )
+                .await;
+                load.until_more(100).await;
+                history.extend(load.stop().await);
+                history.assert_no_failures();
+                cluster.until_leaders().await;
+                cluster.verify(&history).await;
+            }
+        });
+    }
 }

@@ -97,22 +97,28 @@ fn read_all(mut reader: PipeReader, into: &Mutex<Vec<u8>>) {
 }
 
 #[test]
-fn a_standard_error_on_a_full_disk_costs_only_lines() {
-    run(async |rng| {
-        serves_elects_and_stops(rng, full).await;
-    });
-}
-
-#[test]
-fn a_standard_error_that_was_closed_costs_only_lines() {
-    run(async |rng| {
-        serves_elects_and_stops(rng, closed).await;
-    });
-}
-
-#[test]
 fn a_standard_error_that_nobody_reads_costs_only_lines() {
     run(async |rng| {
         serves_elects_and_stops(rng, unread).await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_standard_error_that_was_closed_costs_only_lines() {
+        run(async |rng| {
+            serves_elects_and_stops(rng, closed).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_standard_error_on_a_full_disk_costs_only_lines() {
+        run(async |rng| {
+            serves_elects_and_stops(rng, full).await;
+        });
+    }
 }

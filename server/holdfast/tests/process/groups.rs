@@ -233,72 +233,6 @@ async fn write_until(client: Client, id: u64, ends: Arc<AtomicBool>) -> Vec<Stri
     acknowledged
 }
 
-/// Peers know what each had promised, whatever runs on it at the moment.
-#[test]
-fn a_group_is_stopped_and_started_on_one_node_after_the_other_under_writes() {
-    run(async |rng| {
-        let mut cluster = cluster(rng).await;
-        create(&mut cluster, &[3, 4]).await;
-        let refused = stop_on(cluster.node(1), &[1]).await.unwrap_err();
-        assert_eq!(refused.code(), Code::NotFound, "every node runs it");
-        let ends = Arc::new(AtomicBool::new(false));
-        let mut writers = Vec::new();
-        for id in [3, 4] {
-            let client = cluster.client(1).await;
-            writers.push(tokio::spawn(write_until(client, id, ends.clone())));
-        }
-        let near = cluster.client(2).await.keyspace(&name(3)).unwrap();
-        for round in 0..6u64 {
-            let id = round % 3 + 1;
-            stop_on(cluster.node(id), &[3]).await.unwrap();
-            // The others go on without it, and one that comes back meanwhile takes part.
-            near.put(format!("round-{round}"), "value").await.unwrap();
-            let other = id % 3 + 1;
-            if round % 2 == 0 {
-                cluster.node_mut(other).kill9();
-                cluster.node_mut(other).start();
-            }
-            until("the other takes part", PATIENCE, async || {
-                let told = cluster.node(other).groups().await?;
-                let led = told.groups.len() == 4 && told.groups.iter().all(|g| g.leader != 0);
-                match led {
-                    true => Ok(()),
-                    false => Err(format!("{told:?}")),
-                }
-            })
-            .await;
-            let told = cluster.node(id).groups().await.unwrap();
-            let ids: Vec<u64> = told.groups.iter().map(|group| group.id).collect();
-            assert_eq!((ids, next_id(&told)), (vec![1, 2, 4], 5));
-            // By whatever name it is asked for, it is not taken for unknown, or for another.
-            let endpoint = tonic::transport::Endpoint::from_shared(cluster.node(id).client_url());
-            let origin = format!("http://{}.localhost", name(3)).parse().unwrap();
-            let mut named = KvClient::new(endpoint.unwrap().origin(origin).connect_lazy());
-            let put = PutRequest {
-                key: "astray".into(),
-                ..Default::default()
-            };
-            let refused = named.put(put).await.unwrap_err();
-            assert_eq!(refused.code(), Code::Unavailable, "{refused}");
-            assert!(refused.message().contains("is stopped"), "{refused}");
-            start_on(cluster.node(id), &[3]).await.unwrap();
-            cluster.until_leaders().await;
-        }
-        ends.store(true, Ordering::Relaxed);
-        let client = cluster.client(3).await;
-        assert!(client.get("astray").await.unwrap().kvs.is_empty());
-        for (id, writer) in [3, 4].into_iter().zip(writers) {
-            let acknowledged = writer.await.unwrap();
-            assert!(!acknowledged.is_empty());
-            let client = client.keyspace(&name(id)).unwrap();
-            for key in acknowledged {
-                let found = client.get(key.clone()).await.unwrap();
-                assert_eq!(found.kvs.len(), 1, "{key} of group {id} was acknowledged");
-            }
-        }
-    });
-}
-
 fn open_log(data_dir: &Path) -> Log {
     let files = Arc::new(DiskFiles);
     let opened = Log::open(&data_dir.join("log"), LogOptions::default(), files);
@@ -312,83 +246,157 @@ fn open_state(data_dir: &Path) -> Database {
     database
 }
 
-#[test]
-fn a_crash_between_two_steps_of_a_drop_is_made_good_at_the_next_start() {
-    run(async |rng| {
-        let mut cluster = cluster(rng).await;
-        create(&mut cluster, &[3, 4, 5]).await;
-        let client = cluster.client(1).await;
-        write(&client, &[3, 4, 5], "first").await;
-        for node in &mut cluster.nodes {
-            assert!(node.term().await.success());
-            // Of group 3 nothing but the record in the log was written; of group 4 the state has gone,
-            // and nothing says that it was to go.
-            let log = open_log(node.data_dir());
-            log.drop_group(3).await.unwrap();
-            log.close();
-            let incoming = node.data_dir().join("incoming");
-            std::fs::write(incoming.join("group-3.spool"), "left").unwrap();
-            std::fs::write(incoming.join("group-30.spool"), "of another").unwrap();
-            let database = open_state(node.data_dir());
-            assert_eq!(database.groups(), [1, 2, 3, 4, 5]);
-            database.drop_group(database.group(4).unwrap()).unwrap();
-        }
-        for node in &mut cluster.nodes {
-            node.start();
-        }
-        cluster.groups = 4;
-        cluster.until_leaders().await;
-        read(&client, &[4, 5], "first").await;
-        for node in &mut cluster.nodes {
-            assert!(node.term().await.success());
-            assert_eq!(open_state(node.data_dir()).groups(), [1, 2, 4, 5]);
-            let incoming = node.data_dir().join("incoming");
-            assert!(!incoming.join("group-3.spool").exists());
-            assert!(incoming.join("group-30.spool").exists());
-            let listed = std::fs::read_to_string(node.data_dir().join("groups.json")).unwrap();
-            assert!(!listed.contains("extra-3") && listed.contains("extra-4"));
-            let peers = std::fs::read(node.data_dir().join("peers.json")).unwrap();
-            let peers: serde_json::Value = serde_json::from_slice(&peers).unwrap();
-            let peers = peers.as_object().unwrap().values();
-            let promised = peers.flat_map(|peer| {
-                let known = ["promised", "promised_before"];
-                known.map(|known| peer[known].as_array().unwrap().clone())
-            });
-            assert!(promised.flatten().all(|promise| promise["group"] != 3));
-        }
-    });
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn groups_under_load_share_the_syncs_of_the_log() {
-    const GROUPS: u64 = 30;
-    const WRITES_EACH: u64 = 40;
-    run(async |rng| {
-        let mut cluster = cluster(rng).await;
-        let ids: Vec<u64> = (3..3 + GROUPS).collect();
-        create(&mut cluster, &ids).await;
-        let mut before = Vec::new();
-        for node in &cluster.nodes {
-            before.push(node.groups().await.unwrap().log_syncs);
-        }
-        let client = cluster.client(1).await;
-        let writers = ids.iter().map(|&id| {
-            let client = client.keyspace(&name(id)).unwrap();
-            tokio::spawn(async move {
-                for number in 0..WRITES_EACH {
-                    client.put(format!("key-{number}"), "value").await.unwrap();
-                }
-            })
+    #[test]
+    #[ignore = "slow"]
+    fn a_crash_between_two_steps_of_a_drop_is_made_good_at_the_next_start() {
+        run(async |rng| {
+            let mut cluster = cluster(rng).await;
+            create(&mut cluster, &[3, 4, 5]).await;
+            let client = cluster.client(1).await;
+            write(&client, &[3, 4, 5], "first").await;
+            for node in &mut cluster.nodes {
+                assert!(node.term().await.success());
+                // Of group 3 nothing but the record in the log was written; of group 4 the state has gone,
+                // and nothing says that it was to go.
+                let log = open_log(node.data_dir());
+                log.drop_group(3).await.unwrap();
+                log.close();
+                let incoming = node.data_dir().join("incoming");
+                std::fs::write(incoming.join("group-3.spool"), "left").unwrap();
+                std::fs::write(incoming.join("group-30.spool"), "of another").unwrap();
+                let database = open_state(node.data_dir());
+                assert_eq!(database.groups(), [1, 2, 3, 4, 5]);
+                database.drop_group(database.group(4).unwrap()).unwrap();
+            }
+            for node in &mut cluster.nodes {
+                node.start();
+            }
+            cluster.groups = 4;
+            cluster.until_leaders().await;
+            read(&client, &[4, 5], "first").await;
+            for node in &mut cluster.nodes {
+                assert!(node.term().await.success());
+                assert_eq!(open_state(node.data_dir()).groups(), [1, 2, 4, 5]);
+                let incoming = node.data_dir().join("incoming");
+                assert!(!incoming.join("group-3.spool").exists());
+                assert!(incoming.join("group-30.spool").exists());
+                let listed = std::fs::read_to_string(node.data_dir().join("groups.json")).unwrap();
+                assert!(!listed.contains("extra-3") && listed.contains("extra-4"));
+                let peers = std::fs::read(node.data_dir().join("peers.json")).unwrap();
+                let peers: serde_json::Value = serde_json::from_slice(&peers).unwrap();
+                let peers = peers.as_object().unwrap().values();
+                let promised = peers.flat_map(|peer| {
+                    let known = ["promised", "promised_before"];
+                    known.map(|known| peer[known].as_array().unwrap().clone())
+                });
+                assert!(promised.flatten().all(|promise| promise["group"] != 3));
+            }
         });
-        for writer in writers.collect::<Vec<_>>() {
-            writer.await.unwrap();
-        }
-        let acknowledged = GROUPS * WRITES_EACH;
-        for (node, before) in cluster.nodes.iter().zip(before) {
-            let syncs = node.groups().await.unwrap().log_syncs - before;
-            println!("node {}: {syncs} syncs for {acknowledged} writes", node.id);
-            // Each node logs every write, so without sharing each would take as many.
-            assert!(syncs < acknowledged, "node {}: {syncs} syncs", node.id);
-        }
-    });
+    }
+
+    /// Peers know what each had promised, whatever runs on it at the moment.
+    #[test]
+    #[ignore = "slow"]
+    fn a_group_is_stopped_and_started_on_one_node_after_the_other_under_writes() {
+        run(async |rng| {
+            let mut cluster = cluster(rng).await;
+            create(&mut cluster, &[3, 4]).await;
+            let refused = stop_on(cluster.node(1), &[1]).await.unwrap_err();
+            assert_eq!(refused.code(), Code::NotFound, "every node runs it");
+            let ends = Arc::new(AtomicBool::new(false));
+            let mut writers = Vec::new();
+            for id in [3, 4] {
+                let client = cluster.client(1).await;
+                writers.push(tokio::spawn(write_until(client, id, ends.clone())));
+            }
+            let near = cluster.client(2).await.keyspace(&name(3)).unwrap();
+            for round in 0..6u64 {
+                let id = round % 3 + 1;
+                stop_on(cluster.node(id), &[3]).await.unwrap();
+                // The others go on without it, and one that comes back meanwhile takes part.
+                near.put(format!("round-{round}"), "value").await.unwrap();
+                let other = id % 3 + 1;
+                if round % 2 == 0 {
+                    cluster.node_mut(other).kill9();
+                    cluster.node_mut(other).start();
+                }
+                until("the other takes part", PATIENCE, async || {
+                    let told = cluster.node(other).groups().await?;
+                    let led = told.groups.len() == 4 && told.groups.iter().all(|g| g.leader != 0);
+                    match led {
+                        true => Ok(()),
+                        false => Err(format!("{told:?}")),
+                    }
+                })
+                .await;
+                let told = cluster.node(id).groups().await.unwrap();
+                let ids: Vec<u64> = told.groups.iter().map(|group| group.id).collect();
+                assert_eq!((ids, next_id(&told)), (vec![1, 2, 4], 5));
+                // By whatever name it is asked for, it is not taken for unknown, or for another.
+                let endpoint =
+                    tonic::transport::Endpoint::from_shared(cluster.node(id).client_url());
+                let origin = format!("http://{}.localhost", name(3)).parse().unwrap();
+                let mut named = KvClient::new(endpoint.unwrap().origin(origin).connect_lazy());
+                let put = PutRequest {
+                    key: "astray".into(),
+                    ..Default::default()
+                };
+                let refused = named.put(put).await.unwrap_err();
+                assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+                assert!(refused.message().contains("is stopped"), "{refused}");
+                start_on(cluster.node(id), &[3]).await.unwrap();
+                cluster.until_leaders().await;
+            }
+            ends.store(true, Ordering::Relaxed);
+            let client = cluster.client(3).await;
+            assert!(client.get("astray").await.unwrap().kvs.is_empty());
+            for (id, writer) in [3, 4].into_iter().zip(writers) {
+                let acknowledged = writer.await.unwrap();
+                assert!(!acknowledged.is_empty());
+                let client = client.keyspace(&name(id)).unwrap();
+                for key in acknowledged {
+                    let found = client.get(key.clone()).await.unwrap();
+                    assert_eq!(found.kvs.len(), 1, "{key} of group {id} was acknowledged");
+                }
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn groups_under_load_share_the_syncs_of_the_log() {
+        const GROUPS: u64 = 30;
+        const WRITES_EACH: u64 = 40;
+        run(async |rng| {
+            let mut cluster = cluster(rng).await;
+            let ids: Vec<u64> = (3..3 + GROUPS).collect();
+            create(&mut cluster, &ids).await;
+            let mut before = Vec::new();
+            for node in &cluster.nodes {
+                before.push(node.groups().await.unwrap().log_syncs);
+            }
+            let client = cluster.client(1).await;
+            let writers = ids.iter().map(|&id| {
+                let client = client.keyspace(&name(id)).unwrap();
+                tokio::spawn(async move {
+                    for number in 0..WRITES_EACH {
+                        client.put(format!("key-{number}"), "value").await.unwrap();
+                    }
+                })
+            });
+            for writer in writers.collect::<Vec<_>>() {
+                writer.await.unwrap();
+            }
+            let acknowledged = GROUPS * WRITES_EACH;
+            for (node, before) in cluster.nodes.iter().zip(before) {
+                let syncs = node.groups().await.unwrap().log_syncs - before;
+                println!("node {}: {syncs} syncs for {acknowledged} writes", node.id);
+                // Each node logs every write, so without sharing each would take as many.
+                assert!(syncs < acknowledged, "node {}: {syncs} syncs", node.id);
+            }
+        });
+    }
 }

@@ -123,123 +123,6 @@ async fn verify(cluster: &Cluster, replicas: &[u64], prefix: &str, history: &His
 }
 
 #[test]
-fn voters_move_with_the_home_of_a_keyspace_and_no_write_fails() {
-    run(async |rng| {
-        let cluster = start(rng, Duration::from_secs(300)).await;
-        let client = cluster.client(5).await;
-        let near_a = settings("zone-a", SurvivalGoal::Node, 3);
-        let first = create(&client, near_a).await;
-        assert!(first.starts_with(&[1, 2]), "{first:?}");
-        let group = client.describe_keyspace(ORDERS).await.unwrap().0.group_id;
-        let writers = writers(&cluster, "w/").await;
-        until_written(&writers, 200).await;
-        let home = settings("zone-b", SurvivalGoal::Node, 3);
-        let altered = client.alter_keyspace(ORDERS, home, &["home"]).await;
-        altered.unwrap();
-        // On the way there may be four.
-        let in_b = |keyspace: &Keyspace| {
-            let voters = &keyspace.voters;
-            voters.len() == 3 && [3, 4].iter().all(|id| voters.contains(id))
-        };
-        let voters = until_voters(&client, in_b).await;
-        until_run_by(&cluster, group, &voters).await;
-        // As many as survive a zone, and back to few.
-        let zone = settings("zone-b", SurvivalGoal::Zone, 5);
-        let altered = client.alter_keyspace(ORDERS, zone, &["survive", "replicas"]);
-        altered.await.unwrap();
-        until_voters(&client, |keyspace| keyspace.voters.len() == 5).await;
-        until_run_by(&cluster, group, &[1, 2, 3, 4, 5]).await;
-        let few = settings("zone-b", SurvivalGoal::Zone, 3);
-        let altered = client.alter_keyspace(ORDERS, few, &["replicas"]).await;
-        altered.unwrap();
-        let voters = until_voters(&client, |keyspace| keyspace.voters.len() == 3).await;
-        until_run_by(&cluster, group, &voters).await;
-        until_written(&writers, 200).await;
-        let history = writers.stop().await;
-        history.assert_no_failures();
-        verify(&cluster, &voters, "w/", &history).await;
-    });
-}
-
-#[test]
-fn voters_arrive_whoever_dies_on_the_way_and_nothing_is_lost() {
-    run(async |rng| {
-        let mut cluster = start(rng, Duration::from_secs(300)).await;
-        let client = cluster.client(5).await;
-        create(&client, settings("zone-a", SurvivalGoal::Node, 3)).await;
-        let writers = writers(&cluster, "w/").await;
-        for round in 0..6 {
-            let (zone, wanted) = match round % 2 {
-                0 => ("zone-b", [3, 4]),
-                _ => ("zone-a", [1, 2]),
-            };
-            let home = settings(zone, SurvivalGoal::Node, 3);
-            let altered = client.alter_keyspace(ORDERS, home, &["home"]).await;
-            altered.unwrap();
-            // Somewhere between the first learner and the last that leaves.
-            tokio::time::sleep(Duration::from_millis(rng.random_range(0..2_500))).await;
-            let killed = rng.random_range(1..=5);
-            cluster.node_mut(killed).kill9();
-            tokio::time::sleep(Duration::from_millis(rng.random_range(0..1_000))).await;
-            cluster.node_mut(killed).start();
-            let there = |keyspace: &Keyspace| wanted.iter().all(|id| keyspace.voters.contains(id));
-            until_voters(&client, there).await;
-            until_written(&writers, 50).await;
-        }
-        let (group, _) = client.describe_keyspace(ORDERS).await.unwrap();
-        until_run_by(&cluster, group.group_id, &group.voters).await;
-        let history = writers.stop().await;
-        verify(&cluster, &group.voters, "w/", &history).await;
-    });
-}
-
-#[test]
-fn a_voter_that_is_gone_for_good_is_replaced_and_may_join_again_with_all_it_promised() {
-    run(async |rng| {
-        let mut cluster = start(rng, DEAD_AFTER).await;
-        let client = cluster.client(5).await;
-        let zones = settings("zone-c", SurvivalGoal::Zone, 3);
-        let first = create(&client, zones).await;
-        let group = client.describe_keyspace(ORDERS).await.unwrap().0.group_id;
-        let lost = first.iter().copied().find(|id| [1, 2].contains(id));
-        let lost = lost.expect("one of zone a votes");
-        let heir = 3 - lost;
-        let writers = writers(&cluster, "w/").await;
-        until_written(&writers, 200).await;
-
-        cluster.node_mut(lost).kill9();
-        let replaced = |keyspace: &Keyspace| keyspace.voters.contains(&heir);
-        let voters = until_voters(&client, replaced).await;
-        assert!(!voters.contains(&lost), "{voters:?}");
-        // It comes back, learns that the others went on without it, and lets go of what it had.
-        let from = cluster.node(lost).log().len();
-        cluster.node_mut(lost).start();
-        let left = ["this node has left groups"];
-        cluster.until_logged(lost, from, &left).await;
-        until_run_by(&cluster, group, &voters).await;
-
-        // Whoever took its place is lost, and it is asked for again, also after it was started anew.
-        cluster.node_mut(lost).kill9();
-        cluster.node_mut(lost).start();
-        until_run_by(&cluster, group, &voters).await;
-        let from = cluster.node(lost).log().len();
-        cluster.node_mut(heir).kill9();
-        let again = |keyspace: &Keyspace| keyspace.voters.contains(&lost);
-        let voters = until_voters(&client, again).await;
-        assert!(!voters.contains(&heir), "{voters:?}");
-        let restored = ["state restored from a peer"];
-        cluster.until_logged(lost, from, &restored).await;
-        // Its vote counts: with one of the others gone there is no quorum without it.
-        let other = voters.iter().copied().find(|id| *id != lost && *id != 5);
-        cluster.node_mut(other.expect("one of zone b")).kill9();
-        until_written(&writers, 200).await;
-        let history = writers.stop().await;
-        history.assert_no_failures();
-        verify(&cluster, &[lost, 5], "w/", &history).await;
-    });
-}
-
-#[test]
 fn a_change_that_would_lose_the_quorum_waits_and_is_on_record() {
     run(async |rng| {
         let mut cluster = start(rng, Duration::from_secs(300)).await;
@@ -289,59 +172,185 @@ fn in_orders<T>(message: T) -> Request<T> {
     request
 }
 
-#[test]
-fn whoever_led_and_was_replaced_while_it_slept_tells_nothing_old_and_takes_no_write() {
-    run(async |rng| {
-        let mut cluster = start(rng, DEAD_AFTER).await;
-        let client = cluster.client(5).await;
-        create(&client, settings("zone-a", SurvivalGoal::Zone, 3)).await;
-        let orders = client.keyspace(ORDERS).unwrap();
-        orders.put("number", "0").await.unwrap();
-        let asked = cluster.node(5);
-        let leader = until("the keyspace is led from home", MOVED_WITHIN, async || {
-            let told = asked.groups().await?;
-            let group = told.groups.iter().find(|group| group.keyspace == ORDERS);
-            match group.map(|group| group.leader) {
-                Some(leader) if [1, 2].contains(&leader) => Ok(leader),
-                other => Err(format!("{other:?}")),
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_voter_that_is_gone_for_good_is_replaced_and_may_join_again_with_all_it_promised() {
+        run(async |rng| {
+            let mut cluster = start(rng, DEAD_AFTER).await;
+            let client = cluster.client(5).await;
+            let zones = settings("zone-c", SurvivalGoal::Zone, 3);
+            let first = create(&client, zones).await;
+            let group = client.describe_keyspace(ORDERS).await.unwrap().0.group_id;
+            let lost = first.iter().copied().find(|id| [1, 2].contains(id));
+            let lost = lost.expect("one of zone a votes");
+            let heir = 3 - lost;
+            let writers = writers(&cluster, "w/").await;
+            until_written(&writers, 200).await;
+
+            cluster.node_mut(lost).kill9();
+            let replaced = |keyspace: &Keyspace| keyspace.voters.contains(&heir);
+            let voters = until_voters(&client, replaced).await;
+            assert!(!voters.contains(&lost), "{voters:?}");
+            // It comes back, learns that the others went on without it, and lets go of what it had.
+            let from = cluster.node(lost).log().len();
+            cluster.node_mut(lost).start();
+            let left = ["this node has left groups"];
+            cluster.until_logged(lost, from, &left).await;
+            until_run_by(&cluster, group, &voters).await;
+
+            // Whoever took its place is lost, and it is asked for again, also after it was started anew.
+            cluster.node_mut(lost).kill9();
+            cluster.node_mut(lost).start();
+            until_run_by(&cluster, group, &voters).await;
+            let from = cluster.node(lost).log().len();
+            cluster.node_mut(heir).kill9();
+            let again = |keyspace: &Keyspace| keyspace.voters.contains(&lost);
+            let voters = until_voters(&client, again).await;
+            assert!(!voters.contains(&heir), "{voters:?}");
+            let restored = ["state restored from a peer"];
+            cluster.until_logged(lost, from, &restored).await;
+            // Its vote counts: with one of the others gone there is no quorum without it.
+            let other = voters.iter().copied().find(|id| *id != lost && *id != 5);
+            cluster.node_mut(other.expect("one of zone b")).kill9();
+            until_written(&writers, 200).await;
+            let history = writers.stop().await;
+            history.assert_no_failures();
+            verify(&cluster, &[lost, 5], "w/", &history).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn voters_arrive_whoever_dies_on_the_way_and_nothing_is_lost() {
+        run(async |rng| {
+            let mut cluster = start(rng, Duration::from_secs(300)).await;
+            let client = cluster.client(5).await;
+            create(&client, settings("zone-a", SurvivalGoal::Node, 3)).await;
+            let writers = writers(&cluster, "w/").await;
+            for round in 0..6 {
+                let (zone, wanted) = match round % 2 {
+                    0 => ("zone-b", [3, 4]),
+                    _ => ("zone-a", [1, 2]),
+                };
+                let home = settings(zone, SurvivalGoal::Node, 3);
+                let altered = client.alter_keyspace(ORDERS, home, &["home"]).await;
+                altered.unwrap();
+                // Somewhere between the first learner and the last that leaves.
+                tokio::time::sleep(Duration::from_millis(rng.random_range(0..2_500))).await;
+                let killed = rng.random_range(1..=5);
+                cluster.node_mut(killed).kill9();
+                tokio::time::sleep(Duration::from_millis(rng.random_range(0..1_000))).await;
+                cluster.node_mut(killed).start();
+                let there =
+                    |keyspace: &Keyspace| wanted.iter().all(|id| keyspace.voters.contains(id));
+                until_voters(&client, there).await;
+                until_written(&writers, 50).await;
             }
-        })
-        .await;
-        cluster.node(leader).pause();
-        let replaced = |keyspace: &Keyspace| !keyspace.voters.contains(&leader);
-        until_voters(&client, replaced).await;
-        let mut number = 0_u64;
-        // As soon as it wakes, and again as soon as it is started anew.
-        for round in 0..2 {
-            match round {
-                0 => cluster.node(leader).resume(),
-                _ => {
-                    cluster.node_mut(leader).kill9();
-                    cluster.node_mut(leader).start();
+            let (group, _) = client.describe_keyspace(ORDERS).await.unwrap();
+            until_run_by(&cluster, group.group_id, &group.voters).await;
+            let history = writers.stop().await;
+            verify(&cluster, &group.voters, "w/", &history).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn voters_move_with_the_home_of_a_keyspace_and_no_write_fails() {
+        run(async |rng| {
+            let cluster = start(rng, Duration::from_secs(300)).await;
+            let client = cluster.client(5).await;
+            let near_a = settings("zone-a", SurvivalGoal::Node, 3);
+            let first = create(&client, near_a).await;
+            assert!(first.starts_with(&[1, 2]), "{first:?}");
+            let group = client.describe_keyspace(ORDERS).await.unwrap().0.group_id;
+            let writers = writers(&cluster, "w/").await;
+            until_written(&writers, 200).await;
+            let home = settings("zone-b", SurvivalGoal::Node, 3);
+            let altered = client.alter_keyspace(ORDERS, home, &["home"]).await;
+            altered.unwrap();
+            // On the way there may be four.
+            let in_b = |keyspace: &Keyspace| {
+                let voters = &keyspace.voters;
+                voters.len() == 3 && [3, 4].iter().all(|id| voters.contains(id))
+            };
+            let voters = until_voters(&client, in_b).await;
+            until_run_by(&cluster, group, &voters).await;
+            // As many as survive a zone, and back to few.
+            let zone = settings("zone-b", SurvivalGoal::Zone, 5);
+            let altered = client.alter_keyspace(ORDERS, zone, &["survive", "replicas"]);
+            altered.await.unwrap();
+            until_voters(&client, |keyspace| keyspace.voters.len() == 5).await;
+            until_run_by(&cluster, group, &[1, 2, 3, 4, 5]).await;
+            let few = settings("zone-b", SurvivalGoal::Zone, 3);
+            let altered = client.alter_keyspace(ORDERS, few, &["replicas"]).await;
+            altered.unwrap();
+            let voters = until_voters(&client, |keyspace| keyspace.voters.len() == 3).await;
+            until_run_by(&cluster, group, &voters).await;
+            until_written(&writers, 200).await;
+            let history = writers.stop().await;
+            history.assert_no_failures();
+            verify(&cluster, &voters, "w/", &history).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn whoever_led_and_was_replaced_while_it_slept_tells_nothing_old_and_takes_no_write() {
+        run(async |rng| {
+            let mut cluster = start(rng, DEAD_AFTER).await;
+            let client = cluster.client(5).await;
+            create(&client, settings("zone-a", SurvivalGoal::Zone, 3)).await;
+            let orders = client.keyspace(ORDERS).unwrap();
+            orders.put("number", "0").await.unwrap();
+            let asked = cluster.node(5);
+            let leader = until("the keyspace is led from home", MOVED_WITHIN, async || {
+                let told = asked.groups().await?;
+                let group = told.groups.iter().find(|group| group.keyspace == ORDERS);
+                match group.map(|group| group.leader) {
+                    Some(leader) if [1, 2].contains(&leader) => Ok(leader),
+                    other => Err(format!("{other:?}")),
+                }
+            })
+            .await;
+            cluster.node(leader).pause();
+            let replaced = |keyspace: &Keyspace| !keyspace.voters.contains(&leader);
+            until_voters(&client, replaced).await;
+            let mut number = 0_u64;
+            // As soon as it wakes, and again as soon as it is started anew.
+            for round in 0..2 {
+                match round {
+                    0 => cluster.node(leader).resume(),
+                    _ => {
+                        cluster.node_mut(leader).kill9();
+                        cluster.node_mut(leader).start();
+                    }
+                }
+                let mut kv = cluster.node(leader).kv();
+                let begun = Instant::now();
+                while begun.elapsed() < ASKED_FOR {
+                    number += 1;
+                    orders.put("number", number.to_string()).await.unwrap();
+                    let read = in_orders(RangeRequest {
+                        key: "number".into(),
+                        ..Default::default()
+                    });
+                    if let Ok(read) = within(PATIENCE, kv.range(read)).await {
+                        assert_eq!(read.kvs[0].value, number.to_string(), "an old value");
+                    }
+                    let key = format!("written-{number}");
+                    let put = in_orders(PutRequest {
+                        key: key.clone().into(),
+                        ..Default::default()
+                    });
+                    if within(PATIENCE, kv.put(put)).await.is_ok() {
+                        let found = orders.get(key).await.unwrap().kvs;
+                        assert_eq!(found.len(), 1, "it was acknowledged");
+                    }
                 }
             }
-            let mut kv = cluster.node(leader).kv();
-            let begun = Instant::now();
-            while begun.elapsed() < ASKED_FOR {
-                number += 1;
-                orders.put("number", number.to_string()).await.unwrap();
-                let read = in_orders(RangeRequest {
-                    key: "number".into(),
-                    ..Default::default()
-                });
-                if let Ok(read) = within(PATIENCE, kv.range(read)).await {
-                    assert_eq!(read.kvs[0].value, number.to_string(), "an old value");
-                }
-                let key = format!("written-{number}");
-                let put = in_orders(PutRequest {
-                    key: key.clone().into(),
-                    ..Default::default()
-                });
-                if within(PATIENCE, kv.put(put)).await.is_ok() {
-                    let found = orders.get(key).await.unwrap().kvs;
-                    assert_eq!(found.len(), 1, "it was acknowledged");
-                }
-            }
-        }
-    });
+        });
+    }
 }

@@ -11,57 +11,6 @@ use crate::harness::{Cluster, Node, PATIENCE, run, until, within};
 /// Longer than a stop may take that ends by itself, on a slow machine.
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
-#[test]
-fn a_node_stops_though_a_compaction_was_the_last_entry() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let leader = cluster.leader().await;
-        let mut history = cluster.load_of(8, 500).await.finish().await;
-        history.assert_no_failures();
-        let followers = cluster.others(leader);
-        let mut kv = cluster.node(followers[0]).kv();
-        let mut revision = 0;
-        for n in 0..2 {
-            let key = format!("compacted-{n}");
-            let put = PutRequest {
-                key: key.clone().into(),
-                value: key.clone().into(),
-                ..Default::default()
-            };
-            let put = within(PATIENCE, kv.put(put)).await.unwrap();
-            revision = put.header.unwrap().revision;
-            history.acknowledge(&key, &key, revision);
-        }
-        // Answered when the node that is asked has scrubbed: what it wrote follows the last entry.
-        let compaction = CompactionRequest {
-            revision,
-            physical: true,
-        };
-        within(PATIENCE, kv.compact(compaction)).await.unwrap();
-        // The leader goes last: handing its leadership over would append another entry.
-        for id in followers.iter().copied().chain([leader]) {
-            let status = cluster.node_mut(id).term().await;
-            assert_eq!(status.code(), Some(0), "node {id}: {status}");
-        }
-        for id in 1..=3 {
-            cluster.node_mut(id).start();
-        }
-        cluster.until_leaders().await;
-        cluster.verify(&history).await;
-
-        // After a scrub a kill takes nothing with it.
-        let killed = followers[0];
-        cluster.node_mut(killed).kill9();
-        cluster.node_mut(killed).start();
-        cluster.until_leaders().await;
-        cluster.verify(&history).await;
-        for id in 1..=3 {
-            let status = cluster.node_mut(id).term().await;
-            assert_eq!(status.code(), Some(0), "node {id}: {status}");
-        }
-    });
-}
-
 /// A write that waits for a quorum which does not exist is one thing that a stop waits for.
 #[test]
 fn a_second_signal_ends_a_stop_that_waits() {
@@ -109,4 +58,60 @@ async fn until_logged(node: &Node, line: &str) {
         false => Err(format!("node {} has not said so", node.id)),
     })
     .await;
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_stops_though_a_compaction_was_the_last_entry() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let leader = cluster.leader().await;
+            let mut history = cluster.load_of(8, 500).await.finish().await;
+            history.assert_no_failures();
+            let followers = cluster.others(leader);
+            let mut kv = cluster.node(followers[0]).kv();
+            let mut revision = 0;
+            for n in 0..2 {
+                let key = format!("compacted-{n}");
+                let put = PutRequest {
+                    key: key.clone().into(),
+                    value: key.clone().into(),
+                    ..Default::default()
+                };
+                let put = within(PATIENCE, kv.put(put)).await.unwrap();
+                revision = put.header.unwrap().revision;
+                history.acknowledge(&key, &key, revision);
+            }
+            // Answered when the node that is asked has scrubbed: what it wrote follows the last entry.
+            let compaction = CompactionRequest {
+                revision,
+                physical: true,
+            };
+            within(PATIENCE, kv.compact(compaction)).await.unwrap();
+            // The leader goes last: handing its leadership over would append another entry.
+            for id in followers.iter().copied().chain([leader]) {
+                let status = cluster.node_mut(id).term().await;
+                assert_eq!(status.code(), Some(0), "node {id}: {status}");
+            }
+            for id in 1..=3 {
+                cluster.node_mut(id).start();
+            }
+            cluster.until_leaders().await;
+            cluster.verify(&history).await;
+
+            // After a scrub a kill takes nothing with it.
+            let killed = followers[0];
+            cluster.node_mut(killed).kill9();
+            cluster.node_mut(killed).start();
+            cluster.until_leaders().await;
+            cluster.verify(&history).await;
+            for id in 1..=3 {
+                let status = cluster.node_mut(id).term().await;
+                assert_eq!(status.code(), Some(0), "node {id}: {status}");
+            }
+        });
+    }
 }

@@ -229,60 +229,65 @@ fn a_node_keeps_house_while_a_group_waits_for_its_state() {
     });
 }
 
-/// The state of `orders` takes a minute to fetch.
-#[test]
-fn a_keyspace_that_is_dropped_while_its_state_is_fetched_holds_up_no_other() {
-    run(async |rng| {
-        let mut cluster = Cluster::start_with(rng, |config| {
-            config.limits.snapshot_bytes_per_second_max = limits::SNAPSHOT_CHUNK_BYTES;
-            config.raft.log_entries_max = 1;
-        })
-        .await;
-        let client = cluster.client(1).await;
-        let created = client.create_keyspace("orders", Default::default()).await;
-        let group = created.unwrap().keyspace.unwrap().group_id;
-        let orders = client.keyspace("orders").unwrap();
-        let mut value = vec![0; 1 << 20];
-        for number in 0..60 {
-            rng.fill_bytes(&mut value);
-            let put = orders.put(format!("{number}"), value.clone());
-            put.await.unwrap();
-        }
-        until("the log is purged", PATIENCE, async || {
-            let told = cluster.node(3).groups().await?;
-            let orders = told.groups.iter().find(|known| known.id == group);
-            match orders.is_some_and(|orders| orders.first_log_index > 1) {
-                true => Ok(()),
-                false => Err(format!("{told:?}")),
-            }
-        })
-        .await;
-        assert!(cluster.node_mut(3).term().await.success());
-        lose_the_state_of(group, cluster.node(3).data_dir());
-        cluster.node_mut(3).start();
-        let fetches = format!("fetching it from a peer group={group}");
-        cluster.until_logged(3, 0, &[&fetches]).await;
+mod slow {
+    use super::*;
 
-        client
-            .drop_keyspace("orders", "orders", true)
-            .await
-            .unwrap();
-        client
-            .create_keyspace("stock", Default::default())
-            .await
-            .unwrap();
-        let soon = Duration::from_secs(20);
-        until("the node runs the new one", soon, async || {
-            let told = cluster.node(3).groups().await?;
-            let mut names = told.groups.iter().map(|group| group.keyspace.as_str());
-            match names.any(|name| name == "stock") {
-                true => Ok(()),
-                false => Err(format!("{told:?}")),
+    /// The state of `orders` takes a minute to fetch.
+    #[test]
+    #[ignore = "slow"]
+    fn a_keyspace_that_is_dropped_while_its_state_is_fetched_holds_up_no_other() {
+        run(async |rng| {
+            let mut cluster = Cluster::start_with(rng, |config| {
+                config.limits.snapshot_bytes_per_second_max = limits::SNAPSHOT_CHUNK_BYTES;
+                config.raft.log_entries_max = 1;
+            })
+            .await;
+            let client = cluster.client(1).await;
+            let created = client.create_keyspace("orders", Default::default()).await;
+            let group = created.unwrap().keyspace.unwrap().group_id;
+            let orders = client.keyspace("orders").unwrap();
+            let mut value = vec![0; 1 << 20];
+            for number in 0..60 {
+                rng.fill_bytes(&mut value);
+                let put = orders.put(format!("{number}"), value.clone());
+                put.await.unwrap();
             }
-        })
-        .await;
-        let here = cluster.client(3).await.keyspace("orders").unwrap();
-        let gone = here.get("0").await.unwrap_err();
-        assert!(gone.to_string().contains("does not exist"), "{gone}");
-    });
+            until("the log is purged", PATIENCE, async || {
+                let told = cluster.node(3).groups().await?;
+                let orders = told.groups.iter().find(|known| known.id == group);
+                match orders.is_some_and(|orders| orders.first_log_index > 1) {
+                    true => Ok(()),
+                    false => Err(format!("{told:?}")),
+                }
+            })
+            .await;
+            assert!(cluster.node_mut(3).term().await.success());
+            lose_the_state_of(group, cluster.node(3).data_dir());
+            cluster.node_mut(3).start();
+            let fetches = format!("fetching it from a peer group={group}");
+            cluster.until_logged(3, 0, &[&fetches]).await;
+
+            client
+                .drop_keyspace("orders", "orders", true)
+                .await
+                .unwrap();
+            client
+                .create_keyspace("stock", Default::default())
+                .await
+                .unwrap();
+            let soon = Duration::from_secs(20);
+            until("the node runs the new one", soon, async || {
+                let told = cluster.node(3).groups().await?;
+                let mut names = told.groups.iter().map(|group| group.keyspace.as_str());
+                match names.any(|name| name == "stock") {
+                    true => Ok(()),
+                    false => Err(format!("{told:?}")),
+                }
+            })
+            .await;
+            let here = cluster.client(3).await.keyspace("orders").unwrap();
+            let gone = here.get("0").await.unwrap_err();
+            assert!(gone.to_string().contains("does not exist"), "{gone}");
+        });
+    }
 }

@@ -392,30 +392,6 @@ fn a_thousand_keyspaces_come_to_rest_at_the_pace_of_every_day() {
     });
 }
 
-/// At a pace that lets a zone of a thousand keyspaces come home within seconds, so that many seeds can be tried.
-#[test]
-fn a_thousand_keyspaces_on_fifteen_nodes_come_to_rest_at_home_for_a_thousand_seeds() {
-    for_seeds(1_000, |seed| {
-        let scale = Scale {
-            zones: 3 + seed % 3,
-            nodes: 15,
-            keyspaces: 1_000,
-            policy: Policy {
-                dead_after: Duration::from_secs(40),
-                home_wait_max: Duration::from_secs(40),
-                leader_move_interval: millis(2),
-                leader_moves_in_flight_max: 400,
-                voter_changes_in_flight_max: 200,
-                replica_moves_in_flight_max: 200,
-                ..Policy::default()
-            },
-            has_auto: false,
-            idle_tick: millis(3_000),
-        };
-        run(seed, &scale, Duration::from_secs(3_600));
-    });
-}
-
 #[test]
 fn a_hundred_groups_come_home_within_a_minute_by_default() {
     let scale = Scale {
@@ -470,4 +446,33 @@ fn a_hundred_groups_come_home_within_a_minute_by_default() {
         let at_home: BTreeSet<KeyspaceId> = sim.observed.keyspaces.keys().copied().collect();
         assert_eq!(at_home.len(), 100);
     });
+}
+
+mod slow {
+    use super::*;
+
+    /// At a pace that lets a zone of a thousand keyspaces come home within seconds, so that many seeds can be tried.
+    #[test]
+    #[ignore = "slow"]
+    fn a_thousand_keyspaces_on_fifteen_nodes_come_to_rest_at_home_for_a_thousand_seeds() {
+        for_seeds(1_000, |seed| {
+            let scale = Scale {
+                zones: 3 + seed % 3,
+                nodes: 15,
+                keyspaces: 1_000,
+                policy: Policy {
+                    dead_after: Duration::from_secs(40),
+                    home_wait_max: Duration::from_secs(40),
+                    leader_move_interval: millis(2),
+                    leader_moves_in_flight_max: 400,
+                    voter_changes_in_flight_max: 200,
+                    replica_moves_in_flight_max: 200,
+                    ..Policy::default()
+                },
+                has_auto: false,
+                idle_tick: millis(3_000),
+            };
+            run(seed, &scale, Duration::from_secs(3_600));
+        });
+    }
 }

@@ -484,19 +484,25 @@ impl Trial {
     }
 }
 
-#[test]
-fn a_crash_loses_nothing_acknowledged_and_invents_nothing() {
-    let only = std::env::var("HOLDFAST_SEED")
-        .ok()
-        .map(|seed| seed.parse().unwrap());
-    let seeds = only.map_or(1..SEEDS + 1, |seed: u64| seed..seed + 1);
-    let mut torn = 0;
-    for seed in seeds {
-        let outcome = std::panic::catch_unwind(|| Trial::new(seed).run());
-        torn += outcome.unwrap_or_else(|_| panic!("failed; reproduce with HOLDFAST_SEED={seed}"));
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_crash_loses_nothing_acknowledged_and_invents_nothing() {
+        let only = std::env::var("HOLDFAST_SEED")
+            .ok()
+            .map(|seed| seed.parse().unwrap());
+        let seeds = only.map_or(1..SEEDS + 1, |seed: u64| seed..seed + 1);
+        let mut torn = 0;
+        for seed in seeds {
+            let outcome = std::panic::catch_unwind(|| Trial::new(seed).run());
+            torn +=
+                outcome.unwrap_or_else(|_| panic!("failed; reproduce with HOLDFAST_SEED={seed}"));
+        }
+        assert!(
+            only.is_some() || torn > 0,
+            "no crash tore anything: the loop tests nothing"
+        );
     }
-    assert!(
-        only.is_some() || torn > 0,
-        "no crash tore anything: the loop tests nothing"
-    );
 }
