@@ -104,3 +104,8 @@ fn a_directory_of_a6b908e_opens_whole() {
 fn a_directory_of_d7db7c0_opens_whole() {
     opens_whole("d7db7c0", &["default", "orders", "users"]);
 }
+
+#[test]
+fn a_directory_of_format_3_opens_whole() {
+    opens_whole("format-3", &["default", "orders"]);
+}
