@@ -326,7 +326,8 @@ mod needs_netns {
         assert!(second.to_string().contains("already"), "{second}");
         // Waiting reaps it, which the removal waits for.
         let waiter = std::thread::spawn(move || sleeper.wait().unwrap());
-        drop(net);
+        // The lock stays held: the next test creates namespaces with the same names.
+        drop(net.network);
         assert!(!waiter.join().unwrap().success());
         for name in [topology.hub(), topology.namespace(1)] {
             assert!(!topology::namespace_file(&name).exists(), "{name}");
