@@ -4,9 +4,17 @@ use std::{env, error::Error, fs, path::PathBuf};
 
 use prost::Message;
 
-const FILES: [&str; 10] = [
+const ETCD_FILES: &[&str] = &[
+    "etcd/auth.proto",
+    "etcd/election.proto",
     "etcd/kv.proto",
+    "etcd/lease.proto",
+    "etcd/lock.proto",
     "etcd/rpc.proto",
+    "etcd/watch.proto",
+];
+
+const HOLDFAST_FILES: &[&str] = &[
     "holdfast/admin.proto",
     "holdfast/command.proto",
     "holdfast/keyspaces.proto",
@@ -19,15 +27,19 @@ const FILES: [&str; 10] = [
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(FILES, ["proto"])?;
+    let descriptors = protox::compile([ETCD_FILES, HOLDFAST_FILES].concat(), ["proto"])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     let services = env::var_os("CARGO_FEATURE_GRPC").is_some();
-    tonic_prost_build::configure()
+    let generator = tonic_prost_build::configure()
         .build_client(services)
         .build_server(services)
         .bytes(".")
-        .codec_path("crate::codec::MessageCodec")
-        .compile_fds(descriptors)?;
+        .codec_path("crate::codec::MessageCodec");
+    generator.clone().compile_fds(descriptors)?;
+    // etcd's services are generated again with default methods, so that a new RPC breaks no mock of them.
+    generator
+        .generate_default_stubs(true)
+        .compile_fds(protox::compile(ETCD_FILES, ["proto"])?)?;
     Ok(())
 }

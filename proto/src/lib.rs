@@ -34,6 +34,16 @@ pub mod etcdserverpb {
     include!(concat!(env!("OUT_DIR"), "/etcdserverpb.rs"));
 }
 
+/// The Lock service of the etcd v3 API.
+pub mod v3lockpb {
+    include!(concat!(env!("OUT_DIR"), "/v3lockpb.rs"));
+}
+
+/// The Election service of the etcd v3 API.
+pub mod v3electionpb {
+    include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
+}
+
 // Nested as the packages are nested, because generated code refers to its neighbours by path.
 mod holdfast {
     pub mod v1 {

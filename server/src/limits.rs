@@ -14,8 +14,10 @@
 //! carry `_DEFAULT`, and the range within which the configuration accepts them stands beside them.
 
 mod failover;
+pub mod lease;
 mod relations;
 mod storage;
+pub mod watch;
 
 use std::time::Duration;
 

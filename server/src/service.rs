@@ -17,6 +17,7 @@ mod http2;
 mod keyspaces;
 mod kv;
 mod leaders;
+mod lease;
 mod listener;
 mod maintenance;
 mod passing;

@@ -44,7 +44,7 @@ impl KvService {
     }
 
     /// Proposes a write, and gives its outcome with the term it was applied in.
-    async fn write<T: Sync>(
+    pub(super) async fn write<T: Sync>(
         &self,
         request: Request<T>,
         op: impl FnOnce(T) -> Op,
@@ -362,14 +362,14 @@ fn answered<A>(answer: A, beside: Beside) -> Response<A> {
 }
 
 /// An answer to another operation than was asked: two requests share a retry id.
-fn mismatch(outcome: &Outcome) -> Status {
+pub(super) fn mismatch(outcome: &Outcome) -> Status {
     let answered = match outcome {
         Outcome::Error(_) => "an error",
         Outcome::Put(_) => "a put",
         Outcome::DeleteRange(_) => "a delete",
         Outcome::Txn(_) => "a txn",
         Outcome::Compact(_) => "a compaction",
-        Outcome::Register(_) | Outcome::SetSettings(_) => "a change of the cluster's own",
+        _ => "another request",
     };
     Status::invalid_argument(format!(
         "holdfast: this retry id was used before, for {answered}; number every request anew"

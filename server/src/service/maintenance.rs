@@ -176,6 +176,7 @@ impl Maintenance for MaintenanceService {
             is_learner: !state.voters.contains(&self.context.config.node.id),
             storage_version: String::new(),
             db_size_quota: 0,
+            holdfast_version: env!("CARGO_PKG_VERSION").to_owned(),
         }))
     }
 

@@ -7,6 +7,7 @@ use holdfast_proto::{
     etcdserverpb::{
         cluster_server::{self, ClusterServer},
         kv_server::{self, KvServer},
+        lease_server::{self, LeaseServer},
         maintenance_server::{self, MaintenanceServer},
     },
     gathering::Gathering,
@@ -39,6 +40,7 @@ use super::{
     health,
     keyspaces::KeyspacesService,
     kv::KvService,
+    lease::LeaseService,
     listener::{self, Settles},
     maintenance::MaintenanceService,
     peer::{self, PeerServer},
@@ -133,6 +135,7 @@ fn run(
 /// What the port of clients serves.
 const CLIENT_SERVICES: Served = &[
     kv_server::SERVICE_NAME,
+    lease_server::SERVICE_NAME,
     cluster_server::SERVICE_NAME,
     maintenance_server::SERVICE_NAME,
     admin_server::SERVICE_NAME,
@@ -189,6 +192,9 @@ pub async fn serve_clients(
     let routes = Routes::new(compressed!(
         KvServer::from_arc(kv.clone()).max_decoding_message_size(message_max)
     ))
+    .add_service(compressed!(LeaseServer::new(LeaseService::new(
+        context.clone()
+    ))))
     .add_service(compressed!(ClusterServer::new(ClusterService::new(
         context.clone()
     ))))
@@ -248,10 +254,12 @@ pub async fn serve_peers(
     let passed_max = message_max(&context);
     let kv = KvService::new(context.clone(), context.reads.clone());
     let kv = compressed!(KvServer::new(kv).max_decoding_message_size(passed_max));
+    let leases = compressed!(LeaseServer::new(LeaseService::new(context.clone())));
     let sessions = compressed!(SessionsServer::new(SessionsService::new(context)));
     let message_max = limits::PEER_MESSAGE_BYTES_MAX as usize;
     let router = peer_builder()
         .add_service(peer::passed(&server, kv))
+        .add_service(peer::passed(&server, leases))
         .add_service(peer::passed(&server, sessions))
         .add_service(
             PeerGrpc::from_arc(server)

@@ -28,6 +28,7 @@ mod groups;
 mod keyspace_limits;
 mod keyspaces;
 mod large_reads;
+mod leases;
 mod log_lines;
 mod lost_memory;
 mod members;
