@@ -32,6 +32,7 @@ use crate::{
     endpoint::{Endpoint, EndpointStatus, ServerKind, Transport, normalize},
     error::{Effect, Error, ErrorKind, Result},
     kv::{Compact, Delete, Get, Put},
+    namespace::{Namespace, Namespaced},
     rpc::{Class, Rpc},
     txn::Txn,
     verdict::judge,
@@ -60,6 +61,7 @@ pub struct Client {
     core: Arc<Core>,
     scope: Arc<Scope>,
     limits: Limits,
+    namespace: Namespace,
 }
 
 impl std::fmt::Debug for Client {
@@ -90,6 +92,7 @@ impl Client {
             core: Arc::new(core),
             scope: Arc::new(Scope::new(None)),
             limits,
+            namespace: Namespace::default(),
         }
     }
 
@@ -114,6 +117,17 @@ impl Client {
             scope,
             ..self.clone()
         })
+    }
+
+    /// A handle that sees only the keys that start with `prefix`, and sees them without it. This applies to reads,
+    /// writes, transactions, watches, locks and elections. Namespaces can be nested.
+    ///
+    /// Revisions, compaction and lease ids belong to the whole keyspace. The server does not enforce a namespace.
+    pub fn namespace(&self, prefix: impl Into<Bytes>) -> Self {
+        Self {
+            namespace: self.namespace.nested(&prefix.into()),
+            ..self.clone()
+        }
     }
 
     /// A handle whose requests have this much time, retries included.
@@ -178,8 +192,35 @@ impl Client {
         self.core.repeats.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn cluster(&self) -> &Cluster {
+    pub(crate) fn cluster(&self) -> &Arc<Cluster> {
         &self.core.cluster
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.limits.timeout
+    }
+
+    pub(crate) fn key_prefix(&self) -> &Namespace {
+        &self.namespace
+    }
+
+    pub(crate) fn keyspace_metadata(&self) -> Option<&MetadataValue<Ascii>> {
+        self.scope.keyspace.as_ref()
+    }
+
+    pub(crate) async fn run_in_namespace<R: Namespaced>(
+        &self,
+        mut request: R,
+    ) -> Result<R::Response> {
+        let namespace = Some(&self.namespace).filter(|namespace| !namespace.is_root());
+        if let Some(namespace) = namespace {
+            request.add_prefix(namespace);
+        }
+        let mut response = self.run(request).await?;
+        if let Some(namespace) = namespace {
+            R::strip_prefix(&mut response, namespace);
+        }
+        Ok(response)
     }
 
     pub(crate) async fn run<R: Rpc>(&self, request: R) -> Result<R::Response> {
@@ -303,7 +344,7 @@ impl Client {
     }
 
     /// Sends a request to one endpoint, once.
-    async fn ask<R: Rpc>(&self, endpoint: &str, message: R) -> Result<R::Response> {
+    pub(crate) async fn ask<R: Rpc>(&self, endpoint: &str, message: R) -> Result<R::Response> {
         let url = normalize(endpoint)?;
         let known = self.core.cluster.endpoints();
         let channel = match known.iter().find(|e| e.url == url) {

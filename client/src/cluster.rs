@@ -125,6 +125,10 @@ impl Cluster {
         self.settings.hang_after
     }
 
+    pub(crate) fn transport(&self) -> &Transport {
+        &self.settings.transport
+    }
+
     pub(crate) fn watch_kind(&self) -> watch::Receiver<ServerKind> {
         self.kind.subscribe()
     }

@@ -26,6 +26,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// HTTP/2 flow-control window of a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+/// HTTP/2 flow-control window of a watch: what it buffers while it is not read.
+const WATCH_WINDOW_BYTES: u32 = 256 << 10;
+/// The window of a connection for watches. The windows of its streams bound the memory. This one is far above their sum,
+/// because h2 derives from it how many small unread frames it accepts before it closes the connection.
+const WATCH_CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+/// Watches on one connection. At the bound: another connection is opened.
+const WATCHES_PER_CONNECTION_MAX: u32 = 100;
 
 /// What answers at the endpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +79,8 @@ pub(crate) struct Endpoint {
     pub(crate) seed: bool,
     channels: RwLock<Arc<[Channel]>>,
     next_channel: AtomicUsize,
+    /// Each watch holds a reference to its connection.
+    watch_channels: Mutex<Vec<Arc<Channel>>>,
     pub(crate) breaker: Mutex<Breaker>,
     /// The id of its cluster, if that is not the client's. Such an endpoint is never used.
     pub(crate) foreign: OnceLock<u64>,
@@ -109,6 +118,7 @@ impl Endpoint {
             seed,
             channels: RwLock::new(channels),
             next_channel: AtomicUsize::new(0),
+            watch_channels: Mutex::default(),
             breaker: Mutex::new(breaker),
             foreign: OnceLock::new(),
             confirmed: AtomicBool::new(false),
@@ -140,6 +150,30 @@ impl Endpoint {
             n => self.next_channel.fetch_add(1, Ordering::Relaxed) % n,
         };
         channels[at].clone()
+    }
+
+    /// A connection for a watch. Watches have their own connections, with a window that holds the windows of all
+    /// their streams. So a watch that is not read blocks no other stream.
+    pub(crate) fn watch_channel(
+        &self,
+        kind: ServerKind,
+        transport: &Transport,
+    ) -> Result<Arc<Channel>, Error> {
+        let mut channels = self.watch_channels.lock();
+        let watches = |channel: &Arc<Channel>| Arc::strong_count(channel) as u32 - 1;
+        // One idle connection stays for the next watch.
+        let mut has_idle = false;
+        channels.retain(|channel| watches(channel) > 0 || !std::mem::replace(&mut has_idle, true));
+        let has_room = |channel: &&Arc<Channel>| watches(channel) < WATCHES_PER_CONNECTION_MAX;
+        if let Some(channel) = channels.iter().find(has_room) {
+            return Ok(channel.clone());
+        }
+        let endpoint = configure(&self.url, kind, transport)?
+            .initial_stream_window_size(WATCH_WINDOW_BYTES)
+            .initial_connection_window_size(WATCH_CONNECTION_WINDOW_BYTES);
+        let channel = Arc::new(connect_lazy(&endpoint));
+        channels.push(channel.clone());
+        Ok(channel)
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -189,6 +223,17 @@ impl Endpoint {
 }
 
 fn connect(url: &str, kind: ServerKind, transport: &Transport) -> Result<Arc<[Channel]>, Error> {
+    let endpoint = configure(url, kind, transport)?;
+    Ok((0..transport.connections_per_endpoint.max(1))
+        .map(|_| connect_lazy(&endpoint))
+        .collect())
+}
+
+fn configure(
+    url: &str,
+    kind: ServerKind,
+    transport: &Transport,
+) -> Result<tonic::transport::Endpoint, Error> {
     let endpoint = tonic::transport::Endpoint::from_shared(url.to_owned())
         .map_err(|e| invalid(url, &e.to_string()))?
         .connect_timeout(CONNECT_TIMEOUT)
@@ -202,7 +247,7 @@ fn connect(url: &str, kind: ServerKind, transport: &Transport) -> Result<Arc<[Ch
             endpoint.origin(origin.map_err(|_| invalid(host, "it is not the name of a host"))?)
         }
     };
-    let endpoint = match kind {
+    Ok(match kind {
         ServerKind::Holdfast => endpoint
             .http2_keep_alive_interval(transport.keepalive_interval)
             .keep_alive_timeout(transport.keepalive_timeout)
@@ -212,10 +257,7 @@ fn connect(url: &str, kind: ServerKind, transport: &Transport) -> Result<Arc<[Ch
         ServerKind::Etcd | ServerKind::Unknown => endpoint
             .http2_keep_alive_interval(transport.keepalive_interval.max(Duration::from_secs(6)))
             .keep_alive_timeout(transport.keepalive_timeout.max(Duration::from_secs(2))),
-    };
-    Ok((0..transport.connections_per_endpoint.max(1))
-        .map(|_| connect_lazy(&endpoint))
-        .collect())
+    })
 }
 
 fn invalid(endpoint: &str, reason: &str) -> Error {

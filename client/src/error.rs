@@ -165,6 +165,26 @@ pub enum ErrorKind {
         /// The cluster of that endpoint.
         other_cluster_id: u64,
     },
+    /// A watch needs history that has been compacted, so it may have missed events.
+    #[error(
+        "the watch cannot continue at revision {next_revision}: the history before revision {compact_revision} has \
+         been compacted"
+    )]
+    WatchCompacted {
+        /// The first revision that the watch has not seen.
+        next_revision: i64,
+        /// The oldest revision that can be watched.
+        compact_revision: i64,
+    },
+    /// The server refused or ended a watch, with this reason.
+    #[error("the server canceled the watch: {0}")]
+    WatchCanceled(String),
+    /// A lease has ended, or may end at any moment. See [`LeaseKeeper`](crate::LeaseKeeper).
+    #[error("the lease is lost: {0}")]
+    LeaseLost(String),
+    /// The key of a lock or of a candidate in an election has been deleted.
+    #[error("the lock or the leadership is lost: its key has been deleted")]
+    LockLost,
 }
 
 fn last_cause(last: &Option<Box<Error>>) -> String {

@@ -59,7 +59,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 }
 
 /// The empty key cannot be asked for: the first possible key stands in for it.
-fn first_key(key: &mut Bytes) {
+pub(crate) fn first_key(key: &mut Bytes) {
     if key.is_empty() {
         *key = Bytes::from_static(b"\0");
     }
@@ -350,7 +350,7 @@ macro_rules! awaitable {
                 let Self {
                     client, request, ..
                 } = self;
-                Box::pin(async move { client.run(request).await })
+                Box::pin(async move { client.run_in_namespace(request).await })
             }
         }
     };

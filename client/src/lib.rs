@@ -19,6 +19,19 @@
 //! # Ok(()) }
 //! ```
 //!
+//! # Coordination
+//!
+//! | task | start with | example in `examples/` |
+//! | --- | --- | --- |
+//! | Follow changes, across failovers | [`Client::watch`], [`WatchStream`] | `watch.rs` |
+//! | Keep keys only while a process lives | [`Client::lease_grant`], [`LeaseKeeper`] | `lease.rs` |
+//! | Exclude other processes, with fencing | [`Client::lock`], [`Lock`] | `lock.rs` |
+//! | Choose a leader | [`Client::campaign`], [`Client::observe`] | `election.rs` |
+//! | Share a keyspace between applications | [`Client::namespace`] | `namespace.rs` |
+//!
+//! The methods have the names of the `etcd-client` crate. Options are methods of the request instead of an argument.
+//! A lock or a leadership is a value with its own `unlock`, `proclaim` and `resign`, so that dropping it releases it.
+//!
 //! # How requests find their node
 //!
 //! Every node answers every request, so any will do, and the question is only which answers soonest.
@@ -71,32 +84,43 @@ mod client;
 mod cluster;
 mod discovery;
 mod distance;
+mod election;
 mod endpoint;
 mod error;
 mod hangs;
 mod keyspaces;
 mod kv;
 mod leader;
+mod lease;
+mod lock;
+mod maintenance;
+mod namespace;
 mod placement;
 mod rpc;
 mod sessions;
 mod stale;
 mod txn;
 mod verdict;
+mod watch;
 
 pub use breaker::BreakerState;
 pub use builder::{ClientBuilder, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT};
 pub use bytes::Bytes;
 pub use client::{BoxFuture, Client, DEFAULT_KEYSPACE};
+pub use election::{Leadership, ObserveStream};
 pub use endpoint::{EndpointStatus, ServerKind};
 pub use error::{Effect, Error, ErrorKind, Result};
 pub use holdfast_proto::{
-    etcdserverpb::compare::CompareResult,
+    etcdserverpb::{AlarmType, WatchResponse, alarm_request::AlarmAction, compare::CompareResult},
     metadata::{CLIENT_ID, KEYSPACE, REQUEST_SEQ, RETRY},
+    mvccpb::{Event, KeyValue, event::EventType},
 };
 pub use kv::{Binding, Compact, Delete, Get, Put, SortOrder, SortTarget, Unbound, prefix_end};
+pub use lease::{LeaseGrant, LeaseKeeper, LeaseTimeToLive};
+pub use lock::Lock;
 pub use stale::{StaleGet, StaleRead};
 pub use txn::{Compare, CompareTo, Op, Txn};
+pub use watch::{Watch, WatchFilterType, WatchStream};
 
 /// The messages on the wire.
 pub use holdfast_proto as proto;

@@ -5,11 +5,15 @@ use std::future::Future;
 
 use holdfast_proto::{
     etcdserverpb::{
-        CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
-        HashKvRequest, HashKvResponse, MemberListRequest, MemberListResponse, MoveLeaderRequest,
-        MoveLeaderResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-        StatusRequest, StatusResponse, TxnRequest, TxnResponse, cluster_client::ClusterClient,
-        kv_client::KvClient, maintenance_client::MaintenanceClient, request_op::Request as Op,
+        AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DefragmentRequest,
+        DefragmentResponse, DeleteRangeRequest, DeleteRangeResponse, HashKvRequest, HashKvResponse,
+        LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse,
+        LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+        MemberListRequest, MemberListResponse, MoveLeaderRequest, MoveLeaderResponse, PutRequest,
+        PutResponse, RangeRequest, RangeResponse, RequestOp, StatusRequest, StatusResponse,
+        TxnRequest, TxnResponse, cluster_client::ClusterClient, kv_client::KvClient,
+        lease_client::LeaseClient, maintenance_client::MaintenanceClient,
+        request_op::Request as Op,
     },
     v1::{
         AlterKeyspaceRequest, AlterKeyspaceResponse, CreateKeyspaceRequest, CreateKeyspaceResponse,
@@ -99,6 +103,13 @@ rpc!(PutRequest => PutResponse, KvClient.put, |_| Class::Write, leader: |_| true
 rpc!(DeleteRangeRequest => DeleteRangeResponse, KvClient.delete_range, |_| Class::Write, leader: |_| true);
 rpc!(TxnRequest => TxnResponse, KvClient.txn, class_of_txn, leader: |_| true);
 rpc!(CompactionRequest => CompactionResponse, KvClient.compact, |_| Class::Write);
+rpc!(LeaseGrantRequest => LeaseGrantResponse, LeaseClient.lease_grant, |_| Class::Write, leader: |_| true);
+rpc!(LeaseRevokeRequest => LeaseRevokeResponse, LeaseClient.lease_revoke, |_| Class::Write, leader: |_| true);
+rpc!(LeaseTimeToLiveRequest => LeaseTimeToLiveResponse, LeaseClient.lease_time_to_live, |_| Class::Read, leader: |_| true);
+rpc!(LeaseLeasesRequest => LeaseLeasesResponse, LeaseClient.lease_leases, |_| Class::Read);
+// The action 0 lists alarms.
+rpc!(AlarmRequest => AlarmResponse, MaintenanceClient.alarm, |alarm| if alarm.action == 0 { Class::Read } else { Class::Once });
+rpc!(DefragmentRequest => DefragmentResponse, MaintenanceClient.defragment, |_| Class::Read);
 rpc!(MemberListRequest => MemberListResponse, ClusterClient.member_list, |_| Class::Read);
 rpc!(StatusRequest => StatusResponse, MaintenanceClient.status, |_| Class::Read);
 rpc!(HashKvRequest => HashKvResponse, MaintenanceClient.hash_kv, |_| Class::Read);

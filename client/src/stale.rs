@@ -28,6 +28,7 @@ use crate::{
     Result,
     client::{BoxFuture, Client},
     kv::Get,
+    namespace::{Namespace, Namespaced},
     rpc::{Class, Rpc},
 };
 
@@ -78,7 +79,7 @@ impl IntoFuture for StaleGet {
                 request: request.clone(),
                 max: max.and_then(|max| staleness::write(max).parse().ok()),
             };
-            let read = client.run(range).await?;
+            let read = client.run_in_namespace(range).await?;
             if max.is_none() || read.staleness.is_some() {
                 return Ok(read);
             }
@@ -87,7 +88,7 @@ impl IntoFuture for StaleGet {
                 ..request
             };
             Ok(StaleRead {
-                response: client.run(fresh).await?,
+                response: client.run_in_namespace(fresh).await?,
                 staleness: Some(Duration::ZERO),
             })
         })
@@ -120,6 +121,16 @@ impl Rpc for StaleRange {
             response,
             staleness,
         }))
+    }
+}
+
+impl Namespaced for StaleRange {
+    fn add_prefix(&mut self, namespace: &Namespace) {
+        self.request.add_prefix(namespace);
+    }
+
+    fn strip_prefix(read: &mut StaleRead, namespace: &Namespace) {
+        namespace.strip(&mut read.response.kvs);
     }
 }
 

@@ -1,0 +1,41 @@
+//! Alarms, defragmentation and the health of a node.
+
+use bytes::Bytes;
+use holdfast_proto::etcdserverpb::{
+    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, RangeRequest,
+    alarm_request::AlarmAction,
+};
+
+use crate::{client::Client, error::Result};
+
+impl Client {
+    /// Lists, raises or clears alarms. To list all, pass `AlarmAction::Get`, `AlarmType::None` and the member 0.
+    pub async fn alarm(
+        &self,
+        action: AlarmAction,
+        alarm: AlarmType,
+        member_id: u64,
+    ) -> Result<AlarmResponse> {
+        let request = AlarmRequest {
+            action: action.into(),
+            member_id,
+            alarm: alarm.into(),
+        };
+        self.run(request).await
+    }
+
+    /// Asks the node at `endpoint` to free unused space. Holdfast does that all the time, so it answers at once.
+    pub async fn defragment(&self, endpoint: &str) -> Result<DefragmentResponse> {
+        self.ask(endpoint, DefragmentRequest {}).await
+    }
+
+    /// Checks that the node at `endpoint` can serve a linearizable read. It asks only that node, once.
+    pub async fn check_health(&self, endpoint: &str) -> Result<()> {
+        let request = RangeRequest {
+            key: Bytes::from_static(b"health"),
+            count_only: true,
+            ..Default::default()
+        };
+        self.ask(endpoint, request).await.map(drop)
+    }
+}
