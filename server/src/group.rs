@@ -318,6 +318,16 @@ impl Group {
         self.log.log_syncs()
     }
 
+    /// The group's part of the node's log.
+    pub fn log(&self) -> &GroupLog {
+        &self.log
+    }
+
+    /// Proposals from this node that have no answer yet.
+    pub fn proposals_in_flight(&self) -> usize {
+        self.admission.in_flight()
+    }
+
     /// Bytes that the group's entries take in the log.
     fn live_log_bytes(&self) -> u64 {
         self.log.live_bytes()

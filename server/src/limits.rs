@@ -14,6 +14,7 @@
 //! carry `_DEFAULT`, and the range within which the configuration accepts them stands beside them.
 
 mod failover;
+mod http;
 pub mod lease;
 mod relations;
 mod storage;
@@ -21,7 +22,7 @@ pub mod watch;
 
 use std::time::Duration;
 
-pub use self::{failover::*, storage::*};
+pub use self::{failover::*, http::*, storage::*};
 
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
@@ -234,6 +235,14 @@ pub const READ_FREE_BYTES_MAX: usize = MIB as usize;
 pub const READ_STEP_BYTES: usize = MIB as usize;
 /// Bytes of a large answer that its connection gets at a time. At the bound: cut.
 pub const RESPONSE_SLICE_BYTES: usize = 64 * KIB as usize;
+/// Bytes of the keys and values of a `Range` that is answered from memory. At the bound: read and sent in chunks.
+pub const RANGE_WHOLE_BYTES_MAX: usize = 8 * MIB as usize;
+/// Bytes after which such a chunk, or one of `RangeStream`, ends. With one more value of the default size it stays
+/// below the 4 MiB that gRPC clients accept by default.
+pub const LISTING_CHUNK_BYTES: usize = 256 * KIB as usize;
+/// Time for which a response in chunks holds back garbage collection. At the bound: it fails if its revision is
+/// compacted.
+pub const LISTING_PIN_MAX: Duration = Duration::from_secs(60);
 
 // ---- between nodes ---------------------------------------------------------------------------
 

@@ -201,6 +201,7 @@ impl Node {
             placement: Arc::new(placement),
             started,
             reads: Arc::default(),
+            metrics: Default::default(),
             passing: Passing::new(transport.clone()),
         });
         let standing = Standing {

@@ -2,11 +2,13 @@
 //!
 //! ```text
 //!   client port ─▶ Kv, Cluster, Maintenance, Admin, health, reflection ─▶ keyspace ─▶ group
+//!               ─▶ http_api: JSON gateway, probes, metrics
 //!   peer port   ─▶ peer::PeerServer ─────────────────────────────────────▶ group
 //! ```
 
 mod admin;
 mod authority;
+mod client_port;
 mod cluster;
 mod connections;
 mod context;
@@ -14,12 +16,14 @@ mod deadline;
 mod direct;
 mod health;
 mod http2;
+mod http_api;
 mod keyspaces;
 mod kv;
 mod leaders;
 mod lease;
 mod listener;
 mod maintenance;
+mod metrics;
 mod passing;
 pub mod peer;
 mod placement;
@@ -27,8 +31,10 @@ mod protocol;
 mod reads;
 mod server;
 mod sessions;
+mod socket;
 mod staleness;
 mod status;
+mod version;
 
 pub use self::{
     context::ServiceContext,

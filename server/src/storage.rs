@@ -2,6 +2,7 @@
 
 pub mod cause;
 mod clock;
+pub mod durations;
 pub mod engine;
 #[cfg(test)]
 pub mod fault_engine;

@@ -67,7 +67,7 @@ pub use hash::hash;
 pub use key::{Revision, version_prefix, versions_span};
 pub use machine::{Applied, Limits, StateMachine};
 pub use meta::{REVISIONS, Revisions};
-pub use range::range;
+pub use range::{Listing, range};
 pub use reader::{Reader, Write};
 pub use record::{Counters, Newest, version_written};
 pub use retained::{snapshot_versions, unversioned};

@@ -1,5 +1,7 @@
 //! Range requests: which revision, which keys, in which order, how many.
 
+mod listing;
+
 use std::{cmp::Ordering, ops::ControlFlow};
 
 use holdfast_proto::{
@@ -10,6 +12,7 @@ use holdfast_proto::{
     mvccpb::KeyValue,
 };
 
+pub use self::listing::Listing;
 use crate::{
     ReadError, Reader, Revisions, StateError,
     error::{Fail, Refusal},

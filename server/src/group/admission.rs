@@ -5,6 +5,7 @@ use tokio::sync::Semaphore;
 /// Places for proposals. A proposal holds its place until it is answered or given up.
 pub(super) struct Admission {
     places: Semaphore,
+    places_max: usize,
     bytes: Semaphore,
     bytes_max: usize,
 }
@@ -19,9 +20,15 @@ impl Admission {
     pub(super) fn new(places: usize, bytes: usize) -> Self {
         Self {
             places: Semaphore::new(places.min(Semaphore::MAX_PERMITS)),
+            places_max: places.min(Semaphore::MAX_PERMITS),
             bytes: Semaphore::new(bytes.min(Semaphore::MAX_PERMITS)),
             bytes_max: bytes.min(Semaphore::MAX_PERMITS),
         }
+    }
+
+    /// Places that are held.
+    pub(super) fn in_flight(&self) -> usize {
+        self.places_max - self.places.available_permits()
     }
 
     /// A place for a proposal of `bytes`, at once or not at all. One that is larger than the whole

@@ -45,12 +45,14 @@ impl Cluster for ClusterService {
             }
             // That the cluster goes on is proven by whoever has a replica.
             Err(refused) if Elsewhere::of(&refused).is_some() => {
-                if linearizable || context::wants_leader(request.metadata().as_ref()) {
-                    let keyspace = Elsewhere::of(&refused).map_or("", Elsewhere::keyspace);
+                let keyspace = Elsewhere::of(&refused).map_or("", Elsewhere::keyspace);
+                let header = if linearizable || context::wants_leader(request.metadata().as_ref()) {
                     let deadline = context::deadline(request.metadata());
-                    self.context.revision_elsewhere(keyspace, deadline).await?;
-                }
-                0
+                    self.context.header_elsewhere(keyspace, deadline).await?
+                } else {
+                    self.context.header_if_known(keyspace).await
+                };
+                header.raft_term
             }
             // The list itself is known even while the node waits for its cluster, but not that it
             // is the newest one, nor that there is a leader.

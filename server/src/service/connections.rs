@@ -1,4 +1,4 @@
-//! The connections of clients: HTTP/2 with the bounds of this node, and one service behind all of them.
+//! The connections of clients: HTTP/1 and HTTP/2 with the bounds of this node, and one service behind all of them.
 //!
 //! ```text
 //!   incoming ─▶ task of the connection ─ request ─▶ service ─▶ answer
@@ -10,10 +10,10 @@ use std::io;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use http::{Request, Response};
-use hyper::{body::Incoming, rt::Executor, server::conn::http2};
+use hyper::{body::Incoming, rt::Executor};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
-    server::graceful::GracefulShutdown,
+    server::{conn::auto, graceful::GracefulShutdown},
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codegen::StdError;
@@ -43,8 +43,13 @@ pub(super) async fn serve<I, S, F, B>(
     B: http_body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<StdError> + Send + Sync,
 {
-    let mut http = http2::Builder::new(Tasks);
-    http.timer(TokioTimer::new())
+    let mut http = auto::Builder::new(Tasks);
+    http.http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits::HTTP_IDLE_MAX)
+        .max_buf_size(limits::HTTP_HEAD_BYTES_MAX);
+    http.http2()
+        .timer(TokioTimer::new())
         .keep_alive_interval(Some(limits::CLIENT_KEEPALIVE_INTERVAL))
         .keep_alive_timeout(limits::CLIENT_KEEPALIVE_TIMEOUT)
         .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
@@ -72,7 +77,7 @@ pub(super) async fn serve<I, S, F, B>(
             };
             let service = hyper::service::service_fn(service.clone());
             let served = http.serve_connection(TokioIo::new(connection), service);
-            let served = connections.watch(served);
+            let served = connections.watch(served.into_owned());
             tokio::spawn(async move {
                 if let Err(error) = served.await {
                     tracing::debug!(%error, "a connection of a client ended");

@@ -21,6 +21,7 @@ use tonic::{Request, Status, metadata::MetadataMap};
 
 use super::{
     deadline,
+    metrics::Metrics,
     passing::{Elsewhere, Passing},
     reads::LargeReads,
     status,
@@ -89,6 +90,8 @@ pub struct ServiceContext {
     pub started: Instant,
     /// Bounds reads that may be large, whichever port they come through.
     pub reads: Arc<LargeReads>,
+    /// What the node counts for `/metrics`.
+    pub metrics: Metrics,
     /// Has other nodes answer for keyspaces that have no replica here.
     pub passing: Passing,
 }

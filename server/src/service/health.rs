@@ -55,10 +55,19 @@ pub(super) async fn report(mut reporter: HealthReporter, context: Arc<ServiceCon
         }
         let known = context.registry.known().filter(|_| !stays_out);
         let mut serving = BTreeMap::new();
+        let reports = context.reporter.report();
+        let metrics = &context.metrics;
+        metrics.sample_round_trips(context.config.node.id, &reports);
         for group in &groups {
             let leader = group.serving_leader().filter(|_| !stays_out);
             serving.insert(group.keyspace(), leader.is_some());
             if !stays_out && let Some(news) = leaders.seen(group.id(), leader, Instant::now()) {
+                if let News::Leader { leader, before, .. } = news
+                    && group.keyspace() == DEFAULT
+                    && before != Some(leader)
+                {
+                    metrics.leader_changes.inc();
+                }
                 tell(&context, group, news);
             }
         }

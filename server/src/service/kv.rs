@@ -1,5 +1,7 @@
 //! The KV service: check, read or propose, answer.
 
+mod listing;
+
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -10,13 +12,14 @@ use holdfast_proto::{
     command::{Answer, answer::Result as Outcome, command::Op},
     etcdserverpb::{
         CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-        PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse, kv_server::Kv,
-        request_op::Request as Operation,
+        PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
+        kv_server::Kv, request_op::Request as Operation,
     },
 };
 use prost::Message;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, codegen::BoxStream};
 
+use self::listing::Pinned;
 use super::{
     context::{self, ServiceContext},
     peer::PassedOn,
@@ -70,6 +73,7 @@ impl KvService {
         let proposed = group
             .propose(retry_id.command(op), deadline)
             .await
+            .inspect_err(|_| self.context.metrics.proposals_failed.inc())
             .map_err(|e| status::group(&e))?;
         match proposed.answer {
             Answer {
@@ -132,11 +136,19 @@ impl KvService {
             return Ok((read_small(&group, &request, &read)?, term, beside));
         }
         let done = self.reads.run(move |reading| {
-            let (published, view, _pin) = group.read_pinned();
-            read(&reading.of(&view), published.revisions, &request)
+            let snapshots_installed = group.raft().shared().snapshots_installed();
+            let (published, view, pin) = group.read_pinned();
+            let answer = read(&reading.of(&view), published.revisions, &request);
+            let pinned = Pinned {
+                group: Arc::downgrade(&group),
+                pin,
+                snapshots_installed,
+            };
+            (answer, pinned)
         });
-        let (answer, held) = done.await?;
+        let ((answer, pinned), held) = done.await?;
         beside.held = Some(held);
+        beside.pinned = Some(pinned);
         Ok((answer.map_err(|e| reads::refused(&e))?, term, beside))
     }
 }
@@ -146,6 +158,8 @@ impl KvService {
 struct Beside {
     /// Memory of a large answer, kept until it is sent.
     held: Option<Held>,
+    /// Lets a large read go on at the same revision.
+    pinned: Option<Pinned>,
     /// How old a serializable answer may be at most, if that is known.
     staleness: Option<Duration>,
 }
@@ -326,7 +340,14 @@ impl Kv for KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        self.answer_range(request).await
+        self.serve_range(request).await
+    }
+
+    async fn range_stream(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<BoxStream<RangeStreamResponse>>, Status> {
+        self.serve_range_stream(request).await
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

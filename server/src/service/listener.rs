@@ -8,7 +8,7 @@
 //!
 //! Anybody can open connections, in any number, and say nothing. So a connection is a stranger until
 //! it has shown that somebody is there who speaks the protocol: on the port of clients by finishing
-//! the handshake of HTTP/2 ([`handshake`]), on the port of peers by a call that a member has signed
+//! the handshake of HTTP ([`handshake`]), on the port of peers by a call that a member has signed
 //! ([`Guest::settle`]).
 //!
 //! The port of peers is that of two protocols. The first byte of a connection tells which: those of failure
@@ -41,6 +41,7 @@ use futures_util::{
     stream::{FuturesUnordered, SelectAll},
 };
 use parking_lot::Mutex;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
@@ -64,7 +65,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// When a connection is no stranger any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Settles {
-    /// Once it has finished the handshake of HTTP/2.
+    /// Once it has finished the handshake of HTTP/2, or the head of a request of HTTP/1.
     ByHandshake,
     /// Once [`Guest::settle`] is called.
     BySignature,
@@ -116,6 +117,13 @@ impl Entrance {
                 Ok(stream) => {
                     // One that is gone already fails at its first read.
                     let _ = stream.set_nodelay(true);
+                    if self.door.settles == Settles::ByHandshake {
+                        // HTTP/1 has no pings. A watch of a client whose machine is gone must end too.
+                        let probes = TcpKeepalive::new()
+                            .with_time(limits::CLIENT_KEEPALIVE_INTERVAL)
+                            .with_interval(limits::CLIENT_KEEPALIVE_TIMEOUT);
+                        let _ = SockRef::from(&stream).set_tcp_keepalive(&probes);
+                    }
                     match (self.door.enter(stream), &self.doorway) {
                         (Some(connection), None) => return connection,
                         (Some(connection), Some(doorway)) => {

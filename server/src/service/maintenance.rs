@@ -1,12 +1,16 @@
-//! etcd's Maintenance service: state, hash, leadership.
+//! etcd's Maintenance service: status, alarms, hashes and leadership.
+//!
+//! Status and alarms describe the node that is asked. A node without a replica forwards a hash to one that has it.
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use holdfast_mvcc as mvcc;
 use holdfast_proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, HashKvResponse,
-    MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
-    alarm_request::AlarmAction, maintenance_server::Maintenance,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
+    DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
+    MoveLeaderRequest, MoveLeaderResponse, ResponseHeader, StatusRequest, StatusResponse,
+    alarm_request::AlarmAction, downgrade_request::DowngradeAction,
+    maintenance_server::Maintenance,
 };
 use tonic::{Request, Response, Status};
 
@@ -14,7 +18,7 @@ use super::{
     context::{self, ServiceContext},
     passing::Elsewhere,
     reads::{self, LargeReads},
-    status,
+    status, version,
 };
 use crate::{
     group::{Group, HandOverError},
@@ -33,20 +37,75 @@ impl MaintenanceService {
         Self { context, reads }
     }
 
-    /// What is wrong with nodes of the group, as far as this one knows.
-    fn alarms(&self, group: &Group) -> Vec<AlarmMember> {
-        let this = self.context.config.node.id;
-        let room = group.raft().room();
-        // Of followers it hears as long as it leads them.
-        let (mut short, broken) = match group.leadership().borrow().leader == Some(this) {
-            true => (room.short_peers(), group.raft().broken_promises()),
-            false => Default::default(),
-        };
-        if room.is_short() {
-            short.insert(this);
+    /// The replica that a request is for. Without one on this node, the keyspace's name.
+    async fn replica<T: Sync>(
+        &self,
+        request: &Request<T>,
+    ) -> Result<Result<Arc<Group>, String>, Status> {
+        match self.context.group(request).await {
+            Ok(group) => Ok(Ok(group)),
+            Err(refusal) => match Elsewhere::of(&refusal) {
+                Some(elsewhere) => Ok(Err(elsewhere.keyspace().to_owned())),
+                None => Err(refusal),
+            },
         }
-        alarms(short, &broken)
     }
+
+    async fn header(&self, replica: &Result<Arc<Group>, String>) -> Option<ResponseHeader> {
+        Some(match replica {
+            Ok(group) => {
+                let term = group.leadership().borrow().term;
+                self.context.header(group.read().0.revisions.current, term)
+            }
+            Err(keyspace) => self.context.header_if_known(keyspace).await,
+        })
+    }
+
+    /// The status of this node for a keyspace that has no replica on it.
+    async fn status_without_replica(&self, keyspace: &str, why: &str) -> StatusResponse {
+        let header = self.context.header_if_known(keyspace).await;
+        let leader = self.context.registry.known().and_then(|registry| {
+            let group = registry.keyspaces.get(keyspace)?.group_id;
+            let (leader, age) = self.context.keyspaces.led.leader(group)?;
+            (age <= limits::PEER_LOST_AFTER).then_some(leader)
+        });
+        StatusResponse {
+            header: Some(header),
+            leader: leader.unwrap_or(0),
+            raft_term: header.raft_term,
+            errors: vec![why.to_owned()],
+            ..versions()
+        }
+    }
+}
+
+/// A status with nothing but the versions.
+fn versions() -> StatusResponse {
+    StatusResponse {
+        version: version::ETCD_SERVER.to_owned(),
+        holdfast_version: version::HOLDFAST.to_owned(),
+        ..StatusResponse::default()
+    }
+}
+
+/// What is wrong with nodes of the group, as far as the node `this` knows.
+pub(super) fn known_alarms(this: NodeId, group: &Group) -> Vec<AlarmMember> {
+    let room = group.raft().room();
+    // Of followers it hears as long as it leads them.
+    let (mut short, broken) = match group.leadership().borrow().leader == Some(this) {
+        true => (room.short_peers(), group.raft().broken_promises()),
+        false => Default::default(),
+    };
+    if room.is_short() {
+        short.insert(this);
+    }
+    alarms(short, &broken)
+}
+
+/// Whether a text is `X.Y` or `X.Y.Z`.
+fn is_version(text: &str) -> bool {
+    let mut numbers = text.split('.');
+    matches!(numbers.clone().count(), 2 | 3) && numbers.all(|n| n.parse::<u32>().is_ok())
 }
 
 /// - NOSPACE: the disk of the node is nearly full. A node knows it of itself, and where it leads of its
@@ -86,29 +145,24 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
-        let group = match self.context.group(&request).await {
-            Ok(group) => group,
-            // The alarms are those of nodes, and every node runs this group.
-            Err(refusal) if Elsewhere::of(&refusal).is_some() => {
-                self.context.registry.system().ok_or(refusal)?
-            }
-            Err(refusal) => return Err(refusal),
-        };
+        let replica = self.replica(&request).await?;
+        // The alarms are those of nodes, and every node runs `system`.
+        let group = replica.clone().ok();
+        let group = group.or_else(|| self.context.registry.system());
         if request.get_ref().action() == AlarmAction::Activate {
             return Err(status::unsupported("raising an alarm by hand"));
         }
         // An alarm goes when its cause goes, so there is none to clear.
         let asked = request.get_ref();
-        let mut alarms = match asked.action() {
-            AlarmAction::Get => self.alarms(&group),
+        let mut alarms = match (asked.action(), group) {
+            (AlarmAction::Get, Some(group)) => known_alarms(self.context.config.node.id, &group),
             _ => Vec::new(),
         };
         if asked.alarm() != AlarmType::None {
             alarms.retain(|alarm| alarm.alarm == asked.alarm);
         }
-        let term = group.leadership().borrow().term;
         Ok(Response::new(AlarmResponse {
-            header: Some(self.context.header(group.read().0.revisions.current, term)),
+            header: self.header(&replica).await,
             alarms,
         }))
     }
@@ -120,23 +174,20 @@ impl Maintenance for MaintenanceService {
         if let Some(why) = self.context.stays_out.read().clone() {
             return Ok(Response::new(StatusResponse {
                 header: Some(self.context.header(0, 0)),
-                version: env!("CARGO_PKG_VERSION").to_string(),
                 errors: vec![format!("holdfast: this node stays out: {why}")],
-                ..StatusResponse::default()
+                ..versions()
             }));
         }
         let group = match self.context.group(&request).await {
             Ok(group) => group,
             // It tells of this node, so no other can answer it.
-            Err(refusal) if Elsewhere::of(&refusal).is_some() => {
-                return Ok(Response::new(StatusResponse {
-                    header: Some(self.context.header(0, 0)),
-                    version: env!("CARGO_PKG_VERSION").to_string(),
-                    errors: vec![refusal.message().to_owned()],
-                    ..StatusResponse::default()
-                }));
+            Err(refusal) => {
+                let Some(elsewhere) = Elsewhere::of(&refusal) else {
+                    return Err(refusal);
+                };
+                let status = self.status_without_replica(elsewhere.keyspace(), refusal.message());
+                return Ok(Response::new(status.await));
             }
-            Err(refusal) => return Err(refusal),
         };
         let leader = self.context.leader(&group).await;
         let state = group.status();
@@ -153,7 +204,7 @@ impl Maintenance for MaintenanceService {
         } else if leader.is_none() {
             errors.push("etcdserver: no leader".to_string());
         }
-        let alarms = self.alarms(&group).into_iter();
+        let alarms = known_alarms(self.context.config.node.id, &group).into_iter();
         // As etcd writes an alarm out.
         errors.extend(alarms.map(|alarm| {
             let (id, alarm) = (alarm.member_id, alarm.alarm().as_str_name());
@@ -164,7 +215,6 @@ impl Maintenance for MaintenanceService {
         let term = state.leadership.term;
         Ok(Response::new(StatusResponse {
             header: Some(self.context.header(published.revisions.current, term)),
-            version: env!("CARGO_PKG_VERSION").to_string(),
             db_size: bytes(size),
             // Nothing tells which of it a compaction would give back.
             db_size_in_use: bytes(size),
@@ -174,10 +224,41 @@ impl Maintenance for MaintenanceService {
             raft_applied_index: published.index.unwrap_or(0),
             errors,
             is_learner: !state.voters.contains(&self.context.config.node.id),
-            storage_version: String::new(),
-            db_size_quota: 0,
-            holdfast_version: env!("CARGO_PKG_VERSION").to_owned(),
+            ..versions()
         }))
+    }
+
+    /// Does nothing: the storage engine frees space while it runs.
+    async fn defragment(
+        &self,
+        request: Request<DefragmentRequest>,
+    ) -> Result<Response<DefragmentResponse>, Status> {
+        let replica = self.replica(&request).await?;
+        Ok(Response::new(DefragmentResponse {
+            header: self.header(&replica).await,
+        }))
+    }
+
+    async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
+        let now = request.map(|_| HashKvRequest { revision: 0 });
+        Ok(self.hash_kv(now).await?.map(|hashed| HashResponse {
+            header: hashed.header,
+            hash: hashed.hash,
+        }))
+    }
+
+    async fn downgrade(
+        &self,
+        request: Request<DowngradeRequest>,
+    ) -> Result<Response<DowngradeResponse>, Status> {
+        let request = request.into_inner();
+        Err(if request.action() == DowngradeAction::Cancel {
+            Status::failed_precondition("etcdserver: no inflight downgrade job")
+        } else if is_version(&request.version) {
+            status::unsupported("a downgrade")
+        } else {
+            Status::invalid_argument("etcdserver: wrong downgrade target version format")
+        })
     }
 
     async fn hash_kv(
@@ -209,13 +290,14 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
-        let group = self.context.group(&request).await?;
+        let replica = self.replica(&request).await?;
+        // As in etcd, only the leader moves its leadership.
+        let group = replica.as_ref().map_err(|_| status::not_leader())?;
         let deadline = context::deadline(request.metadata());
         let to = request.get_ref().target_id;
-        hand_over(&group, Some(to), deadline).await?;
-        let term = group.leadership().borrow().term;
+        hand_over(group, Some(to), deadline).await?;
         Ok(Response::new(MoveLeaderResponse {
-            header: Some(self.context.header(group.read().0.revisions.current, term)),
+            header: self.header(&replica).await,
         }))
     }
 }

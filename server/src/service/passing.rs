@@ -27,7 +27,7 @@ use std::{
 use bytes::Bytes;
 use holdfast_mvcc as mvcc;
 use holdfast_proto::{
-    etcdserverpb::{RangeRequest, RangeResponse, TxnRequest},
+    etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, TxnRequest},
     framing::{PREFIX_BYTES, framed},
     metadata::{CLIENT_ID, KEYSPACE, OUTCOME, RETRY, TIMEOUT, outcome},
 };
@@ -52,12 +52,15 @@ use crate::{
 };
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
+const HASH: &str = "/etcdserverpb.Maintenance/Hash";
+const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const REGISTER: &str = "/holdfast.v1.Sessions/Register";
 
 /// Whether a request for a keyspace that is elsewhere is passed on. Other services tell of the node that is asked.
 pub(super) fn is_passed(path: &str) -> bool {
-    path.starts_with("/etcdserverpb.KV/") || path == REGISTER
+    path.starts_with("/etcdserverpb.KV/") || matches!(path, REGISTER | HASH | HASH_KV)
 }
 
 /// Beside the refusal of a request: its keyspace has no replica on this node.
@@ -150,7 +153,7 @@ impl Kind {
             false => Kind::Read,
         };
         match path {
-            RANGE => {
+            RANGE | RANGE_STREAM => {
                 let range = message.and_then(|message| RangeRequest::decode(message).ok());
                 range.map_or(Kind::Read, |range| read(ReadShape::of_range(&range)))
             }
@@ -159,6 +162,7 @@ impl Kind {
                 let txn = txn.filter(mvcc::is_read_only);
                 txn.map_or(Kind::Write, |txn| read(ReadShape::of_txn(&txn)))
             }
+            HASH | HASH_KV => Kind::Read,
             // An id that nobody uses gives way by itself.
             REGISTER => Kind::Read,
             _ => Kind::Write,
@@ -326,6 +330,15 @@ impl ServiceContext {
         keyspace: &str,
         deadline: Instant,
     ) -> Result<i64, Status> {
+        Ok(self.header_elsewhere(keyspace, deadline).await?.revision)
+    }
+
+    /// The header of a linearizable read of a keyspace that has no replica here.
+    pub(super) async fn header_elsewhere(
+        &self,
+        keyspace: &str,
+        deadline: Instant,
+    ) -> Result<ResponseHeader, Status> {
         let anything = RangeRequest {
             key: Bytes::from_static(b"\0"),
             ..Default::default()
@@ -351,7 +364,17 @@ impl ServiceContext {
         let message = answer.get(PREFIX_BYTES..).unwrap_or_default();
         let answer = RangeResponse::decode(message);
         let answer = answer.map_err(|e| Status::internal(format!("holdfast: {e}")))?;
-        Ok(answer.header.map_or(0, |header| header.revision))
+        Ok(answer.header.unwrap_or_default())
+    }
+
+    /// This node's header with the revision and term of a keyspace that has no replica here. Both are 0, which
+    /// clients take as unknown, if no replica answers soon.
+    pub(super) async fn header_if_known(&self, keyspace: &str) -> ResponseHeader {
+        let deadline = Instant::now() + limits::REMOTE_HEADER_WAIT_MAX;
+        let asked = self.header_elsewhere(keyspace, deadline);
+        let told = tokio::time::timeout_at(deadline.into(), asked).await;
+        let told = told.ok().and_then(Result::ok).unwrap_or_default();
+        self.header(told.revision, told.raft_term)
     }
 }
 

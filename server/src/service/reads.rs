@@ -415,9 +415,23 @@ struct UntilSent {
     _held: Arc<Mutex<Held>>,
 }
 
+/// Rides with an answer whose message is only a summary.
+#[derive(Clone)]
+struct Instead(Arc<Mutex<Option<Body>>>);
+
+/// Has [`paced`] send `body` in place of the message of `answer`.
+pub(super) fn send_instead<T>(answer: &mut tonic::Response<T>, body: Body) {
+    let instead = Instead(Arc::new(Mutex::new(Some(body))));
+    answer.extensions_mut().insert(instead);
+}
+
 /// Gives the body of a large answer to its connection in slices, so that a client that reads slowly
 /// leaves the rest where it is counted.
 pub(super) fn paced(mut answer: Response<Body>) -> Response<Body> {
+    let instead = answer.extensions_mut().remove::<Instead>();
+    if let Some(body) = instead.and_then(|instead| instead.0.lock().take()) {
+        *answer.body_mut() = body;
+    }
     match answer.extensions_mut().remove::<UntilSent>() {
         None => answer,
         Some(held) => answer.map(|body| {

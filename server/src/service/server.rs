@@ -33,6 +33,7 @@ use tower::util::MapResponse;
 use super::{
     admin::AdminService,
     authority::AuthorityStream,
+    client_port::ClientPort,
     cluster::ClusterService,
     connections,
     context::ServiceContext,
@@ -48,6 +49,7 @@ use super::{
     protocol::{Protocol, Served},
     reads,
     sessions::SessionsService,
+    socket::ClientSocket,
 };
 use crate::{detector::Doorway, limits};
 
@@ -173,6 +175,7 @@ pub async fn serve_clients(
     for address in context.config.node.client_addrs() {
         sockets.push(bind("node.client_addr", address).await?);
     }
+    let traffic = context.metrics.traffic.clone();
     let incoming = listener::accept(
         sockets,
         "clients",
@@ -180,7 +183,11 @@ pub async fn serve_clients(
         Settles::ByHandshake,
         None,
     )
-    .map(|connection| connection.map(AuthorityStream::new).map(Gathering::new));
+    .map(move |connection| {
+        let socket =
+            ClientSocket::new(connection?, traffic.clone(), limits::CLIENT_WRITE_STALL_MAX);
+        Ok(Gathering::new(AuthorityStream::new(socket)))
+    });
     let message_max = message_max(&context);
     let reads = context.reads.clone();
     let (reporter, health_service) = tonic_health::server::health_reporter();
@@ -218,13 +225,16 @@ pub async fn serve_clients(
     .prepare();
     let library = MapResponse::new(routes, reads::paced);
     let library = Protocol::new(library, CLIENT_SERVICES);
-    let direct = Arc::new(Direct::new(context, kv, library, message_max));
+    let direct = Direct::new(context.clone(), kv, library, message_max);
+    let port = Arc::new(ClientPort::new(
+        context,
+        direct,
+        CLIENT_SERVICES,
+        message_max,
+    ));
     Ok(run("clients", |stopped| {
         Box::pin(async move {
-            let answer = move |request| {
-                let direct = direct.clone();
-                async move { direct.answer(request).await }
-            };
+            let answer = move |request| port.clone().answer(request);
             connections::serve(incoming, stopped, answer).await;
             reporting.abort();
             Ok(())
@@ -255,12 +265,15 @@ pub async fn serve_peers(
     let kv = KvService::new(context.clone(), context.reads.clone());
     let kv = compressed!(KvServer::new(kv).max_decoding_message_size(passed_max));
     let leases = compressed!(LeaseServer::new(LeaseService::new(context.clone())));
+    let hashes = MaintenanceService::new(context.clone(), context.reads.clone());
+    let hashes = compressed!(MaintenanceServer::new(hashes));
     let sessions = compressed!(SessionsServer::new(SessionsService::new(context)));
     let message_max = limits::PEER_MESSAGE_BYTES_MAX as usize;
     let router = peer_builder()
         .add_service(peer::passed(&server, kv))
         .add_service(peer::passed(&server, leases))
         .add_service(peer::passed(&server, sessions))
+        .add_service(peer::passed(&server, hashes))
         .add_service(
             PeerGrpc::from_arc(server)
                 .max_decoding_message_size(message_max)

@@ -67,6 +67,7 @@ use tokio::sync::watch;
 
 use self::generation::Generation;
 use super::cause::Cause;
+use super::durations::Durations;
 use super::engine::{EngineError, OpenEngine};
 use super::lsm_engine::Lsm;
 use crate::detector::Vitals;
@@ -343,7 +344,11 @@ impl StateStore {
         Ok(on_disk + layers.active.record_bytes() + frozen.map_or(0, |table| table.record_bytes()))
     }
 
-    #[cfg(feature = "internals")]
+    /// How long the flushes of the whole database took.
+    pub fn flush_durations(&self) -> &Durations {
+        &self.database.shared.flush_durations
+    }
+
     /// Bytes on disk of the whole database. Blocks on I/O.
     pub fn disk_bytes(&self) -> Result<u64, StateError> {
         Ok(self.database.shared.engine.disk_bytes()?)

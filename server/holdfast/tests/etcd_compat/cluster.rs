@@ -113,8 +113,9 @@ async fn the_leadership_moves_when_asked(nodes: &Nodes) {
     assert!(status.raft_applied_index <= status.raft_index && status.db_size > 0);
     assert_eq!(
         (status.version.as_str(), status.errors.len()),
-        (env!("CARGO_PKG_VERSION"), 0)
+        ("3.5.30", 0)
     );
+    assert_eq!(status.holdfast_version, env!("CARGO_PKG_VERSION"));
     let leader = status.leader as usize - 1;
     let follower = (leader + 1) % 3;
     let to = |target_id: u64| MoveLeaderRequest { target_id };

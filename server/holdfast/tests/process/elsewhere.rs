@@ -294,9 +294,9 @@ fn what_tells_of_a_node_says_that_it_has_no_replica() {
         let status = status.unwrap().into_inner();
         assert!(status.errors[0].contains(&nodes), "{status:?}");
         let hash = HashKvRequest { revision: 0 };
-        let refused = node.maintenance().hash_kv(orders(hash)).await.unwrap_err();
-        assert_eq!(refused.code(), Code::Unavailable);
-        assert!(refused.message().contains(&nodes), "{refused}");
+        let hashed = node.maintenance().hash_kv(orders(hash)).await.unwrap();
+        let by = hashed.into_inner().header.unwrap().member_id;
+        assert!(replicas.contains(&by), "node {by} has no replica");
         let transfer = TransferLeaderRequest {
             keyspace: ORDERS.to_owned(),
             to_node: replicas[0],

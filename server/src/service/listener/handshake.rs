@@ -1,5 +1,7 @@
 //! Whether a client has finished the handshake of HTTP/2: the preface, and the acknowledgement of the
 //! server's settings, which shows that it reads (RFC 9113, 3.4 and 6.5.3). A request shows it too.
+//!
+//! HTTP/1 has no handshake. The complete head of the first request takes its place.
 
 use crate::service::http2::{ACK, FRAME_HEADER, HEADERS, PREFACE, SETTINGS};
 
@@ -13,19 +15,26 @@ pub(super) struct Handshake {
     frame: [u8; FRAME_HEADER],
     header: usize,
     payload_left: usize,
-    /// What came is no HTTP/2; the library closes the connection.
-    broken: bool,
+    /// What came is no HTTP/2. If it is no HTTP/1 either, the library closes the connection.
+    is_http1: bool,
+    /// The last byte of HTTP/1 ended a line. Carriage returns do not count.
+    line_ended: bool,
 }
 
 impl Handshake {
     /// Takes what came. Whether the handshake is done with it.
     pub(super) fn is_done_after(&mut self, mut bytes: &[u8]) -> bool {
-        while !self.broken && !bytes.is_empty() {
-            if self.preface < PREFACE.len() {
-                let n = bytes.len().min(PREFACE.len() - self.preface);
-                self.broken = bytes[..n] != PREFACE[self.preface..self.preface + n];
-                self.preface += n;
-                bytes = &bytes[n..];
+        while let [byte, rest @ ..] = bytes {
+            if self.is_http1 {
+                if *byte == b'\n' && self.line_ended {
+                    return true;
+                }
+                self.line_ended = *byte == b'\n' || (*byte == b'\r' && self.line_ended);
+                bytes = rest;
+            } else if self.preface < PREFACE.len() {
+                self.is_http1 = *byte != PREFACE[self.preface];
+                self.preface += 1;
+                bytes = rest;
             } else if self.payload_left > 0 {
                 let n = bytes.len().min(self.payload_left);
                 self.payload_left -= n;
@@ -88,8 +97,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_http2_never_ends_a_handshake() {
-        assert_eq!(done_after(b"GET / HTTP/1.1\r\n\r\n"), None);
+    fn the_head_of_a_request_is_the_handshake_of_http1() {
+        assert_eq!(done_after(b"GET / HTTP/1.1\r\n\r\nbody"), Some(18));
+        assert_eq!(done_after(b"POST / HTTP/1.0\n\n"), Some(17));
+        assert_eq!(done_after(b"GET / HTTP/1.1\r\nHost: a\r\n"), None);
+    }
+
+    #[test]
+    fn what_is_no_http_never_ends_a_handshake() {
         let late = [&PREFACE[..10], &frame(SETTINGS, ACK, &[])].concat();
         assert_eq!(done_after(&late), None);
         assert_eq!(done_after(b""), None);

@@ -16,6 +16,7 @@ use super::group::{Group, GroupView};
 use super::queue::{self, Command, Completion, Op};
 use super::shared::Shared;
 use super::{Log, read};
+use crate::storage::durations::Durations;
 
 /// The log of one group. Clones share it.
 ///
@@ -181,6 +182,17 @@ impl GroupLog {
     /// Syncs of the whole log since it was opened.
     pub fn log_syncs(&self) -> u64 {
         self.log.shared.counters.syncs.load(Ordering::Relaxed)
+    }
+
+    /// How long those syncs took.
+    pub fn sync_durations(&self) -> &Durations {
+        &self.log.shared.counters.sync_durations
+    }
+
+    /// Bytes written to the whole log since it was opened.
+    pub fn written_bytes(&self) -> u64 {
+        let counters = &self.log.shared.counters;
+        counters.written_bytes.load(Ordering::Relaxed)
     }
 
     fn check_there(&self, view: &GroupView) -> io::Result<()> {

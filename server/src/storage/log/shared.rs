@@ -13,6 +13,7 @@ use super::group::Group;
 use super::options::LogOptions;
 use super::queue::Queue;
 use super::segment::{Segment, Spares};
+use crate::storage::durations::Durations;
 
 /// State shared by the handles, the writer and the thread that prepares segments.
 pub(super) struct Shared {
@@ -41,5 +42,6 @@ pub(super) struct Groups {
 pub(super) struct Counters {
     pub batches: AtomicU64,
     pub syncs: AtomicU64,
+    pub sync_durations: Durations,
     pub written_bytes: AtomicU64,
 }

@@ -378,7 +378,9 @@ impl Writer {
     /// Syncs what was written, answers, frees segments.
     fn sync(&mut self) -> Result<(), Failure> {
         let (file, vitals) = (&self.tail.active.file, &self.shared.options.vitals);
+        let began = Instant::now();
         let synced = vitals.while_the_log_works(|| file.sync());
+        self.shared.counters.sync_durations.record(began.elapsed());
         synced.map_err(|error| Failure::of_sync("sync a batch", &error))?;
         self.shared.counters.syncs.fetch_add(1, Ordering::Relaxed);
         self.synced_through = self.tail.next_batch - 1;

@@ -31,6 +31,7 @@ use super::group::{self, Frozen};
 use super::health::Health;
 use super::sweeper::{self, Garbage};
 use super::{MARK_KEY, Mark, StateError, StateOptions, StateStore, flusher};
+use crate::storage::durations::Durations;
 use crate::storage::engine::{Batch, Engine, EngineError};
 use crate::storage::file_id;
 use crate::storage::guard::panic_message;
@@ -74,6 +75,7 @@ pub(super) struct Shared {
     pub(super) progress: watch::Sender<u64>,
     /// Held by the one waiting caller that watches the disk for all groups.
     pub(super) stall_watch: tokio::sync::Mutex<()>,
+    pub(super) flush_durations: Durations,
 }
 
 impl Shared {
@@ -206,6 +208,7 @@ impl Database {
             health: Arc::default(),
             progress: watch::Sender::new(0),
             stall_watch: tokio::sync::Mutex::default(),
+            flush_durations: Durations::default(),
         });
         let thread = |spawned: std::io::Result<_>| {
             spawned.map_err(|source| StateError::Io {

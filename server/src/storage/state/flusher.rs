@@ -27,6 +27,7 @@ pub(super) fn run(shared: &Shared) {
             // The database has ended, and everybody knows.
             return;
         };
+        shared.flush_durations.record(began.elapsed());
         let (mut records, mut bytes) = (0, 0);
         for ((group, frozen), counted) in tables.iter().zip(counted) {
             records += frozen.table.len();

@@ -1,0 +1,98 @@
+//! The path of each gRPC method, as etcd has it.
+
+use std::collections::HashMap;
+
+use http::Uri;
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+
+/// For each service, pairs of a path below `/v3/` and a method.
+const ROUTES: &[(&str, &[(&str, &str)])] = &[
+    (
+        "etcdserverpb.KV",
+        &[
+            ("kv/range", "Range"),
+            ("kv/put", "Put"),
+            ("kv/deleterange", "DeleteRange"),
+            ("kv/txn", "Txn"),
+            ("kv/compaction", "Compact"),
+        ],
+    ),
+    ("etcdserverpb.Watch", &[("watch", "Watch")]),
+    (
+        "etcdserverpb.Lease",
+        &[
+            ("lease/grant", "LeaseGrant"),
+            ("lease/keepalive", "LeaseKeepAlive"),
+            ("lease/revoke", "LeaseRevoke"),
+            ("lease/timetolive", "LeaseTimeToLive"),
+            ("lease/leases", "LeaseLeases"),
+            ("kv/lease/revoke", "LeaseRevoke"),
+            ("kv/lease/timetolive", "LeaseTimeToLive"),
+            ("kv/lease/leases", "LeaseLeases"),
+        ],
+    ),
+    (
+        "etcdserverpb.Cluster",
+        &[
+            ("cluster/member/add", "MemberAdd"),
+            ("cluster/member/remove", "MemberRemove"),
+            ("cluster/member/update", "MemberUpdate"),
+            ("cluster/member/list", "MemberList"),
+            ("cluster/member/promote", "MemberPromote"),
+        ],
+    ),
+    (
+        "etcdserverpb.Maintenance",
+        &[
+            ("maintenance/alarm", "Alarm"),
+            ("maintenance/status", "Status"),
+            ("maintenance/defragment", "Defragment"),
+            ("maintenance/hash", "Hash"),
+            ("maintenance/hashkv", "HashKV"),
+            ("maintenance/transfer-leadership", "MoveLeader"),
+            ("maintenance/downgrade", "Downgrade"),
+        ],
+    ),
+    (
+        "etcdserverpb.Auth",
+        &[
+            ("auth/status", "AuthStatus"),
+            ("auth/authenticate", "Authenticate"),
+        ],
+    ),
+    (
+        "v3lockpb.Lock",
+        &[("lock/lock", "Lock"), ("lock/unlock", "Unlock")],
+    ),
+    (
+        "v3electionpb.Election",
+        &[
+            ("election/campaign", "Campaign"),
+            ("election/proclaim", "Proclaim"),
+            ("election/leader", "Leader"),
+            ("election/observe", "Observe"),
+            ("election/resign", "Resign"),
+        ],
+    ),
+];
+
+/// Returns the gRPC path and the descriptor for each route.
+pub(super) fn resolve(pool: &DescriptorPool) -> HashMap<&'static str, (Uri, MethodDescriptor)> {
+    let mut resolved = HashMap::new();
+    for (service, routes) in ROUTES {
+        let descriptor = pool.get_service_by_name(service);
+        let descriptor = descriptor.expect("every service with routes is compiled in");
+        for (route, name) in *routes {
+            let method = descriptor.methods().find(|method| method.name() == *name);
+            let method = method.expect("every route names a method");
+            let uri = format!("/{service}/{name}").parse();
+            resolved.insert(*route, (uri.expect("names are valid in a path"), method));
+        }
+    }
+    resolved
+}
+
+/// Whether etcd has this route and Holdfast has no method for it.
+pub(super) fn is_unsupported(route: &str) -> bool {
+    route.starts_with("auth/") || route == "maintenance/snapshot"
+}
