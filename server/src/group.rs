@@ -22,6 +22,7 @@ mod failover;
 mod forward;
 mod hand_over;
 mod housekeeping;
+mod leases;
 mod log_budget;
 mod members;
 mod propose;
@@ -163,6 +164,7 @@ pub struct Group {
     raising: Raising,
     admission: Admission,
     quota: Quota,
+    leases: leases::Leases,
     vouching: Vouching,
     /// Leader side: confirms the leadership with a quorum, for all reads here together.
     index_rounds: Rounds<Result<u64, ReadIndexError>>,
@@ -221,6 +223,7 @@ impl Group {
                     limits.proposals_in_flight_bytes_max,
                 ),
                 quota: Quota::default(),
+                leases: leases::Leases::default(),
                 vouching,
                 index_rounds,
                 read_rounds: Rounds::new(limits.reads_waiting_max, move || {
@@ -243,6 +246,7 @@ impl Group {
         });
         housekeeping::spawn(&group, retention);
         space::spawn(&group);
+        tokio::spawn(leases::expiry::run(Arc::downgrade(&group)));
         group
     }
 

@@ -18,6 +18,7 @@ mod acks;
 mod append_stream;
 mod codec;
 mod install;
+mod lease_observer;
 mod log_store;
 mod members;
 mod messages;
@@ -74,6 +75,7 @@ use tokio::sync::watch;
 
 pub use self::{
     codec::DecodeError,
+    lease_observer::LeaseChange,
     log_store::LogStore,
     members::{MemberChange, MembersError},
     messages::MessageError,

@@ -1,4 +1,4 @@
-//! The records of a large range deletion, produced in steps of bounded size.
+//! The records of a large range deletion or lease revocation, produced in steps of bounded size.
 //!
 //! A deletion writes two records for each key, and millions of them do not fit in memory. So the
 //! command only counts its keys and reserves their sub-revisions. The steps then walk the range
@@ -9,8 +9,10 @@
 
 use std::{collections::VecDeque, ops::ControlFlow};
 
+use bytes::Bytes;
+
 use crate::{
-    Reader, StateError, Write,
+    Reader, StateError, Write, attachment,
     key::{self, Revision, Span},
     live,
     pending::Pending,
@@ -21,17 +23,28 @@ use crate::{
 #[derive(Debug, Default)]
 pub struct Deferred(pub(crate) VecDeque<Deletion>);
 
-/// The part of a range deletion that is not written yet.
+/// The part of a deletion that is not written yet.
 #[derive(Debug)]
 pub(crate) struct Deletion {
     /// Records of the transaction's earlier operations. Stores need the versions of a key in order.
     pub preceding: Vec<Write>,
     /// The keys that are left.
-    pub span: Span,
-    /// What the transaction had changed in the span before the deletion.
-    pub pending: Option<Pending>,
+    pub keys: Keys,
     /// The revision of the next tombstone.
     pub next: Revision,
+}
+
+/// The keys that a deletion has not reached yet.
+#[derive(Debug)]
+pub(crate) enum Keys {
+    /// The live keys of a span.
+    Span {
+        span: Span,
+        /// What the transaction had changed in the span before the deletion.
+        pending: Option<Pending>,
+    },
+    /// The keys of a lease, from the key `from` on.
+    Lease { id: i64, from: Bytes },
 }
 
 impl Deferred {
@@ -54,22 +67,32 @@ impl Deferred {
         };
         let mut writes = std::mem::take(&mut deletion.preceding);
         let (mut bytes, mut resume_at) = (0, None);
-        let (before, pending) = (deletion.next.main - 1, deletion.pending.as_ref());
-        live::walk(reader, &deletion.span, before, pending, |live| {
-            let (prefix, _) = live.read()?;
+        let before = deletion.next.main - 1;
+        let mut delete = |user_key: Bytes| {
             if bytes > bytes_max {
-                resume_at = Some(prefix);
-                return Ok(ControlFlow::Break(()));
+                resume_at = Some(user_key);
+                return ControlFlow::Break(());
             }
-            let records = record::deletion(&key::user_key(&prefix), deletion.next);
+            let records = record::deletion(&user_key, deletion.next);
             deletion.next.sub += 1;
             bytes += records.iter().map(Write::bytes).sum::<usize>();
             writes.extend(records);
-            Ok(ControlFlow::Continue(()))
-        })?;
-        match resume_at {
-            Some(prefix) => deletion.span.start = prefix,
-            None => drop(self.0.pop_front()),
+            ControlFlow::Continue(())
+        };
+        match &deletion.keys {
+            Keys::Span { span, pending } => {
+                live::walk(reader, span, before, pending.as_ref(), |live| {
+                    Ok(delete(key::user_key(&live.read()?.0)))
+                })?;
+            }
+            Keys::Lease { id, from } => {
+                attachment::walk(reader, *id, from, before, |key| Ok(delete(key)))?;
+            }
+        }
+        match (resume_at, &mut deletion.keys) {
+            (Some(next), Keys::Span { span, .. }) => span.start = key::prefix(&next).freeze(),
+            (Some(next), Keys::Lease { from, .. }) => *from = next,
+            (None, _) => drop(self.0.pop_front()),
         }
         Ok(writes)
     }

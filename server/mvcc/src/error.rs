@@ -76,6 +76,8 @@ pub enum ReadError<E> {
 pub(crate) enum Refusal {
     KeyNotFound,
     LeaseNotFound { lease: i64 },
+    LeaseExists { lease: i64 },
+    LeaseTtlTooLarge,
     Compacted { requested: i64, compact: i64 },
     FutureRevision { requested: i64, current: i64 },
     Malformed(&'static str),
@@ -94,6 +96,13 @@ impl From<Refusal> for command::Error {
             Refusal::LeaseNotFound { lease } => {
                 (Kind::LeaseNotFound, format!("lease {lease} does not exist"))
             }
+            Refusal::LeaseExists { lease } => {
+                (Kind::LeaseExists, format!("lease {lease} already exists"))
+            }
+            Refusal::LeaseTtlTooLarge => (
+                Kind::LeaseTtlTooLarge,
+                "the time to live is too long".to_owned(),
+            ),
             Refusal::Compacted { requested, compact } => (
                 Kind::Compacted,
                 format!(

@@ -13,6 +13,7 @@
 
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use holdfast_proto::{
     command::command::Op,
     etcdserverpb::{
@@ -24,11 +25,11 @@ use holdfast_proto::{
 };
 
 use crate::{
-    ReadError, Reader, Revisions, StateError, Unknown, Write, compare,
-    deferred::{Deferred, Deletion},
+    ReadError, Reader, Revisions, StateError, Unknown, Write, attachment, compare,
+    deferred::{Deferred, Deletion, Keys},
     error::{Fail, Refusal},
     key::{self, Revision, Span},
-    live,
+    lease, live,
     pending::Pending,
     range,
     record::{self, Counters, Version},
@@ -82,7 +83,7 @@ impl<'a, R: Reader> Execution<'a, R> {
         self.writes
     }
 
-    fn header(&self) -> Option<ResponseHeader> {
+    pub fn header(&self) -> Option<ResponseHeader> {
         Some(ResponseHeader {
             revision: self.now(),
             ..Default::default()
@@ -90,7 +91,7 @@ impl<'a, R: Reader> Execution<'a, R> {
     }
 
     pub fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Fail<R::Error>> {
-        check_lease(request)?;
+        self.check_lease(request)?;
         let revision = self.next_revision();
         let mut memory = record::memory(&request.key, request.value.len());
         let version_key = key::version_in(&mut memory, &request.key, revision);
@@ -128,7 +129,12 @@ impl<'a, R: Reader> Execution<'a, R> {
             .filter(|_| request.prev_kv)
             .map(|previous| previous.into_key_value(request.key.clone()));
         let entry = record::index_entry_in(&mut memory, revision, false, &request.key);
+        let lease = version.counters.lease;
         self.record([Write::put(version_key, record), entry], Some(version));
+        if lease != 0 {
+            self.writes
+                .push(attachment::attach(lease, &request.key, revision));
+        }
         Ok(PutResponse {
             header: self.header(),
             prev_kv,
@@ -175,10 +181,10 @@ impl<'a, R: Reader> Execution<'a, R> {
         let next = self.next_revision();
         match &mut self.deferred {
             Some(deferred) if count > 0 => {
+                let pending = self.pending.as_mut().map(|all| all.delete_span(&span));
                 deferred.0.push_back(Deletion {
                     preceding: std::mem::take(&mut self.writes),
-                    pending: self.pending.as_mut().map(|all| all.delete_span(&span)),
-                    span,
+                    keys: Keys::Span { span, pending },
                     next,
                 });
                 self.changes += count;
@@ -186,6 +192,37 @@ impl<'a, R: Reader> Execution<'a, R> {
             _ => keys.iter().for_each(|key| self.delete_key(key)),
         }
         Ok(previous)
+    }
+
+    /// Ends a lease and deletes its keys. If `granted_at` is given, only the lease of that grant counts.
+    pub fn revoke(&mut self, id: i64, granted_at: Option<u64>) -> Result<(), Fail<R::Error>> {
+        let found = lease::lease(self.reader, id)?;
+        if !found.is_some_and(|lease| granted_at.is_none_or(|at| at == lease.granted_at)) {
+            return Err(Refusal::LeaseNotFound { lease: id }.into());
+        }
+        let (mut count, mut keys) = (0, Vec::new());
+        attachment::walk(self.reader, id, &[], self.begin.current, |key| {
+            count += 1;
+            if self.deferred.is_none() {
+                keys.push(key);
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        let next = self.next_revision();
+        match &mut self.deferred {
+            Some(deferred) if count > 0 => {
+                let from = Bytes::new();
+                deferred.0.push_back(Deletion {
+                    preceding: Vec::new(),
+                    keys: Keys::Lease { id, from },
+                    next,
+                });
+                self.changes += count;
+            }
+            _ => keys.iter().for_each(|key| self.delete_key(key)),
+        }
+        self.writes.push(Write::delete(lease::record_key(id)));
+        Ok(())
     }
 
     /// Runs a transaction: decided and checked as a whole first.
@@ -269,7 +306,15 @@ impl<'a, R: Reader> Execution<'a, R> {
                 return Err(Refusal::KeyNotFound.into());
             }
         }
-        Ok(check_lease(request)?)
+        self.check_lease(request)
+    }
+
+    fn check_lease(&self, request: &PutRequest) -> Result<(), Fail<R::Error>> {
+        let lease = request.lease;
+        if lease != 0 && lease::lease(self.reader, lease)?.is_none() {
+            return Err(Refusal::LeaseNotFound { lease }.into());
+        }
+        Ok(())
     }
 
     fn run(&mut self, request: &TxnRequest, path: &Path) -> Result<TxnResponse, Fail<R::Error>> {
@@ -366,14 +411,6 @@ fn branch(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     }
 }
 
-/// No lease exists yet, so every lease that is named is missing.
-fn check_lease(request: &PutRequest) -> Result<(), Refusal> {
-    match request.lease {
-        0 => Ok(()),
-        lease => Err(Refusal::LeaseNotFound { lease }),
-    }
-}
-
 /// True if no branch of the transaction holds anything but ranges, so that it needs no proposal.
 pub fn is_read_only(request: &TxnRequest) -> bool {
     request
@@ -392,6 +429,7 @@ pub(crate) fn has_ranges(op: &Op) -> bool {
     match op {
         Op::DeleteRange(request) => !request.range_end.is_empty(),
         Op::Txn(request) => txn_has_ranges(request),
+        Op::LeaseRevoke(_) | Op::LeaseExpire(_) => true,
         _ => false,
     }
 }

@@ -14,6 +14,8 @@ pub(crate) const META: u8 = 0x10;
 pub(crate) const VERSIONS: u8 = 0x20;
 pub(crate) const INDEX: u8 = 0x30;
 pub(crate) const RETRIES: u8 = 0x40;
+pub(crate) const LEASES: u8 = 0x50;
+pub(crate) const ATTACHMENTS: u8 = 0x60;
 
 const REVISION_BYTES: usize = 16;
 
@@ -33,6 +35,8 @@ pub(crate) fn family(byte: u8) -> (&'static [u8], &'static [u8]) {
         VERSIONS => (&[VERSIONS], &[VERSIONS + 1]),
         INDEX => (&[INDEX], &[INDEX + 1]),
         RETRIES => (&[RETRIES], &[RETRIES + 1]),
+        LEASES => (&[LEASES], &[LEASES + 1]),
+        ATTACHMENTS => (&[ATTACHMENTS], &[ATTACHMENTS + 1]),
         other => unreachable!("no family {other:#x}"),
     }
 }

@@ -31,11 +31,14 @@
 //! | `30` main (8) sub (8) | kind (1: 0 put, 1 delete), user key |
 //! | `40` escape(client id) `FF` | index at which the client registered (varint) |
 //! | `40` escape(client id) slot (1) | seq, applied index, uncertain through (varints), kind (1: 0 answer, 1 not kept), encoded answer or revision (varint) |
+//! | `50` lease id (8) | time to live, log index of the grant, remaining time at the last checkpoint (varints) |
+//! | `60` lease id (8) user key | main (8), sub (8) of the last put of the key with this lease |
 //!
 //! `escape` maps `00` to `00 FF` and appends `00 01`, which keeps the order of keys and makes no
 //! key the prefix of another. Revisions are stored inverted in family `20`: the newest version of
 //! a key is the first record at or after its prefix. Family `00` belongs to the caller.
 
+mod attachment;
 mod compare;
 mod deferred;
 mod error;
@@ -43,6 +46,7 @@ mod execution;
 mod gaps;
 mod hash;
 mod key;
+mod lease;
 mod live;
 mod machine;
 pub mod memory;
@@ -59,12 +63,16 @@ mod scrub;
 pub mod validate;
 mod version;
 
+pub use attachment::{is_small_lease, lease_keys};
 pub use deferred::Deferred;
 pub use error::{Corrupt, ReadError, StateError};
 pub use execution::{TXN_LEVELS_MAX, is_read_only, read_txn};
 pub use gaps::Gaps;
 pub use hash::hash;
 pub use key::{Revision, version_prefix, versions_span};
+pub use lease::{
+    LEASE_TTL_SECONDS_MAX, LEASE_TTL_SECONDS_MIN, Lease, lease, lease_written, leases, leases_span,
+};
 pub use machine::{Applied, Limits, StateMachine};
 pub use meta::{REVISIONS, Revisions};
 pub use range::{Listing, range};
@@ -74,6 +82,6 @@ pub use retained::{snapshot_versions, unversioned};
 pub use retry::{ANSWER_BYTES_MAX, CLIENT_ID_BYTES_MAX, SLOTS_PER_CLIENT};
 pub use scrub::{ScrubCursor, ScrubStep, scrub};
 pub use version::{
-    BATCHES, REGISTRATION, Unknown, VERSION, decode, decode_entry, encode_entry, needed,
+    BATCHES, LEASES, REGISTRATION, Unknown, VERSION, decode, decode_entry, encode_entry, needed,
     should_share,
 };

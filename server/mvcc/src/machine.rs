@@ -2,10 +2,13 @@
 
 use holdfast_proto::{
     command::{
-        self, Answer, Command, Register, Registered, Settings, answer::Result as Outcome,
-        command::Op,
+        self, Answer, Command, LeaseCheckpointed, Register, Registered, Settings,
+        answer::Result as Outcome, command::Op,
     },
-    etcdserverpb::{CompactionRequest, CompactionResponse, ResponseHeader},
+    etcdserverpb::{
+        CompactionRequest, CompactionResponse, LeaseGrantResponse, LeaseRevokeResponse,
+        ResponseHeader,
+    },
     mvccpb::Event,
 };
 
@@ -13,7 +16,7 @@ use crate::{
     Deferred, Reader, Revisions, StateError, Write,
     error::{Fail, Refusal},
     execution::Execution,
-    meta, record,
+    lease, meta, record,
     retry::{Admission, RetryTable},
     version::{self, REGISTRATION, Unknown},
 };
@@ -111,7 +114,7 @@ impl StateMachine {
     }
 
     /// Like [`Self::apply`], with the same records in the same order. The records of range deletions
-    /// are not held in memory: the caller takes them from [`Deferred`] and writes them first.
+    /// and revocations are not held in memory: the caller takes them from [`Deferred`] and writes them first.
     pub fn apply_in_steps<R: Reader>(
         &mut self,
         reader: &R,
@@ -146,7 +149,7 @@ impl StateMachine {
         let (mut applied, revisions) = match &command.op {
             Some(Op::Register(request)) => (self.register(index, *request), self.revisions),
             Some(Op::SetSettings(settings)) => (self.set(*settings), self.revisions),
-            op => match self.execute(reader, op.as_ref(), deferred) {
+            op => match self.execute(reader, index, op.as_ref(), deferred) {
                 Ok(done) => done,
                 Err(Fail::Refused(refusal)) => {
                     (Applied::unchanged(refused(refusal)), self.revisions)
@@ -207,6 +210,7 @@ impl StateMachine {
     fn execute<R: Reader>(
         &self,
         reader: &R,
+        index: u64,
         op: Option<&Op>,
         deferred: Option<&mut Deferred>,
     ) -> Result<(Applied, Revisions), Fail<R::Error>> {
@@ -218,6 +222,33 @@ impl StateMachine {
             }
             Some(Op::Txn(request)) => Outcome::Txn(execution.txn(request)?),
             Some(Op::Compact(request)) => return Ok(self.compact(request)?),
+            Some(Op::LeaseGrant(request)) => {
+                let (granted, write) = lease::grant(reader, index, request)?;
+                let outcome = Outcome::LeaseGrant(LeaseGrantResponse {
+                    header: execution.header(),
+                    id: request.id,
+                    ttl: granted.ttl_seconds as i64,
+                    error: String::new(),
+                });
+                return Ok((Applied::of(outcome, vec![write]), self.revisions));
+            }
+            Some(Op::LeaseRevoke(request)) => {
+                execution.revoke(request.id, None)?;
+                Outcome::LeaseRevoke(LeaseRevokeResponse {
+                    header: execution.header(),
+                })
+            }
+            Some(Op::LeaseExpire(request)) => {
+                execution.revoke(request.id, Some(request.granted_at))?;
+                Outcome::LeaseRevoke(LeaseRevokeResponse {
+                    header: execution.header(),
+                })
+            }
+            Some(Op::LeaseCheckpoint(request)) => {
+                let writes = lease::checkpoint(reader, request)?;
+                let outcome = Outcome::LeaseCheckpoint(LeaseCheckpointed {});
+                return Ok((Applied::of(outcome, writes), self.revisions));
+            }
             // None is of the contents, and the caller has dealt with them.
             Some(Op::Register(_) | Op::SetSettings(_) | Op::Batch(_)) | None => {
                 return Err(StateError::from(Unknown::Operation).into());
@@ -227,15 +258,7 @@ impl StateMachine {
             current: execution.now(),
             ..self.revisions
         };
-        Ok((
-            Applied {
-                answer: Answer {
-                    result: Some(outcome),
-                },
-                writes: execution.finish(),
-            },
-            revisions,
-        ))
+        Ok((Applied::of(outcome, execution.finish()), revisions))
     }
 
     /// Moves the compact revision; `scrub` removes what it leaves behind.
@@ -274,6 +297,13 @@ impl Applied {
     /// revision before, as etcd does, so that a write does not have to.
     pub fn events(&self) -> Vec<Event> {
         self.writes.iter().filter_map(record::event).collect()
+    }
+
+    fn of(outcome: Outcome, writes: Vec<Write>) -> Self {
+        let answer = Answer {
+            result: Some(outcome),
+        };
+        Applied { answer, writes }
     }
 
     fn unchanged(answer: Answer) -> Self {

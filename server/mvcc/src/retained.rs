@@ -8,7 +8,7 @@
 use bytes::Bytes;
 
 use crate::{
-    Reader, Revisions, StateError, key,
+    Reader, Revisions, StateError, attachment, key,
     planted::{self, Bug},
     record,
 };
@@ -66,7 +66,7 @@ pub(crate) fn versions<R: Reader>(
     })
 }
 
-/// The versioned part of a snapshot at `revisions.current`, in key order: versions, then index.
+/// The versioned part of a snapshot at `revisions.current`, in key order: versions, index, attachments.
 ///
 /// May run beside `apply`, at revisions published when the [`unversioned`] part was copied, as
 /// long as nothing at or after `revisions.compact` is scrubbed meanwhile.
@@ -93,16 +93,18 @@ pub fn snapshot_versions<R: Reader>(
                 .as_ref()
                 .is_ok_and(|(key, value)| record::is_tombstone(key, value).unwrap_or(false))
     });
-    versions.chain(index)
+    versions
+        .chain(index)
+        .chain(attachment::snapshot(reader, current))
 }
 
-/// The part of a snapshot that has no versions: counters and retry table, in key order.
+/// The part of a snapshot that has no versions: counters, retry table and leases, in key order.
 ///
 /// To be copied while nothing is applied. Together with [`snapshot_versions`] it is the whole
 /// state of a keyspace.
 pub fn unversioned<R: Reader>(reader: &R) -> Result<Vec<(Bytes, Bytes)>, StateError<R::Error>> {
     let mut records = Vec::new();
-    for family in [key::META, key::RETRIES] {
+    for family in [key::META, key::RETRIES, key::LEASES] {
         if planted::is(Bug::RetryTableLostOnSnapshot) && family == key::RETRIES {
             continue;
         }

@@ -15,12 +15,12 @@
 //!
 //! An entry whose version is not the newest is dropped without more ado: the newest version's
 //! entry comes later in the index and clears all older ones. A deletion goes last, after every
-//! version that it hides.
+//! version that it hides. The attachment of a key to a lease goes with the version that wrote it last.
 
 use bytes::{Bytes, BytesMut};
 
 use crate::{
-    Reader, StateError, Write,
+    Reader, StateError, Write, attachment,
     key::{self, Revision},
     planted::{self, Bug},
     record,
@@ -98,7 +98,7 @@ pub fn scrub<R: Reader>(
                     .max(key::visible_at(&prefix, compact_revision - 1)),
             };
             for item in reader.scan(&older, &end) {
-                let (older, _) = item.map_err(StateError::Read)?;
+                let (older, record) = item.map_err(StateError::Read)?;
                 if budget == 0 {
                     let version = Some((compact_revision, older));
                     return Ok((
@@ -110,6 +110,7 @@ pub fn scrub<R: Reader>(
                     ));
                 }
                 budget -= 1;
+                writes.extend(attachment::collect(reader, &older, &record)?);
                 writes.push(Write::delete(older));
             }
             if (revision.main < compact_revision && record::is_tombstone(&newest, &value)?)

@@ -16,6 +16,7 @@
 //! | 1 | puts, deletes, transactions, compactions; a client is known as soon as it sends a request |
 //! | 2 | settings in the state; clients register, and a request of one that is not known is refused |
 //! | 3 | several commands in one entry of the log |
+//! | 4 | leases |
 //!
 //! What applying depends on is either in the state, as [`Settings`](holdfast_proto::command::Settings),
 //! or a constant of this crate. To change such a constant is to make a new version.
@@ -25,11 +26,13 @@ use holdfast_proto::command::{Batch, Command, command::Op};
 use prost::Message;
 
 /// The version of the state machine in this program.
-pub const VERSION: u32 = 3;
+pub const VERSION: u32 = 4;
 /// From this version of the state on, clients are known because they registered.
 pub const REGISTRATION: u32 = 2;
 /// From this version of the state on, commands share entries of the log.
 pub const BATCHES: u32 = 3;
+/// From this version of the state on, there are leases.
+pub const LEASES: u32 = 4;
 
 /// A command, or a state, that this program does not know. It must not be skipped: the group stops
 /// on this node.
@@ -72,6 +75,9 @@ pub fn needed(op: &Op) -> u32 {
         Op::Register(_) => REGISTRATION,
         Op::SetSettings(settings) => settings.version.max(2),
         Op::Batch(_) => BATCHES,
+        Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) | Op::LeaseCheckpoint(_) => {
+            LEASES
+        }
     }
 }
 
@@ -117,6 +123,9 @@ pub fn encode_entry(commands: Vec<Bytes>) -> Bytes {
 fn may_share(op: &Op) -> bool {
     match op {
         Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compact(_) => true,
+        Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) | Op::LeaseCheckpoint(_) => {
+            true
+        }
         Op::Register(_) | Op::SetSettings(_) | Op::Batch(_) => false,
     }
 }

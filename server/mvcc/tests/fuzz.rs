@@ -11,12 +11,14 @@ mod fuzz;
 
 use bytes::Bytes;
 use holdfast_mvcc::{
-    Limits, ScrubCursor, StateMachine, decode, hash, memory::MemoryState, range, scrub,
+    Limits, ScrubCursor, StateMachine, decode, hash, leases, memory::MemoryState, range, scrub,
+    snapshot_versions,
 };
 use holdfast_proto::{
     command::{Command, command::Op},
     etcdserverpb::{
-        DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
+        DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
+        RequestOp, TxnRequest, request_op,
     },
 };
 use prost::Message as _;
@@ -48,6 +50,12 @@ fn commands() -> Vec<Command> {
         of(Op::Put(put(b"a", b"1"))),
         of(Op::Txn(txn)),
         of(Op::DeleteRange(delete)),
+        of(Op::LeaseRevoke(LeaseRevokeRequest { id: 7 })),
+        of(Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 })),
+        of(Op::Put(PutRequest {
+            lease: 7,
+            ..put(b"c", b"3")
+        })),
     ]
 }
 
@@ -118,6 +126,8 @@ fn fuzz_states() {
         };
         let _ = range(&state, machine.revisions(), &all);
         let _ = hash(&state, machine.revisions(), 0);
+        leases(&state).for_each(drop);
+        snapshot_versions(&state, machine.revisions()).for_each(drop);
         let _ = scrub(&state, ScrubCursor::default(), 2, 100);
         for command in commands() {
             let _ = machine.apply(&state, 9, &command);

@@ -15,13 +15,13 @@ impl Group {
             Some(forward::Request::Command(command)) => self.forwarded_command(command).await,
             Some(forward::Request::ReadIndex(question)) => match self.index_for(question).await {
                 Ok(index) => Reply::ReadIndex(peer::ReadIndexReply { index }),
-                Err(ReadIndexError::NotLeader(other)) => error(Kind::NotLeader, other, ""),
-                Err(e @ ReadIndexError::NoQuorum) => {
-                    error(Kind::UnknownOutcome, None, &e.to_string())
-                }
-                Err(ReadIndexError::Overloaded) => error(Kind::Overloaded, None, ""),
-                Err(ReadIndexError::Stopped(why)) => error(Kind::Stopped, None, &why),
+                Err(error) => unconfirmed(error),
             },
+            Some(forward::Request::Leases(query)) => {
+                // Boxed, so that forwarded writes do not carry room for it.
+                let times = Box::pin(self.lease_times_here(&query)).await;
+                times.map_or_else(unconfirmed, Reply::Leases)
+            }
             Some(forward::Request::Vouch(_)) => match self.raft.witness().await {
                 Some(witness) => Reply::Vouched(peer::Vouched { term: witness.term }),
                 None => error(Kind::Stopped, None, "the group has stopped"),
@@ -55,6 +55,16 @@ impl Group {
             Attempt::Failed(GroupError::Full(why)) => error(Kind::KeyspaceFull, None, &why),
             Attempt::Failed(e) => error(Kind::Stopped, None, &e.to_string()),
         }
+    }
+}
+
+/// The reply of a node that could not confirm that it leads.
+fn unconfirmed(why: ReadIndexError) -> Reply {
+    match why {
+        ReadIndexError::NotLeader(other) => error(Kind::NotLeader, other, ""),
+        ReadIndexError::NoQuorum => error(Kind::UnknownOutcome, None, &why.to_string()),
+        ReadIndexError::Overloaded => error(Kind::Overloaded, None, ""),
+        ReadIndexError::Stopped(why) => error(Kind::Stopped, None, &why),
     }
 }
 

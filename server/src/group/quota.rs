@@ -11,7 +11,7 @@
 //! on its way while the leader counts gets in.
 //!
 //! - A keyspace without limits looks at one flag.
-//! - Deletions and compactions always get in: they are the way out, as with etcd's alarm NOSPACE.
+//! - Deletions, compactions and revocations always get in: they are the way out, as with etcd's alarm NOSPACE.
 //! - Whoever is refused causes the next count. `report.rs` also counts, less often.
 
 mod report;
@@ -245,9 +245,9 @@ fn count(store: &StateStore, max: u64) -> Option<u64> {
     if files <= max / 2 {
         return Some(files);
     }
-    let (start, end) = mvcc::versions_span();
     let view = store.view();
-    let records = view.scan(start, end);
+    let spans = [mvcc::versions_span(), mvcc::leases_span()].into_iter();
+    let records = spans.flat_map(|(start, end)| view.scan(start, end));
     let bytes = records.map(|record| record.map(|(key, value)| (key.len() + value.len()) as u64));
     bytes.sum::<Result<u64, _>>().ok()
 }

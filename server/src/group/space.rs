@@ -32,10 +32,14 @@ fn a_quorum_has_room(voters: &Voters, short: &BTreeSet<NodeId>) -> bool {
 /// Whether a command adds to the data. One that does not decode adds nothing.
 fn grows(command: Bytes) -> bool {
     match Command::decode(command).map(|command| command.op) {
-        Ok(Some(Op::Put(_))) => true,
+        Ok(Some(Op::Put(_) | Op::LeaseGrant(_))) => true,
         Ok(Some(Op::Txn(txn))) => txn_grows(&txn),
         _ => false,
     }
+}
+
+fn is_grant(command: Bytes) -> bool {
+    Command::decode(command).is_ok_and(|command| matches!(command.op, Some(Op::LeaseGrant(_))))
 }
 
 /// Either branch may be taken. Transactions nest within the bound that `mvcc::validate` sets.
@@ -70,6 +74,7 @@ impl Group {
         {
             return Err(GroupError::NoSpace);
         }
+        self.leases.admit(|| is_grant(command.clone()))?;
         self.admit_bytes(command.len(), || grows(command.clone()))?;
         self.raft.room().take(command.len());
         Ok(())
@@ -176,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_puts_grows_the_data() {
+    fn only_what_puts_or_grants_grows_the_data() {
         let encoded = |op| {
             let command = Command {
                 op: Some(op),
@@ -203,6 +208,10 @@ mod tests {
         assert!(!grows(encoded(Op::DeleteRange(delete))));
         let compact = CompactionRequest::default();
         assert!(!grows(encoded(Op::Compact(compact))));
+        assert!(grows(encoded(Op::LeaseGrant(Default::default()))));
+        assert!(!grows(encoded(Op::LeaseRevoke(Default::default()))));
+        assert!(!grows(encoded(Op::LeaseExpire(Default::default()))));
+        assert!(!grows(encoded(Op::LeaseCheckpoint(Default::default()))));
     }
 
     #[test]

@@ -57,10 +57,16 @@ const HASH: &str = "/etcdserverpb.Maintenance/Hash";
 const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const REGISTER: &str = "/holdfast.v1.Sessions/Register";
+const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
+const LEASE_LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
+/// This stream is passed on in batches, by the Lease service.
+pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// Whether a request for a keyspace that is elsewhere is passed on. Other services tell of the node that is asked.
 pub(super) fn is_passed(path: &str) -> bool {
-    path.starts_with("/etcdserverpb.KV/") || matches!(path, REGISTER | HASH | HASH_KV)
+    path.starts_with("/etcdserverpb.KV/")
+        || matches!(path, REGISTER | HASH | HASH_KV)
+        || (path.starts_with("/etcdserverpb.Lease/") && path != KEEP_ALIVE)
 }
 
 /// Beside the refusal of a request: its keyspace has no replica on this node.
@@ -165,6 +171,7 @@ impl Kind {
             HASH | HASH_KV => Kind::Read,
             // An id that nobody uses gives way by itself.
             REGISTER => Kind::Read,
+            LEASE_TIME_TO_LIVE | LEASE_LEASES | KEEP_ALIVE => Kind::Read,
             _ => Kind::Write,
         }
     }

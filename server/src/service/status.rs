@@ -10,7 +10,7 @@
 
 use std::{fmt::Display, time::Duration};
 
-use holdfast_mvcc::{ReadError, validate::Invalid};
+use holdfast_mvcc::{LEASES, ReadError, validate::Invalid};
 use holdfast_proto::{
     command::{Error, error::Kind},
     metadata::{MAX_STALENESS, OUTCOME, outcome},
@@ -68,6 +68,13 @@ pub(super) fn not_raised(why: &str) -> Status {
     )))
 }
 
+/// Leases are for keyspaces whose every member knows them.
+pub(super) fn no_leases_yet(why: &str) -> Status {
+    not_appended(Status::unimplemented(format!(
+        "holdfast: leases need version {LEASES} of the state machine on all nodes of the keyspace: {why}"
+    )))
+}
+
 pub(super) fn not_leader() -> Status {
     Status::failed_precondition("etcdserver: not leader")
 }
@@ -112,6 +119,8 @@ pub(super) fn answered(error: &Error) -> Status {
         Kind::Compacted => compacted(),
         Kind::FutureRevision => future_revision(),
         Kind::LeaseNotFound => Status::not_found("etcdserver: requested lease not found"),
+        Kind::LeaseExists => Status::failed_precondition("etcdserver: lease already exists"),
+        Kind::LeaseTtlTooLarge => Status::out_of_range("etcdserver: too large lease TTL"),
         Kind::ClientUnknown => {
             let status = Status::failed_precondition(format!(
                 "holdfast: {}; register with holdfast.v1.Sessions/Register for a new one",

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use holdfast_proto::{
-    command::command::Op,
+    command::{LeaseCheckpoint, LeaseExpire, command::Op, lease_checkpoint::Remaining},
     etcdserverpb::{
-        CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
-        TxnRequest, compare::TargetUnion, request_op::Request,
+        CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
+        PutRequest, RangeRequest, RequestOp, TxnRequest, compare::TargetUnion, request_op::Request,
     },
 };
 use proptest::{prelude::*, sample::select};
@@ -67,17 +67,42 @@ pub fn range() -> impl Strategy<Value = RangeRequest> {
     )
 }
 
+/// Neighbours in the store, and the id that is stored last.
+pub const LEASE_IDS: [i64; 3] = [1, 2, -1];
+
+fn lease_id() -> impl Strategy<Value = i64> {
+    select(LEASE_IDS.to_vec())
+}
+
+fn lease_op() -> impl Strategy<Value = Op> {
+    let ttl = select(vec![-1, 0, 5, 60, 9_000_000_000, 9_000_000_001]);
+    // The first steps of a history grant leases, at these indexes.
+    let granted_at = || 1u64..4;
+    prop_oneof![
+        5 => (prop_oneof![9 => lease_id(), 1 => Just(0)], ttl)
+            .prop_map(|(id, ttl)| Op::LeaseGrant(LeaseGrantRequest { id, ttl })),
+        2 => lease_id().prop_map(|id| Op::LeaseRevoke(LeaseRevokeRequest { id })),
+        1 => (lease_id(), granted_at())
+            .prop_map(|(id, granted_at)| Op::LeaseExpire(LeaseExpire { id, granted_at })),
+        2 => (lease_id(), granted_at(), 0u64..80).prop_map(|(id, granted_at, remaining_seconds)| {
+            let leases = vec![Remaining { id, granted_at, remaining_seconds }];
+            Op::LeaseCheckpoint(LeaseCheckpoint { leases })
+        }),
+    ]
+}
+
 fn put() -> impl Strategy<Value = PutRequest> {
     let flags = (
         any::<bool>(),
         prop::bool::weighted(0.15),
         prop::bool::weighted(0.15),
     );
-    (key(), value(), flags, prop::bool::weighted(0.03)).prop_map(
+    let lease = prop_oneof![3 => Just(0), 2 => lease_id()];
+    (key(), value(), flags, lease).prop_map(
         |(key, value, (prev_kv, ignore_value, ignore_lease), lease)| PutRequest {
             key,
             value,
-            lease: if lease { 7 } else { 0 },
+            lease,
             prev_kv,
             ignore_value,
             ignore_lease,
@@ -145,6 +170,7 @@ pub fn op() -> impl Strategy<Value = Option<Op>> {
     prop_oneof![
         8 => put().prop_map(|put| Some(Op::Put(put))),
         3 => delete().prop_map(|delete| Some(Op::DeleteRange(delete))),
+        4 => lease_op().prop_map(Some),
         6 => txn().prop_map(|txn| Some(Op::Txn(txn))),
         2 => revision().prop_map(|revision| {
             Some(Op::Compact(CompactionRequest { revision, physical: false }))

@@ -20,13 +20,15 @@ mod remembering;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use holdfast_mvcc::{
-    Applied, Gaps, Limits, ReadError, ScrubCursor, StateMachine, hash, is_read_only,
-    memory::MemoryState, range, read_txn, scrub, snapshot_versions, unversioned,
+    Applied, Gaps, Limits, Newest, ReadError, ScrubCursor, StateMachine, Write, hash, is_read_only,
+    lease_keys, leases, memory::MemoryState, range, read_txn, scrub, snapshot_versions,
+    unversioned, version_written,
 };
 use holdfast_proto::{
     command::{Answer, Command, answer::Result as Outcome, command::Op, error::Kind},
-    etcdserverpb::RangeRequest,
+    etcdserverpb::{LeaseGrantRequest, RangeRequest},
 };
 use naive::Model;
 use proptest::{
@@ -248,7 +250,11 @@ fn run(steps: &[Step], limits: Limits) {
     let (mut plain, mut busy) = (Replica::new(limits), Replica::remembering(limits));
     let mut clients = Clients::default();
     let (gaps, nothing) = (Gaps::of_at_least(1), Remembered::default());
-    for (index, step) in (1..).zip(steps) {
+    let grants = [1, -1].map(|id| {
+        let grant = Op::LeaseGrant(LeaseGrantRequest { id, ttl: 60 });
+        Step::Apply(Sending::Untracked, Some(grant))
+    });
+    for (index, step) in (1..).zip(grants.iter().chain(steps)) {
         match step {
             Step::Apply(sending, op) => {
                 let Some((client, request_seq, retried)) = clients.send(sending) else {
@@ -322,6 +328,16 @@ fn run(steps: &[Step], limits: Limits) {
         assert_eq!(plain.machine, busy.machine);
         assert_eq!(plain.retry_bytes(), model.retry_bytes());
         let revisions = plain.machine.revisions();
+        for state in [&plain.state, &busy.state] {
+            let found: BTreeMap<_, _> = leases(state).map(Result::unwrap).collect();
+            assert_eq!(found, model.leases);
+            for id in generate::LEASE_IDS {
+                assert_eq!(
+                    lease_keys(state, revisions, id).unwrap(),
+                    model.lease_keys(id)
+                );
+            }
+        }
         assert_eq!(
             (revisions.current, revisions.compact),
             (model.revision(), model.compact)
@@ -329,7 +345,7 @@ fn run(steps: &[Step], limits: Limits) {
     }
     assert_eq!(plain.hash(0), busy.hash(0));
     assert_eq!(plain.snapshot(), busy.snapshot());
-    // When everything is scrubbed, nothing but the snapshot is left.
+    // When everything is scrubbed, only the snapshot is left, and attachments of the versions in it.
     busy.cursor = None;
     loop {
         busy.scrub(50);
@@ -337,8 +353,26 @@ fn run(steps: &[Step], limits: Limits) {
             break;
         }
     }
-    assert_eq!(busy.state, busy.snapshot());
+    let leased: BTreeSet<_> = busy.state.records().filter_map(attachment_of).collect();
+    let snapshot = busy.snapshot();
+    let live: BTreeSet<_> = snapshot.records().map(|(key, _)| key).collect();
+    let records = busy.state.records().filter(|(key, value)| {
+        key[0] != 0x60 || live.contains(key) || !leased.contains(&[&key[1..9], &value[..]].concat())
+    });
+    let rest: MemoryState = records.map(|(k, v)| (k.clone(), v.clone())).collect();
+    assert_eq!(rest, snapshot);
     assert_eq!(plain.hash(0), busy.hash(0));
+}
+
+/// The lease and the revision of a version, as they are encoded in its attachment.
+fn attachment_of((key, value): (&Bytes, &Bytes)) -> Option<Vec<u8>> {
+    let write = Write {
+        key: key.clone(),
+        value: Some(value.clone()),
+    };
+    let (_, Newest { revision, counters }) = version_written(&write)?;
+    let numbers = [counters?.lease, revision.main, revision.sub as i64];
+    Some(numbers.map(i64::to_be_bytes).concat())
 }
 
 fn is_error(answer: &Answer, kind: Kind) -> bool {

@@ -4,13 +4,16 @@
 use std::{cmp::Ordering, collections::BTreeMap};
 
 use bytes::Bytes;
-use holdfast_mvcc::Limits;
+use holdfast_mvcc::{Lease, Limits};
 use holdfast_proto::{
-    command::{Answer, Command, Error, answer::Result as Outcome, command::Op, error::Kind},
+    command::{
+        Answer, Command, Error, LeaseCheckpointed, answer::Result as Outcome, command::Op,
+        error::Kind,
+    },
     etcdserverpb::{
-        CompactionResponse, Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-        PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp,
-        TxnRequest, TxnResponse,
+        CompactionResponse, Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest,
+        LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest,
+        RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
         compare::{CompareResult, CompareTarget, TargetUnion},
         range_request::{SortOrder, SortTarget},
         request_op::Request,
@@ -34,6 +37,7 @@ pub struct Model {
     /// The map at each revision; revisions 0 and 1 are empty.
     history: Vec<Map>,
     pub compact: i64,
+    pub leases: BTreeMap<i64, Lease>,
     clients: BTreeMap<Bytes, Life>,
     limits: Limits,
     evicted: bool,
@@ -50,6 +54,7 @@ struct Work<'a> {
     revision: i64,
     compact: i64,
     history: &'a [Map],
+    leases: &'a mut BTreeMap<i64, Lease>,
     events: Vec<Event>,
 }
 
@@ -169,7 +174,7 @@ impl Work<'_> {
     }
 
     fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Kind> {
-        if request.lease != 0 {
+        if request.lease != 0 && !self.leases.contains_key(&request.lease) {
             return Err(Kind::LeaseNotFound);
         }
         let previous = self.now.get(&request.key).cloned();
@@ -185,6 +190,9 @@ impl Work<'_> {
         kv.version += 1;
         if !request.ignore_value {
             kv.value = request.value.clone();
+        }
+        if !request.ignore_lease {
+            kv.lease = request.lease;
         }
         self.now.insert(request.key.clone(), kv.clone());
         self.event(EventType::Put, kv);
@@ -221,6 +229,42 @@ impl Work<'_> {
         }
     }
 
+    fn grant(&mut self, index: u64, request: &LeaseGrantRequest) -> Result<Outcome, Kind> {
+        let (id, ttl) = (request.id, request.ttl.max(2));
+        if id == 0 {
+            return Err(Kind::LeaseNotFound);
+        } else if ttl > 9_000_000_000 {
+            return Err(Kind::LeaseTtlTooLarge);
+        } else if self.leases.contains_key(&id) {
+            return Err(Kind::LeaseExists);
+        }
+        let lease = Lease {
+            ttl_seconds: ttl as u64,
+            granted_at: index,
+            remaining_seconds: 0,
+        };
+        self.leases.insert(id, lease);
+        let (header, error) = (self.header(), String::new());
+        Ok(Outcome::LeaseGrant(LeaseGrantResponse {
+            header,
+            id,
+            ttl,
+            error,
+        }))
+    }
+
+    fn revoke(&mut self, id: i64) -> Result<Outcome, Kind> {
+        self.leases.remove(&id).ok_or(Kind::LeaseNotFound)?;
+        for kv in self.before.values().filter(|kv| kv.lease == id) {
+            self.delete(&DeleteRangeRequest {
+                key: kv.key.clone(),
+                ..Default::default()
+            });
+        }
+        let header = self.header();
+        Ok(Outcome::LeaseRevoke(LeaseRevokeResponse { header }))
+    }
+
     fn branch<'r>(&self, request: &'r TxnRequest) -> (bool, &'r [RequestOp]) {
         let holds = request
             .compare
@@ -246,7 +290,7 @@ impl Work<'_> {
                 if needs_key && !self.before.contains_key(&put.key) {
                     return Err(Kind::KeyNotFound);
                 }
-                if put.lease != 0 {
+                if put.lease != 0 && !self.leases.contains_key(&put.lease) {
                     return Err(Kind::LeaseNotFound);
                 }
             }
@@ -311,6 +355,7 @@ impl Model {
         Model {
             history: vec![Map::new(), Map::new()],
             compact: -1,
+            leases: BTreeMap::new(),
             clients: BTreeMap::new(),
             limits,
             evicted: false,
@@ -319,6 +364,13 @@ impl Model {
 
     pub fn revision(&self) -> i64 {
         self.history.len() as i64 - 1
+    }
+
+    pub fn lease_keys(&self, id: i64) -> Vec<Bytes> {
+        let all = self.history.last().unwrap().values();
+        all.filter(|kv| kv.lease == id)
+            .map(|kv| kv.key.clone())
+            .collect()
     }
 
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Kind> {
@@ -378,7 +430,7 @@ impl Model {
                 },
             }
         }
-        let (answer, events) = self.execute(command.op.as_ref());
+        let (answer, events) = self.execute(index, command.op.as_ref());
         if !id.is_empty() {
             if !self.clients.contains_key(id) {
                 while self.clients.len() >= self.limits.clients_max {
@@ -411,7 +463,7 @@ impl Model {
         (answer, events)
     }
 
-    fn execute(&mut self, op: Option<&Op>) -> (Answer, Vec<Event>) {
+    fn execute(&mut self, index: u64, op: Option<&Op>) -> (Answer, Vec<Event>) {
         let revision = self.revision();
         let before = self.history.last().unwrap();
         let mut work = Work {
@@ -420,11 +472,27 @@ impl Model {
             revision,
             compact: self.compact,
             history: &self.history,
+            leases: &mut self.leases,
             events: vec![],
         };
         let outcome = match op {
             Some(Op::Register(_) | Op::SetSettings(_) | Op::Batch(_)) | None => {
                 unreachable!("the model draws operations on the contents")
+            }
+            Some(Op::LeaseGrant(request)) => work.grant(index, request),
+            Some(Op::LeaseRevoke(request)) => work.revoke(request.id),
+            Some(Op::LeaseExpire(request)) => match work.leases.get(&request.id) {
+                Some(lease) if lease.granted_at == request.granted_at => work.revoke(request.id),
+                _ => Err(Kind::LeaseNotFound),
+            },
+            Some(Op::LeaseCheckpoint(request)) => {
+                for asked in &request.leases {
+                    let lease = work.leases.get_mut(&asked.id);
+                    if let Some(lease) = lease.filter(|l| l.granted_at == asked.granted_at) {
+                        lease.remaining_seconds = asked.remaining_seconds.min(lease.ttl_seconds);
+                    }
+                }
+                Ok(Outcome::LeaseCheckpoint(LeaseCheckpointed {}))
             }
             Some(Op::Put(request)) => work.put(request).map(Outcome::Put),
             Some(Op::DeleteRange(request)) => Ok(Outcome::DeleteRange(work.delete(request))),

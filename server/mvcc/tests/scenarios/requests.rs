@@ -4,8 +4,12 @@ use std::error::Error;
 
 use bytes::Bytes;
 use goldenscript::{ArgumentConsumer, Context};
+use holdfast_proto::command::{
+    LeaseCheckpoint, LeaseExpire, command::Op, lease_checkpoint::Remaining,
+};
 use holdfast_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
+    PutRequest, RangeRequest,
     compare::{CompareResult, CompareTarget, TargetUnion},
     range_request::{SortOrder, SortTarget},
     request_op::Request,
@@ -83,6 +87,29 @@ pub fn del(args: &mut ArgumentConsumer<'_>, context: &Context) -> Result<DeleteR
         key: next(args),
         range_end: next(args),
         prev_kv,
+    })
+}
+
+/// `grant id= ttl=`, `revoke id=`, `expire id= granted_at=`, `checkpoint id= granted_at= remaining=`.
+pub fn lease(word: &str, args: &mut ArgumentConsumer<'_>) -> Result<Op> {
+    let id = number(args, "id")?;
+    let granted_at = number(args, "granted_at")?.try_into()?;
+    Ok(match word {
+        "grant" => Op::LeaseGrant(LeaseGrantRequest {
+            id,
+            ttl: number(args, "ttl")?,
+        }),
+        "revoke" => Op::LeaseRevoke(LeaseRevokeRequest { id }),
+        "expire" => Op::LeaseExpire(LeaseExpire { id, granted_at }),
+        _ => {
+            let remaining_seconds = number(args, "remaining")?.try_into()?;
+            let leases = vec![Remaining {
+                id,
+                granted_at,
+                remaining_seconds,
+            }];
+            Op::LeaseCheckpoint(LeaseCheckpoint { leases })
+        }
     })
 }
 

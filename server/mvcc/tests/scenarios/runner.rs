@@ -3,6 +3,8 @@
 //! | word | does |
 //! | --- | --- |
 //! | `put` `del` `compact` | applies a command; `client= seq=` and tag `retried` give it a retry id |
+//! | `grant` `revoke` `expire` `checkpoint` | applies a command on a lease |
+//! | `leases` | shows the leases and their keys |
 //! | `get` | reads a range |
 //! | `begin`, `if`, `then`, `else`, `commit` | builds and applies a transaction; `then_txn` / `else_txn` … `end` nests one |
 //! | `read` | ends the building like `commit`, but reads it without applying |
@@ -22,8 +24,8 @@ use std::{collections::BTreeSet, error::Error, fmt::Write as _};
 
 use goldenscript::{ArgumentConsumer, Command, Context};
 use holdfast_mvcc::{
-    Limits, ScrubCursor, StateMachine, hash, memory::MemoryState, range, read_txn, scrub,
-    snapshot_versions, unversioned, validate,
+    Limits, ScrubCursor, StateMachine, hash, lease_keys, leases, memory::MemoryState, range,
+    read_txn, scrub, snapshot_versions, unversioned, validate,
 };
 use holdfast_proto::{
     command::{self, command::Op},
@@ -157,6 +159,16 @@ impl Runner {
         })
     }
 
+    fn leases(&self) -> Result<String> {
+        let mut out = String::new();
+        for found in leases(&self.state) {
+            let (id, lease) = found?;
+            let keys = lease_keys(&self.state, self.machine.revisions(), id)?;
+            writeln!(out, "{id}: {lease:?} {keys:?}")?;
+        }
+        Ok(out)
+    }
+
     fn scrub(&mut self, max: Option<usize>) -> Result<String> {
         let compact = self.machine.revisions().compact;
         let mut out = String::new();
@@ -202,6 +214,11 @@ impl goldenscript::Runner for Runner {
                 let request = requests::compact(args)?;
                 self.apply(Some(Op::Compact(request)), args, tags)?
             }
+            word @ ("grant" | "revoke" | "expire" | "checkpoint") => {
+                let op = requests::lease(word, args)?;
+                self.apply(Some(op), args, tags)?
+            }
+            "leases" => self.leases()?,
             "noop" => self.apply(None, args, tags)?,
             "register" => {
                 let nonce = requests::number(args, "nonce")?.try_into()?;

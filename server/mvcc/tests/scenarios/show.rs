@@ -53,6 +53,14 @@ pub fn answer(answer: &Answer) -> String {
             "settings version={} clients={} bytes={}\n",
             settings.version, settings.retry_clients_max, settings.retry_bytes_max
         ),
+        Outcome::LeaseGrant(response) => format!(
+            "grant rev={} id={} ttl={}\n",
+            revision(&response.header),
+            response.id,
+            response.ttl
+        ),
+        Outcome::LeaseRevoke(response) => format!("revoke rev={}\n", revision(&response.header)),
+        Outcome::LeaseCheckpoint(_) => "checkpoint\n".to_owned(),
         Outcome::Compact(response) => format!("compact rev={}\n", revision(&response.header)),
     }
 }

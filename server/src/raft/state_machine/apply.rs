@@ -113,7 +113,8 @@ impl GroupStateMachine {
         if let Some(at) = writes.iter().position(is_revisions) {
             self.revisions = Some(writes.remove(at));
         }
-        self.shared.store.write(writes)
+        let store = &self.shared.store;
+        self.shared.leases.around(writes, |all| store.write(all))
     }
 
     /// Lets everything written so far go to the disk, as the state after the last applied entry.

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use super::Loaded;
 use crate::{
-    raft::{snapshot::SnapshotData, type_config::LogId},
+    raft::{lease_observer::LeaseObserver, snapshot::SnapshotData, type_config::LogId},
     storage::{
         cause::Cause,
         state::{StateError, StateStore, View},
@@ -85,6 +85,8 @@ pub struct SharedState {
     /// snapshot may still need are not removed.
     pins: Mutex<BTreeMap<i64, usize>>,
     snapshots_installed: AtomicU64,
+    /// Learns of granted and ended leases while this node leads.
+    pub leases: LeaseObserver,
 }
 
 impl SharedState {
@@ -95,6 +97,7 @@ impl SharedState {
             published: watch::Sender::new(published),
             pins: Mutex::default(),
             snapshots_installed: AtomicU64::new(0),
+            leases: LeaseObserver::default(),
         }
     }
 

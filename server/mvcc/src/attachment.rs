@@ -1,0 +1,157 @@
+//! The index from a lease to its keys.
+//!
+//! A put with a lease writes an attachment: lease id and key, with the revision of the put as its value.
+//! An attachment is only a hint. A key belongs to a lease if its live version says so.
+//!
+//! ```text
+//!   attachments   7·a   7·b   7·c
+//!   live version  lease 7   deleted   lease 9        → the keys of lease 7: a
+//! ```
+//!
+//! No command removes an attachment. Garbage collection removes it together with the version that
+//! wrote it last. This has three consequences:
+//!
+//! - Deletes and puts without a lease do no work for leases.
+//! - The keys of a lease can be read at a fixed revision beside `apply`, so snapshots stream them.
+//! - A revocation that is written in steps destroys nothing that it needs after a crash.
+
+use std::ops::ControlFlow;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::{
+    Corrupt, Reader, Revisions, StateError, Write,
+    key::{self, Revision},
+    live, record,
+};
+
+/// The family byte and the lease id.
+const PREFIX_BYTES: usize = 9;
+
+fn record_key(lease: i64, user_key: &[u8]) -> Bytes {
+    let mut out = BytesMut::with_capacity(PREFIX_BYTES + user_key.len());
+    out.put_u8(key::ATTACHMENTS);
+    out.put_i64(lease);
+    out.put_slice(user_key);
+    out.freeze()
+}
+
+/// The first record key after the attachments of a lease.
+fn end_of(lease: i64) -> Bytes {
+    match lease {
+        // Ids are ordered as unsigned numbers, so this one is the last.
+        -1 => Bytes::from_static(key::family(key::ATTACHMENTS).1),
+        _ => record_key(lease.wrapping_add(1), &[]),
+    }
+}
+
+fn record_value(revision: Revision) -> Bytes {
+    let mut out = BytesMut::with_capacity(16);
+    out.put_i64(revision.main);
+    out.put_u64(revision.sub);
+    out.freeze()
+}
+
+/// The attachment for a put with a lease.
+pub(crate) fn attach(lease: i64, user_key: &[u8], revision: Revision) -> Write {
+    Write::put(record_key(lease, user_key), record_value(revision))
+}
+
+/// The revision of the version that is live at `at`, if that version has the attachment's lease.
+fn confirm<R: Reader>(
+    reader: &R,
+    attachment: &[u8],
+    at: i64,
+) -> Result<Option<Revision>, StateError<R::Error>> {
+    let Some((prefix, user_key)) = attachment.split_at_checked(PREFIX_BYTES) else {
+        return Err(Corrupt::new(attachment, "not the key of an attachment").into());
+    };
+    let live = live::counters(reader, &key::prefix(user_key), at)?;
+    let attached = live.filter(|(_, counters)| counters.lease.to_be_bytes() == prefix[1..]);
+    Ok(attached.map(|(revision, _)| revision))
+}
+
+/// Calls `each` for the keys of a lease at the revision `at`, in order from the key `from`, until it breaks.
+pub(crate) fn walk<R: Reader>(
+    reader: &R,
+    lease: i64,
+    from: &[u8],
+    at: i64,
+    mut each: impl FnMut(Bytes) -> live::Walk<R::Error>,
+) -> Result<(), StateError<R::Error>> {
+    for item in reader.scan(&record_key(lease, from), &end_of(lease)) {
+        let (attachment, _) = item.map_err(StateError::Read)?;
+        if confirm(reader, &attachment, at)?.is_some()
+            && each(attachment.slice(PREFIX_BYTES..))?.is_break()
+        {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The keys of a lease at `revisions.current`, in order.
+///
+/// May run beside `apply`, as long as nothing at or after `revisions.compact` is scrubbed meanwhile.
+pub fn lease_keys<R: Reader>(
+    reader: &R,
+    revisions: Revisions,
+    lease: i64,
+) -> Result<Vec<Bytes>, StateError<R::Error>> {
+    let mut keys = Vec::new();
+    walk(reader, lease, &[], revisions.current, |key| {
+        let bytes = size_of::<Bytes>() + key.len();
+        reader.keep(bytes).map_err(StateError::Read)?;
+        keys.push(key);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(keys)
+}
+
+/// Whether the attachments of a lease, outdated ones included, take at most `bytes_max`.
+pub fn is_small_lease<R: Reader>(
+    reader: &R,
+    lease: i64,
+    bytes_max: usize,
+) -> Result<bool, StateError<R::Error>> {
+    let mut bytes = 0;
+    for item in reader.scan(&record_key(lease, &[]), &end_of(lease)) {
+        let (key, value) = item.map_err(StateError::Read)?;
+        bytes += key.len() + value.len();
+        if bytes > bytes_max {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The attachments of the keys that are live at `at`, as they were at that revision.
+pub(crate) fn snapshot<R: Reader>(
+    reader: &R,
+    at: i64,
+) -> impl Iterator<Item = Result<(Bytes, Bytes), StateError<R::Error>>> + '_ {
+    let (start, end) = key::family(key::ATTACHMENTS);
+    let confirmed = reader.scan(start, end).map(move |item| {
+        let (attachment, _) = item.map_err(StateError::Read)?;
+        let revision = confirm(reader, &attachment, at)?;
+        Ok(revision.map(|revision| (attachment, record_value(revision))))
+    });
+    confirmed.filter_map(Result::transpose)
+}
+
+/// For a version that garbage collection removes: the removal of its attachment, unless a later put uses it.
+pub(crate) fn collect<R: Reader>(
+    reader: &R,
+    version_key: &Bytes,
+    record: &Bytes,
+) -> Result<Option<Write>, StateError<R::Error>> {
+    let (length, revision) = key::split_version(version_key)?;
+    let version = record::decode(version_key, revision, record)?;
+    let lease = version.map_or(0, |version| version.counters.lease);
+    if lease == 0 {
+        return Ok(None);
+    }
+    let attachment = record_key(lease, &key::user_key(&version_key.slice(..length)));
+    let written_at = reader.get(&attachment).map_err(StateError::Read)?;
+    Ok((written_at == Some(record_value(revision))).then(|| Write::delete(attachment)))
+}

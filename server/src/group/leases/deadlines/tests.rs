@@ -1,0 +1,141 @@
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn lease(ttl_seconds: u64, remaining_seconds: u64) -> Lease {
+    Lease {
+        ttl_seconds,
+        granted_at: 9,
+        remaining_seconds,
+    }
+}
+
+/// A leader with a simulated clock.
+struct Leader {
+    table: Deadlines,
+    now: Instant,
+    checkpoints: Vec<u64>,
+}
+
+impl Leader {
+    fn with(leases: impl IntoIterator<Item = (i64, Lease)>) -> Self {
+        let now = Instant::now();
+        let mut table = Deadlines::new(now);
+        for (id, lease) in leases {
+            table.load(id, lease, now);
+        }
+        table.finish_loading();
+        let checkpoints = Vec::new();
+        Leader {
+            table,
+            now,
+            checkpoints,
+        }
+    }
+
+    /// Ticks for so long, and applies the revocations. Returns the leases that have ended.
+    fn serve(&mut self, time: Duration) -> Vec<i64> {
+        let (end, mut ended) = (self.now + time, Vec::new());
+        while self.now < end {
+            self.now += TICK;
+            let due = self.table.tick(self.now);
+            let remaining = due.checkpoints.iter().map(|c| c.remaining_seconds);
+            self.checkpoints.extend(remaining);
+            for LeaseExpire { id, .. } in due.expired {
+                self.table.apply(id, None, self.now);
+                ended.push(id);
+            }
+            assert_eq!(self.table.queue.len(), self.table.len());
+        }
+        ended
+    }
+
+    fn renew(&mut self, id: i64) -> Renewed {
+        self.table.renew(&[id], self.now)
+    }
+}
+
+#[test]
+fn a_lease_ends_one_ttl_after_its_last_keep_alive() {
+    let mut leader = Leader::with([(1, lease(3, 0)), (2, lease(3, 0))]);
+    assert_eq!(leader.table.time(1, leader.now).remaining_seconds, 2);
+    assert_eq!(leader.serve(2 * SECOND), [0; 0]);
+    assert_eq!(leader.renew(2).times[0].granted_seconds, 3);
+    assert_eq!(leader.serve(SECOND), [1]);
+    assert_eq!(leader.renew(1).times, [Time::default()]);
+    assert_eq!(leader.serve(2 * SECOND - TICK), [0; 0]);
+    assert_eq!(leader.serve(TICK), [2]);
+    assert_eq!(leader.table.next_due(leader.now), None);
+}
+
+#[test]
+fn time_without_a_confirmation_is_given_back() {
+    let mut leader = Leader::with([(1, lease(3, 0))]);
+    leader.serve(SECOND);
+    leader.now += 60 * SECOND;
+    // The gap has cost one step of the clock.
+    assert_eq!(leader.serve(8 * TICK), [0; 0]);
+    assert_eq!(leader.serve(TICK), [1]);
+}
+
+#[test]
+fn a_keep_alive_wins_until_the_revocation_is_proposed() {
+    let mut leader = Leader::with([(1, lease(2, 0)), (2, lease(2, 0))]);
+    leader.serve(2 * SECOND - TICK);
+    leader.now += 2 * TICK;
+    assert!(!leader.renew(1).is_expiring);
+    let expired = [LeaseExpire {
+        id: 2,
+        granted_at: 9,
+    }];
+    assert_eq!(leader.table.tick(leader.now).expired, expired);
+    assert!(leader.renew(2).is_expiring);
+    assert_eq!(leader.serve(TICK), [2], "a failed revocation is repeated");
+}
+
+#[test]
+fn a_long_lease_gets_checkpoints_and_a_keep_alive_must_remove_them() {
+    let mut leader = Leader::with([(1, lease(230, 0))]);
+    assert_eq!(leader.renew(1).outdated, []);
+    leader.serve(125 * SECOND);
+    assert_eq!(leader.checkpoints, [171, 111]);
+    let outdated = leader.renew(1).outdated;
+    assert_eq!(outdated.len(), 1);
+    assert_eq!(leader.renew(1).outdated, outdated, "not committed yet");
+    leader.table.checkpoints_removed(&outdated);
+    assert_eq!(leader.renew(1).outdated, []);
+    leader.serve(CHECKPOINT_INTERVAL);
+    assert_eq!(leader.checkpoints, [171, 111, 171]);
+}
+
+#[test]
+fn a_new_leader_continues_from_the_checkpoint() {
+    let mut leader = Leader::with([(1, lease(3600, 70)), (2, lease(3600, 70))]);
+    assert_eq!(leader.renew(2).outdated.len(), 1);
+    assert_eq!(leader.serve(70 * SECOND - TICK), [0; 0]);
+    assert_eq!(leader.serve(TICK), [1]);
+}
+
+#[test]
+fn a_change_during_the_load_wins_over_the_scan() {
+    let now = Instant::now();
+    let mut table = Deadlines::new(now);
+    table.apply(1, None, now);
+    table.apply(2, None, now);
+    table.apply(2, Some(lease(50, 0)), now);
+    for id in 1..=3 {
+        table.load(id, lease(10, 0), now);
+    }
+    table.finish_loading();
+    let granted = [1, 2, 3].map(|id| table.time(id, now).granted_seconds);
+    assert_eq!(granted, [0, 50, 10]);
+}
+
+#[test]
+fn leases_that_run_out_together_end_in_batches() {
+    let count = EXPIRY_BATCH_MAX + 5;
+    let mut leader = Leader::with((1..=count as i64).map(|id| (id, lease(2, 0))));
+    assert_eq!(leader.serve(2 * SECOND).len(), EXPIRY_BATCH_MAX);
+    assert_eq!(leader.table.next_due(leader.now), Some(Duration::ZERO));
+    assert_eq!(leader.serve(TICK).len(), 5);
+}
