@@ -10,6 +10,7 @@ pub mod answers;
 pub mod append;
 pub mod bank;
 pub mod convergence;
+pub mod coordination;
 pub mod counter;
 pub mod linearizability;
 pub mod loss;

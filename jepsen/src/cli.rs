@@ -156,6 +156,9 @@ struct SuiteArgs {
     /// checkout of this program, or the current one]
     #[arg(long, value_name = "DIR")]
     source: Option<PathBuf>,
+    /// For `planted`: a server that was built with the feature `planted-bugs`, so that none is built
+    #[arg(long, value_name = "FILE", conflicts_with = "source")]
+    planted_bin: Option<PathBuf>,
     /// List the scenarios without running them
     #[arg(long)]
     list: bool,
@@ -252,6 +255,7 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
     if args.suite == Suite::Planted {
         let hunt = planted::Hunt {
             source: args.source,
+            planted_bin: args.planted_bin,
             bin: args.bin,
             seeds: args.seeds,
             seed: drawn(args.seed),

@@ -23,7 +23,7 @@ pub mod progress;
 pub mod report;
 pub mod results;
 pub mod scoreboard;
-mod span;
+pub(crate) mod span;
 pub mod story;
 pub mod summary;
 

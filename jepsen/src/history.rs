@@ -10,6 +10,7 @@
 //!
 //! Faults are events too, so that a report can say what was broken when.
 
+pub mod call;
 pub mod edn;
 pub mod jsonl;
 
@@ -168,6 +169,8 @@ pub enum Op {
         /// The key.
         key: Key,
     },
+    /// An operation of the workloads `watch`, `lease` and `lock`.
+    Coordinate(call::Call),
 }
 
 /// What was answered.
@@ -187,6 +190,8 @@ pub enum Data {
     Chain(Vec<Version>),
     /// Keys deleted.
     Count(i64),
+    /// The answer to an [`Op::Coordinate`].
+    Call(call::Answer),
 }
 
 /// The answer to an operation.

@@ -11,6 +11,7 @@
 //! - Whatever happens, the cluster is shut down by the caller and the history is on disk.
 
 pub mod conclusion;
+mod coordination;
 #[cfg(test)]
 mod fake_node;
 mod footprint;
@@ -46,7 +47,7 @@ use crate::{
     evidence::{keyspaces::Keyspace, progress::Stage},
     history::{History, jsonl::Recorder},
     nemesis::{ActiveFaults, BlastRadius, Nemesis, Observer, Plan, schedule},
-    workload::Settings,
+    workload::{Settings, Workload},
 };
 
 /// Share of the time of a run, in the end, in which nothing is broken any more.
@@ -72,6 +73,8 @@ const FINAL_READERS: usize = 6;
 pub struct Options {
     /// What clients ask.
     pub settings: Settings,
+    /// Workloads whose clients run beside those of the settings.
+    pub beside: Vec<Workload>,
     /// Keyspaces that are made for the load; none if it goes to the one that clients reach who name none.
     pub keyspaces: Vec<Keyspace>,
     /// What is broken.
@@ -129,6 +132,9 @@ pub enum RunError {
     /// A client that repeats requests cannot be made.
     #[error("a client that repeats requests cannot be made: {0}")]
     Repeater(tonic::transport::Error),
+    /// The address of a node cannot be used.
+    #[error("the address of a node cannot be used: {0}")]
+    Address(tonic::transport::Error),
     /// What must be there before the load could not be written.
     #[error("the setup of the workload failed: {0}")]
     Setup(String),
@@ -227,6 +233,7 @@ pub async fn run(
         let (worker, generator) = team.worker(number)?;
         load.spawn(worker.work(generator, every, load_stopped.clone()));
     }
+    let mut coordinators = coordination::start(&team, &load_stopped)?;
     let leaders = tokio::spawn(leaders::watch_leaders(
         shared.active.observer().clone(),
         recorder.clone(),
@@ -270,6 +277,14 @@ pub async fn run(
     while let Some(ended) = load.join_next().await {
         ended?;
     }
+    if ended == Ended::TimeIsUp {
+        let finished = coordination::finish(&mut coordinators, &options.stage);
+        tokio::select! {
+            unfinished = finished => shortcomings.extend(unfinished?),
+            _ = interrupted.wait_for(|yes| *yes) => {}
+        }
+    }
+    coordinators.shutdown().await;
 
     if let Some(footprint) = footprint {
         shortcomings.extend(footprint.finish().await?);

@@ -11,6 +11,12 @@
 //! | `bank` | transfers between accounts, reads of all of them | atomicity |
 //! | `counter-retry` | puts that are repeated under a retry id until they are answered | exactly once |
 //! | `stale` | serializable reads beside writes | that stale reads are old, never wrong |
+//! | `watch` | changes of a few keys, watched through every node | that events are ordered, unique and complete |
+//! | `lease` | grants, keep-alives, revocations, reads of leased keys | that leases end neither early nor late |
+//! | `lock` | locks of the Lock service, writes with fencing tokens | mutual exclusion |
+//!
+//! The last three have clients of their own, in `run/coordination.rs`. So they can run beside any other workload. When
+//! one of them is the workload of a run, the workers ask what `register` asks.
 
 mod generate;
 pub mod repeat;
@@ -36,18 +42,30 @@ pub enum Workload {
     CounterRetry,
     /// Serializable reads.
     Stale,
+    /// Watches that are compared with the changes.
+    Watch,
+    /// Leases that are renewed, revoked or abandoned.
+    Lease,
+    /// Locks with fencing.
+    Lock,
 }
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Workload; 6] = [
+    pub const ALL: [Workload; 9] = [
         Workload::Register,
         Workload::Set,
         Workload::Append,
         Workload::Bank,
         Workload::CounterRetry,
         Workload::Stale,
+        Workload::Watch,
+        Workload::Lease,
+        Workload::Lock,
     ];
+
+    /// Those that can run beside another workload.
+    pub const COORDINATION: [Workload; 3] = [Workload::Watch, Workload::Lease, Workload::Lock];
 
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
@@ -58,6 +76,9 @@ impl Workload {
             Workload::Bank => "bank",
             Workload::CounterRetry => "counter-retry",
             Workload::Stale => "stale",
+            Workload::Watch => "watch",
+            Workload::Lease => "lease",
+            Workload::Lock => "lock",
         }
     }
 
@@ -70,6 +91,9 @@ impl Workload {
             Workload::Bank => "transfers between accounts; the total must not change",
             Workload::CounterRetry => "increments that are repeated under retry ids: exactly once",
             Workload::Stale => "serializable reads beside writes: old, but never wrong",
+            Workload::Watch => "watches that resume: every event once and in order",
+            Workload::Lease => "leases with keys: none ends early or late",
+            Workload::Lock => "locks with fencing tokens: one holder at a time",
         }
     }
 
@@ -86,7 +110,8 @@ impl Workload {
             Workload::Append => 10,
             Workload::Bank => 8,
             Workload::CounterRetry => 4,
-            Workload::Stale => 10,
+            Workload::Stale | Workload::Watch | Workload::Lease => 10,
+            Workload::Lock => 1,
         }
     }
 }
@@ -152,7 +177,11 @@ pub fn last_write(settings: &Settings, node: NodeId, attempt: u64) -> Option<Op>
     let key = LAST_KEYS + node;
     let value = LAST_VALUES + (node * 1_000_000 + attempt).cast_signed();
     Some(match settings.workload {
-        Workload::Register | Workload::Stale => Op::Write { key, value },
+        Workload::Register
+        | Workload::Stale
+        | Workload::Watch
+        | Workload::Lease
+        | Workload::Lock => Op::Write { key, value },
         Workload::Set => Op::Add {
             set: key,
             element: value,
@@ -194,13 +223,16 @@ pub fn final_reads<'a>(
                 keys.insert(*set);
             }
             Op::Txn { steps } => keys.extend(steps.iter().map(Step::key)),
-            Op::Transfer { .. } | Op::ReadAccounts | Op::OpenAccounts { .. } => {}
+            Op::Transfer { .. }
+            | Op::ReadAccounts
+            | Op::OpenAccounts { .. }
+            | Op::Coordinate(_) => {}
         }
     }
     let everywhere = |op: Op| nodes.iter().map(move |node| (*node, op.clone()));
     let keys = keys.into_iter();
     match settings.workload {
-        Workload::Register => {
+        Workload::Register | Workload::Watch | Workload::Lease | Workload::Lock => {
             let serializable = false;
             let reads = keys.map(|key| Op::Read { key, serializable });
             reads.flat_map(everywhere).collect()

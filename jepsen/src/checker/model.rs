@@ -6,6 +6,8 @@
 //! grows by one with each write; a delete ends the generation; a delete of nothing makes no
 //! revision. What a write reads with its transaction is the state right before its own revision.
 
+mod coordination;
+
 use crate::history::{Data, Key, Op, Operation, Outcome, Step, Value, Version};
 
 /// A part of the store that one range read covers. A key of one is never a key of another.
@@ -15,6 +17,8 @@ pub enum Space {
     Keys,
     /// The elements of a set.
     Set(u64),
+    /// The keys of watches, leases and locks. Only their revisions are counted here.
+    Coordination,
 }
 
 /// A key of the store.
@@ -29,7 +33,7 @@ pub struct StoreKey {
 impl std::fmt::Display for StoreKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.space {
-            Space::Keys => write!(f, "key {}", self.key),
+            Space::Keys | Space::Coordination => write!(f, "key {}", self.key),
             Space::Set(set) => write!(f, "element {} of set {set}", self.key.cast_signed()),
         }
     }
@@ -182,6 +186,7 @@ fn asked(op: &Op) -> String {
         Op::Increment { key, id } => format!("increment {id} of {key}"),
         Op::ReadCounter { key } => format!("read of counter {key}"),
         Op::ReadChain { key } => format!("read of all versions of {key}"),
+        Op::Coordinate(call) => call.to_string(),
     }
 }
 
@@ -201,7 +206,7 @@ fn answered(data: &Data, revisions: bool) -> String {
             found.iter().flatten().collect::<Vec<&Vec<i64>>>()
         ),
         Data::Count(count) => format!(" with {count} deleted"),
-        Data::None | Data::Chain(_) | Data::Steps(_) => String::new(),
+        Data::None | Data::Chain(_) | Data::Steps(_) | Data::Call(_) => String::new(),
     }
 }
 
@@ -273,6 +278,9 @@ impl<'a> Normal<'a> {
     ///
     /// In words, if the reply does not fit the operation, or has no revision.
     pub fn new(operation: Operation<'a>) -> Result<Self, String> {
+        if let Op::Coordinate(call) = operation.op {
+            return Ok(coordination::normal(operation, call));
+        }
         let mut normal = Self {
             operation,
             fate: match operation.outcome {

@@ -173,7 +173,8 @@ pub fn check(history: &History) -> Finding {
         Ok(operations) => operations,
         Err(why) => return Finding::unknown(NAME, 0, why),
     };
-    let checked = operations.len() as u64;
+    let is_replayed = |normal: &&Normal<'_>| !matches!(normal.operation.op, Op::Coordinate(_));
+    let checked = operations.iter().filter(is_replayed).count() as u64;
     if operations.iter().all(|normal| normal.header.is_none()) {
         return Finding::unknown(NAME, checked, "no operation was answered");
     }
@@ -201,6 +202,7 @@ pub fn check(history: &History) -> Finding {
         record
             .operations
             .iter()
+            .filter(is_replayed)
             .filter(|normal| normal.fate == Fate::Maybe)
             .count(),
         points.adopted.len(),

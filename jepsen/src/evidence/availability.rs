@@ -134,7 +134,7 @@ impl Availability {
     /// Measures the history of a cluster of so many nodes.
     pub fn of(history: &History, nodes: usize) -> Self {
         let spans = super::span::spans(history);
-        let load: Vec<&Span<'_>> = spans.iter().filter(|span| !span.invoke.last).collect();
+        let load: Vec<&Span<'_>> = spans.iter().filter(|span| span.is_load()).collect();
         let start = load.first().map_or(0, |span| span.invoked_at);
         let end = load
             .iter()

@@ -15,7 +15,7 @@ pub(crate) fn shortfall(history: &History, faults: &[FaultReport]) -> Option<Str
     let windows: Vec<_> = applied
         .map(|fault| (fault.begin_ns, fault.healed_ns.unwrap_or(u64::MAX)))
         .collect();
-    let load = spans(history).into_iter().filter(|span| !span.invoke.last);
+    let load = spans(history).into_iter().filter(|span| span.is_load());
     compare(
         &windows,
         load.map(|span| (span.invoked_at, span.completed_at.unwrap_or(u64::MAX))),

@@ -143,7 +143,7 @@ impl Expected {
             anomalies.extend(deposed.iter().map(|election| election.anomaly(faults)));
         }
         let spans = spans(history);
-        let load: Vec<&Span<'_>> = spans.iter().filter(|span| !span.invoke.last).collect();
+        let load: Vec<&Span<'_>> = spans.iter().filter(|span| span.is_load()).collect();
         if self.answered {
             let failed = load.iter().filter(|span| has_failed(span));
             let before = anomalies.len();

@@ -97,7 +97,7 @@ impl KeyspaceReport {
         loss: &Loss,
     ) -> Self {
         let spans = super::span::spans(history);
-        let load = spans.iter().filter(|span| !span.invoke.last);
+        let load = spans.iter().filter(|span| span.is_load());
         let ok = load.clone().filter(|span| span.kind() == Kind::Ok);
         let mut latencies: Vec<u64> = ok.filter_map(|span| span.latency()).collect();
         latencies.sort_unstable();

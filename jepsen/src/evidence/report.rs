@@ -30,6 +30,9 @@ const EVENTS_MAX: usize = 60;
 /// The page. It depends on the history and the results alone.
 pub fn render(history: &History, results: &Results) -> String {
     let spans = spans(history);
+    // Watches and locks wait on purpose. Their times would hide the latency of the load.
+    let mut plotted = spans.clone();
+    plotted.retain(|span| span.invoke.last || span.is_load());
     let faults = &results.availability.faults;
     let run = &results.run;
     let axis = plots::TimeAxis::until(history.duration(), run.began_unix_ms);
@@ -52,8 +55,8 @@ pub fn render(history: &History, results: &Results) -> String {
             (folded(&format!("Keyspaces: {}", results.keyspaces_seen.len()), true, &keyspaces::table(results)))
         }
         (folded("Latency and rate", !is_invalid, &html! {
-            (plot(&plots::latency(&axis, &spans, faults)))
-            (plot(&plots::rate(&axis, &spans, faults)))
+            (plot(&plots::latency(&axis, &plotted, faults)))
+            (plot(&plots::rate(&axis, &plotted, faults)))
         }))
         @if !faults.is_empty() {
             (folded(&format!("Faults: {}", count(faults.len() as u64)), !is_invalid, &fault_table(faults, run.began_unix_ms)))

@@ -50,6 +50,12 @@ impl Span<'_> {
         }
     }
 
+    /// Whether it counts for availability. Final reads do not. Nor do the calls of watches, leases and locks, which
+    /// wait on purpose and go on after the load.
+    pub fn is_load(&self) -> bool {
+        !self.invoke.last && !matches!(self.op(), Op::Coordinate(_))
+    }
+
     /// What was asked.
     pub fn op(&self) -> &Op {
         &self.invoke.op
@@ -110,10 +116,11 @@ pub fn name(op: &Op) -> &'static str {
         Op::Increment { .. } => "increment",
         Op::ReadCounter { .. } => "read-counter",
         Op::ReadChain { .. } => "read-chain",
+        Op::Coordinate(call) => call.name(),
     }
 }
 
-/// Whether the operation changes the store when it takes effect.
+/// Whether the operation is one of the load that changes the store when it takes effect.
 pub fn is_write(op: &Op) -> bool {
     match op {
         Op::Write { .. }
@@ -128,7 +135,8 @@ pub fn is_write(op: &Op) -> bool {
         | Op::ReadSet { .. }
         | Op::ReadAccounts
         | Op::ReadCounter { .. }
-        | Op::ReadChain { .. } => false,
+        | Op::ReadChain { .. }
+        | Op::Coordinate(_) => false,
     }
 }
 
@@ -170,6 +178,7 @@ pub fn asked(op: &Op) -> String {
         Op::Increment { key, id } => format!("increment {key} (id {id})"),
         Op::ReadCounter { key } => format!("read counter {key}"),
         Op::ReadChain { key } => format!("read chain {key}"),
+        Op::Coordinate(call) => call.to_string(),
     }
 }
 
@@ -194,6 +203,7 @@ pub fn answered(event: &ClientEvent) -> String {
             },
             Data::Chain(versions) => format!("[{}]", elided(versions, version_words)),
             Data::Count(count) => format!("{count} deleted"),
+            Data::Call(answer) => answer.to_string(),
         };
         if !data.is_empty() {
             words.push(data);
@@ -215,6 +225,7 @@ pub fn drawn(span: &Span<'_>) -> String {
     };
     let answer = match &reply.data {
         Data::None | Data::Count(_) => return asked(op),
+        Data::Call(answer) => answer.to_string(),
         Data::Version(None) => "none".to_owned(),
         Data::Version(Some(version)) => match op {
             Op::Increment { .. } | Op::ReadCounter { .. } => format!("{} times", version.version),

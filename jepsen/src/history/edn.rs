@@ -15,7 +15,7 @@
 //! | read of the accounts | `:read` | `nil` | `{0 10, 1 7}` |
 //! | increment | `:add` | `1` | the same |
 //! | read of a counter | `:read` | `nil` | times that it was incremented |
-//! | read of all versions | left out: no model of Jepsen's has it; the indices then have a gap | | |
+//! | read of all versions; watches, leases and locks | left out: no model of Jepsen's has it; the indices then have a gap | | |
 //!
 //! `:type` is `:invoke`, `:ok`, `:fail` or `:info`. What failed or is not known carries the value
 //! that was invoked: a compare-and-set that found another value is `:fail`, whatever it found.
@@ -128,6 +128,7 @@ impl Tuples {
             Op::Txn { .. } => "txn",
             Op::OpenAccounts { .. } => "open",
             Op::Transfer { .. } => "transfer",
+            Op::Coordinate(_) => return None,
         };
         let value = answered.unwrap_or(asked);
         let process = client.process;
@@ -229,7 +230,7 @@ impl Tuples {
                 };
                 tuple(self.counters, *key, value)
             }
-            Op::OpenAccounts { .. } | Op::ReadChain { .. } => return None,
+            Op::OpenAccounts { .. } | Op::ReadChain { .. } | Op::Coordinate(_) => return None,
         })
     }
 }

@@ -156,6 +156,7 @@ fn described_by(history: &History) -> Run {
                     Op::Increment { .. } | Op::ReadCounter { .. } | Op::ReadChain { .. } => {
                         "counter-retry"
                     }
+                    Op::Coordinate(_) => workload,
                 };
             }
         }

@@ -4,10 +4,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     checker::{
-        Finding, answers, append, bank, convergence, convergence::NodeState, counter,
-        linearizability, revision, set, stale,
+        Finding, answers, append, bank, convergence,
+        convergence::NodeState,
+        coordination::{lease, lock, watch},
+        counter, linearizability, revision, set, stale,
     },
-    history::{History, KeyspaceId, NodeId, Op, What},
+    history::{History, KeyspaceId, NodeId, Op, What, call::Call},
 };
 
 /// What a history is made of, and so which checkers have something to say.
@@ -20,6 +22,9 @@ struct Contents {
     counters: bool,
     serializable: bool,
     unreadable: bool,
+    watches: bool,
+    leases: bool,
+    locks: bool,
 }
 
 impl Contents {
@@ -43,6 +48,10 @@ impl Contents {
                 Op::Increment { .. } | Op::ReadCounter { .. } | Op::ReadChain { .. } => {
                     contents.counters = true;
                 }
+                Op::Coordinate(Call::Watch { .. }) => contents.watches = true,
+                Op::Coordinate(Call::Grant { lock: None, .. }) => contents.leases = true,
+                Op::Coordinate(Call::Grant { .. }) => contents.locks = true,
+                Op::Coordinate(_) => {}
             }
         }
         contents
@@ -107,6 +116,15 @@ fn judge_one(
     }
     if contents.counters {
         findings.push(counter::check(history));
+    }
+    if contents.watches {
+        findings.push(watch::check(history));
+    }
+    if contents.leases {
+        findings.push(lease::check(history));
+    }
+    if contents.locks {
+        findings.push(lock::check(history));
     }
     if contents.serializable {
         let replicas = afterwards.and_then(|afterwards| afterwards.replicas.get(&keyspace));

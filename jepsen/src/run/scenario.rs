@@ -42,6 +42,9 @@ pub struct Scenario {
     /// What the clients do; see `holdfast-jepsen list`
     #[arg(long, value_name = "NAME", default_value = "register")]
     pub workload: Workload,
+    /// Workloads that run beside it, separated by commas: watch, lease, lock
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = parse_beside)]
+    pub beside: Vec<Workload>,
     /// Faults to inject, separated by commas, or `none`; see `holdfast-jepsen list`
     #[arg(long, value_name = "NAMES", default_value = "none", value_parser = nemesis_list)]
     pub nemesis: String,
@@ -58,7 +61,7 @@ pub struct Scenario {
     /// verdict is `unknown`
     #[arg(long, value_name = "N", default_value_t = 500.0, value_parser = parse_rate)]
     pub rate: f64,
-    /// Number of keys, sets, lists, accounts or counters in use at a time [default: depends on the
+    /// Number of keys, sets, lists, accounts, counters or locks in use at a time [default: depends on the
     /// workload]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100))]
     pub keys: Option<u64>,
@@ -177,6 +180,9 @@ impl Scenario {
         let mut args = vec!["run".to_owned()];
         let mut flag = |name: &str, value: String| args.push(format!("--{name}={value}"));
         flag("workload", self.workload.to_string());
+        for workload in &self.beside {
+            flag("beside", workload.to_string());
+        }
         flag("nemesis", self.nemesis.clone());
         flag("time", spell_time(self.time));
         flag("seed", seed.to_string());
@@ -270,6 +276,12 @@ pub fn spell_time(time: Duration) -> String {
     spelled.replace(' ', "")
 }
 
+fn parse_beside(name: &str) -> Result<Workload, String> {
+    let workload = name.parse().ok();
+    let workload = workload.filter(|workload| Workload::COORDINATION.contains(workload));
+    workload.ok_or_else(|| format!("`{name}` must be watch, lease or lock"))
+}
+
 fn parse_rate(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(rate) if (0.0..=1e6).contains(&rate) => Ok(rate),
@@ -313,6 +325,7 @@ mod tests {
     fn the_printed_command_is_the_same_run() {
         let scenario = Scenario {
             workload: Workload::Bank,
+            beside: vec![Workload::Watch, Workload::Lock],
             nemesis: "kill,partition-leader".into(),
             time: Duration::from_millis(1_500),
             server_arg: vec!["--log-entries-max=500".into()],

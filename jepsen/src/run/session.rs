@@ -116,6 +116,7 @@ async fn observe(
             value_bytes: scenario.value_bytes,
             timeout: scenario.timeout,
         },
+        beside: scenario.beside.clone(),
         nemeses: scenario.nemeses(),
         time: scenario.time,
         rate: scenario.rate,

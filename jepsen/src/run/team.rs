@@ -83,7 +83,7 @@ impl Team<'_> {
     }
 
     /// The keyspaces that are asked: those of the run, or the one that clients reach who name none.
-    fn asked(&self) -> Vec<Option<&Keyspace>> {
+    pub(super) fn asked(&self) -> Vec<Option<&Keyspace>> {
         match self.options.keyspaces.as_slice() {
             [] => vec![None],
             keyspaces => keyspaces.iter().map(Some).collect(),

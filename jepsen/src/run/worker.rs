@@ -18,11 +18,14 @@ use crate::{
     cluster::Node,
     evidence::keyspaces::Keyspace,
     history::{ClientEvent, KeyspaceId, Kind, NodeId, Op, What, jsonl::Recorder},
-    workload::{Generator, Settings, store::Store},
+    workload::{
+        Generator, Settings,
+        store::{Completion, Store},
+    },
 };
 
 /// Pause after a request that reached nobody, so that a dead node is not asked in a busy loop.
-const UNAVAILABLE_PAUSE: Duration = Duration::from_millis(200);
+pub(super) const UNAVAILABLE_PAUSE: Duration = Duration::from_millis(200);
 
 /// Domain below which the host of a request names a keyspace, where a node is not told another.
 pub(super) const DOMAIN: &str = "localhost";
@@ -66,7 +69,14 @@ impl Worker {
     }
 
     async fn asked(&mut self, op: &Op, last: bool) -> (ClientEvent, bool) {
-        let event = |kind| ClientEvent {
+        self.invoke(op, last);
+        let done = self.store.execute(op).await;
+        let unavailable = done.unavailable;
+        (self.complete(op, last, done), unavailable)
+    }
+
+    fn event(&self, kind: Kind, op: &Op, last: bool) -> ClientEvent {
+        ClientEvent {
             process: self.process,
             node: self.node,
             keyspace: self.keyspace,
@@ -75,19 +85,27 @@ impl Worker {
             reply: None,
             error: None,
             last,
-        };
-        self.recorder.record(What::Client(event(Kind::Invoke)));
-        let done = self.store.execute(op).await;
+        }
+    }
+
+    /// Records that an operation begins.
+    pub(super) fn invoke(&self, op: &Op, last: bool) {
+        let invocation = self.event(Kind::Invoke, op, last);
+        self.recorder.record(What::Client(invocation));
+    }
+
+    /// Records how an operation ended. Returns that event.
+    pub(super) fn complete(&mut self, op: &Op, last: bool, done: Completion) -> ClientEvent {
         let completion = ClientEvent {
             reply: done.reply,
             error: done.error,
-            ..event(done.kind)
+            ..self.event(done.kind, op, last)
         };
         self.recorder.record(What::Client(completion.clone()));
         if done.kind == Kind::Info {
             self.process = self.processes.fresh();
         }
-        (completion, done.unavailable)
+        completion
     }
 
     /// Works until `stop` says so. `every` is the time between the beginnings of two operations;

@@ -1,7 +1,8 @@
 //! The scenarios of the suites.
 //!
 //! - `smoke`: one of each kind of trouble, a few seconds each; about three minutes.
-//! - `quick`: every workload, every family of faults; at most ten minutes.
+//! - `quick`: every workload, every family of faults; about twelve minutes. `watch`, `lease` and `lock` run beside
+//!   every scenario.
 //! - `full`: every workload under every family and their combinations; about an hour.
 
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::{
 pub enum Suite {
     /// A few scenarios, for checking a change; about three minutes
     Smoke,
-    /// Every workload and every family of faults; about ten minutes
+    /// Every workload and every family of faults; about twelve minutes
     Quick,
     /// Every workload with every family of faults, and combinations; about an hour
     Full,
@@ -85,6 +86,7 @@ const UNHURT_WITHIN_MS: u64 = 1_000;
 /// Keyspaces, one at home in each zone, and clients that ask each of them through each of six nodes.
 const KEYSPACES: (u64, u64) = (3, 18);
 
+#[derive(Clone, Copy)]
 struct Line {
     workload: Workload,
     nemesis: &'static str,
@@ -108,6 +110,8 @@ struct Line {
     expected: Expected,
     /// Clients, and operations per second, where they are not the usual ones.
     crowd: Option<(u64, f64)>,
+    /// The clients of watches, leases and locks all run.
+    coordinated: bool,
 }
 
 const fn line(workload: Workload, nemesis: &'static str) -> Line {
@@ -127,6 +131,7 @@ const fn line(workload: Workload, nemesis: &'static str) -> Line {
         disk_mib: None,
         expected: NOTHING,
         crowd: None,
+        coordinated: false,
     }
 }
 
@@ -225,18 +230,26 @@ impl Line {
         self.steady()
     }
 
+    const fn coordinated(mut self) -> Self {
+        self.coordinated = true;
+        self
+    }
+
     fn entry(&self, target: Target, time: Duration, pace: Duration) -> Entry {
         let mut name = format!("{}-{}", self.workload, self.nemesis.replace(',', "+"));
         if !self.variant.is_empty() {
             name = format!("{name}-{}", self.variant);
         }
         let usual = Scenario::default();
+        let mut beside = Workload::COORDINATION.to_vec();
+        beside.retain(|workload| self.coordinated && *workload != self.workload);
         let (concurrency, rate) = self.crowd.unwrap_or((usual.concurrency, usual.rate));
         let scenario = Scenario {
             concurrency,
             rate,
             expected: self.expected,
             workload: self.workload,
+            beside,
             nemesis: self.nemesis.to_owned(),
             time: self
                 .held
@@ -276,7 +289,7 @@ impl Line {
     }
 }
 
-use Workload::{Append, Bank, CounterRetry, Register, Set, Stale};
+use Workload::{Append, Bank, CounterRetry, Register, Set, Stale, Watch};
 
 const SMOKE: &[Line] = &[
     line(Register, "kill-leader,partition"),
@@ -284,6 +297,7 @@ const SMOKE: &[Line] = &[
     line(Append, "partition-leader,compact"),
     line(Set, "power,slow-fsync-all").holdfast_only(),
     line(Register, "isolate-one,compact").short_log(),
+    line(Watch, "kill-leader").held(7, 1).coordinated(),
 ];
 
 const QUICK: &[Line] = &[
@@ -355,6 +369,11 @@ const FULL_MORE: &[Line] = &[
         .held(100, 6)
         .resting(18)
         .unhurt(),
+    line(Watch, "kill,partition,pause").coordinated(),
+    line(Watch, "move-home,change-voters")
+        .nodes(6, "6-nodes")
+        .keyspaces()
+        .coordinated(),
     line(Register, "zone-flap").held(60, 15).steady(),
     line(Register, "move-home,change-voters")
         .nodes(6, "6-nodes")
@@ -402,7 +421,10 @@ pub fn scenarios(suite: Suite, target: Target) -> Vec<Entry> {
     };
     match suite {
         Suite::Smoke => entries(SMOKE, secs(25), secs(2)),
-        Suite::Quick => entries(QUICK, secs(24), secs(2)),
+        Suite::Quick => {
+            let lines: Vec<Line> = QUICK.iter().map(|line| line.coordinated()).collect();
+            entries(&lines, secs(24), secs(2))
+        }
         Suite::Full => {
             let mut all = Vec::new();
             for nemesis in FULL_NEMESES {
@@ -423,54 +445,4 @@ pub fn scenarios(suite: Suite, target: Target) -> Vec<Entry> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::HashSet;
-
-    use super::*;
-    use crate::nemesis::{LAGS, LEADERLESS, Nemesis};
-
-    #[test]
-    fn names_are_unique_and_nemeses_exist() {
-        for suite in [Suite::Smoke, Suite::Quick, Suite::Full] {
-            for target in [Target::Holdfast, Target::Etcd] {
-                let entries = scenarios(suite, target);
-                assert!(!entries.is_empty());
-                let names: HashSet<_> = entries.iter().map(|entry| &entry.name).collect();
-                assert_eq!(names.len(), entries.len(), "{suite:?}");
-                for entry in &entries {
-                    Nemesis::parse_list(&entry.scenario.nemesis).unwrap();
-                }
-            }
-        }
-    }
-
-    /// A voter stands when its lease and a timeout are over since it heard the leader; both are of the
-    /// configuration, and the lease is as long as the longest timeout.
-    #[test]
-    fn who_lags_stands_first_with_short_timers_and_no_lease_protects_the_leader() {
-        let of = |name: &str| {
-            let found = SHORT_TIMERS.iter().find_map(|arg| arg.strip_prefix(name));
-            Duration::from_millis(found.unwrap().parse().unwrap())
-        };
-        let heartbeat = of("--heartbeat-interval-ms=");
-        let (min, max) = (
-            of("--election-timeout-min-ms="),
-            of("--election-timeout-max-ms="),
-        );
-        assert!(LEADERLESS > max);
-        assert!(LEADERLESS + heartbeat < max + min);
-        assert!(LAGS + LEADERLESS > max + max);
-    }
-
-    #[test]
-    fn every_workload_is_in_quick() {
-        let entries = scenarios(Suite::Quick, Target::Holdfast);
-        for workload in Workload::ALL {
-            assert!(
-                entries
-                    .iter()
-                    .any(|entry| entry.scenario.workload == workload)
-            );
-        }
-    }
-}
+mod tests;

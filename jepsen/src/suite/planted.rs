@@ -42,6 +42,8 @@ const CONFESSION: &str = "planted bugs";
 pub struct Hunt {
     /// Directory of Holdfast's source; searched for if not given.
     pub source: Option<PathBuf>,
+    /// The server with the bugs; built from the source if not given.
+    pub planted_bin: Option<PathBuf>,
     /// The server without bugs; searched for if not given.
     pub bin: Option<PathBuf>,
     /// Seeds for each bug.
@@ -77,9 +79,7 @@ pub async fn hunt(hunt: Hunt, interrupted: watch::Receiver<bool>) -> anyhow::Res
         }
         return Ok(Verdict::Valid);
     }
-    let source = checkout::find(hunt.source.as_deref())?;
-    let clean = Target::Holdfast.find(hunt.bin.as_deref())?;
-    let planted = build(&source).await?;
+    let (planted, clean) = programs(&hunt).await?;
     let mut report = Report::new(Surroundings::here(), hunt.seed);
     std::fs::create_dir_all(&hunt.out)?;
     let mut scenarios: BTreeMap<&str, Scenario> = BTreeMap::new();
@@ -174,6 +174,27 @@ async fn caught(results: &Results, dir: &Path) -> anyhow::Result<Catch> {
     }))
 }
 
+/// The server with the bugs, and the one without.
+async fn programs(hunt: &Hunt) -> anyhow::Result<(PathBuf, PathBuf)> {
+    let find_clean = || Target::Holdfast.find(hunt.bin.as_deref());
+    let (planted, clean) = match &hunt.planted_bin {
+        Some(bin) => (Target::Holdfast.find(Some(bin))?, find_clean()?),
+        None => {
+            let source = checkout::find(hunt.source.as_deref())?;
+            let clean = find_clean()?;
+            (build(&source).await?, clean)
+        }
+    };
+    let version = Target::Holdfast.version(&planted).await?;
+    if !version.contains(CONFESSION) {
+        bail!(
+            "{} says `{version}` and has no planted bugs",
+            planted.display()
+        );
+    }
+    Ok((planted, clean))
+}
+
 /// Builds the server with the bugs in it. Returns its program.
 async fn build(source: &Path) -> anyhow::Result<PathBuf> {
     let target = source.join("target").join("planted");
@@ -196,10 +217,5 @@ async fn build(source: &Path) -> anyhow::Result<PathBuf> {
     if !status.success() {
         bail!("the server with planted bugs could not be built: {status}");
     }
-    let bin = target.join(bugs::PROFILE_DIR).join("holdfast");
-    let version = Target::Holdfast.version(&bin).await?;
-    if !version.contains(CONFESSION) {
-        bail!("{} says `{version}` and has no planted bugs", bin.display());
-    }
-    Ok(bin)
+    Ok(target.join(bugs::PROFILE_DIR).join("holdfast"))
 }

@@ -55,7 +55,9 @@ impl Generator {
     /// The next operation.
     pub fn draw(&mut self) -> Op {
         let op = match self.settings.workload {
-            Workload::Register => self.register(),
+            Workload::Register | Workload::Watch | Workload::Lease | Workload::Lock => {
+                self.register()
+            }
             Workload::Set => self.set(),
             Workload::Append => self.append(),
             Workload::Bank => self.bank(),

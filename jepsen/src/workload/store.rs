@@ -10,6 +10,7 @@
 //! store gives one.
 
 mod answer;
+pub mod service;
 
 use std::sync::Arc;
 
@@ -32,8 +33,19 @@ const ANOTHER_VALUE: &str = "it holds another value";
 const NO_ACCOUNT: &str = "an account does not exist";
 const TOO_LITTLE: &str = "it holds too little";
 const CONFLICT: &str = "conflict";
+/// The store does not know the lease.
+pub const NO_LEASE: &str = "the lease does not exist";
+/// The key of a lock's holder is gone.
+pub const LOCK_LOST: &str = "the lock is no longer held";
 /// What an operation that a correct store has refused says went wrong: nothing did.
-pub const REFUSALS: [&str; 4] = [ANOTHER_VALUE, NO_ACCOUNT, TOO_LITTLE, CONFLICT];
+pub const REFUSALS: [&str; 6] = [
+    ANOTHER_VALUE,
+    NO_ACCOUNT,
+    TOO_LITTLE,
+    CONFLICT,
+    NO_LEASE,
+    LOCK_LOST,
+];
 
 /// Begins what is said to have gone wrong where an answer could not be read.
 pub const UNREADABLE: &str = "unreadable answer";
@@ -119,6 +131,12 @@ pub enum Unreadable {
     /// A value that this run did not write.
     #[error("value {0:?}")]
     Value(String),
+    /// The keys of a lease did not come or go together.
+    #[error("key {0:?} exists without the other key of its lease")]
+    PartOfLease(String),
+    /// A watch sent events before it was confirmed.
+    #[error("it has events of a watch that was not confirmed yet")]
+    EventBeforeCreated,
 }
 
 /// The keys of a run in a store, as one client sees them.
@@ -154,6 +172,7 @@ impl Store {
             Op::Transfer { from, to, amount } => self.transfer(*from, *to, *amount).await,
             Op::Increment { key, id } => self.increment(self.counter(*key), *id).await,
             Op::ReadChain { key } => self.chain(self.counter(*key)).await,
+            Op::Coordinate(_) => Ok(Completion::refused("only a `Service` makes calls", None)),
         };
         done.unwrap_or_else(Completion::unreadable)
     }

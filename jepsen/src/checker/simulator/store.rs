@@ -198,6 +198,7 @@ impl Store {
                 let versions = self.keys.get(&key).into_iter().flatten().rev();
                 Data::Chain(versions.map_while(|(_, version)| version.clone()).collect())
             }
+            Op::Coordinate(_) => return (Kind::Fail, None),
         };
         let reply = Reply {
             revision: self.revision,

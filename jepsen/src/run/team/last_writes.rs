@@ -112,6 +112,7 @@ mod tests {
                 value_bytes: 0,
                 timeout: PATIENCE,
             },
+            beside: Vec::new(),
             keyspaces: Vec::new(),
             nemeses: Vec::new(),
             time: Duration::ZERO,

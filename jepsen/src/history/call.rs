@@ -1,0 +1,210 @@
+//! The operations of the workloads `watch`, `lease` and `lock`, and their answers.
+//!
+//! The numbers of changes, watches and leases are unique within a keyspace of a run.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Key, Value, Version};
+
+/// What a client of watches, leases or locks asked.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(tag = "call", rename_all = "kebab-case")]
+pub enum Call {
+    /// Changes watched keys in one transaction. Replies with [`Data::Versions`](super::Data): the keys before it.
+    Change {
+        /// The value that is put. It identifies the change.
+        value: i64,
+        /// Keys that are put first. There is at least one.
+        puts: Vec<Key>,
+        /// Other keys, which are deleted next.
+        deletes: Vec<Key>,
+    },
+    /// Opens a watch of all watched keys, with previous values.
+    Watch {
+        /// The watch.
+        watch: u64,
+        /// The first revision. 0 asks for everything after the revision of the reply.
+        from: i64,
+    },
+    /// Receives one message of a watch. Replies with [`Answer::Events`] or [`Answer::Compacted`].
+    Next {
+        /// The watch.
+        watch: u64,
+    },
+    /// A linearizable read after the faults, through the node of a watch. The watch must reach its revision.
+    Finish {
+        /// The watch.
+        watch: u64,
+    },
+    /// Grants a lease. Replies with [`Answer::Ttl`].
+    Grant {
+        /// The lease.
+        lease: u64,
+        /// The lock that the lease is for, if any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        lock: Option<Key>,
+    },
+    /// Puts the keys of a lease.
+    Attach {
+        /// The lease.
+        lease: u64,
+    },
+    /// Renews a lease. Replies with [`Answer::Ttl`].
+    KeepAlive {
+        /// The lease.
+        lease: u64,
+    },
+    /// Revokes a lease.
+    Revoke {
+        /// The lease.
+        lease: u64,
+    },
+    /// Reads all leased keys in a transaction that also writes. So it shows that the leader could have ended leases.
+    /// Replies with [`Answer::Leased`].
+    Probe,
+    /// Waits for a lock of the Lock service.
+    Lock {
+        /// The lock.
+        lock: Key,
+        /// Identifies the holder. Each lease asks once.
+        lease: u64,
+    },
+    /// Reads the fencing token of a held lock: the create revision of its key. Replies with [`Answer::Token`].
+    Token {
+        /// The holder.
+        lease: u64,
+    },
+    /// Writes the key that a lock protects, if the holder's key still has this token.
+    Guarded {
+        /// The lock.
+        lock: Key,
+        /// The holder.
+        lease: u64,
+        /// The holder's fencing token.
+        token: i64,
+    },
+    /// Releases a lock.
+    Unlock {
+        /// The holder.
+        lease: u64,
+    },
+}
+
+/// What a [`Call`] was answered.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Answer {
+    /// The events of one message. Without events, it is a progress notification for the revision of the reply.
+    Events(Vec<WatchEvent>),
+    /// The watch has ended, because history before this revision is gone.
+    Compacted(i64),
+    /// A time to live, in seconds.
+    Ttl(u64),
+    /// The leases whose keys exist.
+    Leased {
+        /// The Raft term of the reply.
+        term: u64,
+        /// In ascending order.
+        leases: Vec<u64>,
+    },
+    /// A fencing token.
+    Token(i64),
+}
+
+/// One event of a watch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchEvent {
+    /// The key.
+    pub key: Key,
+    /// The revision of the change.
+    pub revision: i64,
+    /// The key after a put. `None` for a delete.
+    pub current: Option<Version>,
+    /// The key before the change.
+    pub previous: Option<Version>,
+}
+
+impl Call {
+    /// Its name in reports.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Call::Change { .. } => "watch-change",
+            Call::Watch { .. } => "watch-open",
+            Call::Next { .. } => "watch-next",
+            Call::Finish { .. } => "watch-finish",
+            Call::Grant { .. } => "lease-grant",
+            Call::Attach { .. } => "lease-attach",
+            Call::KeepAlive { .. } => "lease-keep-alive",
+            Call::Revoke { .. } => "lease-revoke",
+            Call::Probe => "lease-probe",
+            Call::Lock { .. } => "lock",
+            Call::Token { .. } => "lock-token",
+            Call::Guarded { .. } => "lock-write",
+            Call::Unlock { .. } => "unlock",
+        }
+    }
+}
+
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Call::Change {
+                value,
+                puts,
+                deletes,
+            } => write!(f, "put {puts:?} = {value}, delete {deletes:?}"),
+            Call::Watch { watch, from: 0 } => write!(f, "open watch {watch} from now"),
+            Call::Watch { watch, from } => write!(f, "open watch {watch} from revision {from}"),
+            Call::Next { watch } => write!(f, "message of watch {watch}"),
+            Call::Finish { watch } => write!(f, "last read for watch {watch}"),
+            Call::Grant { lease, .. } => write!(f, "grant lease {lease}"),
+            Call::Attach { lease } => write!(f, "put the keys of lease {lease}"),
+            Call::KeepAlive { lease } => write!(f, "keep lease {lease} alive"),
+            Call::Revoke { lease } => write!(f, "revoke lease {lease}"),
+            Call::Probe => f.write_str("read the leased keys"),
+            Call::Lock { lock, lease } => write!(f, "lock {lock} with lease {lease}"),
+            Call::Token { lease } => write!(f, "read the token of lease {lease}"),
+            Call::Guarded { lock, token, .. } => {
+                write!(f, "write under lock {lock} with token {token}")
+            }
+            Call::Unlock { lease } => write!(f, "unlock with lease {lease}"),
+        }
+    }
+}
+
+impl fmt::Display for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Answer::Events(events) => match (events.first(), events.last()) {
+                (Some(first), Some(last)) if first.revision != last.revision => {
+                    write!(f, "revisions {} to {}", first.revision, last.revision)
+                }
+                (Some(first), _) => write!(f, "revision {}", first.revision),
+                (None, _) => f.write_str("progress"),
+            },
+            Answer::Compacted(revision) => write!(f, "compacted at {revision}"),
+            Answer::Ttl(seconds) => write!(f, "{seconds} s to live"),
+            Answer::Leased { term, leases } => write!(f, "leases {leases:?} in term {term}"),
+            Answer::Token(token) => write!(f, "token {token}"),
+        }
+    }
+}
+
+impl fmt::Display for WatchEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let words = |version: &Option<Version>| match version {
+            Some(Version {
+                value: Value::Number(value),
+                create,
+                modified,
+                version,
+            }) => format!("{value} (create {create}, mod {modified}, version {version})"),
+            Some(other) => format!("{other:?}"),
+            None => "nothing".to_owned(),
+        };
+        let (previous, current) = (words(&self.previous), words(&self.current));
+        write!(f, "key {} from {previous} to {current}", self.key)
+    }
+}

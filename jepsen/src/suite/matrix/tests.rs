@@ -1,0 +1,62 @@
+use std::collections::HashSet;
+
+use super::*;
+use crate::nemesis::{LAGS, LEADERLESS, Nemesis};
+
+#[test]
+fn names_are_unique_and_nemeses_exist() {
+    for suite in [Suite::Smoke, Suite::Quick, Suite::Full] {
+        for target in [Target::Holdfast, Target::Etcd] {
+            let entries = scenarios(suite, target);
+            assert!(!entries.is_empty());
+            let names: HashSet<_> = entries.iter().map(|entry| &entry.name).collect();
+            assert_eq!(names.len(), entries.len(), "{suite:?}");
+            for entry in &entries {
+                Nemesis::parse_list(&entry.scenario.nemesis).unwrap();
+            }
+        }
+    }
+}
+
+/// A voter stands when its lease and a timeout are over since it heard the leader; both are of the
+/// configuration, and the lease is as long as the longest timeout.
+#[test]
+fn who_lags_stands_first_with_short_timers_and_no_lease_protects_the_leader() {
+    let of = |name: &str| {
+        let found = SHORT_TIMERS.iter().find_map(|arg| arg.strip_prefix(name));
+        Duration::from_millis(found.unwrap().parse().unwrap())
+    };
+    let heartbeat = of("--heartbeat-interval-ms=");
+    let (min, max) = (
+        of("--election-timeout-min-ms="),
+        of("--election-timeout-max-ms="),
+    );
+    assert!(LEADERLESS > max);
+    assert!(LEADERLESS + heartbeat < max + min);
+    assert!(LAGS + LEADERLESS > max + max);
+}
+
+#[test]
+fn every_workload_is_in_quick() {
+    let entries = scenarios(Suite::Quick, Target::Holdfast);
+    for workload in Workload::ALL {
+        assert!(
+            entries
+                .iter()
+                .any(|entry| entry.scenario.workload == workload
+                    || entry.scenario.beside.contains(&workload))
+        );
+    }
+}
+
+#[test]
+fn watches_leases_and_locks_meet_every_nemesis_of_quick() {
+    for entry in scenarios(Suite::Quick, Target::Holdfast) {
+        assert_eq!(
+            entry.scenario.beside,
+            Workload::COORDINATION,
+            "{}",
+            entry.name
+        );
+    }
+}
