@@ -72,6 +72,7 @@ use crate::{
         Status,
     },
     storage::{log::GroupLog, state::View},
+    watch::{Hub, HubSlot},
 };
 
 /// Why a group did not do what was asked.
@@ -178,6 +179,7 @@ pub struct Group {
     uses_reserve: bool,
     /// Revision up to which superseded versions have been removed from this node's storage.
     scrubbed: watch::Sender<i64>,
+    watch_hub: HubSlot,
 }
 
 impl Group {
@@ -242,6 +244,7 @@ impl Group {
                 proof_age_max: limits.proof_age_max,
                 uses_reserve: limits.uses_reserve,
                 scrubbed: watch::channel(-1).0,
+                watch_hub: HubSlot::default(),
             }
         });
         housekeeping::spawn(&group, retention);
@@ -295,6 +298,11 @@ impl Group {
     /// As [`Self::read`], for a read that takes its time: what it may see stays until it is done.
     pub fn read_pinned(&self) -> (Published, View, Pin) {
         self.raft.shared().read_pinned()
+    }
+
+    /// The recent events of the keyspace, for watchers.
+    pub fn watch_hub(&self) -> Arc<Hub> {
+        self.watch_hub.get(self.raft.shared())
     }
 
     /// Follows who leads.

@@ -26,6 +26,7 @@ mod planted;
 mod raft;
 mod service;
 mod storage;
+mod watch;
 
 pub use self::{
     descriptors::raise as raise_open_files,

@@ -34,7 +34,7 @@ use crate::{
     limits,
     raft::{GroupId, NewestVersions, NodeId, has_promised_nothing},
     service::{
-        Passing, ServiceContext, Serving,
+        Passing, ServiceContext, Serving, WatchBudget,
         peer::{
             Gate, GrpcTransport, PeerServer, Standing, client, leading,
             reachability::{Heard, watch},
@@ -203,6 +203,7 @@ impl Node {
             reads: Arc::default(),
             metrics: Default::default(),
             passing: Passing::new(transport.clone()),
+            watches: WatchBudget::default(),
         });
         let standing = Standing {
             gate: gate.clone(),

@@ -11,9 +11,11 @@ mod authority;
 mod client_port;
 mod cluster;
 mod connections;
+mod contenders;
 mod context;
 mod deadline;
 mod direct;
+mod election;
 mod health;
 mod http2;
 mod http_api;
@@ -22,6 +24,7 @@ mod kv;
 mod leaders;
 mod lease;
 mod listener;
+mod lock;
 mod maintenance;
 mod metrics;
 mod passing;
@@ -35,9 +38,11 @@ mod socket;
 mod staleness;
 mod status;
 mod version;
+mod watch;
 
 pub use self::{
     context::ServiceContext,
     passing::Passing,
     server::{ServeError, Serving, serve_clients, serve_peers},
+    watch::WatchBudget,
 };

@@ -45,6 +45,7 @@ mod error;
 mod execution;
 mod gaps;
 mod hash;
+mod history;
 mod key;
 mod lease;
 mod live;
@@ -69,6 +70,7 @@ pub use error::{Corrupt, ReadError, StateError};
 pub use execution::{TXN_LEVELS_MAX, is_read_only, read_txn};
 pub use gaps::Gaps;
 pub use hash::hash;
+pub use history::{Change, History};
 pub use key::{Revision, version_prefix, versions_span};
 pub use lease::{
     LEASE_TTL_SECONDS_MAX, LEASE_TTL_SECONDS_MIN, Lease, lease, lease_written, leases, leases_span,

@@ -25,6 +25,7 @@ use super::{
     passing::{Elsewhere, Passing},
     reads::LargeReads,
     status,
+    watch::WatchBudget,
 };
 use crate::{
     config::Config,
@@ -94,6 +95,8 @@ pub struct ServiceContext {
     pub metrics: Metrics,
     /// Has other nodes answer for keyspaces that have no replica here.
     pub passing: Passing,
+    /// Bounds watches, whichever port they come through.
+    pub watches: WatchBudget,
 }
 
 /// Who sends a write, for the retry table.

@@ -65,6 +65,8 @@ pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 /// Whether a request for a keyspace that is elsewhere is passed on. Other services tell of the node that is asked.
 pub(super) fn is_passed(path: &str) -> bool {
     path.starts_with("/etcdserverpb.KV/")
+        || path.starts_with("/v3lockpb.Lock/")
+        || path.starts_with("/v3electionpb.Election/")
         || matches!(path, REGISTER | HASH | HASH_KV)
         || (path.starts_with("/etcdserverpb.Lease/") && path != KEEP_ALIVE)
 }
@@ -112,7 +114,7 @@ impl Elsewhere {
 
 /// What passes requests on, and how much of that is under way.
 pub struct Passing {
-    peers: Arc<GrpcTransport>,
+    pub(super) peers: Arc<GrpcTransport>,
     requests: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
 }
@@ -329,6 +331,11 @@ impl ServiceContext {
             leader.map(|(node, _)| node),
             &self.reporter.report(),
         )
+    }
+
+    /// The other nodes with a replica, nearest first. Nodes that are suspected of having failed are left out.
+    pub(super) fn nearest_replicas(&self, keyspace: &str) -> Vec<NodeId> {
+        self.candidates(keyspace, Kind::Near)
     }
 
     /// The present revision of a keyspace that has no replica here.

@@ -9,6 +9,7 @@ use holdfast_proto::{
         kv_server::{self, KvServer},
         lease_server::{self, LeaseServer},
         maintenance_server::{self, MaintenanceServer},
+        watch_server::{self, WatchServer},
     },
     gathering::Gathering,
     peer::peer_server::PeerServer as PeerGrpc,
@@ -18,6 +19,8 @@ use holdfast_proto::{
         placement_server::{self, PlacementServer},
         sessions_server::{self, SessionsServer},
     },
+    v3electionpb::election_server::{self, ElectionServer},
+    v3lockpb::lock_server::{self, LockServer},
 };
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
 use tokio_stream::StreamExt;
@@ -38,11 +41,13 @@ use super::{
     connections,
     context::ServiceContext,
     direct::Direct,
+    election::ElectionService,
     health,
     keyspaces::KeyspacesService,
     kv::KvService,
     lease::LeaseService,
     listener::{self, Settles},
+    lock::LockService,
     maintenance::MaintenanceService,
     peer::{self, PeerServer},
     placement::PlacementService,
@@ -50,6 +55,7 @@ use super::{
     reads,
     sessions::SessionsService,
     socket::ClientSocket,
+    watch::{WatchService, with_own_body},
 };
 use crate::{detector::Doorway, limits};
 
@@ -136,8 +142,11 @@ fn run(
 
 /// What the port of clients serves.
 const CLIENT_SERVICES: Served = &[
+    watch_server::SERVICE_NAME,
     kv_server::SERVICE_NAME,
     lease_server::SERVICE_NAME,
+    lock_server::SERVICE_NAME,
+    election_server::SERVICE_NAME,
     cluster_server::SERVICE_NAME,
     maintenance_server::SERVICE_NAME,
     admin_server::SERVICE_NAME,
@@ -164,6 +173,21 @@ macro_rules! compressed {
 /// status.
 fn message_max(context: &ServiceContext) -> usize {
     context.request_bytes_max() + limits::REQUEST_OVERHEAD_BYTES_MAX as usize
+}
+
+fn watch_server(context: &Arc<ServiceContext>) -> WatchServer<WatchService> {
+    let server = WatchServer::new(WatchService::new(context.clone()));
+    compressed!(server.max_decoding_message_size(message_max(context)))
+}
+
+fn lock_server(context: &Arc<ServiceContext>) -> LockServer<LockService> {
+    let server = LockServer::new(LockService(context.clone()));
+    compressed!(server.max_decoding_message_size(message_max(context)))
+}
+
+fn election_server(context: &Arc<ServiceContext>) -> ElectionServer<ElectionService> {
+    let server = ElectionServer::new(ElectionService(context.clone()));
+    compressed!(server.max_decoding_message_size(message_max(context)))
 }
 
 /// Serves clients on the address that the configuration names, over so many connections.
@@ -220,6 +244,9 @@ pub async fn serve_clients(
     .add_service(compressed!(AdminServer::new(AdminService::new(
         context.clone()
     ))))
+    .add_service(with_own_body(watch_server(&context)))
+    .add_service(lock_server(&context))
+    .add_service(election_server(&context))
     .add_service(compressed!(health_service))
     .add_service(compressed!(reflection.build_v1()?))
     .prepare();
@@ -261,6 +288,8 @@ pub async fn serve_peers(
     )
     .map(|connection| connection.map(Gathering::new));
     let server = Arc::new(server);
+    let watches = with_own_body(watch_server(&context));
+    let (locks, elections) = (lock_server(&context), election_server(&context));
     let passed_max = message_max(&context);
     let kv = KvService::new(context.clone(), context.reads.clone());
     let kv = compressed!(KvServer::new(kv).max_decoding_message_size(passed_max));
@@ -270,6 +299,9 @@ pub async fn serve_peers(
     let sessions = compressed!(SessionsServer::new(SessionsService::new(context)));
     let message_max = limits::PEER_MESSAGE_BYTES_MAX as usize;
     let router = peer_builder()
+        .add_service(peer::passed(&server, watches))
+        .add_service(peer::passed(&server, locks))
+        .add_service(peer::passed(&server, elections))
         .add_service(peer::passed(&server, kv))
         .add_service(peer::passed(&server, leases))
         .add_service(peer::passed(&server, sessions))

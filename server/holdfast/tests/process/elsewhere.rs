@@ -29,7 +29,7 @@ use crate::harness::{Cluster, Node, PATIENCE, channel, run, until};
 const ORDERS: &str = "orders";
 
 /// Five nodes and a keyspace: nodes with a replica of it, and nodes without.
-async fn start(rng: &mut StdRng) -> (Cluster, Vec<u64>, Vec<u64>) {
+pub async fn start(rng: &mut StdRng) -> (Cluster, Vec<u64>, Vec<u64>) {
     let cluster = Cluster::start_of(rng, 5, |_| {}).await;
     let client = cluster.client(1).await;
     let three = KeyspaceSettings {
@@ -55,7 +55,7 @@ fn only_through(node: &Node) -> Client {
         .unwrap()
 }
 
-fn orders<T>(message: T) -> Request<T> {
+pub fn orders<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     let name = ORDERS.parse().unwrap();
     request.metadata_mut().insert("holdfast-keyspace", name);

@@ -23,7 +23,7 @@ const MOVED_WITHIN: Duration = Duration::from_secs(120);
 const ASKED_FOR: Duration = Duration::from_secs(8);
 
 /// Nodes 1 and 2 are in zone a, 3 and 4 in zone b, 5 is in zone c.
-async fn start(rng: &mut StdRng, dead_after: Duration) -> Cluster {
+pub async fn start(rng: &mut StdRng, dead_after: Duration) -> Cluster {
     let zone = |id: u64| ["zone-a", "zone-a", "zone-b", "zone-b", "zone-c"][id as usize - 1];
     Cluster::start_of(rng, 5, |config| {
         config.node.zone = zone(config.node.id).to_owned();

@@ -93,10 +93,7 @@ fn large_metadata_and_unknown_services_get_a_status_and_the_connection_goes_on()
             within(PATIENCE, kv.range(get())).await.unwrap();
         }
         for (path, says) in [
-            (
-                "/etcdserverpb.Watch/Watch",
-                "service etcdserverpb.Watch is not served",
-            ),
+            ("/example.Other/Call", "service example.Other is not served"),
             (
                 "/etcdserverpb.KV/Guess",
                 "unknown method Guess of service etcdserverpb.KV",

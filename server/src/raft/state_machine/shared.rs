@@ -181,7 +181,8 @@ impl SharedState {
         self.snapshots_installed.load(Ordering::Relaxed)
     }
 
-    pub(super) fn pin(self: &Arc<Self>, revision: i64) -> Pin {
+    /// Keeps `revision` readable. The caller must hold a pin that is not higher, or pin the compact revision.
+    pub fn pin(self: &Arc<Self>, revision: i64) -> Pin {
         *self.pins.lock().entry(revision).or_default() += 1;
         Pin {
             shared: self.clone(),

@@ -60,7 +60,7 @@ type Client = PeerClient<InterceptedService<Channel, Signature>>;
 
 /// Signs every call with who sends it and whom it is for.
 #[derive(Clone)]
-pub(super) struct Signature {
+pub(in crate::service) struct Signature {
     fields: [(&'static str, MetadataValue<Ascii>); 4],
 }
 
@@ -93,7 +93,7 @@ pub struct GrpcTransport {
     gate: Arc<Gate>,
 }
 
-/// Four connections: what is large never stands before what is urgent.
+/// Several connections: what is large never stands before what is urgent.
 pub(super) struct PeerConnection {
     pub(super) client: Client,
     appends: Client,
@@ -102,6 +102,7 @@ pub(super) struct PeerConnection {
     heartbeats: Link<Heartbeats>,
     forwards: Link<Forwards>,
     pub(super) calls: Calls,
+    pub(super) watches: Calls,
 }
 
 impl GrpcTransport {
@@ -238,6 +239,7 @@ impl PeerConnection {
             unreached: Arc::default(),
             snapshots: connect(),
             calls: Calls::new(connect_lazy(&endpoint), Signature::new(sender, peer.id)),
+            watches: super::passing::for_watches(endpoint, Signature::new(sender, peer.id)),
         })
     }
 }

@@ -18,26 +18,46 @@ use std::{
 };
 
 use futures_util::{TryFutureExt, future::MapOk};
+use holdfast_proto::{etcdserverpb::watch_client::WatchClient, gathering::connect_lazy};
 use http::{Request, Response};
 use tonic::{
     Status,
     body::Body,
     server::NamedService,
     service::interceptor::{InterceptedService, Interceptor},
-    transport::Channel,
+    transport::{Channel, Endpoint},
 };
 use tower::Service;
 
 use super::{PeerServer, client::Signature};
 use crate::{
+    limits,
     raft::{NodeId, TransportError},
     service::{peer::GrpcTransport, reads},
 };
 
 /// Calls of clients to one peer, each signed.
-pub(super) type Calls = InterceptedService<Channel, Signature>;
+pub(in crate::service) type Calls = InterceptedService<Channel, Signature>;
+
+/// A connection for relayed watch streams. Their clients may stop reading, so each stream gets a small window.
+pub(super) fn for_watches(endpoint: Endpoint, signature: Signature) -> Calls {
+    let endpoint = endpoint
+        .initial_stream_window_size(limits::watch::WATCH_RELAY_WINDOW_BYTES)
+        .initial_connection_window_size(limits::watch::WATCH_RELAY_CONNECTION_WINDOW_BYTES);
+    Calls::new(connect_lazy(&endpoint), signature)
+}
 
 impl GrpcTransport {
+    /// The Watch service of a peer.
+    pub(in crate::service) fn watch_client(
+        &self,
+        to: NodeId,
+    ) -> Result<WatchClient<Calls>, TransportError> {
+        let client = WatchClient::new(self.member(to)?.watches.clone());
+        // The peer bounds its responses. One of them has all events of a revision.
+        Ok(client.max_decoding_message_size(usize::MAX))
+    }
+
     /// Has a peer answer a call of a client. The answer is there once its head is; the body follows.
     pub(in crate::service) async fn pass(
         &self,

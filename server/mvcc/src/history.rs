@@ -1,0 +1,77 @@
+//! Reads past changes in the order in which they were made, for watchers.
+//!
+//! The revision index names the key of each change. So a reader can skip the changes that nobody
+//! watches without reading their values.
+
+use bytes::{Bytes, BytesMut};
+use holdfast_proto::mvccpb::Event;
+
+use crate::{
+    Corrupt, Reader, StateError, Write,
+    key::{self, Revision},
+    live, record,
+};
+
+/// One put or deletion of one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// When it was made.
+    pub revision: Revision,
+    /// The key of the user.
+    pub key: Bytes,
+}
+
+/// Consecutive revisions, as a range of the revision index.
+#[derive(Clone, Debug)]
+pub struct History {
+    start: Bytes,
+    end: Bytes,
+}
+
+impl History {
+    /// The revisions `from..=to`. `to` must be published.
+    pub fn new(from: i64, to: i64) -> Self {
+        let first_of = |main| key::index_in(&mut BytesMut::new(), Revision { main, sub: 0 });
+        History {
+            start: first_of(from),
+            end: first_of(from.max(to + 1)),
+        }
+    }
+
+    /// Their changes, in order. Those before the compact revision may be missing.
+    pub fn changes<'a, R: Reader>(
+        &'a self,
+        reader: &'a R,
+    ) -> impl Iterator<Item = Result<Change, StateError<R::Error>>> + 'a {
+        reader.scan(&self.start, &self.end).map(|entry| {
+            let (key, value) = entry.map_err(StateError::Read)?;
+            Ok(Change {
+                revision: key::split_index(&key)?,
+                key: value.slice_ref(record::indexed_key(&key, &value)?),
+            })
+        })
+    }
+}
+
+impl Change {
+    /// The event for this change. With `prev_kv`, it has the key as it was one revision earlier. That
+    /// revision must still be readable.
+    pub fn event<R: Reader>(
+        &self,
+        reader: &R,
+        prev_kv: bool,
+    ) -> Result<Event, StateError<R::Error>> {
+        let key = key::version(key::prefix(&self.key), self.revision);
+        let value = reader.get(&key).map_err(StateError::Read)?;
+        let version = Write { key, value };
+        let mut event = record::event(&version)
+            .ok_or_else(|| Corrupt::new(&version.key, "an indexed version is missing"))?;
+        let is_creation = event.kv.as_ref().is_some_and(|kv| kv.version == 1);
+        if prev_kv && !is_creation {
+            let prefix = key::prefix_of(&version.key);
+            let previous = live::get(reader, prefix, self.revision.main - 1)?;
+            event.prev_kv = previous.map(|previous| previous.into_key_value(self.key.clone()));
+        }
+        Ok(event)
+    }
+}

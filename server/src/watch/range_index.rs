@@ -1,0 +1,163 @@
+//! Finds the ranges that contain a key, in a time that does not depend on how many others there are.
+
+use std::{collections::HashMap, ops::Range};
+
+use bytes::Bytes;
+use interavl::IntervalTree;
+
+/// Keys as etcd names them: an empty `end` means `key` alone, and a zero byte means all keys from `key` on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyRange {
+    /// The first key.
+    pub key: Bytes,
+    /// The key after the last.
+    pub end: Bytes,
+}
+
+impl KeyRange {
+    /// Whether no key can be in it.
+    pub fn is_empty(&self) -> bool {
+        self.interval().is_some_and(|interval| interval.is_empty())
+    }
+
+    /// `None` for a single key.
+    fn interval(&self) -> Option<Range<Point>> {
+        let end = match &self.end[..] {
+            [] => return None,
+            [0] => Point::End,
+            _ => Point::before(&self.end),
+        };
+        Some(Point::before(&self.key)..end)
+    }
+}
+
+/// A place between keys.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Point {
+    Beside { key: Bytes, after: bool },
+    End,
+}
+
+impl Point {
+    fn before(key: &Bytes) -> Self {
+        let key = key.clone();
+        Point::Beside { key, after: false }
+    }
+
+    fn after(key: &Bytes) -> Self {
+        let key = key.clone();
+        Point::Beside { key, after: true }
+    }
+}
+
+/// The values of one range, sorted, each with the number of times that it was inserted. Never empty.
+type Values<V> = Vec<(V, u32)>;
+
+/// A multiset of ranges with a value each.
+pub(super) struct RangeIndex<V> {
+    keys: HashMap<Bytes, Values<V>>,
+    intervals: IntervalTree<Point, Values<V>>,
+}
+
+impl<V> Default for RangeIndex<V> {
+    fn default() -> Self {
+        RangeIndex {
+            keys: HashMap::new(),
+            intervals: IntervalTree::default(),
+        }
+    }
+}
+
+impl<V: Copy + Ord> RangeIndex<V> {
+    /// `range` must not be empty.
+    pub fn insert(&mut self, range: &KeyRange, value: V) {
+        if let Some(values) = self.values(range) {
+            match values.binary_search_by_key(&value, |(value, _)| *value) {
+                Ok(at) => values[at].1 += 1,
+                Err(at) => values.insert(at, (value, 1)),
+            }
+            return;
+        }
+        match range.interval() {
+            Some(interval) => self.intervals.insert(interval, vec![(value, 1)]),
+            None => self.keys.insert(range.key.clone(), vec![(value, 1)]),
+        };
+    }
+
+    /// Undoes one [`Self::insert`].
+    pub fn remove(&mut self, range: &KeyRange, value: V) {
+        let values = self.values(range).expect("the range was inserted");
+        let at = values.binary_search_by_key(&value, |(value, _)| *value);
+        let at = at.expect("the value was inserted");
+        values[at].1 -= 1;
+        if values[at].1 == 0 {
+            values.remove(at);
+        }
+        if values.is_empty() {
+            match range.interval() {
+                Some(interval) => self.intervals.remove(&interval),
+                None => self.keys.remove(&range.key),
+            };
+        }
+    }
+
+    /// Calls `each` with the values of all ranges that contain `key`.
+    pub fn for_each_match(&self, key: &Bytes, mut each: impl FnMut(V)) {
+        let around = Point::before(key)..Point::after(key);
+        let intervals = self.intervals.iter_overlaps(&around);
+        for values in intervals.map(|(_, all)| all).chain(self.keys.get(key)) {
+            values.iter().for_each(|(value, _)| each(*value));
+        }
+    }
+
+    fn values(&mut self, range: &KeyRange) -> Option<&mut Values<V>> {
+        match range.interval() {
+            Some(interval) => self.intervals.get_mut(&interval),
+            None => self.keys.get_mut(&range.key),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn key(bytes: Range<usize>) -> impl Strategy<Value = Bytes> {
+        prop::collection::vec(0u8..3, bytes).prop_map(Bytes::from)
+    }
+
+    proptest! {
+        #[test]
+        fn finds_what_a_list_of_the_ranges_finds(
+            ranges in prop::collection::vec((key(1..3), key(0..3), any::<bool>()), 0..40),
+            probe in key(1..4),
+        ) {
+            let ranges = ranges.into_iter().map(|(key, end, stays)| (KeyRange { key, end }, stays));
+            let ranges: Vec<_> = ranges.filter(|(range, _)| !range.is_empty()).collect();
+            let mut index = RangeIndex::default();
+            for (id, (range, _)) in ranges.iter().enumerate() {
+                index.insert(range, id);
+                index.insert(range, id);
+            }
+            let mut expected = Vec::new();
+            for (id, (range, stays)) in ranges.iter().enumerate() {
+                index.remove(range, id);
+                let contains = match &range.end[..] {
+                    [] => probe == range.key,
+                    end => probe >= range.key && (end == [0] || probe < range.end),
+                };
+                if !stays {
+                    index.remove(range, id);
+                } else if contains {
+                    expected.push(id);
+                }
+            }
+            let mut found = Vec::new();
+            index.for_each_match(&probe, |id| found.push(id));
+            found.sort_unstable();
+            prop_assert_eq!(found, expected);
+        }
+    }
+}
