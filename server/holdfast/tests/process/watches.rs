@@ -109,6 +109,8 @@ fn live_and_past_watches_get_the_same_events() {
         assert!(!stream.create(prefix("a", 4)).await.canceled);
         let ended = stream.next().await;
         assert!(ended.canceled && ended.compact_revision == 5, "{ended:?}");
+        stream.cancel(0);
+        assert!(stream.next().await.canceled);
         let [with_previous, ..] = watches(5);
         stream.create(with_previous).await;
         let events = stream.events_until(last).await;

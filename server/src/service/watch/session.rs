@@ -1,10 +1,10 @@
 //! One watch stream: answers the client's requests, and turns updates into responses.
 //!
-//! - Nothing is sent for a watch before its `created` response or after its `canceled` response.
+//! - A watch gets no event before its `created` response or after its `canceled` response.
 //! - The revision in the header of an event response is never ahead of the events that the watch has got.
 //! - The session works only when the connection has room, so a slow client makes no queue grow.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -45,6 +45,8 @@ pub(super) struct Session {
     watches: HashMap<i64, Registration>,
     units: usize,
     next_id: i64,
+    /// Watches that a compaction has ended. As in etcd, the client may still cancel them and gets an answer.
+    compacted: BTreeSet<i64>,
     /// Progress requests without an answer. A new source is asked again.
     progress_requests: usize,
     /// Whether any watch has asked for progress notifications.
@@ -69,6 +71,7 @@ impl Session {
             watches: HashMap::new(),
             units: 0,
             next_id: 0,
+            compacted: BTreeSet::new(),
             progress_requests: 0,
             notifies: false,
             requests_ended: false,
@@ -271,7 +274,7 @@ impl Session {
     fn forget(&mut self, id: i64) -> bool {
         let forgotten = self.watches.remove(&id);
         self.units -= forgotten.as_ref().map_or(0, |w| w.units.num_permits());
-        forgotten.is_some()
+        forgotten.is_some() | self.compacted.remove(&id)
     }
 
     fn request_progress(&mut self, source: &mut Source) {
@@ -320,6 +323,10 @@ impl Session {
                     reason,
                 } => {
                     self.forget(id);
+                    if self.compacted.len() >= bounds::WATCH_COMPACTED_IDS_MAX {
+                        self.compacted.pop_first();
+                    }
+                    self.compacted.insert(id);
                     let ended = WatchResponse {
                         canceled: true,
                         compact_revision,
