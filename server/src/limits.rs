@@ -52,10 +52,14 @@ pub const TXN_OPS_CEILING: usize = 16 * 1024;
 /// HTTP/2 streams (concurrent requests) of one client connection. At the bound the client's own
 /// HTTP/2 stack waits for a stream to end.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 4096;
+/// Bytes that a client may send on one stream before the server reads them. At the bound: wait.
+pub const CLIENT_STREAM_WINDOW_BYTES: u32 = MIB as u32;
 /// Bytes that a client may send on one connection before the server reads them. At the bound: wait.
 /// h2 also charges each small unread frame up to 256 bytes, and closes the connection when these charges exceed half
-/// of this window. This size lets every stream send its request in four small frames.
-pub const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 2 * 4 * 256 * STREAMS_PER_CONNECTION_MAX;
+/// of this window. This size lets one stream fill its window with frames of 7 bytes: Go clients send each keep-alive
+/// in its own frame, and all of them at once after they reconnect. It also lets every stream send its request in many
+/// small frames.
+pub const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 2 * 256 * (CLIENT_STREAM_WINDOW_BYTES / 7);
 /// Requests of one connection that were given up before the server looked at them. At the bound the
 /// connection is closed. All that a connection may carry may run out of time together; h2's own 20
 /// would then break the connection, and with it the requests that still have time.

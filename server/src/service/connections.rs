@@ -53,6 +53,7 @@ pub(super) async fn serve<I, S, F, B>(
         .keep_alive_interval(Some(limits::CLIENT_KEEPALIVE_INTERVAL))
         .keep_alive_timeout(limits::CLIENT_KEEPALIVE_TIMEOUT)
         .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
+        .initial_stream_window_size(limits::CLIENT_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES)
         .max_header_list_size(limits::METADATA_WIRE_BYTES_MAX)
         .max_pending_accept_reset_streams(Some(limits::STREAMS_GIVEN_UP_MAX))

@@ -11,12 +11,13 @@ use holdfast_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, RangeRequest, RequestOp,
     TxnRequest, kv_client::KvClient, lease_client::LeaseClient, request_op,
 };
+use holdfast_proto::framing::framed;
 use rand::rngs::StdRng;
 use tokio::sync::mpsc;
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Code, Request, Status, Streaming, transport::Channel};
 
-use crate::harness::{Cluster, Node, PATIENCE, channel, default_group, run, until};
+use crate::harness::{Cluster, Ending, Node, PATIENCE, Wire, channel, default_group, run, until};
 
 const DEFAULT: &str = "default";
 const ORDERS: &str = "orders";
@@ -283,6 +284,27 @@ fn keep_alives_make_no_log_entry_and_time_without_a_quorum_is_given_back() {
 
         assert!(cluster.node_mut(leader).term().await.success());
         assert_eq!(patient.end().await.message(), "etcdserver: server stopped");
+    });
+}
+
+/// Go clients send like this after they reconnect.
+#[test]
+fn a_burst_of_keep_alives_in_frames_of_their_own_is_answered() {
+    run(async |rng| {
+        const BURST: usize = 50_000;
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let through = Through::new(cluster.node(1), DEFAULT);
+        let header = through.grant(1, 600).await.unwrap().header;
+        let requests = vec![framed(&LeaseKeepAliveRequest { id: 1 }).unwrap(); BURST];
+        let wire = Wire::connect(cluster.node(1)).await;
+        let path = "/etcdserverpb.Lease/LeaseKeepAlive";
+        let answered = wire.ask_in_frames(path, &requests, Ending::WithData).await;
+        let answer = framed(&LeaseKeepAliveResponse {
+            header,
+            id: 1,
+            ttl: 600,
+        });
+        assert!(answered.unwrap().0 == answer.unwrap().repeat(BURST));
     });
 }
 
