@@ -43,6 +43,8 @@ impl Client {
     /// The lock is not reentrant: a second call waits, also with the same lease. The wait has no timeout. It fails when
     /// the lease is lost. Dropping the future leaves the queue.
     ///
+    /// After an error with [`Effect::Unknown`], the caller's key may still appear in the queue. Revoke the lease then.
+    ///
     /// The lock uses all keys that start with `name` and a slash. Store nothing else there, and no other lock.
     pub async fn lock(&self, name: impl Into<Bytes>, lease: &LeaseKeeper) -> Result<Lock> {
         let lock = Lock::enqueue(self, &name.into(), Bytes::new(), lease).await?;
@@ -148,9 +150,15 @@ impl Lock {
         };
         let put = Put::new(key.clone(), value).lease(lease.id());
         let write = client.txn().and_then([put]).and_then([Get::new(key)]);
-        let written = last_range(write.await?).kvs;
-        lock.revision = written.first().ok_or_else(lock_lost)?.create_revision;
-        Ok(lock)
+        // If the caller gives up, the task still waits for the write. Otherwise the delete could overtake it.
+        let task = tokio::spawn(async move {
+            let written = last_range(write.await?).kvs;
+            lock.revision = written.first().ok_or_else(lock_lost)?.create_revision;
+            Ok(lock)
+        });
+        task.await.map_err(|ended| {
+            Error::new(ErrorKind::Interrupted(ended.to_string()), Effect::Unknown)
+        })?
     }
 
     pub(crate) async fn wait_for_turn(&self) -> Result<()> {

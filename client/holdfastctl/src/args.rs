@@ -14,11 +14,18 @@ use holdfast_client::{Delete, Get, Put, SortOrder, SortTarget};
 pub use self::{
     bench::{BenchArgs, BenchCommand, BenchOf, Workload},
     global::{Global, WriteOut},
-    values::{bytes, duration, number},
+    values::{bytes, duration, id, lease_id, number},
 };
 use crate::{
     commands::{
-        debug::DebugCommand, keyspace::KeyspaceCommand, placement::PlacementCommand,
+        debug::DebugCommand,
+        keyspace::KeyspaceCommand,
+        lease::LeaseCommand,
+        lock::{ElectArgs, LockArgs},
+        maintenance::{AlarmCommand, EndpointArgs, Targets},
+        mirror::MirrorArgs,
+        placement::PlacementCommand,
+        watch::WatchArgs,
         what_if::WhatIfArgs,
     },
     encoding::Encoding,
@@ -72,6 +79,27 @@ pub enum Command {
     /// Discard the history before a revision
     #[command(after_help = examples::COMPACT, visible_alias = "compaction")]
     Compact(CompactArgs),
+    /// Print the changes of a key or a range of keys
+    ///
+    /// The watch continues on another node when its node fails. A command gets each event in ETCD_WATCH_REVISION,
+    /// ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE. As with etcdctl, the last three are in double
+    /// quotes. A command that fails ends the watch.
+    #[command(after_help = examples::WATCH)]
+    Watch(WatchArgs),
+    /// Create, renew and revoke leases
+    #[command(subcommand, after_help = examples::LEASE)]
+    Lease(LeaseCommand),
+    /// Wait for a lock and hold it
+    ///
+    /// A command gets the key of the lock in ETCD_LOCK_KEY and its fencing revision in ETCD_LOCK_REV. If the lock is
+    /// lost, the command gets SIGTERM, and SIGKILL after a twentieth of the time to live.
+    #[command(after_help = examples::LOCK)]
+    Lock(LockArgs),
+    /// Campaign in an election, or follow its leaders
+    ///
+    /// A command runs as with `lock`.
+    #[command(after_help = examples::ELECT)]
+    Elect(ElectArgs),
     /// Show nodes, leaders, round-trip times and keyspaces at risk
     #[command(after_help = examples::STATUS)]
     Status(StatusArgs),
@@ -84,6 +112,22 @@ pub enum Command {
     /// Make another node the leader of the keyspace
     #[command(after_help = examples::MOVE_LEADER)]
     MoveLeader(MoveLeaderArgs),
+    /// Check single nodes as etcdctl does
+    #[command(after_help = examples::ENDPOINT)]
+    Endpoint(EndpointArgs),
+    /// List or clear alarms
+    #[command(subcommand, after_help = examples::ALARM)]
+    Alarm(AlarmCommand),
+    /// Free unused disk space; only etcd needs this
+    #[command(after_help = examples::DEFRAG)]
+    Defrag(Targets),
+    /// Copy keys to another cluster or keyspace, and follow their changes
+    ///
+    /// Either side can be etcd or Holdfast. Keys that exist on both sides are overwritten. Each revision is applied
+    /// atomically if it fits into one transaction. If a compaction overtakes the mirror, it fails; with --prune it
+    /// compares all keys again.
+    #[command(after_help = examples::MIRROR, alias = "make-mirror")]
+    Mirror(MirrorArgs),
     /// Create, list, alter and drop keyspaces
     #[command(after_help = examples::KEYSPACE)]
     #[command(subcommand)]
@@ -151,8 +195,8 @@ pub struct PutArgs {
     /// The value; if it is missing or `-`, all of standard input is the value
     #[arg(allow_negative_numbers = true)]
     pub value: Option<OsString>,
-    /// Attach the key to this lease (decimal, or hexadecimal with 0x)
-    #[arg(long, value_parser = number, default_value = "0", value_name = "ID")]
+    /// Attach the key to this lease (as `lease grant` prints it, or decimal)
+    #[arg(long, value_parser = id, default_value = "0", value_name = "ID")]
     pub lease: u64,
     /// Also print the previous value
     #[arg(long)]
@@ -396,56 +440,10 @@ pub struct StatusArgs {
 
 #[derive(Debug, ClapArgs)]
 pub struct MoveLeaderArgs {
-    /// Id of the new leader (decimal, or hexadecimal with 0x); 0 lets the cluster choose
-    #[arg(value_parser = number, default_value = "0")]
+    /// Id of the new leader (decimal or hexadecimal); 0 lets the cluster choose
+    #[arg(value_parser = id, default_value = "0")]
     pub node: u64,
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_command_line_is_well_formed() {
-        Args::command().debug_assert();
-    }
-
-    #[test]
-    fn options_may_stand_before_and_after_the_command() {
-        let args = [
-            "holdfastctl",
-            "-o",
-            "json",
-            "get",
-            "k",
-            "--prefix",
-            "--endpoints",
-            "a:1,b:2",
-        ];
-        let args = Args::try_parse_from(args).expect("valid");
-        assert_eq!(args.global.endpoints, ["a:1", "b:2"]);
-        assert_eq!(args.global.output, Some(Format::Json));
-    }
-
-    #[test]
-    fn values_come_from_the_argument_or_from_standard_input() {
-        let value_of = |line: &[&str], stdin: &'static str| {
-            let args =
-                Args::try_parse_from([&["holdfastctl", "put"], line].concat()).expect("valid");
-            let Command::Put(put) = args.command else {
-                panic!("put")
-            };
-            let request = put.request(args.global.encoding(), || Ok(stdin.into()));
-            request.map(|put| put.into_request().value)
-        };
-        assert_eq!(value_of(&["k", "v"], "in").expect("put"), "v");
-        assert_eq!(value_of(&["k", "-5"], "in").expect("put"), "-5");
-        assert_eq!(value_of(&["k", "-"], "in\n").expect("put"), "in\n");
-        assert_eq!(value_of(&["k"], "").expect("put"), "");
-        assert_eq!(
-            value_of(&["6b", "--hex"], "ff00\n").expect("put"),
-            &b"\xff\0"[..]
-        );
-        assert!(value_of(&["6b", "zz", "--hex"], "").is_err());
-    }
-}
+mod tests;

@@ -13,7 +13,6 @@
 mod cpu;
 mod keys;
 mod report;
-mod signals;
 mod wire;
 pub mod zones;
 mod zones_report;
@@ -42,10 +41,10 @@ use crate::{
     args::{BenchArgs, Consistency, Global, Workload},
     exit::{Code, Failure, warn},
     output::Screen,
+    signals::Signals,
 };
 use keys::Keys;
 use report::Run;
-use signals::Signals;
 use wire::Wire;
 
 /// Longest latency that is told apart from longer ones.

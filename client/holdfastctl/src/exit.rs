@@ -1,9 +1,11 @@
 //! Exit codes: what a script may rely on.
 
 use std::{
+    ffi::OsStr,
     fmt,
     io::{self, Write},
-    process::ExitCode,
+    os::unix::process::ExitStatusExt,
+    process::{ExitCode, ExitStatus},
 };
 
 use holdfast_client::{Effect, Error, ErrorKind};
@@ -18,7 +20,8 @@ Exit codes:
   4      no node could serve the request in time; nothing was changed
   5      get: the key does not exist
   6      --check found a problem
-  128+N  bench: stopped by signal N";
+  128+N  bench, lock, elect: stopped by signal N
+If the command of watch, lock or elect fails, its exit code is passed on.";
 
 /// Prints a line to standard error. Unlike `eprintln!`, it does not panic when the terminal has closed.
 pub fn warn(message: impl fmt::Display) {
@@ -56,6 +59,8 @@ pub enum Failure {
     Io(io::Error),
     /// The answer could not be written. What was asked for may be done.
     Output(io::Error),
+    /// A command that the user gave has failed.
+    Child(ExitStatus),
 }
 
 impl Failure {
@@ -63,10 +68,34 @@ impl Failure {
         Failure::Usage(message.into())
     }
 
+    pub fn cannot_run(program: &OsStr, error: &io::Error) -> Self {
+        Failure::Io(io::Error::other(format!(
+            "cannot run {}: {error}",
+            program.display()
+        )))
+    }
+
+    pub fn check_child(status: ExitStatus) -> Result<(), Self> {
+        if status.success() {
+            Ok(())
+        } else {
+            Err(Failure::Child(status))
+        }
+    }
+
+    /// The exit code of the process. That of a child is passed on as a shell does it.
+    pub fn exit_code(&self) -> ExitCode {
+        let Failure::Child(status) = self else {
+            return self.code().into();
+        };
+        let code = status.code().or(status.signal().map(|signal| 128 + signal));
+        ExitCode::from(code.unwrap_or(1) as u8)
+    }
+
     pub fn code(&self) -> Code {
         match self {
             Failure::Usage(_) => Code::Usage,
-            Failure::Io(_) => Code::Failed,
+            Failure::Io(_) | Failure::Child(_) => Code::Failed,
             Failure::Output(_) => Code::EffectUnknown,
             Failure::Request(error) => of_request(error),
         }
@@ -97,6 +126,7 @@ impl fmt::Display for Failure {
             Failure::Request(error) => error.fmt(f),
             Failure::Usage(message) => f.write_str(message),
             Failure::Io(error) => error.fmt(f),
+            Failure::Child(status) => write!(f, "the command failed ({status})"),
             Failure::Output(error) => write!(f, "the answer could not be written: {error}"),
         }
     }

@@ -21,11 +21,12 @@ mod encoding;
 mod etcdctl;
 mod exit;
 mod output;
+mod signals;
 mod txn_json;
 mod txn_text;
 
 use args::{Args, BenchOf, Command, Global, MemberCommand, WriteOut};
-use commands::debug::DebugCommand;
+use commands::{debug::DebugCommand, maintenance};
 use exit::{Code, Failure};
 use output::Screen;
 
@@ -40,7 +41,7 @@ fn main() -> ExitCode {
         Err(failure) if failure.is_broken_pipe() => Code::Ok,
         Err(failure) => {
             exit::warn(&failure);
-            failure.code()
+            return failure.exit_code();
         }
     };
     code.into()
@@ -85,6 +86,8 @@ async fn dispatch(args: Args) -> Result<Code, Failure> {
                 async |client: &Client| commands::txn::run(client, request, &mut screen).await;
             with_client(&global, false, run).await
         }
+        Command::Endpoint(args) => maintenance::endpoint(&global, &args, &mut screen).await,
+        Command::Defrag(targets) => maintenance::defrag(&global, &targets, &mut screen).await,
         command => {
             let is_check = command.is_check();
             let run = async |client: &Client| execute(client, &global, command, &mut screen).await;
@@ -119,12 +122,20 @@ async fn execute(
     command: Command,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
-    use commands::{cluster, debug, keyspace, kv, placement, status, what_if};
+    use commands::{
+        cluster, debug, keyspace, kv, lease, lock, mirror, placement, status, watch, what_if,
+    };
     match command {
         Command::Put(args) => kv::put(client, &args, screen).await,
         Command::Get(args) => kv::get(client, &args, screen).await,
         Command::Del(args) => kv::del(client, &args, screen).await,
         Command::Compact(args) => kv::compact(client, &args, screen).await,
+        Command::Watch(args) => watch::run(client, args, screen).await,
+        Command::Lease(command) => lease::run(client, command, screen).await,
+        Command::Lock(args) => lock::lock(client, &args, screen).await,
+        Command::Elect(args) => lock::elect(client, &args, screen).await,
+        Command::Alarm(command) => maintenance::alarm(client, command, screen).await,
+        Command::Mirror(args) => mirror::run(client, global, &args, screen).await,
         Command::Status(args) => status::status(client, &global.endpoints, &args, screen).await,
         Command::Members => cluster::members(client, screen).await,
         Command::Member(MemberCommand::List) => etcdctl::member_list(client, screen).await,
@@ -133,7 +144,11 @@ async fn execute(
         Command::Placement(command) => placement::run(client, command, screen).await,
         Command::WhatIf(args) => what_if::run(client, args, screen).await,
         Command::Debug(DebugCommand::Groups(args)) => debug::groups(client, args, screen).await,
-        Command::Txn(_) | Command::Bench(_) | Command::Completions { .. } => {
+        Command::Txn(_)
+        | Command::Endpoint(_)
+        | Command::Defrag(_)
+        | Command::Bench(_)
+        | Command::Completions { .. } => {
             unreachable!("these commands start without a client")
         }
     }

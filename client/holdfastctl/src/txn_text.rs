@@ -204,7 +204,7 @@ fn operation(line: &str, encoding: Encoding) -> Result<Op, String> {
 }
 
 /// Splits a line as a shell would: blanks separate, quotes hold together.
-fn words(line: &str) -> Result<Vec<Vec<u8>>, String> {
+pub fn words(line: &str) -> Result<Vec<Vec<u8>>, String> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     while let Some((found, after)) = word(rest, |_| false)? {

@@ -9,8 +9,11 @@
 #![allow(dead_code, reason = "each test file uses its own part of the mock")]
 
 mod admin;
+pub mod lease;
 mod maintenance;
+mod members;
 mod sessions;
+pub mod watches;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -120,6 +123,9 @@ pub struct World {
     pub reads_cancelled: AtomicU32,
     /// A client is forgotten as soon as a write of it has been carried out.
     pub forget_after_apply: AtomicBool,
+    /// The watch streams that the test has not taken yet.
+    watches: Mutex<Vec<watches::WatchCall>>,
+    pub leases: Mutex<lease::Leases>,
     cluster_id: u64,
     /// Serves `holdfast.v1.Admin`.
     holdfast: bool,
@@ -198,6 +204,8 @@ impl Mock {
             damaged: Mutex::default(),
             reads_cancelled: AtomicU32::new(0),
             forget_after_apply: AtomicBool::new(false),
+            watches: Mutex::default(),
+            leases: Mutex::default(),
             cluster_id,
             holdfast,
         });
@@ -288,6 +296,8 @@ impl Node {
                 let listener = tokio::net::TcpListener::from_std(listener).expect("listener");
                 let router = Server::builder()
                     .add_service(KvServer::new(service.clone()))
+                    .add_service(pb::watch_server::WatchServer::new(service.clone()))
+                    .add_service(pb::lease_server::LeaseServer::new(service.clone()))
                     .add_service(ClusterServer::new(service.clone()))
                     .add_service(MaintenanceServer::new(service.clone()))
                     .add_optional_service(
@@ -543,56 +553,6 @@ impl Kv for Service {
         &self,
         _: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        Err(Status::unimplemented("mock"))
-    }
-}
-
-#[tonic::async_trait]
-impl Cluster for Service {
-    async fn member_list(
-        &self,
-        _: Request<pb::MemberListRequest>,
-    ) -> Result<Response<pb::MemberListResponse>, Status> {
-        self.world.travel(self.id).await;
-        let nodes = self.world.nodes.lock().clone();
-        let members = nodes.into_iter().map(|node| pb::Member {
-            id: node.id,
-            name: format!("n{}", node.id),
-            client_ur_ls: vec![node.client_url],
-            ..Default::default()
-        });
-        let members = members.collect();
-        Ok(Response::new(pb::MemberListResponse {
-            header: self.header(),
-            members,
-        }))
-    }
-
-    async fn member_add(
-        &self,
-        _: Request<pb::MemberAddRequest>,
-    ) -> Result<Response<pb::MemberAddResponse>, Status> {
-        Err(Status::unimplemented("mock"))
-    }
-
-    async fn member_remove(
-        &self,
-        _: Request<pb::MemberRemoveRequest>,
-    ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        Err(Status::unimplemented("mock"))
-    }
-
-    async fn member_update(
-        &self,
-        _: Request<pb::MemberUpdateRequest>,
-    ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        Err(Status::unimplemented("mock"))
-    }
-
-    async fn member_promote(
-        &self,
-        _: Request<pb::MemberPromoteRequest>,
-    ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
         Err(Status::unimplemented("mock"))
     }
 }

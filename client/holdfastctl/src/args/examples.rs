@@ -16,6 +16,26 @@ pub const DEL: &str = "Examples:
 pub const COMPACT: &str = "Examples:
   holdfastctl compact 2";
 
+pub const WATCH: &str = "Examples:
+  holdfastctl put jobs/1 print
+  holdfastctl watch jobs/ --prefix --rev 2 --count 1
+  holdfastctl watch jobs/1 --rev 2 --count 1 --exec 'echo $ETCD_WATCH_VALUE'
+  echo 'watch jobs/1 --rev 2' | holdfastctl watch -i --count 1";
+
+pub const LEASE: &str = "Examples:
+  id=$(holdfastctl lease grant 60 | cut -d ' ' -f 2)
+  holdfastctl put workers/7 ready --lease $id
+  holdfastctl lease keep-alive $id --once
+  holdfastctl lease timetolive $id --keys
+  holdfastctl lease list
+  holdfastctl lease revoke $id";
+
+pub const LOCK: &str = "Examples:
+  holdfastctl lock backup -- sh -c 'echo locked at revision $ETCD_LOCK_REV'";
+
+pub const ELECT: &str = "Examples:
+  holdfastctl elect cron host-1 -- holdfastctl elect cron --listen --count 1";
+
 pub const STATUS: &str = "Examples:
   holdfastctl status
   holdfastctl status --check
@@ -29,6 +49,23 @@ pub const MEMBER: &str = "Examples:
 
 pub const MOVE_LEADER: &str = "Examples:
   holdfastctl move-leader 2";
+
+pub const ENDPOINT: &str = "Examples:
+  holdfastctl endpoint health
+  holdfastctl endpoint status --cluster -w table
+  holdfastctl endpoint hashkv --cluster";
+
+pub const ALARM: &str = "Examples:
+  holdfastctl alarm list
+  holdfastctl alarm disarm";
+
+pub const DEFRAG: &str = "Examples:
+  holdfastctl defrag --cluster";
+
+pub const MIRROR: &str = "Examples:
+  holdfastctl keyspace create copy
+  holdfastctl mirror $HOLDFAST_ENDPOINTS --dest-keyspace copy --prune --once
+  holdfastctl keyspace drop copy --confirm copy --force";
 
 pub const KEYSPACE: &str = "Examples:
   holdfastctl keyspace create demo --home zone-a --failover zone-b

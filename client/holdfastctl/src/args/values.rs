@@ -52,6 +52,21 @@ pub fn number(text: &str) -> Result<u64, String> {
     .map_err(|error| error.to_string())
 }
 
+/// Like [`number`], and also hexadecimal as etcdctl prints ids: with 16 digits or with a letter.
+pub fn id(text: &str) -> Result<u64, String> {
+    match u64::from_str_radix(text, 16) {
+        Ok(id) if text.len() == 16 || text.bytes().any(|c| c.is_ascii_alphabetic()) => Ok(id),
+        _ => number(text),
+    }
+}
+
+/// Hexadecimal, with or without `0x`.
+pub fn lease_id(text: &str) -> Result<i64, String> {
+    let id = u64::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16);
+    id.map(u64::cast_signed)
+        .map_err(|_| "must be at most 16 hexadecimal digits".into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -64,6 +79,17 @@ mod tests {
         for wrong in ["", "GiB", "-1", "1GB", "nan", "inf", "1e30TiB"] {
             assert!(bytes(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn ids_are_read_as_they_are_printed() {
+        for text in ["18", "0x12", "0000000000000012"] {
+            assert_eq!(id(text), Ok(18), "{text}");
+        }
+        assert_eq!(id("1f"), Ok(31));
+        assert_eq!(lease_id("12"), Ok(18));
+        assert_eq!(lease_id(&format!("{:016x}", -5_i64)), Ok(-5));
+        assert!(id("1g").is_err() && lease_id("").is_err());
     }
 
     #[test]

@@ -58,11 +58,27 @@ pub async fn members(client: &Client, screen: &mut Screen) -> Result<Code, Failu
     Ok(Code::Ok)
 }
 
+/// The leader that the first answering node knows, or 0.
+async fn current_leader(client: &Client) -> u64 {
+    for endpoint in client.endpoints() {
+        if let Ok(status) = client.status(&endpoint.url).await {
+            return status.leader;
+        }
+    }
+    0
+}
+
 pub async fn move_leader(
     client: &Client,
     args: &MoveLeaderArgs,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
+    if screen.like_etcdctl && screen.format != Format::Json {
+        let old = current_leader(client).await;
+        let new = client.transfer_leader(args.node).await?;
+        screen.line(format!("Leadership transferred from {old:x} to {new:x}"))?;
+        return Ok(Code::Ok);
+    }
     let leader = client.transfer_leader(args.node).await?;
     match screen.format {
         Format::Json => screen.json(&json!({ "leader": leader }))?,

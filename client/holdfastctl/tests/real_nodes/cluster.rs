@@ -3,7 +3,7 @@
 use std::{
     net::SocketAddr,
     path::Path,
-    process::{Command, Stdio},
+    process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
 
@@ -20,6 +20,30 @@ pub struct Ran {
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
+}
+
+/// A process that is killed when this is dropped.
+pub struct Background(pub Child);
+
+impl Background {
+    /// Waits until the process ends by itself.
+    pub fn exit_code(mut self) -> i32 {
+        let begun = Instant::now();
+        loop {
+            if let Some(status) = self.0.try_wait().unwrap() {
+                return status.code().unwrap();
+            }
+            assert!(begun.elapsed() < TIMEOUT, "the process does not end");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
 
 pub struct Cluster {
@@ -63,7 +87,7 @@ impl Cluster {
         cluster
     }
 
-    fn reserve(&mut self) -> SocketAddr {
+    pub fn reserve(&mut self) -> SocketAddr {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -96,6 +120,16 @@ impl Cluster {
         self.members[id - 1].2 = self.reserve();
         let node = self.start_node(id);
         self.nodes.insert(id - 1, node);
+    }
+
+    /// Stops the node with the highest id for good.
+    pub fn stop_last_node(&mut self) {
+        stop(self.nodes.pop().unwrap());
+    }
+
+    /// Starts a command that runs until the result is dropped.
+    pub fn spawn(&self, command: &str) -> Background {
+        Background(self.shell(&format!("exec {command}")).spawn().unwrap())
     }
 
     pub fn endpoint(&self, id: usize) -> String {

@@ -8,5 +8,9 @@
 mod bench;
 mod checks;
 mod cluster;
+mod coordination;
 mod help;
 mod input;
+mod library;
+mod mirror;
+mod needs_etcd;

@@ -24,6 +24,10 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("sudo ", "it changes the machine"),
     ("echo '127.0.0.1 orders.", "it changes /etc/hosts"),
     ("etcdctl --endpoints orders.", "it needs /etc/hosts changed"),
+    ("kube-apiserver ", "it needs Kubernetes"),
+    ("kubectl ", "it needs Kubernetes"),
+    ("patronictl ", "it needs Patroni"),
+    ("PATRONI_ETCD3_HOSTS=", "it needs Patroni"),
     ("docker ", "it needs a container engine and a registry"),
     ("server/holdfast/benches/", "it measures for minutes"),
     ("holdfast dev --demo --trials", "it measures for minutes"),
@@ -71,7 +75,7 @@ fn run_command(mut line: String, terminal: &mut Terminal) -> String {
     } else if line.starts_with("holdfast start") && !line.contains("--check") {
         // The addresses of the samples belong to other machines.
         terminal.run(&format!("{line} --check"));
-    } else if line.contains(" make-mirror ") {
+    } else if line.contains(" mirror ") && !line.contains("--once") {
         terminal.spawn(&line);
     } else {
         if line.starts_with("holdfastctl") {

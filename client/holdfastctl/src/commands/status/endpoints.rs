@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_client::proto::etcdserverpb::StatusResponse;
 use serde_json::{Value, json};
 
 use super::{Row, strip};
@@ -29,6 +30,15 @@ pub(super) fn show(
     screen.rows(&head, rows)
 }
 
+/// The version of the program. Holdfast's field `version` names the etcd API that it serves.
+fn version(status: &StatusResponse) -> &str {
+    if status.holdfast_version.is_empty() {
+        &status.version
+    } else {
+        &status.holdfast_version
+    }
+}
+
 fn cells(row: &Row, hash: bool) -> Vec<String> {
     let mut cells = vec![strip(&row.endpoint).to_string()];
     let mut errors = Vec::new();
@@ -38,7 +48,7 @@ fn cells(row: &Row, hash: bool) -> Vec<String> {
             cells.extend([
                 id(header.member_id),
                 row.zone.clone(),
-                status.version.clone(),
+                version(status).to_owned(),
                 output::size(status.db_size),
                 match status.leader {
                     0 => "none".into(),
@@ -83,7 +93,7 @@ pub(super) fn json(row: &Row) -> Value {
         Ok(status) => {
             json["status"] = json!({
                 "header": output::header(status.header.as_ref()),
-                "version": status.version,
+                "version": version(status),
                 "db_size": status.db_size,
                 "db_size_in_use": status.db_size_in_use,
                 "leader": status.leader,

@@ -1,4 +1,4 @@
-//! Catches the signals that stop a benchmark, so that it can clean up first.
+//! Catches the signals that stop a command, so that it can clean up first.
 
 use std::{io, time::Duration};
 
@@ -15,11 +15,11 @@ const SAME_SIGNAL_WITHIN: Duration = Duration::from_secs(1);
 
 /// The first signal that was received: its exit code and its time.
 #[derive(Clone)]
-pub(super) struct Signals(watch::Sender<Option<(Code, Instant)>>);
+pub struct Signals(watch::Sender<Option<(Code, Instant)>>);
 
 impl Signals {
     /// Catches SIGINT, SIGTERM and SIGHUP from now on. A second signal prints `leftovers` and ends the process.
-    pub(super) fn catch(leftovers: &str) -> io::Result<Self> {
+    pub fn catch(leftovers: &str) -> io::Result<Self> {
         let first = watch::Sender::<Option<(Code, Instant)>>::new(None);
         let mut kinds = vec![
             (SignalKind::interrupt(), Code::Interrupted),
@@ -52,12 +52,12 @@ impl Signals {
     }
 
     /// The exit code for the signal, if one was received.
-    pub(super) fn received(&self) -> Option<Code> {
+    pub fn received(&self) -> Option<Code> {
         self.0.borrow().map(|(code, _)| code)
     }
 
     /// Runs `work` until it ends or a signal is received.
-    pub(super) async fn race<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    pub async fn race<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut first = self.0.subscribe();
         tokio::select! {
             biased;

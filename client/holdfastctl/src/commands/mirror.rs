@@ -1,0 +1,297 @@
+//! mirror: copies keys to another cluster or keyspace, and then applies their changes. Either side can be etcd.
+//!
+//! ```text
+//!   start ──▶ copy: pages at one revision; writes what differs ──▶ follow: watch from that revision + 1
+//!               ▲                                                     │
+//!               ├── a lease ended in the destination: same revision ──┤
+//!               └── compaction, with --prune: the current revision ───┘
+//! ```
+//!
+//! Every write sets keys to what they were at a source revision. So any step can be repeated after a failure.
+
+mod batch;
+mod copy;
+mod destination;
+mod follow;
+mod leases;
+
+use std::{ffi::OsString, time::Duration};
+
+use clap::Args;
+use holdfast_client::{Bytes, Client, DEFAULT_KEYSPACE, ErrorKind, KeyValue, ServerKind};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use self::{
+    batch::Change,
+    copy::Copying,
+    destination::Destination,
+    leases::{LeaseMode, Leases},
+};
+use crate::{
+    args::Global,
+    exit::{Code, Failure, warn},
+    output::{Format, Screen},
+};
+
+/// The least time between two lines of progress, and the pause after a failure.
+const TICK: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+pub struct MirrorArgs {
+    /// Endpoints of the destination; --endpoints and --keyspace name the source
+    #[arg(value_name = "HOST:PORT,...")]
+    destination: String,
+    /// Keyspace in the destination [default: default]
+    #[arg(long, value_name = "NAME")]
+    dest_keyspace: Option<String>,
+    /// Mirror only the keys with this prefix
+    #[arg(long)]
+    prefix: Option<OsString>,
+    /// Replace the prefix with this one in the destination
+    #[arg(long, value_name = "PREFIX")]
+    dest_prefix: Option<OsString>,
+    /// Remove the prefix in the destination
+    #[arg(long, conflicts_with = "dest_prefix")]
+    no_dest_prefix: bool,
+    /// Delete keys under the destination prefix that the source does not have
+    #[arg(long)]
+    prune: bool,
+    /// What to do with keys that have a lease
+    #[arg(long, value_enum, default_value_t = LeaseMode::Copy)]
+    leases: LeaseMode,
+    /// Store the position in this key of the destination, and resume from it
+    #[arg(long, value_name = "KEY")]
+    state_key: Option<OsString>,
+    /// Exit when the destination has caught up
+    #[arg(long)]
+    once: bool,
+    /// The most operations that the destination accepts in a transaction
+    #[arg(long, default_value_t = 128, value_name = "OPS", value_parser = clap::value_parser!(u32).range(2..))]
+    max_txn_ops: u32,
+}
+
+struct Mirror<'a> {
+    args: &'a MirrorArgs,
+    screen: &'a mut Screen,
+    source: Client,
+    prefix: Bytes,
+    dest_prefix: Bytes,
+    destination: Destination,
+    leases: Leases,
+    /// The source revision that the destination has reached, or reaches when `copying` ends.
+    revision: i64,
+    /// The highest revision that the source is known to have.
+    latest_revision: i64,
+    copying: Option<Copying>,
+    /// Keys written or deleted.
+    changes: u64,
+    /// The last line of progress, and its time.
+    reported: Option<(String, Instant)>,
+}
+
+pub async fn run(
+    source: &Client,
+    global: &Global,
+    args: &MirrorArgs,
+    screen: &mut Screen,
+) -> Result<Code, Failure> {
+    let mut mirror = Mirror::start(source, global, args, screen).await?;
+    loop {
+        let error = match mirror.advance().await {
+            Ok(()) => return Ok(Code::Ok),
+            Err(Failure::Request(error)) => error,
+            Err(failure) => return Err(failure),
+        };
+        match error.kind() {
+            ErrorKind::Compacted | ErrorKind::WatchCompacted { .. } if args.prune => {
+                warn(format_args!("{error}; comparing all keys again"));
+                mirror.copy_at(0);
+            }
+            ErrorKind::Compacted | ErrorKind::WatchCompacted { .. } => {
+                warn(
+                    "deletes may have been missed; run the mirror with --prune to compare all keys again",
+                );
+                return Err(error.into());
+            }
+            ErrorKind::LeaseNotFound | ErrorKind::LeaseLost(_) => {
+                warn("a lease may have ended in the destination; comparing all keys again");
+                mirror.leases.clear();
+                mirror.copy_at(mirror.revision);
+            }
+            kind if !args.once
+                && (error.is_retryable() || matches!(kind, ErrorKind::RetryForgotten(_))) =>
+            {
+                warn(format_args!("{error}; trying again"));
+            }
+            _ => return Err(error.into()),
+        }
+        sleep(TICK).await;
+    }
+}
+
+impl<'a> Mirror<'a> {
+    async fn start(
+        source: &Client,
+        global: &Global,
+        args: &'a MirrorArgs,
+        screen: &'a mut Screen,
+    ) -> Result<Self, Failure> {
+        let encoding = screen.encoding;
+        let decode =
+            |arg: &Option<OsString>| arg.as_ref().map(|arg| encoding.decode_arg(arg)).transpose();
+        let prefix = decode(&args.prefix)?.unwrap_or_default();
+        let dest_prefix = match decode(&args.dest_prefix)? {
+            Some(dest_prefix) => dest_prefix,
+            None if args.no_dest_prefix => Bytes::new(),
+            None => prefix.clone(),
+        };
+        let keyspace = global.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
+        let target = connect(source, keyspace, global, args).await?;
+        let origin = format!(
+            "cluster {:x}, keyspace {keyspace}, prefix '{}' to '{}'",
+            source.cluster_id().unwrap_or_default(),
+            prefix.escape_ascii(),
+            dest_prefix.escape_ascii(),
+        );
+        let mut destination = Destination::new(target.clone(), args.max_txn_ops as usize);
+        let revision = match decode(&args.state_key)? {
+            Some(key) => destination.resume(key, origin).await?,
+            None => 0,
+        };
+        let mut mirror = Self {
+            args,
+            screen,
+            source: source.clone(),
+            prefix,
+            dest_prefix,
+            destination,
+            leases: Leases::new(args.leases, source.clone(), target),
+            revision,
+            latest_revision: 0,
+            copying: None,
+            changes: 0,
+            reported: None,
+        };
+        if revision > mirror.source_revision().await? {
+            return Err(Failure::usage(format!(
+                "the state key has revision {revision}, which the source has not reached; delete the key to start again"
+            )));
+        }
+        // While no mirror ran, leases may have ended in the destination.
+        if revision == 0 || mirror.leases.are_needed().await? {
+            mirror.copy_at(revision);
+        }
+        Ok(mirror)
+    }
+
+    /// Works until an error, or with `--once` until the destination has caught up.
+    async fn advance(&mut self) -> Result<(), Failure> {
+        while self.copying.is_some() {
+            self.copy_page().await?;
+        }
+        self.follow().await
+    }
+
+    async fn source_revision(&self) -> Result<i64, Failure> {
+        let key = self.source.get("\0").count_only().await?;
+        Ok(key.header.map_or(0, |header| header.revision))
+    }
+
+    fn dest_key(&self, key: &[u8]) -> Bytes {
+        [&self.dest_prefix[..], &key[self.prefix.len()..]]
+            .concat()
+            .into()
+    }
+
+    /// The write for a source key. `None` if the key is not mirrored.
+    async fn change(&mut self, kv: KeyValue, is_deleted: bool) -> Result<Option<Change>, Failure> {
+        if !kv.key.starts_with(&self.prefix) {
+            return Ok(None);
+        }
+        let key = self.dest_key(&kv.key);
+        if key.is_empty() || self.destination.is_state_key(&key) {
+            let key = kv.key.escape_ascii();
+            warn(format_args!(
+                "warning: '{key}' is left out: it would be the empty key or the state key"
+            ));
+            return Ok(None);
+        }
+        let lease = if is_deleted {
+            None
+        } else {
+            self.leases.translate(kv.lease).await?
+        };
+        let put = lease.map(|lease| (kv.value, lease));
+        Ok(Some(Change { key, put }))
+    }
+
+    async fn write(&mut self, changes: Vec<Change>, revision: Option<i64>) -> Result<(), Failure> {
+        self.destination.write(&changes, revision).await?;
+        self.changes += changes.len() as u64;
+        Ok(())
+    }
+
+    /// Prints a line of progress if it is new. Unless it is `urgent`, it prints at most one per tick.
+    fn report(
+        &mut self,
+        text: String,
+        mut fields: serde_json::Value,
+        urgent: bool,
+    ) -> Result<(), Failure> {
+        if let Some((last, at)) = &self.reported
+            && (*last == text || !urgent && at.elapsed() < TICK)
+        {
+            return Ok(());
+        }
+        if self.screen.format == Format::Json {
+            fields["revision"] = json!(self.revision);
+            fields["changes"] = json!(self.changes);
+            self.screen.json(&fields)?;
+        } else {
+            self.screen.line(&text)?;
+        }
+        self.reported = Some((text, Instant::now()));
+        self.screen.flush()
+    }
+}
+
+/// Connects to the destination, and refuses one that is the source.
+async fn connect(
+    source: &Client,
+    keyspace: &str,
+    global: &Global,
+    args: &MirrorArgs,
+) -> Result<Client, Failure> {
+    let mut builder = Client::builder()
+        .endpoints(args.destination.split(','))
+        .timeout(global.timeout)
+        .connect_timeout(global.timeout)
+        .retry_unprotected_writes(true);
+    if let Some(keyspace) = &args.dest_keyspace {
+        builder = builder.keyspace(keyspace);
+    }
+    let target = builder.connect().await?;
+    source.check_endpoints().await?;
+    target.check_endpoints().await?;
+    // Two clusters that were founded with the same settings can have the same id, so the addresses count too.
+    let is_same_cluster = source.cluster_id() == target.cluster_id() && {
+        let (ours, theirs) = (source.members().await?, target.members().await?);
+        ours.iter().any(|member| theirs.contains(member))
+    };
+    let is_etcd = |client: &Client| client.server_kind() == ServerKind::Etcd;
+    let dest_keyspace = args.dest_keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
+    for (client, name) in [(source, keyspace), (&target, dest_keyspace)] {
+        if is_etcd(client) && name != DEFAULT_KEYSPACE {
+            return Err(Failure::usage(format!(
+                "etcd has no keyspace {name}; --keyspace is for the source and --dest-keyspace for the destination"
+            )));
+        }
+    }
+    if is_same_cluster && keyspace == dest_keyspace {
+        return Err(Failure::usage(
+            "the source and the destination are the same keyspace",
+        ));
+    }
+    Ok(target)
+}

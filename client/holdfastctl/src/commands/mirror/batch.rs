@@ -1,0 +1,160 @@
+//! Packs changes into transactions.
+//!
+//! A revision is split only if it is too large for one transaction. Small revisions share one, unless they write the
+//! same key. That exception limits a busy key to one change per transaction, so a mirror that is far behind drops it
+//! and writes only the last value.
+
+use std::collections::BTreeMap;
+
+use holdfast_client::Bytes;
+
+/// The bytes of keys and values in one transaction. Servers accept 1.5 MiB by default. A larger change goes alone.
+const TXN_BYTES_MAX: usize = 1 << 20;
+
+/// A write to the destination.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Change {
+    pub(super) key: Bytes,
+    /// The value and the lease. `None` deletes the key.
+    pub(super) put: Option<(Bytes, i64)>,
+}
+
+/// The changes of one transaction.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Batch {
+    pub(super) changes: Vec<Change>,
+    /// The source revision that is complete after it, if any.
+    pub(super) revision: Option<i64>,
+}
+
+/// Collects batches in order.
+pub(super) struct Batcher {
+    ops_max: usize,
+    /// Whether a change may replace an earlier one of the same key.
+    pub(super) coalesces: bool,
+    full: Vec<Batch>,
+    open: Batch,
+    /// The index of each key in the open batch.
+    open_keys: BTreeMap<Bytes, usize>,
+    open_bytes: usize,
+}
+
+impl Batcher {
+    pub(super) fn new(ops_max: usize) -> Self {
+        Self {
+            ops_max,
+            coalesces: false,
+            full: Vec::new(),
+            open: Batch::default(),
+            open_keys: BTreeMap::new(),
+            open_bytes: 0,
+        }
+    }
+
+    /// Adds changes that belong together. Returns whether they are in one transaction.
+    pub(super) fn push(&mut self, changes: Vec<Change>, revision: Option<i64>) -> bool {
+        if !self.fits(&changes) {
+            self.close();
+        }
+        let closed = self.full.len();
+        for change in changes {
+            if !self.fits(std::slice::from_ref(&change)) {
+                self.close();
+            }
+            self.open_bytes += size(&change);
+            let end = self.open.changes.len();
+            let index = *self.open_keys.entry(change.key.clone()).or_insert(end);
+            match self.open.changes.get_mut(index) {
+                Some(earlier) => self.open_bytes -= size(&std::mem::replace(earlier, change)),
+                None => self.open.changes.push(change),
+            }
+        }
+        self.open.revision = revision;
+        self.full.len() == closed
+    }
+
+    pub(super) fn finish(mut self) -> Vec<Batch> {
+        self.close();
+        self.full
+    }
+
+    fn fits(&self, changes: &[Change]) -> bool {
+        let is_new = |change: &&Change| !self.open_keys.contains_key(&change.key);
+        let new_keys = changes.iter().filter(is_new).count();
+        (self.coalesces || new_keys == changes.len())
+            && self.open.changes.len() + new_keys <= self.ops_max
+            && self.open_bytes + changes.iter().map(size).sum::<usize>() <= TXN_BYTES_MAX
+    }
+
+    fn close(&mut self) {
+        let batch = std::mem::take(&mut self.open);
+        if !batch.changes.is_empty() {
+            self.full.push(batch);
+        }
+        self.open_keys.clear();
+        self.open_bytes = 0;
+    }
+}
+
+fn size(change: &Change) -> usize {
+    change.key.len() + change.put.as_ref().map_or(0, |(value, _)| value.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Packs revisions 1, 2, … whose keys are letters. Returns the keys and the revision of each batch.
+    fn pack(revisions: &[&str], value_bytes: usize) -> Vec<String> {
+        let mut batcher = Batcher::new(3);
+        for (keys, revision) in revisions.iter().zip(1..) {
+            let changes = keys.bytes().map(|key| Change {
+                key: vec![key].into(),
+                put: Some((vec![0; value_bytes].into(), 0)),
+            });
+            batcher.push(changes.collect(), Some(revision));
+        }
+        let describe = |batch: Batch| {
+            let keys = batch.changes.iter().map(|change| char::from(change.key[0]));
+            format!(
+                "{}@{}",
+                keys.collect::<String>(),
+                batch.revision.unwrap_or(0)
+            )
+        };
+        batcher.finish().into_iter().map(describe).collect()
+    }
+
+    #[test]
+    fn a_revision_that_fits_is_not_split() {
+        assert_eq!(pack(&["a", "b", "cd", "e"], 1), ["ab@2", "cde@4"]);
+    }
+
+    #[test]
+    fn a_key_is_written_once_per_transaction() {
+        assert_eq!(pack(&["a", "ba", "c"], 1), ["a@1", "bac@3"]);
+    }
+
+    #[test]
+    fn coalescing_keeps_the_last_change_of_a_key() {
+        let change = |put| Change {
+            key: "k".into(),
+            put,
+        };
+        let mut batcher = Batcher::new(1);
+        batcher.coalesces = true;
+        batcher.push(vec![change(Some(("v".into(), 0)))], Some(1));
+        batcher.push(vec![change(None)], Some(2));
+        let last = Batch {
+            changes: vec![change(None)],
+            revision: Some(2),
+        };
+        assert_eq!(batcher.finish(), [last]);
+    }
+
+    #[test]
+    fn only_the_last_part_completes_a_large_revision() {
+        assert_eq!(pack(&["a", "bcdef"], 1), ["a@1", "bcd@0", "ef@2"]);
+        assert_eq!(pack(&["ab"], TXN_BYTES_MAX), ["a@0", "b@1"]);
+    }
+}

@@ -1,0 +1,170 @@
+//! The first phase of a mirror: it reads the source in pages at one revision, and writes the keys that differ.
+
+use std::collections::BTreeMap;
+
+use holdfast_client::{Bytes, KeyValue, prefix_end};
+use serde_json::json;
+
+use super::{Mirror, batch::Change};
+use crate::exit::{Failure, warn};
+
+/// The size that a page should have. The number of keys follows the size of the last page.
+const PAGE_BYTES: usize = 4 << 20;
+const PAGE_KEYS_FIRST: i64 = 32;
+const PAGE_KEYS_MAX: i64 = 4096;
+
+/// How far a copy has come.
+#[derive(Clone)]
+pub(super) struct Copying {
+    /// The first source key that is not copied yet.
+    cursor: Bytes,
+    page_keys: i64,
+    keys_done: i64,
+    /// Keys that only the destination has.
+    extra_keys: u64,
+}
+
+impl Mirror<'_> {
+    /// Starts a copy at a source revision; 0 means the current one.
+    pub(super) fn copy_at(&mut self, revision: i64) {
+        self.revision = revision;
+        self.copying = Some(Copying {
+            cursor: self.prefix.clone(),
+            page_keys: PAGE_KEYS_FIRST,
+            keys_done: 0,
+            extra_keys: 0,
+        });
+    }
+
+    /// Copies one page. After an error, the next call repeats it.
+    pub(super) async fn copy_page(&mut self) -> Result<(), Failure> {
+        let Some(mut copying) = self.copying.clone() else {
+            return Ok(());
+        };
+        if self.revision == 0 {
+            self.revision = self.source_revision().await?;
+        }
+        let range = self
+            .source
+            .range(non_empty(&copying.cursor), prefix_end(&self.prefix));
+        let page = range
+            .revision(self.revision)
+            .limit(copying.page_keys)
+            .await?;
+        let keys_total = copying.keys_done + page.count;
+        copying.keys_done += page.kvs.len() as i64;
+        copying.page_keys = next_page_keys(&page.kvs);
+        let next = page
+            .kvs
+            .last()
+            .filter(|_| page.more)
+            .map(|kv| successor(&kv.key));
+
+        // This also renews the leases, so the keys that the comparison finds cannot expire afterwards.
+        let mut wanted = BTreeMap::new();
+        for kv in page.kvs {
+            if let Some(Change {
+                key,
+                put: Some(put),
+            }) = self.change(kv, false).await?
+            {
+                wanted.insert(key, put);
+            }
+        }
+        let start = self.dest_key(&copying.cursor);
+        let end = next
+            .as_ref()
+            .map_or_else(|| prefix_end(&self.dest_prefix), |next| self.dest_key(next));
+        copying.extra_keys += self.compare(start, end, &mut wanted).await?;
+        let puts = wanted.into_iter().map(|(key, put)| Change {
+            key,
+            put: Some(put),
+        });
+        self.write_all(puts.collect()).await?;
+
+        let (done, revision) = (copying.keys_done, self.revision);
+        let text = format!("copied {done} of {keys_total} keys at revision {revision}");
+        let fields = json!({ "phase": "copy", "keys_done": done, "keys_total": keys_total });
+        if let Some(cursor) = next {
+            self.copying = Some(Copying { cursor, ..copying });
+            return self.report(text, fields, false);
+        }
+        self.write(Vec::new(), Some(revision)).await?;
+        self.copying = None;
+        if copying.extra_keys > 0 && !self.args.prune {
+            warn(format_args!(
+                "warning: {} keys exist only in the destination; --prune deletes them",
+                copying.extra_keys
+            ));
+        }
+        self.report(text, fields, true)
+    }
+
+    /// Removes from `wanted` what the destination has already. Counts the other keys of the range, and prunes them.
+    async fn compare(
+        &mut self,
+        mut start: Bytes,
+        end: Bytes,
+        wanted: &mut BTreeMap<Bytes, (Bytes, i64)>,
+    ) -> Result<u64, Failure> {
+        let (mut extra_keys, mut page_keys) = (0, PAGE_KEYS_FIRST);
+        loop {
+            let range = self
+                .destination
+                .client
+                .range(non_empty(&start), end.clone());
+            let page = range.limit(page_keys).await?;
+            let mut deletes = Vec::new();
+            for kv in &page.kvs {
+                match wanted.get(&kv.key) {
+                    Some((value, lease)) if (value, *lease) == (&kv.value, kv.lease) => {
+                        wanted.remove(&kv.key);
+                    }
+                    None if !self.destination.is_state_key(&kv.key) => deletes.push(Change {
+                        key: kv.key.clone(),
+                        put: None,
+                    }),
+                    _ => {}
+                }
+            }
+            extra_keys += deletes.len() as u64;
+            if self.args.prune {
+                self.write_all(deletes).await?;
+            }
+            match page.kvs.last() {
+                Some(last) if page.more => start = successor(&last.key),
+                _ => return Ok(extra_keys),
+            }
+            page_keys = next_page_keys(&page.kvs);
+        }
+    }
+
+    async fn write_all(&mut self, changes: Vec<Change>) -> Result<(), Failure> {
+        let mut batcher = self.destination.batcher();
+        batcher.push(changes, None);
+        for batch in batcher.finish() {
+            self.write(batch.changes, None).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Grows at most fourfold, because the next values may be much larger.
+fn next_page_keys(page: &[KeyValue]) -> i64 {
+    let bytes: usize = page.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+    let keys = (page.len() * PAGE_BYTES / bytes.max(1)).min(4 * page.len());
+    (keys as i64).clamp(1, PAGE_KEYS_MAX)
+}
+
+fn successor(key: &[u8]) -> Bytes {
+    [key, b"\0"].concat().into()
+}
+
+/// The start of a range. A request cannot name the empty key.
+fn non_empty(key: &Bytes) -> Bytes {
+    if key.is_empty() {
+        successor(key)
+    } else {
+        key.clone()
+    }
+}

@@ -1,0 +1,150 @@
+//! Writes to the destination of a mirror, and keeps the state key.
+//!
+//! Each transaction compares and rewrites the state key. So the position changes together with the data, a delayed
+//! copy of an old transaction does nothing, and a mirror stops when another one takes over the key.
+
+use std::io;
+
+use holdfast_client::{Bytes, Client, Compare, Delete, Op, Put};
+use serde::{Deserialize, Serialize};
+
+use super::batch::{Batcher, Change};
+use crate::exit::Failure;
+
+/// The value of the state key.
+#[derive(Deserialize, Serialize)]
+struct State {
+    /// What is mirrored. A position is valid only for that.
+    source: String,
+    /// All changes up to this source revision are applied. 0 until the first copy is complete.
+    revision: i64,
+    /// A random id of the process that wrote this.
+    writer: u32,
+}
+
+struct StateKey {
+    key: Bytes,
+    state: State,
+    /// The revision of the last write to the key.
+    mod_revision: i64,
+}
+
+pub(super) struct Destination {
+    pub(super) client: Client,
+    ops_max: usize,
+    state_key: Option<StateKey>,
+}
+
+impl Destination {
+    pub(super) fn new(client: Client, ops_max: usize) -> Self {
+        Self {
+            client,
+            ops_max,
+            state_key: None,
+        }
+    }
+
+    /// Takes over the state key and returns its revision, or 0 if it has none.
+    pub(super) async fn resume(&mut self, key: Bytes, source: String) -> Result<i64, Failure> {
+        let mut state = State {
+            source,
+            revision: 0,
+            writer: rand::random(),
+        };
+        let stored = self.client.get(key.clone()).first().await?;
+        if let Some(stored) = &stored {
+            let earlier = serde_json::from_slice::<State>(&stored.value);
+            let earlier = earlier.map_err(|_| {
+                Failure::usage("the state key holds other data; choose another key")
+            })?;
+            if earlier.source != state.source {
+                return Err(Failure::usage(format!(
+                    "the state key belongs to the mirror of {}; choose another key",
+                    earlier.source
+                )));
+            }
+            state.revision = earlier.revision;
+        }
+        let revision = state.revision;
+        self.state_key = Some(StateKey {
+            key,
+            state,
+            mod_revision: stored.map_or(0, |stored| stored.mod_revision),
+        });
+        self.write(&[], None).await?;
+        Ok(revision)
+    }
+
+    pub(super) fn is_state_key(&self, key: &[u8]) -> bool {
+        self.state_key
+            .as_ref()
+            .is_some_and(|state| state.key == key)
+    }
+
+    /// The revision in the state key, if there is one.
+    pub(super) fn stored_revision(&self) -> Option<i64> {
+        self.state_key.as_ref().map(|key| key.state.revision)
+    }
+
+    pub(super) fn batcher(&self) -> Batcher {
+        Batcher::new(self.ops_max - usize::from(self.state_key.is_some()))
+    }
+
+    /// Applies the changes in one transaction. `revision` is the source revision that they complete.
+    pub(super) async fn write(
+        &mut self,
+        changes: &[Change],
+        revision: Option<i64>,
+    ) -> Result<(), Failure> {
+        let txn = self.client.txn().and_then(changes.iter().map(operation));
+        let Some(StateKey {
+            key,
+            state,
+            mod_revision,
+        }) = &mut self.state_key
+        else {
+            if !changes.is_empty() {
+                txn.await?;
+            }
+            return Ok(());
+        };
+        let next = State {
+            source: state.source.clone(),
+            revision: revision.unwrap_or(state.revision),
+            writer: state.writer,
+        };
+        let value = serde_json::to_vec(&next).map_err(io::Error::from)?;
+        let txn = txn.and_then([Put::new(key.clone(), value)]);
+        loop {
+            let is_unchanged = Compare::mod_revision(key.clone()).equal(*mod_revision);
+            let response = txn.clone().when([is_unchanged]).await?;
+            if response.succeeded {
+                *mod_revision = response.header.map_or(0, |header| header.revision);
+                *state = next;
+                return Ok(());
+            }
+            // An earlier write of this process may have succeeded without an answer.
+            let stored = self
+                .client
+                .get(key.clone())
+                .first()
+                .await?
+                .unwrap_or_default();
+            let stored_state = serde_json::from_slice::<State>(&stored.value);
+            if !stored_state.is_ok_and(|stored| stored.writer == state.writer) {
+                let message =
+                    "another process has changed the state key; only one mirror may use it";
+                return Err(io::Error::other(message).into());
+            }
+            *mod_revision = stored.mod_revision;
+        }
+    }
+}
+
+fn operation(change: &Change) -> Op {
+    let key = change.key.clone();
+    match &change.put {
+        Some((value, lease)) => Put::new(key, value.clone()).lease(*lease).into(),
+        None => Delete::new(key).into(),
+    }
+}

@@ -1,0 +1,95 @@
+//! The leases of mirrored keys.
+//!
+//! A copied lease has the id and the time to live of the original. The mirror renews it while the original exists.
+//! After the switch, its owner can renew it in the destination. Otherwise it expires there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::ValueEnum;
+use holdfast_client::{Client, ErrorKind, LeaseKeeper, Result};
+
+/// The time to live, in seconds, for the copy of a lease that has ended. Later events delete or rewrite its keys.
+const ENDED_LEASE_TTL: i64 = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum LeaseMode {
+    /// Create the same lease in the destination, and renew it while the original exists
+    Copy,
+    /// Copy the keys without their leases
+    Detach,
+    /// Leave these keys out
+    Skip,
+}
+
+pub(super) struct Leases {
+    mode: LeaseMode,
+    source: Client,
+    destination: Client,
+    keepers: BTreeMap<i64, LeaseKeeper>,
+}
+
+impl Leases {
+    pub(super) fn new(mode: LeaseMode, source: Client, destination: Client) -> Self {
+        Self {
+            mode,
+            source,
+            destination,
+            keepers: BTreeMap::new(),
+        }
+    }
+
+    /// Whether the source has leases that may need a copy.
+    pub(super) async fn are_needed(&self) -> Result<bool> {
+        Ok(self.mode == LeaseMode::Copy && !self.source.leases().await?.leases.is_empty())
+    }
+
+    /// The lease in the destination for a key with lease `id`: 0 for no lease, and `None` if the key is left out.
+    pub(super) async fn translate(&mut self, id: i64) -> Result<Option<i64>> {
+        match self.mode {
+            _ if id == 0 => return Ok(Some(0)),
+            LeaseMode::Skip => return Ok(None),
+            LeaseMode::Detach => return Ok(Some(0)),
+            LeaseMode::Copy if self.keepers.contains_key(&id) => return Ok(Some(id)),
+            LeaseMode::Copy => {}
+        }
+        let keeper = match self.destination.lease_keep_alive(id).await {
+            Err(error) if matches!(error.kind(), ErrorKind::LeaseNotFound) => {
+                self.grant(id).await?
+            }
+            other => other?,
+        };
+        self.keepers.insert(id, keeper);
+        Ok(Some(id))
+    }
+
+    async fn grant(&self, id: i64) -> Result<LeaseKeeper> {
+        let granted_ttl = self.source.lease_time_to_live(id).await?.granted_ttl;
+        let ttl = if granted_ttl > 0 {
+            granted_ttl
+        } else {
+            ENDED_LEASE_TTL
+        };
+        let granted = self.destination.lease_grant(ttl).id(id).await;
+        // A grant that was sent twice fails although the lease exists.
+        let keeper = self.destination.lease_keep_alive(id).await;
+        keeper.map_err(|error| granted.err().unwrap_or(error))
+    }
+
+    /// Stops renewing the copies of leases that have ended. Fails if the copy of another lease is lost.
+    pub(super) async fn check(&mut self) -> Result<()> {
+        if self.keepers.is_empty() {
+            return Ok(());
+        }
+        let alive = self.source.leases().await?.leases;
+        let alive: BTreeSet<i64> = alive.iter().map(|lease| lease.id).collect();
+        self.keepers.retain(|id, _| alive.contains(id));
+        match self.keepers.values().find(|keeper| keeper.is_lost()) {
+            Some(keeper) => Err(keeper.lost().await),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.keepers.clear();
+    }
+}

@@ -1,0 +1,53 @@
+//! The member list.
+
+use super::*;
+
+#[tonic::async_trait]
+impl Cluster for Service {
+    async fn member_list(
+        &self,
+        _: Request<pb::MemberListRequest>,
+    ) -> Result<Response<pb::MemberListResponse>, Status> {
+        self.world.travel(self.id).await;
+        let nodes = self.world.nodes.lock().clone();
+        let members = nodes.into_iter().map(|node| pb::Member {
+            id: node.id,
+            name: format!("n{}", node.id),
+            client_ur_ls: vec![node.client_url],
+            ..Default::default()
+        });
+        let members = members.collect();
+        Ok(Response::new(pb::MemberListResponse {
+            header: self.header(),
+            members,
+        }))
+    }
+
+    async fn member_add(
+        &self,
+        _: Request<pb::MemberAddRequest>,
+    ) -> Result<Response<pb::MemberAddResponse>, Status> {
+        Err(Status::unimplemented("mock"))
+    }
+
+    async fn member_remove(
+        &self,
+        _: Request<pb::MemberRemoveRequest>,
+    ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
+        Err(Status::unimplemented("mock"))
+    }
+
+    async fn member_update(
+        &self,
+        _: Request<pb::MemberUpdateRequest>,
+    ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
+        Err(Status::unimplemented("mock"))
+    }
+
+    async fn member_promote(
+        &self,
+        _: Request<pb::MemberPromoteRequest>,
+    ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
+        Err(Status::unimplemented("mock"))
+    }
+}
