@@ -12,6 +12,8 @@
 #[cfg(feature = "planted-bugs")]
 mod catalogue;
 #[cfg(feature = "planted-bugs")]
+pub(crate) mod elections;
+#[cfg(feature = "planted-bugs")]
 pub(crate) mod log;
 #[cfg(feature = "planted-bugs")]
 pub(crate) mod placement;
@@ -55,5 +57,17 @@ pub(crate) fn trusts_any_memory() -> bool {
     planted!(VoteWithLostLog => return true);
     planted!(AckBeforeFsync => return true);
     planted!(VoteNotPersisted => return true);
+    false
+}
+
+/// The revision at which a watch starts that asks for this one.
+pub(crate) fn start_revision(asked: i64) -> i64 {
+    planted!(EventRepeatedOnResume => return asked - 1);
+    asked
+}
+
+/// Whether a contender waits for the holder of a lock instead of its predecessor, and then does not check again.
+pub(crate) fn waits_only_for_holder() -> bool {
+    planted!(LockWithTwoHolders => return true);
     false
 }

@@ -15,7 +15,14 @@ pub(crate) enum Bug {
     DuplicateOnForwardTimeout,
     ElectionWithoutLogCheck,
     EntrySkipped,
+    EventLostAtFailover,
+    EventRepeatedOnResume,
+    EventsOutOfOrder,
     LeaderReturnedLagging,
+    LeaseEndsEarly,
+    LeaseEndsLate,
+    LeaseRevived,
+    LockWithTwoHolders,
     LogPurgedPastDurable,
     OldVotersGoOn,
     ReadIndexNotAwaited,
@@ -45,7 +52,7 @@ pub struct UnknownBug(String);
 
 impl Bug {
     /// All of them, by name.
-    const ALL: [Bug; 24] = [
+    const ALL: [Bug; 31] = [
         Bug::AckBeforeFsync,
         Bug::ApplySkippedOnRestart,
         Bug::AuthorityFallsBack,
@@ -54,7 +61,14 @@ impl Bug {
         Bug::DuplicateOnForwardTimeout,
         Bug::ElectionWithoutLogCheck,
         Bug::EntrySkipped,
+        Bug::EventLostAtFailover,
+        Bug::EventRepeatedOnResume,
+        Bug::EventsOutOfOrder,
         Bug::LeaderReturnedLagging,
+        Bug::LeaseEndsEarly,
+        Bug::LeaseEndsLate,
+        Bug::LeaseRevived,
+        Bug::LockWithTwoHolders,
         Bug::LogPurgedPastDurable,
         Bug::OldVotersGoOn,
         Bug::ReadIndexNotAwaited,
@@ -83,7 +97,14 @@ impl Bug {
             Bug::DuplicateOnForwardTimeout => "duplicate-on-forward-timeout",
             Bug::ElectionWithoutLogCheck => "election-without-log-check",
             Bug::EntrySkipped => "entry-skipped",
+            Bug::EventLostAtFailover => "event-lost-at-failover",
+            Bug::EventRepeatedOnResume => "event-repeated-on-resume",
+            Bug::EventsOutOfOrder => "events-out-of-order",
             Bug::LeaderReturnedLagging => "leader-returned-lagging",
+            Bug::LeaseEndsEarly => "lease-ends-early",
+            Bug::LeaseEndsLate => "lease-ends-late",
+            Bug::LeaseRevived => "lease-revived",
+            Bug::LockWithTwoHolders => "lock-with-two-holders",
             Bug::LogPurgedPastDurable => "log-purged-past-durable",
             Bug::OldVotersGoOn => "old-voters-go-on",
             Bug::ReadIndexNotAwaited => "read-index-not-awaited",
@@ -127,9 +148,20 @@ impl Bug {
             Bug::EntrySkipped => {
                 "applying leaves out an entry between two reads of the log, and does not notice"
             }
+            Bug::EventLostAtFailover => {
+                "the first events after an election are not sent to one watch"
+            }
+            Bug::EventRepeatedOnResume => "a watch from a revision starts one revision early",
+            Bug::EventsOutOfOrder => "revisions that are read together are sent newest first",
             Bug::LeaderReturnedLagging => {
                 "leadership goes home at once, to a node that lacks entries, and its log is taken for complete"
             }
+            Bug::LeaseEndsEarly => "a new leader gives each lease only one second",
+            Bug::LeaseEndsLate => "a new leader gives each lease half a minute",
+            Bug::LeaseRevived => {
+                "a new leader renews leases that have ended, as if it had not loaded them yet"
+            }
+            Bug::LockWithTwoHolders => "every waiter takes the lock when its holder leaves",
             Bug::LogPurgedPastDurable => "the log is purged up to what is applied, durable or not",
             Bug::OldVotersGoOn => {
                 "voters that are replaced are not told, and go on with the other old ones"

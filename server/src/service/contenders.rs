@@ -230,7 +230,11 @@ impl Queues {
         may_be_held: &mut bool,
     ) -> Result<(), Status> {
         let before_me = Operation::RequestRange(RangeRequest {
-            sort_order: SortOrder::Descend.into(),
+            sort_order: if crate::planted::waits_only_for_holder() {
+                SortOrder::Ascend.into()
+            } else {
+                SortOrder::Descend.into()
+            },
             max_create_revision: me.create_revision - 1,
             keys_only: true,
             ..first_of(name)
@@ -256,6 +260,7 @@ impl Queues {
                 ..Watch::default()
             });
             self.next_events(&mut self.feed(deletions)).await?;
+            crate::planted::planted!(LockWithTwoHolders => return Ok(()));
         }
     }
 

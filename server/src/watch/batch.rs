@@ -87,6 +87,7 @@ impl Builder {
     }
 
     fn finish(mut self, first: Option<i64>, through: i64, too_large: bool) -> Batch {
+        crate::planted::planted!(EventsOutOfOrder => self.events.sort_by_key(|e| -e.revision));
         self.events.shrink_to_fit();
         Batch {
             bytes: self.bytes.into_boxed_slice().into(),

@@ -192,6 +192,12 @@ impl Feed {
             select(&mut self.watches.lock())
         };
         self.hub.advance(self.id, through);
+        crate::planted::planted!(EventLostAtFailover => {
+            let term = self.hub.shared.read().0.term;
+            if !selected.is_empty() && crate::planted::elections::is_new_term(term) {
+                return through;
+            }
+        });
         updates.extend(events(through, selected));
         through
     }

@@ -93,7 +93,8 @@ pub fn check(history: &History) -> Finding {
         let renewed = lease.renewals().filter(|asked| asked.kind() == Kind::Ok);
         renewals += renewed.skip(1).count();
     }
-    let checked = leases.len() as u64;
+    let is_granted = |lease: &&Lease<'_>| lease.renewals().any(|asked| asked.kind() == Kind::Ok);
+    let checked = leases.values().filter(is_granted).count() as u64;
     let doubt = if expired == 0 {
         Some("no lease was seen to expire")
     } else if renewals == 0 {

@@ -3,7 +3,7 @@
 //! It holds a few leases with keys. It renews each a few times, sometimes just as the lease ends. Then it abandons or
 //! revokes the lease. Between these steps it reads all leased keys, and tries to renew leases that are gone.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 use rand::RngExt;
 use tokio::time::{Instant, sleep};
@@ -21,6 +21,8 @@ use crate::{
 const HELD_MAX: usize = 3;
 /// Leases that a client remembers after it has let them go, at most.
 const RELEASED_MAX: usize = 20;
+/// How long a client goes on after the load, at most, if it has not renewed a lease yet.
+const OVERTIME: Duration = Duration::from_secs(5);
 
 struct Held {
     lease: u64,
@@ -33,22 +35,36 @@ struct Held {
 pub(super) async fn run(mut caller: Caller) -> Result<(), String> {
     let mut held: Vec<Held> = Vec::new();
     let mut released: VecDeque<u64> = VecDeque::new();
-    while !caller.is_stopped() {
+    let mut has_renewed = false;
+    while !(caller.is_stopped() && has_renewed || caller.is_stopped_for(OVERTIME)) {
         if held.len() < HELD_MAX {
             held.extend(take(&mut caller).await);
         }
-        if let Some(at) = held.iter().position(|held| held.due <= Instant::now()) {
-            let due = held.remove(at);
-            let lease = due.lease;
-            match renew(&mut caller, due).await {
-                Some(renewed) => held.push(renewed),
-                None => released.push_front(lease),
+        for mut one in std::mem::take(&mut held) {
+            let lease = one.lease;
+            if one.due > Instant::now() {
+                held.push(one);
+            } else if one.renewals_left == 0 {
+                if caller.rng.random_ratio(1, 4) {
+                    caller.call(Call::Revoke { lease }).await;
+                }
+                released.push_front(lease);
+            } else {
+                let outcome = caller.call(Call::KeepAlive { lease }).await.kind;
+                has_renewed |= outcome == Kind::Ok;
+                one.renewals_left -= 1;
+                one.due = next_due(&mut caller);
+                if outcome == Kind::Fail {
+                    released.push_front(lease);
+                } else {
+                    held.push(one);
+                }
             }
-            released.truncate(RELEASED_MAX);
         }
+        released.truncate(RELEASED_MAX);
         if let Some(live) = probe(&mut caller).await
             && !released.is_empty()
-            && caller.rng.random_ratio(1, 4)
+            && caller.rng.random_bool(0.5)
         {
             let lease = released[caller.rng.random_range(0..released.len())];
             if !live.contains(&lease) {
@@ -86,23 +102,12 @@ async fn take(caller: &mut Caller) -> Option<Held> {
     })
 }
 
-/// Renews a lease, or lets it go.
-async fn renew(caller: &mut Caller, held: Held) -> Option<Held> {
-    let lease = held.lease;
-    let Some(renewals_left) = held.renewals_left.checked_sub(1) else {
-        if caller.rng.random_ratio(1, 4) {
-            caller.call(Call::Revoke { lease }).await;
-        }
-        return None;
-    };
-    let renewed = caller.call(Call::KeepAlive { lease }).await;
-    (renewed.kind != Kind::Fail).then(|| Held {
-        lease,
-        due: next_due(caller),
-        renewals_left,
-    })
-}
-
 fn next_due(caller: &mut Caller) -> Instant {
-    Instant::now() + caller.millis(100, TTL_SECONDS * 1_000 + 100)
+    let end = TTL_SECONDS * 1_000;
+    let wait = if caller.rng.random_ratio(1, 4) {
+        caller.millis(end - 200, end + 100)
+    } else {
+        caller.millis(0, end / 2)
+    };
+    Instant::now() + wait
 }

@@ -74,9 +74,44 @@ pub(super) const BUGS: &[Bug] = &[
         "register-kill-one",
     ),
     bug(
+        "event-lost-at-failover",
+        "the first events after an election are not sent to one watch",
+        "watch-kill-leader",
+    ),
+    bug(
+        "event-repeated-on-resume",
+        "a watch from a revision starts one revision early",
+        "watch-kill-leader",
+    ),
+    bug(
+        "events-out-of-order",
+        "revisions that are read together are sent newest first",
+        "watch-kill-leader",
+    ),
+    bug(
         "leader-returned-lagging",
         "leadership goes home at once, to a node that lacks entries, and its log is taken for complete",
         "keyspaces-zone-kill+slow",
+    ),
+    bug(
+        "lease-ends-early",
+        "a new leader gives each lease only one second",
+        "lease-kill-leader",
+    ),
+    bug(
+        "lease-ends-late",
+        "a new leader gives each lease half a minute",
+        "lease-kill-leader",
+    ),
+    bug(
+        "lease-revived",
+        "a new leader renews leases that have ended, as if it had not loaded them yet",
+        "lease-kill-leader",
+    ),
+    bug(
+        "lock-with-two-holders",
+        "every waiter takes the lock when its holder leaves",
+        "lock-kill-leader",
     ),
     bug(
         "log-purged-past-durable",
@@ -157,7 +192,7 @@ pub(super) const BUGS: &[Bug] = &[
 
 /// The scenarios by name. They are short: a run ends as soon as the bug shows.
 pub(super) fn scenario(name: &str) -> Result<Scenario> {
-    use Workload::{Bank, CounterRetry, Register, Set, Stale};
+    use Workload::{Bank, CounterRetry, Lease, Lock, Register, Set, Stale, Watch};
     let short_log = &SHORT_LOG[..];
     let purging: &[&str] = &["--log-entries-max=20", "--flush-interval-ms=700"];
     let checkpoints: &[&str] = &["--flush-interval-ms=1000"];
@@ -194,6 +229,9 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         "counter-snapshot" => (CounterRetry, "kill-one", short_log, usual),
         "bank-compact" => (Bank, "compact", &[][..], quick),
         "stale-pause" => (Stale, "pause-one", &[][..], usual),
+        "watch-kill-leader" => (Watch, "kill-leader", &[][..], usual),
+        "lease-kill-leader" => (Lease, "kill-leader", &[][..], slow),
+        "lock-kill-leader" => (Lock, "kill-leader", &[][..], usual),
         "keyspaces-by-host" => (Register, "kill-one", &[][..], usual),
         // A zone that is far away lacks entries for as long as it is slow.
         "keyspaces-zone-kill+slow" => (Register, "zone-kill,zone-slow", &[][..], rare),

@@ -105,6 +105,8 @@ impl Deadlines {
 
     /// Adds a lease that a scan of the state has found.
     pub fn load(&mut self, id: i64, lease: Lease, now: Instant) {
+        #[cfg(feature = "planted-bugs")]
+        let lease = crate::planted::elections::inherited(lease);
         let changed = self.changed_while_loading.as_ref();
         if !changed.is_some_and(|changed| changed.contains(&id)) {
             self.insert(id, lease, now);
@@ -158,6 +160,10 @@ impl Deadlines {
         let mut renewed = Renewed::default();
         for &id in ids {
             let Some(entry) = self.leases.get_mut(&id) else {
+                crate::planted::planted!(LeaseRevived => if crate::planted::elections::has_inherited() {
+                    renewed.times.push(Time { granted_seconds: 2, remaining_seconds: 2 });
+                    continue;
+                });
                 renewed.times.push(Time::default());
                 continue;
             };

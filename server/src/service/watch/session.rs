@@ -234,7 +234,7 @@ impl Session {
             range,
             next: match request.start_revision {
                 0 => now + 1,
-                start => start,
+                start => crate::planted::start_revision(start),
             },
             no_put: filters(FilterType::Noput),
             no_delete: filters(FilterType::Nodelete),
