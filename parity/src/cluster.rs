@@ -1,0 +1,238 @@
+//! Starts clusters of etcd or Holdfast on loopback. Dropping a cluster kills it and removes its data.
+
+use std::{
+    fs::{self, File},
+    mem::MaybeUninit,
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    sync::atomic::{AtomicU32, Ordering},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, bail};
+use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
+use tempfile::TempDir;
+use tokio::time::{sleep, timeout};
+
+use crate::wire::{self, Connection};
+
+const START_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Free space that `/dev/shm` needs to hold the data. In containers it is often tiny.
+const SHARED_MEMORY_BYTES_MIN: u128 = 6 << 30;
+
+/// A server program.
+pub struct Program {
+    path: PathBuf,
+    is_etcd: bool,
+    /// The first line of `--version`.
+    pub version: String,
+}
+
+impl Program {
+    pub fn identify(path: &Path) -> Result<Self> {
+        let output = Command::new(path).arg("--version").output();
+        let output = output.with_context(|| format!("cannot run {}", path.display()))?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let version = text.lines().next().unwrap_or_default();
+        let is_etcd = version.starts_with("etcd");
+        if !is_etcd && !version.starts_with("holdfast ") {
+            bail!("{} is neither etcd nor Holdfast", path.display());
+        }
+        Ok(Program {
+            path: path.to_owned(),
+            is_etcd,
+            version: version.replace(" Version:", ""),
+        })
+    }
+
+    /// The command for one node. `addresses` holds the client and peer address of every node.
+    fn command(&self, node: usize, addresses: &[[SocketAddr; 2]], purpose: Purpose) -> Command {
+        let mut command = Command::new(&self.path);
+        // Settings in the environment could point a node at other addresses or data.
+        for (name, _) in std::env::vars_os() {
+            let text = name.to_string_lossy();
+            if text.starts_with("ETCD_") || text.starts_with("HOLDFAST_") {
+                command.env_remove(&name);
+            }
+        }
+        let ([client, peer], id) = (addresses[node], node + 1);
+        let members = (1..).zip(addresses).map(|(id, [client, peer])| {
+            if self.is_etcd {
+                format!("node-{id}=http://{peer}")
+            } else {
+                format!("{id}=zone-{id}=http://{peer}=http://{client}")
+            }
+        });
+        let members = members.collect::<Vec<_>>().join(",");
+        let flags = if self.is_etcd {
+            format!(
+                "--name node-{id} --log-level error --quota-backend-bytes 8589934592 \
+                 --listen-client-urls http://{client} --advertise-client-urls http://{client} \
+                 --listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer}"
+            )
+        } else {
+            format!(
+                "start --id {id} --zone zone-{id} --client-addr {client} --peer-addr {peer} \
+                 --worker-threads 1"
+            )
+        };
+        command.args(flags.split(' '));
+        command.args(["--initial-cluster", &members]);
+        if self.is_etcd && purpose == Purpose::Answers {
+            command.args(["--unsafe-no-fsync", "--snapshot-count=10000"]);
+            command.env("GOMAXPROCS", "1").env("GOGC", "400");
+        }
+        command
+    }
+}
+
+/// What a cluster is started for.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Purpose {
+    /// Only answers matter. Data stays in memory if possible, and etcd is tuned to save CPU.
+    Answers,
+    /// Speed matters. Data is synced to the temporary directory.
+    Measurement,
+}
+
+/// One server process.
+pub struct Node {
+    pub address: SocketAddr,
+    process: Child,
+    log: PathBuf,
+}
+
+impl Node {
+    pub fn pid(&self) -> u32 {
+        self.process.id()
+    }
+
+    /// The last lines that the node has logged, or the start of its panic.
+    pub fn log_tail(&self) -> String {
+        let log = fs::read_to_string(&self.log).unwrap_or_default();
+        let lines: Vec<&str> = log.lines().collect();
+        let panic = lines.iter().position(|line| line.contains("panic"));
+        let first = panic.unwrap_or(lines.len().saturating_sub(10));
+        lines[first..lines.len().min(first + 10)].join("\n")
+    }
+
+    /// Waits for a linearizable read. Returns whether this node leads.
+    async fn until_ready(&mut self) -> Result<bool> {
+        let (deadline, address) = (Instant::now() + START_TIMEOUT, self.address);
+        loop {
+            let probe = async {
+                let connection = Connection::open(address).await?;
+                let read = RangeRequest {
+                    key: "ready".into(),
+                    ..Default::default()
+                };
+                let _: RangeResponse = connection.ask(wire::RANGE, &read).await?;
+                let status: StatusResponse =
+                    connection.ask(wire::STATUS, &StatusRequest {}).await?;
+                anyhow::Ok(status.header.unwrap_or_default().member_id == status.leader)
+            };
+            if let Ok(Ok(leads)) = timeout(Duration::from_secs(5), probe).await {
+                return Ok(leads);
+            }
+            if self.process.try_wait()?.is_some() || Instant::now() > deadline {
+                bail!(
+                    "the server at {address} does not start:\n{}",
+                    self.log_tail()
+                );
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // A process that has already ended is no error.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// A running cluster.
+pub struct Cluster {
+    /// The node that led at the start is first. Nodes are dropped before their directory.
+    pub nodes: Vec<Node>,
+    _directory: TempDir,
+}
+
+impl Cluster {
+    /// Starts a new cluster and waits until every node serves.
+    pub async fn start(program: &Program, size: usize, purpose: Purpose) -> Result<Self> {
+        let parent = if purpose == Purpose::Answers && shared_memory_is_large() {
+            PathBuf::from("/dev/shm")
+        } else {
+            std::env::temp_dir()
+        };
+        let directory = TempDir::with_prefix_in("holdfast-parity-", parent)?;
+        let addresses = (0..size).map(|_| Ok([free_address()?, free_address()?]));
+        let addresses = addresses.collect::<Result<Vec<_>>>()?;
+        let mut nodes = Vec::new();
+        for (node, [address, _]) in addresses.iter().enumerate() {
+            let log = directory.path().join(format!("{node}.log"));
+            let output = File::create(&log)?;
+            let process = program
+                .command(node, &addresses, purpose)
+                .arg("--data-dir")
+                .arg(directory.path().join(node.to_string()))
+                .stdin(Stdio::null())
+                .stdout(output.try_clone()?)
+                .stderr(output)
+                .spawn()?;
+            nodes.push(Node {
+                address: *address,
+                process,
+                log,
+            });
+        }
+        for node in 0..size {
+            if nodes[node].until_ready().await? {
+                nodes.swap(0, node);
+            }
+        }
+        Ok(Cluster {
+            nodes,
+            _directory: directory,
+        })
+    }
+
+    /// Connects to a node. Consecutive numbers spread over all nodes.
+    pub async fn connect(&self, number: usize) -> Result<Connection> {
+        Connection::open(self.nodes[number % self.nodes.len()].address).await
+    }
+}
+
+/// Finds a free port below the range that the kernel uses for outgoing connections.
+///
+/// A port from that range could be taken again before the server binds it.
+fn free_address() -> Result<SocketAddr> {
+    const FIRST: u32 = 26_000;
+    const COUNT: u32 = 1_000;
+    static TRIED: AtomicU32 = AtomicU32::new(0);
+    for _ in 0..COUNT {
+        let offset = std::process::id() % COUNT * 379 + TRIED.fetch_add(1, Ordering::Relaxed);
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, (FIRST + offset % COUNT) as u16));
+        if TcpListener::bind(address).is_ok() {
+            return Ok(address);
+        }
+    }
+    bail!("no port from {FIRST} to {} is free", FIRST + COUNT - 1)
+}
+
+fn shared_memory_is_large() -> bool {
+    let mut stat = MaybeUninit::<libc::statvfs>::uninit();
+    // SAFETY: The path ends with a zero byte. `stat` is read only after the call has filled it.
+    let stat = unsafe {
+        if libc::statvfs(c"/dev/shm".as_ptr(), stat.as_mut_ptr()) != 0 {
+            return false;
+        }
+        stat.assume_init()
+    };
+    u128::from(stat.f_bavail) * u128::from(stat.f_frsize) >= SHARED_MEMORY_BYTES_MIN
+}

@@ -1,0 +1,59 @@
+//! Runs the program with etcd on both sides. A changed flag of one etcd is the planted difference.
+
+#![allow(
+    clippy::unwrap_used,
+    reason = "clippy knows test functions, not the functions that they share"
+)]
+
+use std::{fs, os::unix::fs::PermissionsExt, process::Command};
+
+/// Returns the exit code and all output.
+fn parity(arguments: &str) -> (i32, String) {
+    let output = Command::new(env!("CARGO_BIN_EXE_holdfast-parity"))
+        .args(arguments.split_whitespace())
+        .output()
+        .unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
+#[test]
+fn a_missing_server_is_no_pass() {
+    let (code, text) = parity("check --etcd /nonexistent/etcd");
+    assert_eq!(code, 2, "{text}");
+    assert!(text.contains("cannot run /nonexistent/etcd"), "{text}");
+}
+
+mod needs_etcd {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs etcd 3.5 in PATH"]
+    fn etcd_equals_itself_until_a_difference_is_planted() {
+        let check = "check --seed 1 --sequences 6 --pairs 1 --holdfast";
+        let (code, text) = parity(&format!("{check} etcd"));
+        assert_eq!(code, 0, "{text}");
+        assert!(text.contains("watch events"), "{text}");
+
+        let directory = tempfile::tempdir().unwrap();
+        let planted = directory.path().join("planted");
+        fs::write(&planted, "#!/bin/sh\nexec etcd --max-txn-ops 2 \"$@\"\n").unwrap();
+        fs::set_permissions(&planted, fs::Permissions::from_mode(0o755)).unwrap();
+        let (code, text) = parity(&format!("{check} {}", planted.display()));
+        assert_eq!(code, 1, "{text}");
+        assert!(text.contains("Shrunk to 1 of 100 requests."), "{text}");
+        assert!(text.contains("too many operations"), "{text}");
+    }
+
+    #[test]
+    #[ignore = "needs etcd 3.5 in PATH"]
+    fn a_benchmark_counts_every_event() {
+        let (code, text) = parity(
+            "bench --holdfast etcd --only fan-out --rounds 1 --duration 200ms --watchers 7 \
+             --connections 3",
+        );
+        assert_eq!(code, 0, "{text}");
+        assert!(text.contains("| fan-out | events lost | 0 | 0 |"), "{text}");
+        assert!(!text.contains("| events/s | 0 |"), "{text}");
+    }
+}
