@@ -15,6 +15,7 @@
 //! not start. All broken rules are reported together, each with field, value and remedy.
 
 mod address;
+mod compaction;
 mod environment;
 mod error;
 pub mod etcd;
@@ -27,6 +28,7 @@ mod sections;
 pub mod settings;
 mod warnings;
 
+pub use compaction::{CompactionConfig, CompactionMode};
 pub use environment::unknown_variables;
 pub use error::{ConfigError, Origin, Problem};
 pub use load::{Given, load, load_with_warnings};

@@ -1,5 +1,6 @@
 //! From the name of a keyspace to the group that replicates it.
 
+mod auto_compaction;
 mod ending;
 mod led;
 mod lifecycle;
@@ -20,6 +21,7 @@ use tokio::sync::watch;
 
 use self::passed_writes::PassedWrites;
 pub use self::{
+    auto_compaction::AutoCompactor,
     ending::{Ending, drop_query},
     led::LedGroups,
     lifecycle::{Assignment, Lifecycle, LifecycleError},

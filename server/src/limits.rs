@@ -122,6 +122,14 @@ pub const KEYSPACE_ZONE_CHARACTERS_MAX: usize = 256;
 pub const KEYSPACE_FAILOVER_ZONES_MAX: usize = 32;
 /// Shortest time between two counts of the data of a keyspace that is past its limit.
 pub const KEYSPACE_COUNTED_EVERY: Duration = Duration::from_secs(1);
+/// Time between two looks at which keyspaces are due for automatic compaction.
+pub const AUTO_COMPACTION_TICK: Duration = Duration::from_secs(1);
+/// Shortest time between two automatic compactions of a keyspace that keeps a number of revisions.
+pub const AUTO_COMPACTION_BY_REVISION_EVERY: Duration = Duration::from_secs(10);
+/// Automatic compactions of a keyspace within the period that it keeps.
+pub const AUTO_COMPACTIONS_PER_PERIOD: u32 = 10;
+/// Automatic compactions that a node proposes at the same time. At the bound: wait.
+pub const AUTO_COMPACTIONS_RUNNING_MAX: usize = 16;
 /// Voters of a keyspace: more make writes slower and nothing safer. Beyond: refused.
 pub const KEYSPACE_REPLICAS_MAX: u32 = 9;
 /// A request for a keyspace that exists and does not run on the node yet waits so long. Beyond: refused.

@@ -4,7 +4,7 @@ use std::{cell::Cell, cmp::Ordering};
 
 use bytes::Bytes;
 use holdfast_mvcc::{
-    Limits, ReadError, Reader, StateError, StateMachine, memory::MemoryState, range,
+    Limits, Listing, ReadError, Reader, StateError, StateMachine, memory::MemoryState, range,
 };
 use holdfast_proto::{
     command::{Command, command::Op},
@@ -128,6 +128,37 @@ fn expected(mut kvs: Vec<KeyValue>, request: &RangeRequest) -> (Vec<KeyValue>, b
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
+
+    #[test]
+    fn the_chunks_of_a_listing_are_the_range(
+        limit in prop_oneof![Just(0_i64), 1..30_i64, 900..1_100_i64],
+        revision in prop_oneof![Just(0_i64), 1..1_334_i64],
+        min_mod_revision in prop_oneof![Just(0_i64), 1..1_400_i64],
+        keys_only in any::<bool>(),
+        chunk_bytes in 1..5_000_usize,
+    ) {
+        static WRITTEN: std::sync::LazyLock<(MemoryState, holdfast_mvcc::Revisions)> =
+            std::sync::LazyLock::new(|| {
+                let (state, machine) = written();
+                (state, machine.revisions())
+            });
+        let (state, revisions) = (&WRITTEN.0, WRITTEN.1);
+        let request = RangeRequest { limit, revision, min_mod_revision, keys_only, ..all() };
+        let whole = range(state, revisions, &request).expect("memory does not fail");
+        let start = Listing::new::<TooLarge>(revisions, &request).expect("nothing is compacted");
+        let (mut listing, mut kvs) = (start.clone(), Vec::new());
+        while !listing.is_done() {
+            let chunk = listing.next_chunk(state, chunk_bytes).expect("memory does not fail");
+            prop_assert!(chunk.len() <= 1 + chunk_bytes / size_of::<KeyValue>());
+            kvs.extend(chunk);
+        }
+        prop_assert_eq!((listing.count(), listing.more()), (whole.count, whole.more));
+        prop_assert_eq!(&kvs, &whole.kvs);
+        let mut again = Vec::new();
+        let walked = start.without_count().for_each(state, |kv| again.push(kv.clone()));
+        walked.expect("memory does not fail");
+        prop_assert_eq!(again, whole.kvs);
+    }
 
     #[test]
     fn a_limit_bounds_what_is_kept_in_every_order(

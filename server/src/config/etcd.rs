@@ -42,10 +42,6 @@ const TIPS: &[(&[&str], &str)] = &[
         "each keyspace has its own quota (see `holdfastctl keyspace --help`); --reserve-bytes keeps disk space free",
     ),
     (
-        &["auto-compaction-*"],
-        "a node has no such flag; use `holdfastctl compact`",
-    ),
-    (
         &["backend-*"],
         "the closest flags are --flush-interval-ms and --table-bytes-max",
     ),
@@ -70,11 +66,8 @@ const TIPS: &[(&[&str], &str)] = &[
             "listen-metrics-urls",
             "listen-client-http-urls",
             "enable-grpc-gateway",
-            "enable-pprof",
-            "enable-v2",
-            "cors",
         ],
-        "this version serves only gRPC; monitor it with `holdfastctl status`",
+        "leave it out; the client port always serves /metrics, /health and the JSON gateway",
     ),
     (
         &[
@@ -104,6 +97,9 @@ const TIPS: &[(&[&str], &str)] = &[
     ),
     (
         &[
+            "enable-pprof",
+            "enable-v2",
+            "cors",
             "pre-vote",
             "strict-reconfig-check",
             "initial-election-tick-advance",

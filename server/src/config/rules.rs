@@ -97,6 +97,9 @@ fn problems(config: &Config) -> Vec<Problem> {
     rules.limits(config);
     rules.storage(config);
     rules.placement(config);
+    if let Err(remedy) = config.compaction.policy() {
+        rules.refuse("compaction.retention", &config.compaction.retention, remedy);
+    }
     rules.log(config);
     rules.problems
 }

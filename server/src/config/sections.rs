@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_settings::value;
 use serde::{Deserialize, Serialize};
 
-use super::{node_section::NodeSection, quantity};
+use super::{CompactionConfig, node_section::NodeSection, quantity};
 use crate::limits;
 
 /// The configuration of a node. After [`Config::resolve`]:
@@ -30,6 +30,8 @@ pub struct Config {
     pub storage: StorageConfig,
     /// Where the replicas of keyspaces are.
     pub placement: PlacementConfig,
+    /// How much history keyspaces keep by default.
+    pub compaction: CompactionConfig,
     /// What the process writes to standard error.
     pub log: LogConfig,
 }

@@ -352,6 +352,22 @@ pub const SETTINGS: &[Setting] = &[
         "How long a node must be unreachable before its replicas move to other nodes. Moving copies the data, so allow enough time for a reboot",
     ),
     setting(
+        "compaction",
+        "mode",
+        "auto-compaction-mode",
+        Kind::Choice(&["periodic", "revision"]),
+        None,
+        "What the retention measures: periodic for a time, or revision for a number of revisions",
+    ),
+    setting(
+        "compaction",
+        "retention",
+        "auto-compaction-retention",
+        Kind::Text,
+        None,
+        "History that automatic compaction keeps: a time such as 30m, a number of hours, or a number of revisions. 0 keeps all. A keyspace's own setting overrides it. Use the same value on every node",
+    ),
+    setting(
         "log",
         "level",
         "log-level",

@@ -55,6 +55,13 @@ pub fn check(settings: &KeyspaceSettings) -> Result<(), String> {
         let right = format!("a zone has at most {ZONE_CHARACTERS_MAX} characters");
         return refuse("home, failover", &beginning(zone), &right);
     }
+    if let Some(policy) = settings.auto_compaction
+        && policy.revisions > 0
+        && policy.period_ms > 0
+    {
+        let right = "must be 0 if period_ms is set";
+        return refuse("auto_compaction.revisions", &policy.revisions, right);
+    }
     let owner = &settings.owner;
     if owner.chars().count() > OWNER_CHARACTERS_MAX || owner.chars().any(char::is_control) {
         let right = format!("must be one line of at most {OWNER_CHARACTERS_MAX} characters");

@@ -8,7 +8,7 @@ use tokio::{task::JoinSet, time::MissedTickBehavior};
 use super::{Inner, error::RunError, groups::Opened, lifecycle::Handle, refusals};
 use crate::{
     identity::Memory,
-    keyspace::{Reconciler, placement::Controller},
+    keyspace::{AutoCompactor, Reconciler, placement::Controller},
     limits,
     raft::{GroupId, NodeId, Reach, reach_of},
     service::peer::{Gate, Introduction, LostMemory},
@@ -64,6 +64,14 @@ impl Inner {
             self.transport.clone(),
         );
         beside.spawn(reconciler.run());
+        let compactor = AutoCompactor {
+            node: self.context.config.node.id,
+            keyspaces: self.context.keyspaces.clone(),
+            registry: self.context.registry.clone(),
+            // A configuration with a bad policy is refused at the start.
+            default: self.context.config.compaction.policy().unwrap_or_default(),
+        };
+        beside.spawn(compactor.run());
         beside.spawn(Arc::new(self.controller()).run());
         self.run_groups(opened).await?;
         std::future::pending().await

@@ -138,11 +138,12 @@ fn take(
                 settings.requests_per_second_max = given.requests_per_second_max;
             }
             "rpo_ms" => settings.rpo_ms = given.rpo_ms,
+            "auto_compaction" => settings.auto_compaction = given.auto_compaction,
             other => {
                 let other = wish::beginning(other);
                 return Err(format!(
                     "fields: {other} is none of home, failover, survive, replicas, owner, rto_ms, rpo_ms, \
-                     bytes_max, requests_per_second_max"
+                     bytes_max, requests_per_second_max, auto_compaction"
                 ));
             }
         }

@@ -1,5 +1,7 @@
 //! keyspace create, list, describe, alter, drop.
 
+mod auto_compaction;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -97,6 +99,9 @@ pub struct Settings {
     /// Rate limit of the keyspace on each node; 0 means no limit [default: 0]
     #[arg(long, value_name = "N")]
     pub requests_per_second_max: Option<u64>,
+    /// History to keep: a number of revisions, a time such as 1h, `off` for all, or `default` for the nodes' setting
+    #[arg(long, value_parser = auto_compaction::parse, value_name = "N|TIME|off|default")]
+    pub auto_compaction: Option<auto_compaction::Retention>,
 }
 
 /// What somebody counts on; `None` takes it back.
@@ -174,6 +179,10 @@ impl Settings {
             settings.rpo_ms = rpo.millis();
             fields.push("rpo_ms");
         }
+        if let Some(retention) = self.auto_compaction {
+            settings.auto_compaction = retention.0;
+            fields.push("auto_compaction");
+        }
         (settings, fields)
     }
 }
@@ -200,6 +209,7 @@ fn limits(settings: &KeyspaceSettings) -> String {
     let limits = [
         bytes.map(|bytes| size(i64::try_from(bytes).unwrap_or(i64::MAX))),
         requests.map(|requests| format!("{requests}/s")),
+        auto_compaction::words(settings),
     ];
     limits.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
@@ -224,6 +234,7 @@ fn json(keyspace: &Keyspace, placed: Option<&PlacedKeyspace>) -> Value {
         "bytes_max": settings.bytes_max,
         "requests_per_second_max": settings.requests_per_second_max,
         "rpo_ms": settings.rpo_ms,
+        "auto_compaction": auto_compaction::json(&settings),
         "voters": keyspace.voters,
         "create_revision": keyspace.create_revision,
         "mod_revision": keyspace.mod_revision,
@@ -367,6 +378,12 @@ pub async fn run(
                 if !answer.serves {
                     eprintln!("holdfastctl: keyspace {name} is on record and does not serve yet");
                 }
+                let taken = answer.keyspace.as_ref().and_then(|k| k.settings.as_ref());
+                if taken.and_then(|taken| taken.auto_compaction) != settings.auto_compaction {
+                    eprintln!(
+                        "holdfastctl: the node is too old for --auto-compaction; alter {name} after the upgrade"
+                    );
+                }
                 created.extend(answer.keyspace);
             }
             show(&created, screen)?;
@@ -416,81 +433,4 @@ pub async fn run(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_what_was_given_is_altered() {
-        let given = Settings {
-            home: Some("auto".into()),
-            failover: Some(vec![String::new()]),
-            rto: Some(recovery_time("2s").unwrap()),
-            rpo: Some(recovery_point("0").unwrap()),
-            ..Settings::default()
-        };
-        let (settings, fields) = given.given();
-        assert_eq!(fields, ["home", "failover", "rto_ms", "rpo_ms"]);
-        assert_eq!((settings.home.as_str(), settings.rto_ms), ("", 2_000));
-        assert_eq!(settings.rpo_ms, Some(0), "nothing may be lost");
-        assert!(
-            settings.failover.is_empty(),
-            "an empty list takes the order away"
-        );
-    }
-
-    #[test]
-    fn a_replica_says_how_old_it_may_be_if_it_knows() {
-        let mut replica = Replica {
-            node_id: 2,
-            revision: 17,
-            staleness_ms: Some(0),
-        };
-        assert_eq!(
-            held(Some(&replica)),
-            "node 2 is at revision 17, at most 0 ms old"
-        );
-        replica.staleness_ms = None;
-        assert!(held(Some(&replica)).ends_with("not known"));
-    }
-
-    #[test]
-    fn a_row_says_auto_for_a_home_that_was_not_named() {
-        let keyspace = Keyspace {
-            name: "orders".into(),
-            group_id: 3,
-            settings: Some(KeyspaceSettings {
-                failover: vec!["b".into(), "c".into()],
-                survive: SurvivalGoal::Zone.into(),
-                bytes_max: 1 << 30,
-                requests_per_second_max: 500,
-                ..Default::default()
-            }),
-            voters: vec![1, 2, 3],
-            ..Default::default()
-        };
-        assert_eq!(
-            row(&keyspace).join("|"),
-            "orders|3|auto|b,c|zone|1,2,3||1.0 GiB, 500/s"
-        );
-        assert_eq!(json(&keyspace, None)["home"], "auto");
-        let found = Keyspace {
-            found_home: "b".into(),
-            ..keyspace
-        };
-        assert_eq!(row(&found)[2], "auto: b");
-        assert_eq!(json(&found, None)["found_home"], "b");
-    }
-
-    #[test]
-    fn an_objective_can_be_taken_back() {
-        let given = Settings {
-            rto: Some(recovery_time("none").unwrap()),
-            rpo: Some(recovery_point("none").unwrap()),
-            ..Settings::default()
-        };
-        let (settings, fields) = given.given();
-        assert_eq!((settings.rto_ms, settings.rpo_ms), (0, None));
-        assert_eq!(fields, ["rto_ms", "rpo_ms"]);
-        assert!(recovery_time("0").is_err() && recovery_point("soon").is_err());
-    }
-}
+mod tests;

@@ -6,9 +6,9 @@ use holdfast::unique_writes::{Contents, Writers};
 use holdfast_client::{Client, proto::v1::KeyspaceSettings};
 use holdfast_proto::{
     etcdserverpb::{
-        AlarmRequest, CompactionRequest, Compare, DeleteRangeRequest, HashKvRequest,
-        MemberListRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, StatusRequest,
-        TxnRequest,
+        AlarmRequest, CompactionRequest, Compare, DefragmentRequest, DeleteRangeRequest,
+        HashKvRequest, MemberListRequest, MoveLeaderRequest, PutRequest, RangeRequest, RequestOp,
+        ResponseHeader, StatusRequest, TxnRequest,
         cluster_client::ClusterClient,
         compare::{CompareResult, CompareTarget, TargetUnion},
         kv_client::KvClient,
@@ -293,6 +293,22 @@ fn what_tells_of_a_node_says_that_it_has_no_replica() {
         let status = node.maintenance().status(orders(StatusRequest {})).await;
         let status = status.unwrap().into_inner();
         assert!(status.errors[0].contains(&nodes), "{status:?}");
+        let term = until("the term is known", PATIENCE, async || {
+            let told = node.maintenance().status(orders(StatusRequest {})).await;
+            let told = told.unwrap().into_inner();
+            let is_known = told.raft_term > 0 && replicas.contains(&told.leader);
+            is_known
+                .then_some(told.raft_term)
+                .ok_or(format!("{told:?}"))
+        })
+        .await;
+        let to = MoveLeaderRequest {
+            target_id: replicas[0],
+        };
+        let refused = node.maintenance().move_leader(orders(to)).await;
+        assert_eq!(refused.unwrap_err().message(), "etcdserver: not leader");
+        let defragment = orders(DefragmentRequest {});
+        node.maintenance().defragment(defragment).await.unwrap();
         let hash = HashKvRequest { revision: 0 };
         let hashed = node.maintenance().hash_kv(orders(hash)).await.unwrap();
         let by = hashed.into_inner().header.unwrap().member_id;
@@ -325,7 +341,9 @@ fn what_tells_of_a_node_says_that_it_has_no_replica() {
         let linearizable = MemberListRequest { linearizable: true };
         let members = ClusterClient::new(channel(&node.client_url()));
         let members = { members }.member_list(orders(linearizable)).await;
-        assert_eq!(members.unwrap().into_inner().members.len(), 5);
+        let members = members.unwrap().into_inner();
+        assert_eq!(members.members.len(), 5);
+        assert!(members.header.unwrap().raft_term >= term);
         // Whether it is in use is known to every node.
         let client = only_through(node);
         client.put("key", "1").await.unwrap();

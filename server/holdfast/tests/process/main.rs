@@ -10,6 +10,7 @@
 mod harness;
 
 mod abuse;
+mod auto_compaction;
 mod catch_up;
 mod connections;
 mod crashes;
@@ -25,10 +26,12 @@ mod founding;
 mod full_disk;
 mod full_disk_recovery;
 mod groups;
+mod http;
 mod keyspace_limits;
 mod keyspaces;
 mod large_reads;
 mod leases;
+mod listings;
 mod locks;
 mod log_lines;
 mod lost_memory;

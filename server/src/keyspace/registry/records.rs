@@ -3,6 +3,7 @@
 //! ```text
 //!   registry/keyspace/NAME   KeyspaceRecord             a keyspace
 //!   registry/homes/ID        name of a zone             home that was found by the writes of a group's keyspace
+//!   registry/compaction/ID   AutoCompaction             how much history a group's keyspace keeps
 //!   registry/next-group      decimal number             id of the group that is made next
 //!   registry/dropped/ID      "from ID"                  groups that are to be dropped wherever they are left
 //!   registry/ending/NAME     KeyspaceRecord             a keyspace that was dropped, until nobody serves it
@@ -10,6 +11,8 @@
 //!
 //! Ids in keys have 20 digits. Groups that were dropped and lie side by side have one record, that of the last, which
 //! says where they begin. One that says something else is of its group alone.
+
+mod compaction;
 
 use std::collections::BTreeMap;
 
@@ -23,7 +26,7 @@ use holdfast_proto::{
     },
     mvccpb::KeyValue,
     registry::KeyspaceRecord,
-    v1::{Keyspace, KeyspaceSettings},
+    v1::{AutoCompaction, Keyspace, KeyspaceSettings},
 };
 use prost::Message;
 
@@ -79,6 +82,8 @@ pub struct Contents {
     pub revision: i64,
     /// Homes that were found, by group, until their keyspaces are read.
     pub(in crate::keyspace) homes: BTreeMap<GroupId, String>,
+    /// The same for auto-compaction.
+    pub(in crate::keyspace) compactions: BTreeMap<GroupId, AutoCompaction>,
     /// Id of the group that is made next, and the revision at which that was written; 0 for never.
     pub(in crate::keyspace) next_group: (GroupId, i64),
 }
@@ -137,7 +142,8 @@ impl Contents {
                 true => record.founders.clone(),
                 false => record.voters,
             };
-            let settings = record.settings.unwrap_or_default();
+            let mut settings = record.settings.unwrap_or_default();
+            settings.auto_compaction = self.compactions.remove(&record.group_id);
             let found_home = self.homes.remove(&record.group_id);
             let found_home = found_home.filter(|_| settings.home.is_empty());
             let keyspace = Keyspace {
@@ -179,6 +185,11 @@ impl Contents {
             let home = String::from_utf8(kv.value.to_vec());
             let home = home.map_err(|e| damaged(e.to_string()))?;
             self.homes.insert(id, home);
+        } else if let Some(id) = key.strip_prefix(compaction::PREFIX) {
+            let id = id.parse().map_err(|_| damaged("no number".to_owned()))?;
+            let policy = AutoCompaction::decode(kv.value.clone());
+            let policy = policy.map_err(|e| damaged(e.to_string()))?;
+            self.compactions.insert(id, policy);
         } else if key == NEXT_GROUP {
             let number = std::str::from_utf8(&kv.value).ok();
             let number = number.and_then(|number| number.parse().ok());
@@ -241,7 +252,10 @@ fn unchanged(key: impl Into<Bytes>, mod_revision: i64) -> Compare {
 fn record(keyspace: &Keyspace) -> Vec<u8> {
     let record = KeyspaceRecord {
         group_id: keyspace.group_id,
-        settings: keyspace.settings.clone(),
+        settings: keyspace.settings.clone().map(|settings| KeyspaceSettings {
+            auto_compaction: None,
+            ..settings
+        }),
         founders: keyspace.founders.clone(),
         voters: match keyspace.voters == keyspace.founders {
             true => Vec::new(),
@@ -259,6 +273,7 @@ pub(super) fn create(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
     let mut success = vec![
         put(key_of(&keyspace.name), record(keyspace)),
         put(NEXT_GROUP, (id + 1).to_string()),
+        compaction::write(keyspace),
     ];
     if !keyspace.found_home.is_empty() {
         success.push(put(home_of(id), keyspace.found_home.clone()));
@@ -297,6 +312,7 @@ fn none_dropped_after(revision: i64) -> Compare {
 /// for takes the place of one that was found.
 pub(super) fn alter(keyspace: &Keyspace, revision: i64) -> TxnRequest {
     let mut success = vec![put(key_of(&keyspace.name), record(keyspace))];
+    success.push(compaction::write(keyspace));
     let settings = keyspace.settings.as_ref();
     if settings.is_some_and(|settings| !settings.home.is_empty()) {
         success.push(delete(home_of(keyspace.group_id)));
@@ -326,6 +342,7 @@ pub(super) fn drop(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
     let mut success = vec![
         delete(key_of(&keyspace.name)),
         delete(home_of(id)),
+        delete(compaction::key_of(id)),
         put(ending_of(&keyspace.name), ending.encode_to_vec()),
     ];
     let (mut first, mut last) = (id, id);

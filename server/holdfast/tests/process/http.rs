@@ -1,0 +1,196 @@
+//! HTTP on the client port: the JSON gateway, probes and metrics.
+
+pub mod client;
+
+use holdfast_client::proto::v1::KeyspaceSettings;
+use serde_json::{Value, json};
+
+use self::client::Http;
+use crate::harness::{Cluster, PATIENCE, run, until};
+
+/// `a`, `b` and `1` in base64.
+const A: &str = "YQ==";
+const B: &str = "Yg==";
+const ONE: &str = "MQ==";
+
+#[test]
+fn the_gateway_has_the_names_and_errors_of_etcd() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let mut http = Http::connect(cluster.node(1)).await;
+        let put = http.ok("/v3/kv/put", json!({"key": A, "value": ONE})).await;
+        assert_eq!(put["header"]["revision"], "2");
+        let txn = json!({
+            "compare": [{"key": A, "target": "MOD", "modRevision": 2, "unknown": true}],
+            "success": [{"request_txn": {"success": [{"request_range": {"key": A, "limit": "1"}}]}}],
+        });
+        let txn = http.ok("/v3beta/kv/txn", txn).await;
+        let range = &txn["responses"][0]["response_txn"]["responses"][0]["response_range"];
+        let kv = json!({"key": A, "create_revision": "2", "mod_revision": "2", "version": "1", "value": ONE});
+        assert_eq!(range["kvs"], json!([kv]));
+        let (_, members) = http.post("/v3/cluster/member/list", "").await;
+        assert_eq!(members["header"]["raft_term"], put["header"]["raft_term"]);
+        let url = cluster.node(1).client_url();
+        assert_eq!(members["members"][0]["clientURLs"], json!([url]));
+
+        let large = format!(r#"{{"key":"{A}","value":"{}"}}"#, "A".repeat(2_200_000));
+        for (route, body, status, code, message) in [
+            ("kv/range", "", 400, 3, "etcdserver: key is not provided"),
+            ("kv/range", "{", 400, 3, "unexpected EOF"),
+            ("kv/range", r#"{"key":"!!"}"#, 400, 3, "invalid base64"),
+            (
+                "kv/range",
+                r#"{"key":"YQ","revision":9}"#,
+                400,
+                11,
+                "future revision",
+            ),
+            (
+                "kv/put",
+                r#"{"key":"YQ","lease":9}"#,
+                404,
+                5,
+                "lease not found",
+            ),
+            ("kv/put", &large, 400, 3, "etcdserver: request is too large"),
+            ("kv/nope", "", 404, 5, "Not Found"),
+            ("auth/user/add", "", 501, 12, "not supported"),
+            (
+                "maintenance/downgrade",
+                r#"{"version":"3.4"}"#,
+                501,
+                12,
+                "not supported",
+            ),
+            (
+                "maintenance/downgrade",
+                r#"{"version":"x"}"#,
+                400,
+                3,
+                "version format",
+            ),
+            (
+                "maintenance/downgrade",
+                r#"{"action":2}"#,
+                400,
+                9,
+                "no inflight",
+            ),
+            ("watch", "nope", 400, 3, "bad JSON"),
+        ] {
+            let (got, error) = http.post(&format!("/v3/{route}"), body).await;
+            assert_eq!((got, &error["code"]), (status, &json!(code)), "{error}");
+            let text = error["message"].as_str().unwrap();
+            assert!(text.contains(message), "{error}");
+        }
+        let hash = http.ok("/v3/maintenance/hash", json!({})).await;
+        let hash_kv = http.ok("/v3/maintenance/hashkv", json!({})).await;
+        assert!(hash["hash"].is_u64() && hash["hash"] == hash_kv["hash"]);
+
+        // A client that sends everything before it reads gets its refusal.
+        let (status, _) = http.post("/v3/kv/put", &large.repeat(8)).await;
+        assert_eq!(status, 429);
+        // The refusal does not wait for the body.
+        let mut http = Http::connect(cluster.node(1)).await;
+        http.write("POST /v3/kv/put HTTP/1.1\r\nContent-Length: 99999999\r\n\r\n{")
+            .await;
+        assert_eq!(http.head().await, 429);
+
+        let client = cluster.client(1).await;
+        let settings = KeyspaceSettings::default();
+        client.create_keyspace("orders", settings).await.unwrap();
+        client
+            .keyspace("orders")
+            .unwrap()
+            .put("b", "1")
+            .await
+            .unwrap();
+        let mut http = Http::connect(cluster.node(1)).await;
+        for (extra, count) in [
+            ("", Value::Null),
+            ("Host: orders.localhost:2379\r\n", json!("1")),
+            ("Holdfast-Keyspace: orders\r\n", json!("1")),
+            ("Grpc-Metadata-Holdfast-Keyspace: orders\r\n", json!("1")),
+        ] {
+            http.extra = extra;
+            let range = http.ok("/v3/kv/range", json!({"key": B})).await;
+            assert_eq!(range["count"], count, "{extra}");
+        }
+    });
+}
+
+/// The value of the series whose line starts with `series`.
+pub fn metric(text: &str, series: &str) -> Option<f64> {
+    let mut values = text.lines().filter_map(|line| line.strip_prefix(series));
+    values.find_map(|rest| rest.strip_prefix(' ')?.parse().ok())
+}
+
+#[test]
+fn probes_and_metrics_follow_the_quorum() {
+    run(async |rng| {
+        let mut cluster = Cluster::start(rng).await;
+        let mut http = Http::connect(cluster.node(1)).await;
+        let own = env!("CARGO_PKG_VERSION");
+        let version =
+            format!(r#"{{"etcdserver":"3.5.30","etcdcluster":"3.5.0","holdfast":"{own}"}}"#);
+        assert_eq!(http.get("/version").await, (200, version));
+        assert_eq!(http.get("/readyz/nope").await.0, 404);
+        let mut until_health = async |expected: (u16, &str)| {
+            until("the health", PATIENCE, async || {
+                let (status, body) = http.get("/health").await;
+                ((status, &*body) == expected).then_some(()).ok_or(body)
+            })
+            .await;
+        };
+        until_health((200, r#"{"health":"true","reason":""}"#)).await;
+
+        let mut other = Http::connect(cluster.node(1)).await;
+        other.ok("/v3/kv/put", json!({"key": A})).await;
+        assert_eq!(other.post("/v3/kv/put", "{}").await.0, 400);
+        let puts = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
+        let handled = |code| format!(r#"grpc_server_handled_total{{grpc_code="{code}",{puts}"#);
+        until("the metrics", PATIENCE, async || {
+            let (_, text) = other.get("/metrics").await;
+            for (series, value) in [
+                (&*format!("grpc_server_started_total{{{puts}"), 2.0),
+                (&handled("OK"), 1.0),
+                (&handled("InvalidArgument"), 1.0),
+                ("etcd_server_has_leader", 1.0),
+                ("etcd_debugging_mvcc_current_revision", 2.0),
+                (r#"holdfast_keyspace_revision{keyspace="default"}"#, 2.0),
+                (r#"holdfast_peer_up{node="2"}"#, 1.0),
+            ] {
+                if metric(&text, series) != Some(value) {
+                    return Err(format!("{series} is not {value}: {text}"));
+                }
+            }
+            for series in [
+                "etcd_disk_wal_fsync_duration_seconds_count",
+                "etcd_mvcc_db_total_size_in_bytes",
+                "etcd_network_client_grpc_sent_bytes_total",
+                r#"etcd_network_peer_round_trip_time_seconds_count{To="3"}"#,
+                "etcd_server_leader_changes_seen_total",
+                "process_resident_memory_bytes",
+            ] {
+                if metric(&text, series).is_none_or(|value| value <= 0.0) {
+                    return Err(format!("{series} is not positive: {text}"));
+                }
+            }
+            Ok(())
+        })
+        .await;
+
+        cluster.node_mut(2).kill9();
+        cluster.node_mut(3).kill9();
+        until_health((503, r#"{"health":"false","reason":"RAFT NO LEADER"}"#)).await;
+        let (status, body) = other.get("/readyz").await;
+        assert_eq!(status, 503);
+        assert!(body.contains("[-]linearizable_read failed"), "{body}");
+        for path in ["/livez", "/readyz?exclude=linearizable_read"] {
+            assert_eq!(other.get(path).await, (200, "ok\n".to_owned()));
+        }
+        assert_eq!(other.get("/health?serializable=true").await.0, 200);
+        let (_, text) = other.get("/metrics").await;
+        assert_eq!(metric(&text, "etcd_server_has_leader"), Some(0.0));
+    });
+}
