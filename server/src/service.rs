@@ -7,6 +7,7 @@
 //! ```
 
 mod admin;
+mod auth;
 mod authority;
 mod client_port;
 mod cluster;

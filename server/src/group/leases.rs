@@ -85,6 +85,12 @@ impl LeaseTerm {
 }
 
 impl Group {
+    /// The number of leases, if this node leads.
+    pub fn lease_count(&self) -> Option<usize> {
+        let leases = self.leases.term.borrow().clone()?;
+        Some(leases.deadlines.lock().len())
+    }
+
     /// Asks the leader for the time of leases. Asks each new leader again, until `deadline`.
     pub async fn lease_times(
         &self,

@@ -14,7 +14,7 @@ mod state;
 use std::sync::Arc;
 
 use prometheus::{
-    HistogramOpts, HistogramVec, IntCounter, Registry, TextEncoder, core::Collector,
+    HistogramOpts, HistogramVec, IntCounter, IntGauge, Registry, TextEncoder, core::Collector,
     exponential_buckets,
 };
 
@@ -41,6 +41,16 @@ pub struct Metrics {
     pub(super) health_successes: IntCounter,
     pub(super) health_failures: IntCounter,
     round_trips: HistogramVec,
+    watch_streams: IntGauge,
+}
+
+/// Counts in a gauge until it is dropped.
+pub(super) struct Open(IntGauge);
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
 }
 
 fn register<C>(registry: &Registry, collector: prometheus::Result<C>) -> C
@@ -89,12 +99,24 @@ impl Default for Metrics {
             health_successes: counter("etcd_server_health_success", "Passed probes of /health."),
             health_failures: counter("etcd_server_health_failures", "Failed probes of /health."),
             round_trips: register(&registry, HistogramVec::new(round_trips, &["To"])),
+            watch_streams: register(
+                &registry,
+                IntGauge::new(
+                    "etcd_debugging_mvcc_watch_stream_total",
+                    "Open watch streams.",
+                ),
+            ),
             registry,
         }
     }
 }
 
 impl Metrics {
+    pub(super) fn open_watch_stream(&self) -> Open {
+        self.watch_streams.inc();
+        Open(self.watch_streams.clone())
+    }
+
     /// Takes one sample of the round trip to each node that answers.
     pub(super) fn sample_round_trips(&self, me: u64, reports: &[Report]) {
         for report in reports.iter().filter(|report| report.node != me) {

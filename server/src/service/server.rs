@@ -5,6 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use holdfast_proto::{
     FILE_DESCRIPTOR_SET,
     etcdserverpb::{
+        auth_server::{self, AuthServer},
         cluster_server::{self, ClusterServer},
         kv_server::{self, KvServer},
         lease_server::{self, LeaseServer},
@@ -35,6 +36,7 @@ use tower::util::MapResponse;
 
 use super::{
     admin::AdminService,
+    auth::AuthService,
     authority::AuthorityStream,
     client_port::ClientPort,
     cluster::ClusterService,
@@ -142,13 +144,14 @@ fn run(
 
 /// What the port of clients serves.
 const CLIENT_SERVICES: Served = &[
-    watch_server::SERVICE_NAME,
     kv_server::SERVICE_NAME,
+    watch_server::SERVICE_NAME,
     lease_server::SERVICE_NAME,
     lock_server::SERVICE_NAME,
     election_server::SERVICE_NAME,
     cluster_server::SERVICE_NAME,
     maintenance_server::SERVICE_NAME,
+    auth_server::SERVICE_NAME,
     admin_server::SERVICE_NAME,
     keyspaces_server::SERVICE_NAME,
     placement_server::SERVICE_NAME,
@@ -247,6 +250,7 @@ pub async fn serve_clients(
     .add_service(with_own_body(watch_server(&context)))
     .add_service(lock_server(&context))
     .add_service(election_server(&context))
+    .add_service(compressed!(AuthServer::new(AuthService(context.clone()))))
     .add_service(compressed!(health_service))
     .add_service(compressed!(reflection.build_v1()?))
     .prepare();

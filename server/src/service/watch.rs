@@ -45,6 +45,13 @@ impl Default for WatchBudget {
     }
 }
 
+impl WatchBudget {
+    /// Permits that the watches of this node hold.
+    pub(super) fn in_use(&self) -> usize {
+        limits::WATCHES_PER_NODE_MAX - self.watches.available_permits()
+    }
+}
+
 /// Serves etcd's Watch API. It must run behind [`with_own_body`].
 pub(super) struct WatchService {
     context: Arc<ServiceContext>,
@@ -84,7 +91,11 @@ impl Watch for WatchService {
         let request = Request::from_parts(metadata, extensions, ());
         let target = self.target(&request).await?;
         let (sender, responses) = mpsc::channel(1);
-        let session = tokio::spawn(Session::new(target).run(requests, sender));
+        let counted = self.context.metrics.open_watch_stream();
+        let session = tokio::spawn(async move {
+            let _counted = counted;
+            Session::new(target).run(requests, sender).await
+        });
         let mut response = Response::new(Box::pin(stream::empty()) as BoxStream<_>);
         WatchBody::new(responses, session).attach_to(&mut response);
         Ok(response)

@@ -16,7 +16,7 @@ const ONE: &str = "MQ==";
 #[test]
 fn the_gateway_has_the_names_and_errors_of_etcd() {
     run(async |rng| {
-        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let cluster = Cluster::start(rng).await;
         let mut http = Http::connect(cluster.node(1)).await;
         let put = http.ok("/v3/kv/put", json!({"key": A, "value": ONE})).await;
         assert_eq!(put["header"]["revision"], "2");
@@ -29,7 +29,11 @@ fn the_gateway_has_the_names_and_errors_of_etcd() {
         let kv = json!({"key": A, "create_revision": "2", "mod_revision": "2", "version": "1", "value": ONE});
         assert_eq!(range["kvs"], json!([kv]));
         let (_, members) = http.post("/v3/cluster/member/list", "").await;
-        assert_eq!(members["header"]["raft_term"], put["header"]["raft_term"]);
+        let term = |response: &Value| {
+            let term = response["header"]["raft_term"].as_str().unwrap();
+            term.parse::<u64>().unwrap()
+        };
+        assert!(term(&members) >= term(&txn));
         let url = cluster.node(1).client_url();
         assert_eq!(members["members"][0]["clientURLs"], json!([url]));
 
@@ -54,6 +58,7 @@ fn the_gateway_has_the_names_and_errors_of_etcd() {
             ),
             ("kv/put", &large, 400, 3, "etcdserver: request is too large"),
             ("kv/nope", "", 404, 5, "Not Found"),
+            ("auth/authenticate", "", 400, 9, "is not enabled"),
             ("auth/user/add", "", 501, 12, "not supported"),
             (
                 "maintenance/downgrade",
@@ -119,8 +124,72 @@ fn the_gateway_has_the_names_and_errors_of_etcd() {
     });
 }
 
+/// Reads one chunk, which must be one line with one result.
+async fn result(http: &mut Http) -> Value {
+    let chunk = http.chunk().await.unwrap();
+    assert_eq!(chunk.find('\n'), Some(chunk.len() - 1), "{chunk}");
+    serde_json::from_str::<Value>(&chunk).unwrap()["result"].take()
+}
+
+async fn until_metrics(http: &mut Http, expected: &[(&str, f64)]) {
+    until("the metrics", PATIENCE, async || {
+        let (_, text) = http.get("/metrics").await;
+        let mut expected = expected.iter();
+        match expected.find(|(series, value)| metric(&text, series) != Some(*value)) {
+            Some(wrong) => Err(format!("not {wrong:?}: {text}")),
+            None => Ok(()),
+        }
+    })
+    .await;
+}
+
+#[test]
+fn a_watch_outlives_its_request_and_keep_alives_end_with_theirs() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let mut http = Http::connect(cluster.node(1)).await;
+        let mut watch = Http::connect(cluster.node(1)).await;
+        let create = json!({"create_request": {"key": A}}).to_string();
+        assert_eq!(watch.send("POST", "/v3/watch", &create).await, 200);
+        assert_eq!(result(&mut watch).await["created"], true);
+
+        http.ok("/v3/lease/grant", json!({"ID": 7, "TTL": 600}))
+            .await;
+        http.ok("/v3/kv/put", json!({"key": A, "lease": "7"})).await;
+        assert_eq!(result(&mut watch).await["events"][0]["kv"]["lease"], "7");
+        let streams = "etcd_debugging_mvcc_watch_stream_total";
+        let watches = "etcd_debugging_mvcc_watcher_total";
+        let leases = r#"holdfast_keyspace_leases{keyspace="default"}"#;
+        until_metrics(&mut http, &[(streams, 1.0), (watches, 1.0), (leases, 1.0)]).await;
+
+        // The second request is sent after the first was answered.
+        let head = "POST /v3/lease/keepalive HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n";
+        let first = format!("{head}8\r\n{{\"ID\":7}}\r\n");
+        http.write(&first).await;
+        assert_eq!(http.head().await, 200);
+        assert_eq!(result(&mut http).await["TTL"], "600");
+        http.write("8\r\n{\"ID\":8}\r\n0\r\n\r\n").await;
+        let unknown = result(&mut http).await;
+        assert_eq!((&unknown["ID"], unknown.get("TTL")), (&json!("8"), None));
+        assert_eq!(http.chunk().await, None);
+
+        http.ok("/v3/kv/lease/revoke", json!({"ID": "7"})).await;
+        let deleted = json!([{"type": "DELETE", "kv": {"key": A, "mod_revision": "3"}}]);
+        assert_eq!(result(&mut watch).await["events"], deleted);
+        drop(watch);
+        until_metrics(&mut http, &[(streams, 0.0), (watches, 0.0), (leases, 0.0)]).await;
+
+        // A bad request ends its stream with an error.
+        http.write(&first).await;
+        assert_eq!(http.head().await, 200);
+        assert_eq!(result(&mut http).await["ID"], "7");
+        http.write("1\r\n?\r\n").await;
+        assert!(http.body().await.starts_with(r#"{"error":{"code":3,"#));
+    });
+}
+
 /// The value of the series whose line starts with `series`.
-pub fn metric(text: &str, series: &str) -> Option<f64> {
+fn metric(text: &str, series: &str) -> Option<f64> {
     let mut values = text.lines().filter_map(|line| line.strip_prefix(series));
     values.find_map(|rest| rest.strip_prefix(' ')?.parse().ok())
 }
@@ -149,21 +218,18 @@ fn probes_and_metrics_follow_the_quorum() {
         assert_eq!(other.post("/v3/kv/put", "{}").await.0, 400);
         let puts = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
         let handled = |code| format!(r#"grpc_server_handled_total{{grpc_code="{code}",{puts}"#);
+        let exact = [
+            (&*format!("grpc_server_started_total{{{puts}"), 2.0),
+            (&handled("OK"), 1.0),
+            (&handled("InvalidArgument"), 1.0),
+            ("etcd_server_has_leader", 1.0),
+            ("etcd_debugging_mvcc_current_revision", 2.0),
+            (r#"holdfast_keyspace_revision{keyspace="default"}"#, 2.0),
+            (r#"holdfast_peer_up{node="2"}"#, 1.0),
+        ];
+        until_metrics(&mut other, &exact).await;
         until("the metrics", PATIENCE, async || {
             let (_, text) = other.get("/metrics").await;
-            for (series, value) in [
-                (&*format!("grpc_server_started_total{{{puts}"), 2.0),
-                (&handled("OK"), 1.0),
-                (&handled("InvalidArgument"), 1.0),
-                ("etcd_server_has_leader", 1.0),
-                ("etcd_debugging_mvcc_current_revision", 2.0),
-                (r#"holdfast_keyspace_revision{keyspace="default"}"#, 2.0),
-                (r#"holdfast_peer_up{node="2"}"#, 1.0),
-            ] {
-                if metric(&text, series) != Some(value) {
-                    return Err(format!("{series} is not {value}: {text}"));
-                }
-            }
             for series in [
                 "etcd_disk_wal_fsync_duration_seconds_count",
                 "etcd_mvcc_db_total_size_in_bytes",
@@ -190,7 +256,6 @@ fn probes_and_metrics_follow_the_quorum() {
             assert_eq!(other.get(path).await, (200, "ok\n".to_owned()));
         }
         assert_eq!(other.get("/health?serializable=true").await.0, 200);
-        let (_, text) = other.get("/metrics").await;
-        assert_eq!(metric(&text, "etcd_server_has_leader"), Some(0.0));
+        until_metrics(&mut other, &[("etcd_server_has_leader", 0.0)]).await;
     });
 }

@@ -62,73 +62,89 @@ async fn join(mut stream: Streaming<RangeStreamResponse>) -> RangeResponse {
 }
 
 #[test]
-fn a_large_range_is_one_snapshot_on_every_node() {
-    const MIB: usize = 10;
+fn a_large_range_is_one_snapshot() {
     run(async |rng| {
-        let (cluster, replicas, others) = elsewhere::start(rng).await;
-        let (replica, other) = (cluster.node(replicas[0]), cluster.node(others[0]));
-        let revision = fill(replica, MIB, orders).await;
-        let keys = MIB * KEYS_PER_MIB;
-        // A sorted range is answered from memory, by other code.
-        let descending = RangeRequest {
-            sort_order: SortOrder::Descend.into(),
-            ..all()
-        };
-        let expected = replica.kv().range(orders(descending.clone())).await;
-        let mut expected = expected.unwrap().into_inner().kvs;
-        let stream = other.kv().range_stream(orders(descending)).await;
-        assert!(join(stream.unwrap().into_inner()).await.kvs == expected);
-        expected.reverse();
-        assert_eq!(expected.len(), keys);
-        let check = |response: RangeResponse, length: usize| {
-            assert_eq!(response.header.unwrap().revision, revision);
-            assert_eq!(
-                (response.count, response.more),
-                (keys as i64, length < keys)
-            );
-            assert!(response.kvs == expected[..length]);
-        };
-        for (node, length) in [(replica, keys - 1), (other, keys)] {
-            let limit = length as i64;
-            let request = || orders(RangeRequest { limit, ..all() });
-            let gzip = CompressionEncoding::Gzip;
-            let mut compressing = node.kv().send_compressed(gzip).accept_compressed(gzip);
-            let range = compressing.range(request()).await;
-            check(range.unwrap().into_inner(), length);
-            let stream = node.kv().range_stream(request()).await;
-            check(join(stream.unwrap().into_inner()).await, length);
-        }
-        let mut http = Http::connect(other).await;
-        http.extra = "Holdfast-Keyspace: orders\r\n";
-        assert_eq!(http.get("/readyz").await.0, 200);
-        let twenty = json!({"key": "a2V5", "range_end": "a2V6", "limit": 20});
-        let json = http.ok("/v3/kv/range", twenty).await;
-        assert_eq!(json["kvs"].as_array().unwrap().len(), 20);
-        assert_eq!(json["count"], keys.to_string());
-
-        // On a connection of its own, because the unread stream fills the window.
-        let mut paused = KvClient::new(channel(&replica.client_url()));
-        let paused = paused.range_stream(orders(all())).await.unwrap();
-        let delete = DeleteRangeRequest {
-            key: all().key,
-            range_end: all().range_end,
-            prev_kv: false,
-        };
-        replica.kv().delete_range(orders(delete)).await.unwrap();
-        let compaction = CompactionRequest {
-            revision: revision + 1,
-            physical: false,
-        };
-        replica.kv().compact(orders(compaction)).await.unwrap();
-        let old = orders(RangeRequest { revision, ..all() });
-        let refused = replica.kv().range_stream(old).await.unwrap_err();
-        assert_eq!(refused.code(), Code::OutOfRange);
-        check(join(paused.into_inner()).await, keys);
+        let cluster = Cluster::start(rng).await;
+        let client = cluster.client(1).await;
+        let created = client.create_keyspace("orders", Default::default());
+        created.await.unwrap();
+        check_listings(cluster.node(1), cluster.node(2)).await;
     });
+}
+
+/// Lists the keyspace `orders` through both nodes. The first has a replica.
+async fn check_listings(replica: &Node, other: &Node) {
+    const MIB: usize = 10;
+    let revision = fill(replica, MIB, orders).await;
+    let keys = MIB * KEYS_PER_MIB;
+    // A sorted range is answered from memory, by other code.
+    let descending = RangeRequest {
+        sort_order: SortOrder::Descend.into(),
+        ..all()
+    };
+    let expected = replica.kv().range(orders(descending.clone())).await;
+    let mut expected = expected.unwrap().into_inner().kvs;
+    let stream = other.kv().range_stream(orders(descending)).await;
+    assert!(join(stream.unwrap().into_inner()).await.kvs == expected);
+    expected.reverse();
+    assert_eq!(expected.len(), keys);
+    let check = |response: RangeResponse, length: usize| {
+        assert_eq!(response.header.unwrap().revision, revision);
+        assert_eq!(
+            (response.count, response.more),
+            (keys as i64, length < keys)
+        );
+        assert!(response.kvs == expected[..length]);
+    };
+    for (node, length) in [(replica, keys - 1), (other, keys)] {
+        let limit = length as i64;
+        let request = || orders(RangeRequest { limit, ..all() });
+        let gzip = CompressionEncoding::Gzip;
+        let mut compressing = node.kv().send_compressed(gzip).accept_compressed(gzip);
+        let range = compressing.range(request()).await;
+        check(range.unwrap().into_inner(), length);
+        let stream = node.kv().range_stream(request()).await;
+        check(join(stream.unwrap().into_inner()).await, length);
+    }
+    let mut http = Http::connect(other).await;
+    http.extra = "Holdfast-Keyspace: orders\r\n";
+    assert_eq!(http.get("/readyz").await.0, 200);
+    let twenty = json!({"key": "a2V5", "range_end": "a2V6", "limit": 20});
+    let json = http.ok("/v3/kv/range", twenty).await;
+    assert_eq!(json["kvs"].as_array().unwrap().len(), 20);
+    assert_eq!(json["count"], keys.to_string());
+
+    // On a connection of its own, because the unread stream fills the window.
+    let mut paused = KvClient::new(channel(&replica.client_url()));
+    let paused = paused.range_stream(orders(all())).await.unwrap();
+    let delete = DeleteRangeRequest {
+        key: all().key,
+        range_end: all().range_end,
+        prev_kv: false,
+    };
+    replica.kv().delete_range(orders(delete)).await.unwrap();
+    let compaction = CompactionRequest {
+        revision: revision + 1,
+        physical: false,
+    };
+    replica.kv().compact(orders(compaction)).await.unwrap();
+    let old = orders(RangeRequest { revision, ..all() });
+    let refused = replica.kv().range_stream(old).await.unwrap_err();
+    assert_eq!(refused.code(), Code::OutOfRange);
+    check(join(paused.into_inner()).await, keys);
 }
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_large_range_is_one_snapshot_through_a_node_without_a_replica() {
+        run(async |rng| {
+            let (cluster, replicas, others) = elsewhere::start(rng).await;
+            check_listings(cluster.node(replicas[0]), cluster.node(others[0])).await;
+        });
+    }
 
     /// Reads a response without keeping it. Returns its bytes and the length of its first message.
     async fn download(node: &Node, method: &str) -> (usize, usize) {

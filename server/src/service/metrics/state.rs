@@ -36,6 +36,8 @@ struct Replica {
     /// Absent if there is no limit.
     quota_bytes: Option<u64>,
     snapshots_installed: u64,
+    /// Known only to the leader.
+    leases: Option<usize>,
 }
 
 impl Replica {
@@ -63,6 +65,7 @@ impl Replica {
             bytes: shared.store().size_bytes().ok(),
             quota_bytes,
             snapshots_installed: shared.snapshots_installed(),
+            leases: group.lease_count(),
         }
     }
 }
@@ -140,6 +143,12 @@ const GAUGES: &[Gauge] = &[
         &["etcd_server_quota_backend_bytes"],
         "Size quota. Absent if there is none.",
         |r| r.quota_bytes.map(|bytes| bytes as f64),
+    ),
+    (
+        "leases",
+        &[],
+        "Leases. Only the leader reports them.",
+        |r| r.leases.map(|leases| leases as f64),
     ),
     (
         "snapshots_installed",
@@ -289,6 +298,11 @@ fn node(families: &mut Families, context: &ServiceContext) {
         "holdfast_node_stays_out",
         "1 if the node refuses to take part in its cluster.",
         Some(context.stays_out.read().is_some().into()),
+    );
+    families.gauge(
+        "etcd_debugging_mvcc_watcher_total",
+        "Watches, as they count against the node's limit.",
+        Some(context.watches.in_use() as f64),
     );
     let peers = context.reporter.report().into_iter();
     let peers = peers.filter(|report| report.node != node.id);

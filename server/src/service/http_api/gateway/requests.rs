@@ -153,6 +153,10 @@ fn too_slow(limit: Duration) -> Status {
 pub(super) fn to_frame(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
     /// An error quotes the bad value, which may be huge.
     const ERROR_CHARACTERS: usize = 256;
+    if !json.trim_ascii_start().starts_with(b"{") {
+        let why = "holdfast: bad JSON request: expected an object";
+        return Err(Status::invalid_argument(why));
+    }
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let mut json = serde_json::Deserializer::from_slice(json);
     let message = DynamicMessage::deserialize_with_options(descriptor.clone(), &mut json, &options);
