@@ -27,6 +27,7 @@ pub enum Explained {
     SortOrder,
     Nesting,
     Oversized,
+    ChangedTwice,
 }
 
 impl Explained {
@@ -38,6 +39,9 @@ impl Explained {
             Self::SortOrder => "Holdfast refuses an unknown sort order; etcd 3.5 ignores it",
             Self::Nesting => "Holdfast refuses more than 32 levels of transactions",
             Self::Oversized => "the gRPC libraries refuse a message over 2 MiB in different words",
+            Self::ChangedTwice => {
+                "not sent: etcd loses data if it compacts at a revision that changed a key twice"
+            }
         }
     }
 }
@@ -50,7 +54,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    fn explain(&self, difference: Explained) {
+    pub fn explain(&self, difference: Explained) {
         *self.explained.borrow_mut().entry(difference).or_default() += 1;
     }
 

@@ -23,7 +23,7 @@ use tokio::time::{error::Elapsed, timeout};
 use super::{
     compare::{self, Explained, Response, Tally},
     fields,
-    step::{Position, Step},
+    step::{Position, Step, may_change_a_key_twice},
     watches::Watches,
 };
 use crate::{
@@ -132,6 +132,7 @@ impl<'a> Pair<'a> {
             watches: None,
             latest_start: 0,
             has_compacted_watch: false,
+            changed_twice: Vec::new(),
             steps_run: 0,
         };
         let outcome = timeout(SEQUENCE_TIMEOUT, session.run(steps)).await;
@@ -331,6 +332,8 @@ struct Session<'a> {
     latest_start: i64,
     /// Whether a watch is about to end as compacted, which frees its id.
     has_compacted_watch: bool,
+    /// The revisions that may have changed a key twice.
+    changed_twice: Vec<i64>,
     steps_run: usize,
 }
 
@@ -355,12 +358,21 @@ impl Session<'_> {
                     self.catch_up().await?;
                     self.watch(RequestUnion::CancelRequest(*cancel)).await?;
                 }
+                Step::Compact(compact) if self.changed_twice.contains(&compact.revision) => {
+                    self.calls.tally.explain(Explained::ChangedTwice);
+                }
                 first => {
                     if matches!(first, Step::Compact(it) if it.revision > position.compacted) {
                         self.catch_up().await?;
                     }
                     for done in join_all(group.iter().map(|step| self.calls.run(step))).await {
                         done?;
+                    }
+                    let now = self.calls.position.get().now;
+                    if now > position.now
+                        && matches!(first, Step::Txn(txn) if may_change_a_key_twice(txn))
+                    {
+                        self.changed_twice.push(now);
                     }
                 }
             }

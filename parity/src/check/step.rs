@@ -54,6 +54,31 @@ fn only_reads(txn: &TxnRequest) -> bool {
     })
 }
 
+/// Whether one branch of a transaction puts and deletes the same key.
+///
+/// etcd refuses most such transactions, but not those whose delete has no upper end or is nested later.
+pub fn may_change_a_key_twice(txn: &TxnRequest) -> bool {
+    [&txn.success, &txn.failure].into_iter().any(|branch| {
+        let (mut puts, mut deletes) = (Vec::new(), Vec::new());
+        let mut ops: Vec<_> = branch.iter().collect();
+        while let Some(op) = ops.pop() {
+            match &op.request {
+                Some(Request::RequestPut(put)) => puts.push(&put.key),
+                Some(Request::RequestDeleteRange(delete)) => deletes.push(delete),
+                Some(Request::RequestTxn(it)) => ops.extend(it.success.iter().chain(&it.failure)),
+                _ => {}
+            }
+        }
+        deletes.iter().any(|delete| {
+            puts.iter().any(|&key| match &delete.range_end[..] {
+                b"" => *key == delete.key,
+                b"\0" => *key >= delete.key,
+                end => *key >= delete.key && key[..] < *end,
+            })
+        })
+    })
+}
+
 /// The current revision and the compact revision of a store.
 #[derive(Clone, Copy)]
 pub struct Position {
