@@ -9,6 +9,7 @@
 //!
 //! Paths, bodies and statuses are those of etcd 3.5.
 
+mod drain;
 mod gateway;
 mod probes;
 
@@ -44,6 +45,7 @@ pub(super) struct HttpApi {
 
 impl HttpApi {
     pub(super) async fn answer(&self, request: Request<Body>) -> Response<Body> {
+        let request = request.map(|body| Body::new(drain::Drained(body)));
         let path = request.uri().path();
         let route = path.strip_prefix("/v3/");
         if let Some(route) = route.or_else(|| path.strip_prefix("/v3beta/")) {

@@ -203,6 +203,12 @@ fn probes_and_metrics_follow_the_quorum() {
         let version =
             format!(r#"{{"etcdserver":"3.5.30","etcdcluster":"3.5.0","holdfast":"{own}"}}"#);
         assert_eq!(http.get("/version").await, (200, version));
+        // Patroni sends a body here. The connection stays usable, however late the body comes.
+        http.write("GET /version HTTP/1.1\r\nContent-Length: 2\r\n\r\n")
+            .await;
+        assert_eq!(http.head().await, 200);
+        http.body().await;
+        http.write("{}").await;
         assert_eq!(http.get("/readyz/nope").await.0, 404);
         let mut until_health = async |expected: (u16, &str)| {
             until("the health", PATIENCE, async || {

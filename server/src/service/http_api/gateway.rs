@@ -89,13 +89,7 @@ impl Gateway {
         };
         let first = match first {
             Ok(first) => first,
-            Err(refusal) => {
-                // Such a client has not sent its body, and reading would ask for it.
-                if !head.headers.contains_key(header::EXPECT) {
-                    tokio::spawn(requests.discard());
-                }
-                return responses::error(&refusal);
-            }
+            Err(refusal) => return responses::error(&refusal),
         };
         let (report, bad_request) = mpsc::channel(1);
         let frames = match first {

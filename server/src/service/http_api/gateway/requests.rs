@@ -90,19 +90,6 @@ impl Requests {
         self.convert(&json).map(Some)
     }
 
-    /// Reads the rest of a refused body. Closing a socket with unread bytes would reset it, and the client might
-    /// never see the refusal.
-    pub(super) async fn discard(mut self) {
-        let limit = self.arrival_max;
-        let rest = async {
-            while let Ok(true) = self.read().await {
-                self.buffer = BytesMut::new();
-            }
-        };
-        // After the time the connection is closed in any case.
-        let _ = timeout(limit, rest).await;
-    }
-
     /// Appends the next frame to the buffer. Returns false at the end of the body.
     async fn read(&mut self) -> Result<bool, Status> {
         if self.ended {
