@@ -1,8 +1,8 @@
 //! The clients of the workloads `watch`, `lease` and `lock`. They run beside the workers of a run.
 //!
-//! Each keyspace gets one client of each kind per node, and at least three. Two more watchers change their node:
-//! one on purpose, and one when `holdfast-client` fails over. After the load has stopped, the watchers
-//! catch up and the leases run out. So no revision is made while the nodes are compared.
+//! Each keyspace gets three clients of each kind, on different nodes, and one watcher per node. Two more watchers
+//! change their node: one on purpose, and one when `holdfast-client` fails over. After the load has stopped, the
+//! watchers catch up and the leases run out. So no revision is made while the nodes are compared.
 
 mod lease;
 mod lock;
@@ -23,9 +23,10 @@ use super::{
     worker::{Asks, UNAVAILABLE_PAUSE, Worker, client},
 };
 use crate::{
+    cluster::Node,
     evidence::{keyspaces::Keyspace, progress::Stage},
     history::{
-        ClientEvent, Data, NodeId, Op,
+        ClientEvent, Data, KeyspaceId, NodeId, Op,
         call::{Answer, Call},
     },
     workload::{
@@ -34,8 +35,8 @@ use crate::{
     },
 };
 
-/// Clients of each kind in a keyspace, at least.
-const CLIENTS_MIN: usize = 3;
+/// Clients of each kind in a keyspace.
+const CLIENTS: usize = 3;
 /// How long the clients may take to finish after the load has stopped.
 const FINISH_WITHIN: Duration = Duration::from_secs(45);
 /// The numbers that one client draws are this far apart. A keyspace has fewer clients.
@@ -44,7 +45,7 @@ const NUMBER_STEP: u64 = 1_000;
 /// The running clients. One that could not finish says why.
 pub(super) type Clients = JoinSet<Result<(), String>>;
 
-/// One client. It has a connection to each node and uses one at a time.
+/// One client. It asks one node at a time.
 struct Caller {
     worker: Worker,
     services: Vec<(NodeId, Service)>,
@@ -70,35 +71,95 @@ pub(super) fn start(team: &Team<'_>, stop: &Receiver<bool>) -> Result<Clients, R
             workload.default_keys()
         }
     };
-    let count = team.nodes.len().max(CLIENTS_MIN);
-    // More clients write less often, so the load of a run stays the same.
-    let slowdown = (count * team.asked().len()).div_ceil(CLIENTS_MIN) as u32;
+    // With more keyspaces, each client writes less often. So the load of a run stays the same.
+    let slowdown = team.asked().len() as u32;
+    let nodes = team.nodes.len();
     let mut clients = Clients::new();
     for keyspace in team.asked() {
+        let connections = connect(team, keyspace)?;
+        let id = keyspace.map_or(0, |keyspace| keyspace.id);
         let mut number = 0;
-        let mut caller = |at: usize| {
+        let mut caller = |services: &[(NodeId, Service)], at: usize| {
             number += 1;
-            Caller::new(team, keyspace, at % team.nodes.len(), number, stop.clone())
+            Caller::new(
+                team,
+                id,
+                services,
+                at % services.len(),
+                number,
+                stop.clone(),
+            )
         };
-        for at in 0..count {
+        for rank in 0..CLIENTS {
+            let at = rank * nodes.max(CLIENTS) / CLIENTS + id as usize;
             if wanted(Workload::Watch) {
-                clients.spawn(watch::write(caller(at)?, keys(Workload::Watch), slowdown));
-                clients.spawn(watch::follow(caller(at)?, watch::Style::Resident));
+                clients.spawn(watch::write(
+                    caller(&connections, at),
+                    keys(Workload::Watch),
+                    slowdown,
+                ));
             }
             if wanted(Workload::Lease) {
-                clients.spawn(lease::run(caller(at)?));
+                clients.spawn(lease::run(caller(&connections, at)));
             }
             if wanted(Workload::Lock) {
-                clients.spawn(lock::run(caller(at)?, keys(Workload::Lock), slowdown));
+                clients.spawn(lock::run(
+                    caller(&connections, at),
+                    keys(Workload::Lock),
+                    slowdown,
+                ));
             }
         }
         if wanted(Workload::Watch) {
-            clients.spawn(watch::follow(caller(0)?, watch::Style::Roaming));
-            let resuming = caller(0)?.with_any_node(team, keyspace)?;
-            clients.spawn(watch::follow(resuming, watch::Style::Resident));
+            for at in 0..nodes {
+                clients.spawn(watch::follow(
+                    caller(&connections, at),
+                    watch::Style::Resident,
+                ));
+            }
+            clients.spawn(watch::follow(
+                caller(&connections, 0),
+                watch::Style::Roaming,
+            ));
+            let asks = Asks {
+                node: None,
+                keyspace,
+                stock: false,
+            };
+            let mut resuming = connections[0].1.share();
+            resuming.watch_with(client(team.nodes, asks, settings)?);
+            clients.spawn(watch::follow(
+                caller(&[(0, resuming)], 0),
+                watch::Style::Resident,
+            ));
         }
     }
     Ok(clients)
+}
+
+/// The connections of a keyspace to each node. Its clients share them, because a node may accept only a few.
+fn connect(
+    team: &Team<'_>,
+    keyspace: Option<&Keyspace>,
+) -> Result<Vec<(NodeId, Service)>, RunError> {
+    let settings = &team.options.settings;
+    let name = keyspace.map(|keyspace| keyspace.name.as_str());
+    let connect = |node: &Node| {
+        let asks = Asks {
+            node: Some(node),
+            keyspace,
+            stock: node.id % 2 == 1 && keyspace.is_none(),
+        };
+        let store = Store {
+            client: client(team.nodes, asks, settings)?,
+            prefix: team.options.prefix.clone(),
+            value_bytes: 0,
+            repeater: None,
+        };
+        let service = Service::new(store, &node.endpoint, name, settings.timeout);
+        Ok((node.id, service.map_err(RunError::Address)?))
+    };
+    team.nodes.iter().map(connect).collect()
 }
 
 /// Waits for the clients after the load has stopped. Returns why some could not finish.
@@ -119,66 +180,33 @@ pub(super) async fn finish(
 impl Caller {
     fn new(
         team: &Team<'_>,
-        keyspace: Option<&Keyspace>,
+        keyspace: KeyspaceId,
+        services: &[(NodeId, Service)],
         at: usize,
         number: u64,
         stop: Receiver<bool>,
-    ) -> Result<Self, RunError> {
-        let settings = &team.options.settings;
-        let store = |node| {
-            let asks = Asks {
-                node,
-                keyspace,
-                stock: number % 2 == 1 && keyspace.is_none(),
-            };
-            Ok::<_, RunError>(Store {
-                client: client(team.nodes, asks, settings)?,
-                prefix: team.options.prefix.clone(),
-                value_bytes: 0,
-                repeater: None,
-            })
-        };
-        let name = keyspace.map(|keyspace| keyspace.name.as_str());
-        let mut services = Vec::new();
-        for node in team.nodes {
-            let service = Service::new(store(Some(node))?, &node.endpoint, name, settings.timeout);
-            services.push((node.id, service.map_err(RunError::Address)?));
-        }
-        let keyspace = keyspace.map_or(0, |keyspace| keyspace.id);
-        Ok(Self {
+    ) -> Self {
+        let (node, service) = &services[at];
+        let seed = team.options.settings.seed ^ (keyspace << 48) ^ (number << 32);
+        let shared = services
+            .iter()
+            .map(|(node, service)| (*node, service.share()));
+        Self {
             worker: Worker {
                 process: team.processes.fresh(),
-                node: team.nodes[at].id,
+                node: *node,
                 keyspace,
-                store: store(Some(&team.nodes[at]))?,
+                store: service.store().clone(),
                 recorder: team.recorder.clone(),
                 processes: team.processes.clone(),
             },
-            services,
+            services: shared.collect(),
             at,
-            rng: StdRng::seed_from_u64(settings.seed ^ (keyspace << 48) ^ (number << 32)),
+            rng: StdRng::seed_from_u64(seed),
             number,
             stop,
             stopped_at: None,
-        })
-    }
-
-    /// Lets `holdfast-client` choose the nodes for its watches.
-    fn with_any_node(
-        mut self,
-        team: &Team<'_>,
-        keyspace: Option<&Keyspace>,
-    ) -> Result<Self, RunError> {
-        let asks = Asks {
-            node: None,
-            keyspace,
-            stock: false,
-        };
-        self.services.truncate(1);
-        let (node, service) = &mut self.services[0];
-        service.watch_with(client(team.nodes, asks, &team.options.settings)?);
-        (*node, self.at, self.worker.node) = (0, 0, 0);
-        Ok(self)
+        }
     }
 
     /// Makes a call and records it. Returns the completion.

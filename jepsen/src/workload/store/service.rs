@@ -85,6 +85,23 @@ impl Service {
         })
     }
 
+    /// Another client on the same connections.
+    pub fn share(&self) -> Self {
+        Self {
+            store: self.store.clone(),
+            channel: self.channel.clone(),
+            keyspace: self.keyspace.clone(),
+            watch: None,
+            lock_key: Bytes::new(),
+            ..*self
+        }
+    }
+
+    /// The store that it reads and writes.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
     /// Makes watches with this client instead. It may ask any node, and resumes its watches by itself.
     pub fn watch_with(&mut self, client: Client) {
         self.store.client = client;
