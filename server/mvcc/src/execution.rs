@@ -197,7 +197,7 @@ impl<'a, R: Reader> Execution<'a, R> {
     /// Ends a lease and deletes its keys. If `granted_at` is given, only the lease of that grant counts.
     pub fn revoke(&mut self, id: i64, granted_at: Option<u64>) -> Result<(), Fail<R::Error>> {
         let found = lease::lease(self.reader, id)?;
-        if !found.is_some_and(|lease| granted_at.is_none_or(|at| at == lease.granted_at)) {
+        if found.is_none_or(|lease| granted_at.is_some_and(|at| at != lease.granted_at)) {
             return Err(Refusal::LeaseNotFound { lease: id }.into());
         }
         let (mut count, mut keys) = (0, Vec::new());
