@@ -228,7 +228,7 @@ impl Feed {
                 }
             })?);
             let to = batch.through - i64::from(batch.too_large);
-            let selected = watches.select(Source::History, &[batch.clone()], from, to);
+            let selected = watches.select(Source::History, std::slice::from_ref(&batch), from, to);
             Ok::<_, HistoryError>((batch, to, selected))
         });
         let (batch, to, (mut through, selected)) = read.await?;
