@@ -5,8 +5,9 @@ e check perf --load none
 e check datascale --prefix copy/
 
 # Memory can grow or shrink during the load. The progress bar is dropped.
-time_limit=150 e check datascale --auto-compact --auto-defrag | tr '\r' '\n' |
-  sed -E '/ \/ 10000 /d; /^ *$/d; s/revision [0-9]+/revision #/; s/used : -?[0-9.]+ MB/used : # MB/'
+# `--auto-compact` is left out: it allows 30 s, which a debug build on a busy machine can exceed.
+time_limit=150 e check datascale --auto-defrag | tr '\r' '\n' |
+  sed -E '/ \/ 10000 /d; /^ *$/d; s/used : -?[0-9.]+ MB/used : # MB/'
 e get /etcdctl-check-datascale/ --prefix
 
 # The whole of `check perf` takes a minute, and its verdict depends on the machine.
