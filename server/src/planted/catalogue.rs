@@ -156,7 +156,7 @@ impl Bug {
             Bug::LeaderReturnedLagging => {
                 "leadership goes home at once, to a node that lacks entries, and its log is taken for complete"
             }
-            Bug::LeaseEndsEarly => "a new leader gives each lease only one second",
+            Bug::LeaseEndsEarly => "a new leader gives the leases that it finds no time",
             Bug::LeaseEndsLate => "a new leader gives each lease half a minute",
             Bug::LeaseRevived => {
                 "a new leader renews leases that have ended, as if it had not loaded them yet"

@@ -19,7 +19,7 @@ pub(crate) fn is_new_term(term: u64) -> bool {
 /// What a new leader makes of a lease that it finds in the state.
 pub(crate) fn inherited(mut lease: Lease) -> Lease {
     INHERITED.store(true, Ordering::Relaxed);
-    planted!(LeaseEndsEarly => lease.remaining_seconds = 1);
+    planted!(LeaseEndsEarly => lease.ttl_seconds = 0);
     planted!(LeaseEndsLate => lease.remaining_seconds = 30);
     lease
 }

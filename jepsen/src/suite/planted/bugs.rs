@@ -95,7 +95,7 @@ pub(super) const BUGS: &[Bug] = &[
     ),
     bug(
         "lease-ends-early",
-        "a new leader gives each lease only one second",
+        "a new leader gives the leases that it finds no time",
         "lease-kill-leader",
     ),
     bug(
