@@ -37,6 +37,12 @@ pub const WATCH_REVISION_BYTES_MAX: usize = 256 * MIB;
 /// Streams of one node that read history at a time. Each read is followed by a pause of its own length, so together
 /// they take one core at most. At the bound: wait in turn.
 pub const WATCH_HISTORY_READS_MAX: usize = 2;
+/// After an event that many watches get, the next events gather for this time per watch, and then share responses.
+pub const WATCH_PAUSE_PER_WATCH: Duration = Duration::from_micros(30);
+/// Longest such pause.
+pub const WATCH_PAUSE_MAX: Duration = Duration::from_millis(10);
+/// Shortest pause of the hub or of a history read. Timers cannot wait for less.
+pub const WATCH_PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// Time between two progress notifications of a watch without events.
 pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -57,9 +57,9 @@ impl Default for HistoryReads {
     }
 }
 
-/// Keeps a turn for as long again as its read took. Timers cannot wait for less than a millisecond.
+/// Keeps a turn for as long again as its read took.
 fn pause(turn: OwnedSemaphorePermit, took: Duration) {
-    if took >= Duration::from_millis(1) {
+    if took >= limits::WATCH_PAUSE_MIN {
         tokio::spawn(async move {
             tokio::time::sleep(took).await;
             drop(turn);

@@ -7,7 +7,7 @@
 use std::{
     collections::{HashMap, HashSet, VecDeque},
     sync::{Arc, Weak},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use holdfast_mvcc::Change;
@@ -64,6 +64,8 @@ struct State {
     ring_bytes: usize,
     oldest: i64,
     through: i64,
+    /// The most watches that one change of the latest batch has matched.
+    fan_out: u32,
 }
 
 struct Position {
@@ -190,7 +192,7 @@ impl State {
     /// Notes a change for the feeds that watch it.
     fn mark(&mut self, change: &Change) -> Interest {
         let mut most = Interest::None;
-        self.index.for_each_match(&change.key, |(feed, interest)| {
+        let watches = self.index.for_each_match(&change.key, |(feed, interest)| {
             most = most.max(interest);
             let position = self.feeds.get_mut(&feed).expect("the feed has joined");
             if position.last <= self.through {
@@ -199,7 +201,15 @@ impl State {
             position.last = change.revision.main;
             position.needs.get_or_insert(position.last);
         });
+        self.fan_out = self.fan_out.max(watches);
         most
+    }
+
+    /// How long the next revisions should gather. A response costs more than an event in it, so with many
+    /// watchers of one key, one response for each write would leave little time for the writes.
+    fn take_pause(&mut self) -> Duration {
+        let pause = limits::WATCH_PAUSE_PER_WATCH * std::mem::take(&mut self.fan_out);
+        pause.min(limits::WATCH_PAUSE_MAX)
     }
 
     fn push(&mut self, batch: Batch) {
@@ -281,5 +291,9 @@ async fn follow(shared: Arc<SharedState>, state: Arc<Mutex<State>>, mut _pin: Pi
             }
         };
         _pin = shared.pin(through);
+        let pause = state.lock().take_pause();
+        if through == to && pause >= limits::WATCH_PAUSE_MIN {
+            tokio::time::sleep(pause).await;
+        }
     }
 }

@@ -101,13 +101,18 @@ impl<V: Copy + Ord> RangeIndex<V> {
         }
     }
 
-    /// Calls `each` with the values of all ranges that contain `key`.
-    pub fn for_each_match(&self, key: &Bytes, mut each: impl FnMut(V)) {
+    /// Calls `each` with the values of all ranges that contain `key`. Returns how often they were inserted.
+    pub fn for_each_match(&self, key: &Bytes, mut each: impl FnMut(V)) -> u32 {
+        let mut insertions = 0;
         let around = Point::before(key)..Point::after(key);
         let intervals = self.intervals.iter_overlaps(&around);
         for values in intervals.map(|(_, all)| all).chain(self.keys.get(key)) {
-            values.iter().for_each(|(value, _)| each(*value));
+            for (value, count) in values {
+                each(*value);
+                insertions += count;
+            }
         }
+        insertions
     }
 
     fn values(&mut self, range: &KeyRange) -> Option<&mut Values<V>> {
@@ -155,7 +160,8 @@ mod tests {
                 }
             }
             let mut found = Vec::new();
-            index.for_each_match(&probe, |id| found.push(id));
+            let insertions = index.for_each_match(&probe, |id| found.push(id));
+            prop_assert_eq!(insertions as usize, expected.len());
             found.sort_unstable();
             prop_assert_eq!(found, expected);
         }
