@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::{BufMut, Bytes};
-use holdfast_proto::etcdserverpb::WatchResponse;
+use holdfast_proto::{etcdserverpb::WatchResponse, framing::PREFIX_BYTES};
 use http::{HeaderMap, Response};
 use http_body::Frame;
 use parking_lot::Mutex;
@@ -126,6 +126,11 @@ impl WatchBody {
                     break;
                 };
                 let length = head.encoded_len() + events.messages().map(field_len).sum::<usize>();
+                if slice.is_empty() {
+                    // The responses of one step are usually alike. Growing in steps would copy them again.
+                    let expected = (PREFIX_BYTES + length) * (1 + self.queued.len());
+                    slice.reserve(expected.min(2 * limits::RESPONSE_SLICE_BYTES));
+                }
                 slice.put_u8(0);
                 slice.put_u32(u32::try_from(length).expect("the limits keep it below 4 GiB"));
                 head.encode_raw(&mut slice);
