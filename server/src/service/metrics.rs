@@ -9,6 +9,7 @@
 //! A metric has etcd's name where it has etcd's meaning. A request costs a few atomic additions and takes no lock.
 
 mod calls;
+mod process;
 mod state;
 
 use std::sync::Arc;
@@ -65,12 +66,6 @@ where
 impl Default for Metrics {
     fn default() -> Self {
         let registry = Registry::new();
-        #[cfg(target_os = "linux")]
-        registry
-            .register(Box::new(
-                prometheus::process_collector::ProcessCollector::for_self(),
-            ))
-            .expect(VALID);
         let counter = |name: &str, help: &str| register(&registry, IntCounter::new(name, help));
         let round_trips = HistogramOpts::new(
             "etcd_network_peer_round_trip_time_seconds",

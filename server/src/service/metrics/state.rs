@@ -9,7 +9,7 @@ use prometheus::{
     proto::{MetricFamily, MetricType},
 };
 
-use super::VALID;
+use super::{VALID, process};
 use crate::{
     detector::State,
     group::Group,
@@ -181,9 +181,9 @@ impl Families {
         self.gauges(name, help, [], value.map(|value| ([], value)));
     }
 
-    fn counter(&mut self, name: &str, help: &str, value: u64) {
+    fn counter(&mut self, name: &str, help: &str, value: f64) {
         let counter = CounterVec::new(Opts::new(name, help), &[]).expect(VALID);
-        counter.with_label_values::<&str>(&[]).inc_by(value as f64);
+        counter.with_label_values::<&str>(&[]).inc_by(value);
         self.0.extend(counter.collect());
     }
 
@@ -223,6 +223,12 @@ pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
         storage(&mut families, group);
     }
     node(&mut families, context);
+    for (name, help, value) in process::gauges() {
+        families.gauge(name, help, value);
+    }
+    if let Some(seconds) = process::cpu_seconds() {
+        families.counter("process_cpu_seconds_total", "CPU time.", seconds);
+    }
     // The text format has no form for a metric without series.
     families.0.retain(|family| !family.get_metric().is_empty());
     families.0
@@ -249,7 +255,7 @@ fn storage(families: &mut Families, group: &Group) {
     families.counter(
         "etcd_disk_wal_write_bytes_total",
         "Bytes written to the Raft log.",
-        log.written_bytes(),
+        log.written_bytes() as f64,
     );
     families.histogram(
         "etcd_disk_backend_commit_duration_seconds",

@@ -1,0 +1,81 @@
+//! The standard `process_*` metrics, read from Linux's `/proc`. A value that cannot be read is `None`.
+//!
+//! The collector of the `prometheus` crate would add second versions of three dependencies.
+
+use std::fs;
+
+/// `USER_HZ`, the unit of times in `/proc`.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// The first number after `label` at the start of a line.
+fn labelled(path: &str, label: &str) -> Option<f64> {
+    let text = fs::read_to_string(path).ok()?;
+    let rest = text.lines().find_map(|line| line.strip_prefix(label))?;
+    rest.split_whitespace().next()?.parse().ok()
+}
+
+/// A time in `/proc/self/stat`, by its field number in proc(5).
+fn stat_seconds(field: usize) -> Option<f64> {
+    let text = fs::read_to_string("/proc/self/stat").ok()?;
+    // Field 2 is the name of the program, which may contain spaces.
+    let (_, from_third) = text.rsplit_once(')')?;
+    let ticks: f64 = from_third.split_whitespace().nth(field - 3)?.parse().ok()?;
+    Some(ticks / TICKS_PER_SECOND)
+}
+
+/// User and system time.
+pub(super) fn cpu_seconds() -> Option<f64> {
+    Some(stat_seconds(14)? + stat_seconds(15)?)
+}
+
+/// Name, help and value of each gauge.
+pub(super) fn gauges() -> [(&'static str, &'static str, Option<f64>); 5] {
+    let memory = |label| labelled("/proc/self/status", label).map(|kib| kib * 1024.0);
+    let started = labelled("/proc/stat", "btime").zip(stat_seconds(22));
+    let files = fs::read_dir("/proc/self/fd").ok();
+    [
+        (
+            "process_resident_memory_bytes",
+            "Resident memory.",
+            memory("VmRSS:"),
+        ),
+        (
+            "process_virtual_memory_bytes",
+            "Virtual memory.",
+            memory("VmSize:"),
+        ),
+        (
+            "process_open_fds",
+            "Open file descriptors.",
+            files.map(|files| files.count() as f64),
+        ),
+        (
+            "process_max_fds",
+            "Limit of open file descriptors.",
+            labelled("/proc/self/limits", "Max open files"),
+        ),
+        (
+            "process_start_time_seconds",
+            "Start of the process, in seconds since 1970.",
+            started.map(|(boot, since_boot)| boot + since_boot),
+        ),
+    ]
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::time::UNIX_EPOCH;
+
+    use super::*;
+
+    #[test]
+    fn every_value_is_read_and_the_start_is_recent() {
+        assert!(cpu_seconds().is_some());
+        let gauges = gauges();
+        for (name, _, value) in gauges {
+            assert!(value > Some(0.0), "{name}: {value:?}");
+        }
+        let age = UNIX_EPOCH.elapsed().unwrap().as_secs_f64() - gauges[4].2.unwrap();
+        assert!((-60.0..86_400.0).contains(&age), "{age}");
+    }
+}
