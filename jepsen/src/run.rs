@@ -201,6 +201,7 @@ pub async fn run(
         },
         faults: AtomicU64::new(1),
         turn: RwLock::default(),
+        queue: Default::default(),
     });
     let processes = Arc::new(Processes::after(options.settings.concurrency));
     let team = Team {

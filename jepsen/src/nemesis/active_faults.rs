@@ -68,17 +68,20 @@ impl ActiveFaults {
     }
 
     /// Waits until a fault may take a node, at most so long: where nemeses have to share a blast radius,
-    /// they take turns.
-    pub(super) async fn room(&self, patience: Duration) {
+    /// they take turns. Returns whether it had to wait.
+    pub(super) async fn room(&self, patience: Duration) -> bool {
+        let mut has_waited = false;
         let all = self.ids();
         let most = self.radius.nodes(all.len());
         let deadline = Instant::now() + patience;
         while most < all.len() && Instant::now() < deadline {
             if self.claims.lock().await.taken(&all).len() < most {
-                return;
+                break;
             }
+            has_waited = true;
             sleep(POLL_INTERVAL).await;
         }
+        has_waited
     }
 
     /// Refuses a claim that takes more nodes than the blast radius has.

@@ -193,6 +193,7 @@ pub(super) fn ward_of(
         },
         faults: AtomicU64::new(1),
         turn: RwLock::default(),
+        queue: Default::default(),
     };
     (Arc::new(shared), treatments, links, dir)
 }

@@ -15,7 +15,7 @@ use std::{
 
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use tokio::{
-    sync::{RwLock, RwLockReadGuard, RwLockWriteGuard, watch},
+    sync::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard, watch},
     time::Instant,
 };
 
@@ -93,6 +93,8 @@ pub struct Shared {
     pub faults: AtomicU64,
     /// Held together by faults that overlap, and alone by one that must not.
     pub turn: RwLock<()>,
+    /// Gives room in the blast radius to faults in the order in which they asked. Taken before `turn`.
+    pub queue: Mutex<()>,
 }
 
 /// Breaks and heals until `stop` says so; then heals what it holds and ends.
@@ -132,12 +134,15 @@ async fn strike(
 ) {
     let active = shared.active.of(fault);
     let turn = async {
+        let mut place = None;
         if fault.takes_nodes() {
-            active.room(ROOM_WITHIN).await;
+            let first = shared.queue.lock().await;
+            // A fault that had to wait keeps its place until it has taken its nodes. Otherwise it could starve.
+            place = active.room(ROOM_WITHIN).await.then_some(first);
         }
-        take_turn(shared, fault).await
+        (place, take_turn(shared, fault).await)
     };
-    let turn = tokio::select! {
+    let (place, turn) = tokio::select! {
         turn = turn => turn,
         _ = stop.wait_for(|stopped| *stopped) => return,
     };
@@ -158,6 +163,7 @@ async fn strike(
         Err(FaultError::Skipped(why)) => return tell(Phase::Skipped, &[], &why),
         Err(FaultError::Failed(why)) => return tell(Phase::Error, &[], &why),
     };
+    drop(place);
     tell(Phase::Broken, &injected.nodes, &injected.detail);
     // What had to be alone is made by now.
     let _together = match turn {

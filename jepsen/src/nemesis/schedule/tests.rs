@@ -3,6 +3,8 @@ use std::{
     time::Instant,
 };
 
+use futures_util::FutureExt;
+
 use super::*;
 use crate::{
     cluster::{End, Node},
@@ -284,6 +286,25 @@ async fn two_nemeses_take_turns_where_a_minority_is_all_they_may_take() {
             _ => {}
         }
     }
+}
+
+#[tokio::test]
+async fn faults_that_wait_for_room_get_it_in_the_order_in_which_they_asked() {
+    let (shared, _dir) = within_a_minority();
+    shared.active.kill(&[1]).await.unwrap();
+    let kill = Nemesis::parse_list("kill-one").unwrap()[0].faults[0];
+    let cut = Nemesis::parse_list("partition-one").unwrap()[0].faults[0];
+    let mut first = Box::pin(struck(&shared, kill, 1));
+    assert!((&mut first).now_or_never().is_none());
+    // The second one asks just when there is room again, and before the first one looks.
+    shared.active.start(&[1]).await.unwrap();
+    let mut second = Box::pin(struck(&shared, cut, 1));
+    assert!((&mut second).now_or_never().is_none());
+    tokio::join!(first, second);
+    let events = events(&shared);
+    let broken = events.iter().filter(|event| event.phase == Phase::Broken);
+    let order: Vec<&str> = broken.map(|event| &*event.nemesis).collect();
+    assert_eq!(order, ["kill-one", "partition-one"], "{events:?}");
 }
 
 #[tokio::test]
