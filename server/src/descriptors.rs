@@ -4,7 +4,9 @@
 //! generation. Connections come from outside, in any number. So each port has a bound that leaves
 //! enough for the files, and strangers at one port take nothing from the other.
 
-use crate::{config::Config, limits};
+use holdfast_config::Config;
+
+use crate::limits;
 
 /// Most connections of each port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

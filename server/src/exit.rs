@@ -1,6 +1,6 @@
 //! With which code the process of a node ends, and why: scripts and supervisors go by it.
 
-pub use crate::storage::cause::Cause;
+pub use holdfast_host::Cause;
 
 /// Exit code of a command that ran and failed: a node could not start, or could not go on for a reason
 /// that has no code of its own.

@@ -49,10 +49,8 @@ pub use self::{
     peers::{Contradiction, Memory, Recorded},
     session::{Session, Sessions},
 };
-use crate::{
-    raft::{NodeId, Promises},
-    storage::file_id,
-};
+use holdfast_consensus::raft::{AckedStates, NodeId};
+use holdfast_host::file_id;
 
 const LOCK: &str = "LOCK";
 const LOG: &str = "log";
@@ -71,7 +69,7 @@ pub struct DataDir {
     changing: Mutex<()>,
     identity: Mutex<Identity>,
     peers: Mutex<BTreeMap<NodeId, peers::Record>>,
-    promises: Arc<Promises>,
+    promises: Arc<AckedStates>,
     lock: File,
 }
 
@@ -291,7 +289,7 @@ impl DataDir {
     }
 
     /// What peers have promised to this node, as far as it is known.
-    pub fn promises(&self) -> &Arc<Promises> {
+    pub fn promises(&self) -> &Arc<AckedStates> {
         &self.promises
     }
 }

@@ -1,35 +1,27 @@
-//! The Holdfast node as a library: the program `holdfast` and its tests are built on it.
+//! The Holdfast node as a library. The program `holdfast` and its tests are built on it.
 //!
-//! What is public here is all that they need: the configuration, the node with the reasons for which it
-//! ends, and the bounds. Everything else is private to this crate, so the compiler reports what nobody
-//! uses. Benchmarks, and tests that prepare a data directory, see the stores with the feature `internals`.
+//! This crate has the client API, the transport between nodes, and the node that puts all parts together. Only the
+//! configuration, the node, its exit codes and its bounds are public.
 
-pub mod config;
 pub mod exit;
 #[cfg(feature = "internals")]
 pub mod internals;
 pub mod limits;
-#[cfg(feature = "planted-bugs")]
-pub mod planted;
 pub mod stop;
 
+mod api;
 mod descriptors;
-mod detector;
-#[cfg(test)]
-mod fuzz;
-mod group;
 mod identity;
-mod keyspace;
+mod net;
 mod node;
-#[cfg(not(feature = "planted-bugs"))]
-mod planted;
-mod raft;
-mod service;
-mod storage;
-mod watch;
+mod transport;
+
+pub use holdfast_config as config;
+pub use holdfast_keyspace::{DEFAULT as DEFAULT_KEYSPACE, SYSTEM as SYSTEM_KEYSPACE, SYSTEM_GROUP};
+#[cfg(feature = "planted-bugs")]
+pub use holdfast_planted as planted;
 
 pub use self::{
     descriptors::raise as raise_open_files,
-    keyspace::{DEFAULT as DEFAULT_KEYSPACE, SYSTEM as SYSTEM_KEYSPACE, SYSTEM_GROUP},
     node::{Node, NodeFailure, StartError},
 };

@@ -13,41 +13,24 @@
 //! Bounds that an operator may need to move are defaults of [`crate::config::Config`]; here they
 //! carry `_DEFAULT`, and the range within which the configuration accepts them stands beside them.
 
-mod failover;
-mod http;
 pub mod lease;
 mod relations;
-mod storage;
 pub mod watch;
 
 use std::time::Duration;
 
-pub use self::{failover::*, http::*, storage::*};
+pub use holdfast_config::limits::*;
+pub use holdfast_consensus::limits::*;
+pub use holdfast_detector::limits::*;
+pub use holdfast_host::limits::*;
+pub use holdfast_keyspace::limits::*;
+pub use holdfast_store::limits::*;
+pub use holdfast_wal::limits::*;
 
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
-const GIB: u64 = 1024 * MIB;
 
-// ---- requests of clients ---------------------------------------------------------------------
-
-/// Largest request of a client, in encoded bytes. etcd's default. Beyond it: refused with
-/// `InvalidArgument` and etcd's message `etcdserver: request is too large`.
-pub const REQUEST_BYTES_DEFAULT: u64 = 3 * MIB / 2;
-/// Smallest value that `limits.request_bytes_max` accepts.
-pub const REQUEST_BYTES_MIN: u64 = KIB;
-/// Largest value that `limits.request_bytes_max` accepts: one request is one Raft entry, and while
-/// it is written and replicated no other entry of its group passes it.
-pub const REQUEST_BYTES_CEILING: u64 = 16 * MIB;
-/// What the wire may carry beyond a request, in bytes, before the connection itself refuses: so
-/// that a request slightly too large gets etcd's status and not a transport error.
-pub const REQUEST_OVERHEAD_BYTES_MAX: u64 = 512 * KIB;
-
-/// Operations in one list of a transaction. etcd's default. Beyond it: refused with
-/// `InvalidArgument` and etcd's message `etcdserver: too many operations in txn request`.
-pub const TXN_OPS_DEFAULT: usize = 128;
-/// Largest value that `limits.txn_ops_max` accepts: a transaction is applied in one step, during
-/// which no other entry of its group is.
-pub const TXN_OPS_CEILING: usize = 16 * 1024;
+// ---- requests of clients ------------------------------------------------------------------------
 
 /// HTTP/2 streams (concurrent requests) of one client connection. At the bound the client's own
 /// HTTP/2 stack waits for a stream to end.
@@ -70,14 +53,11 @@ pub const METADATA_BYTES_MAX: usize = 16 * KIB as usize;
 /// The same on the wire, so that what is too large gets a status. Beyond: the stream or the connection ends.
 pub const METADATA_WIRE_BYTES_MAX: u32 = MIB as u32;
 
-/// Threads that serve requests on one node. Beyond: the configuration is refused.
-pub const WORKER_THREADS_MAX: u64 = 1024;
-
 /// How much before its deadline a request is answered, at most; of short times a twentieth. At the
 /// bound: what is not done is given up.
 pub const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(10);
 
-// ---- connections -----------------------------------------------------------------------------
+// ---- connections --------------------------------------------------------------------------------
 
 /// Connections of clients to one node, however many files it may open. At the bound: one that has not
 /// finished its handshake is closed, or else the new one.
@@ -99,11 +79,6 @@ pub const CONNECTION_SETTLES_MAX: Duration = Duration::from_secs(10);
 /// Files that a node keeps open for itself: standard streams, sockets it listens on, events of the
 /// runtime, the lock of its directory, and connections that were told to go.
 pub const DESCRIPTORS_RESERVED: u64 = 32;
-/// Longest time that a read from the disk is repeated while descriptors or memory are short. At the bound: the
-/// read fails, and its group stops on this node.
-pub const READ_RETRY_MAX: Duration = Duration::from_secs(10);
-/// Time between two attempts of a read that failed because descriptors or memory were short.
-pub const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Time between two questions to a peer which groups it leads: so much later is known that a group has a leader.
 pub const LEADERS_ASKED_EVERY: Duration = Duration::from_millis(500);
 /// Groups of a node that start at the same time. At the bound: wait.
@@ -112,49 +87,10 @@ pub const GROUPS_STARTING_MAX: usize = 16;
 pub const GROUPS_RESTORING_MAX: usize = 4;
 /// A stop of a group is waited for so long, and a lost state by a start. Beyond: told; a stop goes on by itself.
 pub const GROUP_CHANGE_MAX: Duration = Duration::from_secs(30);
-/// Characters of the name of a keyspace (RFC 1035, 2.3.4). Beyond: refused.
-pub const KEYSPACE_NAME_CHARACTERS_MAX: usize = 63;
-/// Characters of the owner of a keyspace: a line. Beyond: refused.
-pub const KEYSPACE_OWNER_CHARACTERS_MAX: usize = 256;
-/// Characters of a zone that a keyspace names. Beyond: refused.
-pub const KEYSPACE_ZONE_CHARACTERS_MAX: usize = 256;
-/// Zones in the failover order of a keyspace. Beyond: refused.
-pub const KEYSPACE_FAILOVER_ZONES_MAX: usize = 32;
-/// Shortest time between two counts of the data of a keyspace that is past its limit.
-pub const KEYSPACE_COUNTED_EVERY: Duration = Duration::from_secs(1);
-/// Time between two looks at which keyspaces are due for automatic compaction.
-pub const AUTO_COMPACTION_TICK: Duration = Duration::from_secs(1);
-/// Shortest time between two automatic compactions of a keyspace that keeps a number of revisions.
-pub const AUTO_COMPACTION_BY_REVISION_EVERY: Duration = Duration::from_secs(10);
-/// Automatic compactions of a keyspace within the period that it keeps.
-pub const AUTO_COMPACTIONS_PER_PERIOD: u32 = 10;
-/// Automatic compactions that a node proposes at the same time. At the bound: wait.
-pub const AUTO_COMPACTIONS_RUNNING_MAX: usize = 16;
-/// Voters of a keyspace: more make writes slower and nothing safer. Beyond: refused.
-pub const KEYSPACE_REPLICAS_MAX: u32 = 9;
 /// A request for a keyspace that exists and does not run on the node yet waits so long. Beyond: refused.
 pub const KEYSPACE_START_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Starts of groups are waited for so long, so that what is asked for meanwhile starts together. Beyond: they go on,
-/// and other keyspaces come and go beside them.
-pub const GROUP_STARTS_AWAITED_MAX: Duration = Duration::from_secs(1);
-/// Time between two looks at where the leaders of keyspaces are.
-pub const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while some are on their way.
-pub const PLACEMENT_BUSY_INTERVAL: Duration = Duration::from_millis(200);
-/// A change of the members of a group is waited for so long. Beyond: it goes on, and the next look tells.
-pub const MEMBERS_CHANGE_MAX: Duration = Duration::from_secs(10);
-/// A node that is to leave a group is waited for so long until it has stopped it. Beyond: it is removed all the same.
-pub const MEMBER_STOPS_WITHIN: Duration = Duration::from_secs(3);
-/// A node that does not tell within this time what it leads tells nothing in that look.
-pub const PLACED_WITHIN: Duration = Duration::from_millis(500);
-/// Largest value that `placement.dead_after_ms` accepts: a week.
-pub const DEAD_AFTER_MS_CEILING: u64 = 7 * 24 * 3_600_000;
 /// Names of zones and nodes whose loss is played through at once. Beyond: refused.
 pub const WHAT_IF_LOST_MAX: usize = 256;
-/// Decisions of placement that are kept on record. At the bound: the oldest go.
-pub const PLACEMENT_RECORDS_MAX: usize = 1000;
-/// Revisions of the system keyspace that are kept beside the present one. At the bound: it is compacted.
-pub const SYSTEM_REVISIONS_MAX: i64 = 1_000;
 /// The state machine of a group that stops goes on so long with what it was given. Beyond: given up.
 pub const MACHINE_END_MAX: Duration = Duration::from_secs(5);
 /// Files of the database of a node: those that it keeps open, and those that a compaction reads and writes.
@@ -165,66 +101,12 @@ pub const DESCRIPTORS_PER_GROUP: u64 = 8;
 /// Groups that have such files at the same time, and find some set aside. Others take from those of clients.
 pub const DESCRIPTORS_GROUPS_MAX: u64 = 64;
 
-// ---- proposals and reads ---------------------------------------------------------------------
+// ---- proposals and reads ------------------------------------------------------------------------
 
-/// Proposals of one group that are under way on this node. At the bound: refused at once.
-pub const PROPOSALS_IN_FLIGHT_DEFAULT: usize = 4096;
-/// Largest value that `limits.proposals_in_flight_max` accepts.
-pub const PROPOSALS_IN_FLIGHT_CEILING: usize = 1024 * 1024;
-/// Encoded bytes of the proposals of one group that are under way on this node. At the bound:
-/// refused at once. Keeps a burst of large values from filling memory long before the count does.
-pub const PROPOSALS_IN_FLIGHT_BYTES_DEFAULT: u64 = 64 * MIB;
-
-/// Linearizable reads of one group that wait for their read index. At the bound: refused at once.
-/// They cost little while they wait, because they share the rounds. Who gives up leaves its place.
-pub const READS_WAITING_DEFAULT: usize = 16 * 1024;
-/// Longest time that a node works on a request whose client set no deadline, and that a request of
-/// any client waits for a leader. etcd allows itself 5 s and twice its election timeout. At the
-/// bound: refused with etcd's `request timed out`.
-pub const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(7);
 /// Time in which reads find no leader with a quorum before it counts as lost, if nothing else shows it.
 pub const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
-/// The same time if this node knows of no leader, holds it for dead, or leads and hears no quorum.
-pub const LEADER_LOSS_SHOWN_AFTER: Duration = Duration::from_millis(200);
-/// Time between two looks at whether a leader that is waited for is lost.
-pub const LEADER_LOSS_LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Age up to which a read index proves that there is a leader, to requests that want one.
 pub const LEADER_PROOF_AGE_MAX: Duration = Duration::from_millis(160);
-/// Time after which a leader that waits for a quorum to confirm a read asks it again, and again, beside two
-/// round trips.
-pub const READ_BEAT_EVERY: Duration = Duration::from_millis(50);
-/// Longest wait of a leader for such a confirmation. At the bound the read asks anew who leads.
-pub const READ_INDEX_MAX: Duration = Duration::from_secs(2);
-/// Longest round of reads: at the bound all its callers have given up. It ends with
-/// `etcdserver: no leader`.
-pub const READ_ROUND_MAX: Duration = REQUEST_TIMEOUT_DEFAULT;
-
-/// Clients in the retry table of a keyspace. At the bound the one idle for longest gives way: its
-/// requests are refused until it registers again. A client takes about 1 KiB of memory on every node.
-pub const RETRY_CLIENTS_DEFAULT: usize = 4096;
-/// Memory that all groups of a node take to remember the newest versions of keys that were written last. At
-/// the bound: some are forgotten, and sought in the store when they are written again. A key of 16 bytes takes
-/// about 48, so it holds a million of them.
-pub const NEWEST_VERSIONS_BYTES_MAX: usize = 48 * MIB as usize;
-/// Memory of the filter that tells which keys were never written, of all groups of a node. At the bound: it
-/// takes more and more keys for written, whose versions are then sought in the store.
-pub const WRITTEN_KEYS_BYTES: usize = 4 * MIB as usize;
-/// Versions that a group walks after a start to learn its keys for that filter. At the bound: it goes without.
-pub const LEARNING_RECORDS_MAX: usize = 8_000_000;
-/// Versions that it reads at a time. At the bound: others get the processor and the disk.
-pub const LEARNING_PIECE_RECORDS_MAX: usize = 4096;
-/// How long they have them.
-pub const LEARNING_PAUSE: Duration = Duration::from_millis(20);
-/// Longest key whose newest version is remembered, in bytes: that of a longer one is sought in the store.
-pub const NEWEST_KEY_BYTES_MAX: usize = KIB as usize;
-/// Largest value that `limits.retry_clients_max` accepts: the index of the table is in memory.
-pub const RETRY_CLIENTS_CEILING: usize = 256 * 1024;
-/// Bytes of the records of the retry table of a keyspace. At the bound the clients idle for longest give way.
-pub const RETRY_BYTES_DEFAULT: u64 = 64 * MIB;
-/// Smallest value that `limits.retry_bytes_max` accepts.
-pub const RETRY_BYTES_MIN: u64 = MIB;
-/// Largest value that `limits.retry_bytes_max` accepts: a snapshot copies the table.
-pub const RETRY_BYTES_CEILING: u64 = GIB;
 
 /// Reads of more than single keys, and hashes, that are worked on at a time: they take a thread and
 /// the processor. At the bound: wait for a place in turn, as long as the client does.
@@ -256,10 +138,8 @@ pub const LISTING_CHUNK_BYTES: usize = 256 * KIB as usize;
 /// compacted.
 pub const LISTING_PIN_MAX: Duration = Duration::from_secs(60);
 
-// ---- between nodes ---------------------------------------------------------------------------
+// ---- between nodes ------------------------------------------------------------------------------
 
-/// Requests queued for one peer before they are packed into batches. At the bound: refused at once.
-pub const FORWARD_QUEUE_REQUESTS_DEFAULT: usize = 8192;
 /// Requests in one batch to a peer. At the bound: cut.
 pub const FORWARD_BATCH_REQUESTS_MAX: usize = 256;
 /// Bytes of the requests in one batch to a peer, unless a single request is larger. At the bound: cut.
@@ -273,19 +153,10 @@ pub const PASSED_BYTES_MAX: usize = 64 * MIB as usize;
 /// Time after which the nodes with a replica are asked again of which none could answer.
 pub const PASSED_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// Entries in one append message to a peer. At the bound: cut.
-pub const APPEND_ENTRIES_DEFAULT: u64 = 512;
-/// Largest value that `raft.max_payload_entries` accepts.
-pub const APPEND_ENTRIES_CEILING: u64 = 65_536;
-/// Bytes of the entries in one append message to a peer, unless one entry is larger. At the bound: cut.
-pub const APPEND_BYTES_MAX: u64 = 4 * MIB;
 /// Longest time in which a peer confirms none of the entries that it was sent, before its stream is given
 /// up. While a stream is open the log is not purged past what its peer has confirmed, so the log of a
 /// leader may grow past its bounds by what is written in this time.
 pub const APPEND_SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Silences of a peer in a row each of which may be twice as long as the one before. A link that
-/// carries the largest append message in the longest of them is wide enough.
-pub const APPEND_SILENCES_DOUBLED_MAX: u32 = 3;
 /// Largest message between nodes, in bytes. A larger one is refused by the receiver's transport;
 /// the bounds above keep every message below it, but for answers to forwarded writes.
 pub const PEER_MESSAGE_BYTES_MAX: u64 = 32 * MIB;
@@ -310,10 +181,6 @@ pub const PEER_LOST_AFTER: Duration = Duration::from_secs(3);
 pub const LEADERLESS_TOLD_AFTER: Duration = Duration::from_secs(5);
 /// Longest wait for a connection to a peer, and for the first answer on a stream of requests to it.
 pub const PEER_CONNECT_MAX: Duration = Duration::from_secs(1);
-/// First pause before a peer that could not be reached is tried again; each is twice the one before.
-pub const PEER_RETRY_MIN: Duration = Duration::from_millis(40);
-/// The longest such pause: a peer that comes back is found within it.
-pub const PEER_RETRY_MAX: Duration = Duration::from_millis(160);
 /// How long groups of a node take an attempt to reach a peer that failed for their own. A peer that comes
 /// back is found so much later at most.
 pub const PEER_ATTEMPT_SHARED_FOR: Duration = Duration::from_millis(30);
@@ -329,53 +196,15 @@ pub const HEARTBEAT_QUEUE_MAX: usize = 4096;
 /// Forwarded requests of one stream that are being worked on. At the bound: wait.
 pub const FORWARDS_WORKING_MAX: usize = 16 * 1024;
 
-/// Bytes of records in one chunk of a snapshot, unless a single record is larger. At the bound: cut.
-pub const SNAPSHOT_CHUNK_BYTES: u64 = MIB;
-/// Largest chunk of a snapshot, in bytes: one that was full but for a byte when the largest record came,
-/// with its encoding. A larger one is refused when appended, and damage when read.
-pub const SNAPSHOT_CHUNK_BYTES_MAX: usize =
-    (SNAPSHOT_CHUNK_BYTES + REQUEST_BYTES_CEILING + REQUEST_OVERHEAD_BYTES_MAX) as usize;
-/// Bytes of the id of a snapshot. A longer one is refused.
-pub const SNAPSHOT_ID_BYTES_MAX: usize = 1024;
-/// Bytes of snapshots that a node sends per second, all receivers together. At the bound: wait.
-/// Keeps the catch-up of one node from starving the replication of the others.
-pub const SNAPSHOT_BYTES_PER_SECOND_DEFAULT: u64 = 64 * MIB;
-
-/// Chunks of a snapshot that were sent and are not acknowledged. At the bound: wait.
-pub const SNAPSHOT_WINDOW_CHUNKS_MAX: usize = 8;
-/// Times in a row that one transfer of a snapshot is resumed and gets nowhere before it is begun anew.
-pub const SNAPSHOT_RESUMES_MAX: u32 = 10;
 /// Longest silence of the receiver of a snapshot. At the bound the transfer is resumed. A receiver that
 /// gets on with installing is not silent, however long it takes.
 pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
-/// Longest wait for a checkpoint before its purge is put off.
-pub const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(60);
-
-/// Commands that share an entry of the log because they arrive together. At the bound: cut.
-pub const ENTRY_COMMANDS_MAX: usize = 128;
-/// Their bytes. At the bound: cut.
-pub const ENTRY_SHARED_BYTES_MAX: u64 = 64 * KIB;
-/// Entries applied before their answers go out. At the bound: cut.
-pub const APPLY_CHUNK_ENTRIES_MAX: usize = 256;
-/// Bytes that the entries of one chunk may write and answer before their answers go out and room in the memory
-/// tables is awaited again, unless a single entry does more. At the bound: cut.
-pub const APPLY_CHUNK_BYTES_MAX: u64 = MIB;
-/// Bytes that a command may scan on a runtime thread. At the bound: it starts again on a blocking thread.
-pub const APPLY_SCAN_BYTES_MAX: usize = MIB as usize;
-/// Bytes of the records in one step of a large range deletion. At the bound: wait for room in the memory tables.
-pub const DELETE_STEP_BYTES_MAX: usize = 256 * KIB as usize;
-/// Records that a scan copies out of a memory table at first, while it holds the table's lock.
-pub const TABLE_SCAN_FIRST_RECORDS: usize = 2;
-/// The same, of a scan that has gone on for a while. At the bound: the lock is let go in between.
-pub const TABLE_SCAN_RECORDS_MAX: usize = 128;
-/// Records looked at in one step of removing superseded versions, between which entries are applied.
-pub const SCRUB_STEP_RECORDS_MAX: usize = 512;
 
 /// Batches of a link that are on their way to the send buffer of its stream. At the bound the link waits,
 /// and its batches become larger.
 pub const PEER_BATCHES_QUEUED_MAX: usize = 4;
 
-// ---- output of the log -------------------------------------------------------------------------
+// ---- output of the log --------------------------------------------------------------------------
 
 /// Bytes of lines that wait to be written to standard error. At the bound: lost, and counted.
 pub const LOG_QUEUE_OUTPUT_BYTES_MAX: usize = MIB as usize;
@@ -397,7 +226,7 @@ pub const LOG_UNTRACKED_LINES_MAX: u32 = 60;
 /// Bytes of the line that a summary quotes. At the bound: cut.
 pub const LOG_SUMMARY_BYTES_MAX: usize = 512;
 
-// ---- memory of nodes -------------------------------------------------------------------------
+// ---- memory of nodes ----------------------------------------------------------------------------
 
 /// Sessions that a node tells by name when it introduces itself. At the bound the oldest is left
 /// out; a peer that met the node longer ago cannot judge its chain.
@@ -409,11 +238,8 @@ pub const HELLO_GRACE: Duration = Duration::from_millis(500);
 /// Interval at which what peers have promised is written down. A crash of all nodes forgets as much.
 pub const PROMISES_SAVED_EVERY: Duration = Duration::from_secs(2);
 
-// ---- shutdown --------------------------------------------------------------------------------
+// ---- shutdown -----------------------------------------------------------------------------------
 
-/// Longest time that a node which was asked to stop spends on handing its leaderships over, in
-/// milliseconds. At the bound it stops without.
-pub const HANDOVER_MS_MAX: u64 = 2_000;
 /// Longest time that a server which takes no more requests waits for those under way.
 pub const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// The same for peers: their streams have no end of their own, and the groups behind have stopped.
@@ -424,3 +250,38 @@ pub const STOP_MS_MAX: u64 = 10_000;
 /// Longest time that a supervisor waits for a node which was asked to stop, in milliseconds. At the
 /// bound it is killed.
 pub const NODE_STOP_MS_MAX: u64 = 12_000;
+
+// ---- the log ------------------------------------------------------------------------------------
+
+/// The same for the system keyspace, whose entries stay in memory and whose snapshot is small.
+pub const SYSTEM_LOG_ENTRIES_MAX: u64 = 5_000;
+
+// ---- state --------------------------------------------------------------------------------------
+
+/// Time between two checks that the files of the data directory are still in place.
+pub const FILES_CHECKED_EVERY: Duration = Duration::from_secs(1);
+/// Time between two looks at the free space of the disk.
+pub const ROOM_LOOK_EVERY: Duration = Duration::from_millis(250);
+
+// ---- failover -----------------------------------------------------------------------------------
+
+/// Longest time that a leadership is handed over in on request. At the bound: the request fails.
+pub const HAND_OVER_REQUEST_MAX: Duration = Duration::from_secs(5);
+
+// ---- http ---------------------------------------------------------------------------------------
+
+/// Time that an HTTP/1 connection may wait for the head of its next request. It is longer than the 90 s after which
+/// Go's client closes an idle connection. At the bound: closed.
+pub const HTTP_IDLE_MAX: Duration = Duration::from_secs(120);
+/// Bytes of the head of an HTTP/1 request, and of a connection's buffers. At the bound: refused with 431.
+pub const HTTP_HEAD_BYTES_MAX: usize = 64 * KIB as usize;
+/// Time in which one JSON request must arrive. At the bound: refused with `DeadlineExceeded`.
+pub const JSON_ARRIVAL_MAX: Duration = Duration::from_secs(30);
+/// Bytes of a JSON request for each byte of the largest gRPC message. Base64 alone needs 4/3. At the bound: refused.
+pub const JSON_EXPANSION_MAX: usize = 2;
+/// Bytes of a response that is converted to JSON in one piece. At the bound: cut.
+pub const JSON_WHOLE_BYTES_MAX: usize = MIB as usize;
+/// Time in which a client's socket accepts no byte. At the bound: closed.
+pub const CLIENT_WRITE_STALL_MAX: Duration = Duration::from_secs(60);
+/// Time that a node without a replica waits for the term and revision of a keyspace, if it can answer without them.
+pub const REMOTE_HEADER_WAIT_MAX: Duration = Duration::from_secs(1);

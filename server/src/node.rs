@@ -18,39 +18,37 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use holdfast_config::Config;
+use holdfast_consensus::{
+    group::{Failover, Group, HandOverError, MemberVersions},
+    raft::{GroupId, NodeId, VersionCache, has_promised_nothing},
+};
+use holdfast_detector::{Detector, Suspicions, Watched};
+use holdfast_host::{Cause, StallMonitor, disk_space::DiskSpace};
+use holdfast_keyspace::{
+    Keyspaces, Registry,
+    placement::{local_view::LocalView, observe::Observer, reports::Reports},
+};
+use holdfast_store::state::Database;
+use holdfast_wal::{Log, files::DiskFiles};
 use parking_lot::{Mutex, RwLock};
 use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{
-    config::Config,
+    api::{Forwarder, ServiceContext, WatchBudget, serve_clients, serve_forwarded},
     descriptors,
-    detector::{Detector, Views, Vitals, Watched},
-    group::{Failover, Group, HandOverError, MemberVersions},
     identity::DataDir,
-    keyspace::{
-        Keyspaces, Registry,
-        placement::{here::Here, observe::Observer, reports::Reports},
-    },
     limits,
-    raft::{GroupId, NewestVersions, NodeId, has_promised_nothing},
-    service::{
-        Passing, ServiceContext, Serving, WatchBudget,
-        peer::{
-            Gate, GrpcTransport, PeerServer, Standing, client, leading,
-            reachability::{Heard, watch},
-        },
-        serve_clients, serve_peers,
-    },
+    net::Serving,
     stop::Step,
-    storage::{
-        cause::Cause,
-        log::{Log, files::DiskFiles},
-        room::Room,
-        state::Database,
+    transport::{
+        Gate, GrpcTransport, PeerPort, PeerServer, Standing, client, leader_poll,
+        reachability::{Heard, watch},
     },
 };
 
 mod assigned;
+mod disk_space;
 mod error;
 mod groups;
 mod joining;
@@ -59,7 +57,6 @@ mod lifecycle;
 mod lost_files;
 mod opening;
 mod refusals;
-mod space;
 mod starting;
 mod stopping;
 
@@ -91,7 +88,7 @@ struct Inner {
     context: Arc<ServiceContext>,
     transport: Arc<GrpcTransport>,
     versions: Arc<MemberVersions>,
-    views: watch::Receiver<Arc<Views>>,
+    views: watch::Receiver<Arc<Suspicions>>,
     failover: Arc<Failover>,
     /// Open while the node may vote and acknowledge.
     gate: Arc<Gate>,
@@ -103,11 +100,11 @@ struct Inner {
     /// Which groups there are, for whoever changes that; taken before `states`.
     owned: lifecycle::Changing,
     starts: Starts,
-    room: Arc<Room>,
-    newest: Arc<NewestVersions>,
+    room: Arc<DiskSpace>,
+    newest: Arc<VersionCache>,
     failed: watch::Sender<Option<NodeFailure>>,
     /// What the parts of this node are doing.
-    vitals: Arc<Vitals>,
+    vitals: Arc<StallMonitor>,
 }
 
 impl Node {
@@ -159,7 +156,7 @@ impl Node {
             config.limits.forward_queue_requests_max,
             gate.clone(),
         )?);
-        let vitals = Arc::new(Vitals::default());
+        let vitals = Arc::new(StallMonitor::default());
         let watched = Watched {
             cluster_id: identity.cluster_id,
             me: identity.node_id,
@@ -175,7 +172,7 @@ impl Node {
         let zones = config.cluster.members.iter();
         let zones = zones.map(|member| (member.id, member.zone.clone()));
         let registry = Arc::new(Registry::new(keyspaces.clone(), zones.collect()));
-        let here = Here::new(identity.node_id, keyspaces.clone(), detector.reporter());
+        let here = LocalView::new(identity.node_id, keyspaces.clone(), detector.reporter());
         let here = Arc::new(here);
         let started = Instant::now();
         let placement = Reports {
@@ -202,7 +199,7 @@ impl Node {
             started,
             reads: Arc::default(),
             metrics: Default::default(),
-            passing: Passing::new(transport.clone()),
+            passing: Forwarder::new(transport.clone()),
             watches: WatchBudget::default(),
         });
         let standing = Standing {
@@ -231,20 +228,15 @@ impl Node {
             failover.clone(),
             standing,
         );
-        let peers = serve_peers(
-            peer_addr,
-            peer_server,
-            context.clone(),
-            shares.peers_max,
-            detector.doorway(),
-        )
-        .await?;
+        let peers = serve_forwarded(PeerPort::new(peer_server), &context)
+            .serve(peer_addr, shares.peers_max, detector.doorway())
+            .await?;
         let clients = serve_clients(context.clone(), shares.clients_max).await?;
         announce(&context);
         let beating = tokio::spawn(beat(vitals.clone()));
         let watching = tokio::spawn({
             let (transport, keyspaces) = (transport.clone(), context.keyspaces.clone());
-            let leaders = leading::follow(
+            let leaders = leader_poll::follow(
                 identity.node_id,
                 transport.clone(),
                 addresses.clone(),
@@ -265,7 +257,7 @@ impl Node {
             states: Mutex::default(),
             owned: lifecycle::Changing::default(),
             starts: Starts::default(),
-            room: Arc::new(Room::new(context.config.storage.reserve_bytes)),
+            room: Arc::new(DiskSpace::new(context.config.storage.reserve_bytes)),
             newest: Arc::default(),
             failed: watch::channel(None).0,
             vitals,
@@ -349,7 +341,7 @@ impl Node {
 }
 
 /// Tells that the event loop runs, as long as it does.
-async fn beat(vitals: Arc<Vitals>) {
+async fn beat(vitals: Arc<StallMonitor>) {
     let mut ticks = tokio::time::interval(limits::BEAT_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {

@@ -51,6 +51,42 @@ mod repeats;
 /// Time between two looks at the lines that were withheld.
 const SUM_UP_EVERY: Duration = Duration::from_secs(1);
 
+/// Filters may name the modules of the time when the server was one crate. Such a directive also applies to these.
+const MOVED_TARGETS: &[(&str, &[&str])] = &[
+    (
+        "holdfast_server",
+        &[
+            "holdfast_consensus",
+            "holdfast_detector",
+            "holdfast_host",
+            "holdfast_keyspace",
+            "holdfast_store",
+            "holdfast_wal",
+        ],
+    ),
+    ("holdfast_server::detector", &["holdfast_detector"]),
+    ("holdfast_server::group", &["holdfast_consensus::group"]),
+    ("holdfast_server::keyspace", &["holdfast_keyspace"]),
+    ("holdfast_server::raft", &["holdfast_consensus::raft"]),
+    (
+        "holdfast_server::service",
+        &[
+            "holdfast_server::api",
+            "holdfast_server::net",
+            "holdfast_server::transport",
+        ],
+    ),
+    (
+        "holdfast_server::service::peer",
+        &["holdfast_server::transport"],
+    ),
+    (
+        "holdfast_server::storage",
+        &["holdfast_store", "holdfast_wal"],
+    ),
+    ("holdfast_server::storage::log", &["holdfast_wal"]),
+];
+
 /// The one log of the process, as `tracing` has one subscriber and a process one standard error.
 static LOG: OnceLock<Log> = OnceLock::new();
 
@@ -120,7 +156,19 @@ pub fn init(config: &LogConfig) -> Result<(), LogError> {
 
 /// What the level lets through. `tracing` takes a level with a blank for the name of a module, so it gets none.
 fn filter(level: &str) -> Result<EnvFilter, ParseError> {
-    EnvFilter::try_new(level.split_whitespace().collect::<String>())
+    let level: String = level.split_whitespace().collect();
+    let mut directives = vec![level.clone()];
+    for (old, new) in MOVED_TARGETS {
+        let moved = level.split(',').filter_map(|directive| {
+            let rest = directive.strip_prefix(old)?;
+            let is_submodule = rest.starts_with("::") && *old != "holdfast_server";
+            (is_submodule || rest.is_empty() || rest.starts_with(['=', '['])).then_some(rest)
+        });
+        for rest in moved {
+            directives.extend(new.iter().map(|target| format!("{target}{rest}")));
+        }
+    }
+    EnvFilter::try_new(directives.join(","))
 }
 
 /// The groups are being shut down: what openraft says of messages that find a group gone is no news.
@@ -273,5 +321,15 @@ mod tests {
             let filter = filter(level).unwrap();
             assert_eq!(filter.max_level_hint(), Some(most), "{level:?}");
         }
+    }
+
+    #[test]
+    fn a_filter_for_a_module_that_has_moved_still_applies() {
+        let directives = |level| filter(level).unwrap().to_string();
+        let raft = directives("info,holdfast_server::raft=debug");
+        assert!(raft.contains("holdfast_consensus::raft=debug"), "{raft}");
+        assert!(!raft.contains("holdfast_wal"), "{raft}");
+        let all = directives("holdfast_server=trace");
+        assert!(all.contains("holdfast_wal=trace"), "{all}");
     }
 }

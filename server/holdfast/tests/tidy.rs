@@ -20,26 +20,20 @@ const TEST_LINES_MAX: usize = 600;
 /// Files that are longer, and how long they may be. One that became shorter gets its new length or
 /// leaves the list.
 const LONGER: &[(&str, usize)] = &[
-    ("server/src/config/tests.rs", 702),
-    ("server/src/group/failover/simulation.rs", 640),
-    ("server/src/storage/state/tests.rs", 762),
+    ("server/config/src/tests.rs", 702),
+    ("server/consensus/src/group/failover/simulation.rs", 640),
+    ("server/store/src/state/tests.rs", 762),
 ];
 
 /// Constants of the library that are named like bounds and stand where they are used: they are a part of
 /// a format or a protocol, or of a test.
 const BOUNDS_ELSEWHERE: &[(&str, &str)] = &[
-    ("server/src/service/authority.rs", "FRAME_BYTES_MAX"),
-    ("server/src/service/peer/client.rs", "BATCH_MAX"),
-    ("server/src/service/peer/link.rs", "BATCH_MAX"),
-    (
-        "server/src/storage/log/format/layout.rs",
-        "RECORD_BYTES_MAX",
-    ),
-    (
-        "server/src/storage/log/format/layout.rs",
-        "SEGMENT_VERSION_MIN",
-    ),
-    ("server/src/storage/memory_engine.rs", "SCAN_RECORDS_MAX"),
+    ("server/src/api/authority_fixup.rs", "FRAME_BYTES_MAX"),
+    ("server/src/transport/client.rs", "BATCH_MAX"),
+    ("server/src/transport/link.rs", "BATCH_MAX"),
+    ("server/wal/src/format/layout.rs", "RECORD_BYTES_MAX"),
+    ("server/wal/src/format/layout.rs", "SEGMENT_VERSION_MIN"),
+    ("server/store/src/memory_engine.rs", "SCAN_RECORDS_MAX"),
 ];
 
 /// Words that have no place in a text that others read: notes to oneself, and paths of one machine.
@@ -77,7 +71,22 @@ impl Text {
     }
 
     fn defines_bounds(&self) -> bool {
-        self.path.starts_with("server/src/limits") && !self.path.ends_with("/relations.rs")
+        self.path.contains("/src/limits") && !self.path.ends_with("/relations.rs")
+    }
+
+    /// Part of a crate that makes up the node. The pure crates keep their constants beside their rules.
+    fn is_of_node(&self) -> bool {
+        let crates = [
+            "config",
+            "consensus",
+            "detector",
+            "host",
+            "keyspace",
+            "store",
+            "wal",
+        ];
+        let is_in = |name| self.path.starts_with(&format!("server/{name}/src/"));
+        self.path.starts_with("server/src/") || crates.into_iter().any(is_in)
     }
 
     /// The lines before the tests at the end of the file.
@@ -206,11 +215,11 @@ fn a_file_is_named_for_what_it_holds() {
 
 /// The bounds are read together and checked against each other.
 #[test]
-fn every_bound_of_the_library_stands_in_one_file() {
+fn the_bounds_of_a_crate_stand_in_its_limits() {
     let endings = ["_MAX", "_MIN", "_DEFAULT", "_CEILING"];
     let mut found = BTreeSet::new();
     for file in rust() {
-        if !file.path.starts_with("server/src/") || file.defines_bounds() || file.is_test() {
+        if !file.is_of_node() || file.defines_bounds() || file.is_test() {
             continue;
         }
         for (_, line) in file.code() {
@@ -270,14 +279,17 @@ fn every_bound_is_used() {
 #[test]
 fn a_crate_is_known_in_one_place() {
     let walls: [(&str, &[&str]); 4] = [
-        ("tonic", &["server/src/service/", "server/src/service.rs"]),
-        ("openraft", &["server/src/raft/", "server/src/raft.rs"]),
-        ("sled", &["server/src/storage/sled_engine"]),
-        ("lsm_tree", &["server/src/storage/lsm_engine"]),
+        (
+            "tonic",
+            &["server/src/api", "server/src/transport", "server/src/net"],
+        ),
+        ("openraft", &["server/consensus/src/raft"]),
+        ("sled", &["server/store/src/sled_engine"]),
+        ("lsm_tree", &["server/store/src/lsm_engine"]),
     ];
     let mut found = Vec::new();
     for file in rust() {
-        if !file.path.starts_with("server/src/") || file.is_test() {
+        if !file.is_of_node() || file.is_test() {
             continue;
         }
         for (name, places) in walls {

@@ -6,9 +6,6 @@
     reason = "clippy knows test functions, not the functions that they share"
 )]
 
-#[path = "../../src/fuzz.rs"]
-mod fuzz;
-
 use bytes::Bytes;
 use holdfast_mvcc::{
     Limits, ScrubCursor, StateMachine, decode, hash, leases, memory::MemoryState, range, scrub,
@@ -21,6 +18,7 @@ use holdfast_proto::{
         RequestOp, TxnRequest, request_op,
     },
 };
+use holdfast_testing::fuzz;
 use prost::Message as _;
 
 fn put(key: &'static [u8], value: &'static [u8]) -> PutRequest {

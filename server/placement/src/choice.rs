@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    Cluster, KeyspaceId, NodeId, Survive, Unmet, Wish,
+    Cluster, KeyspaceId, NodeId, PlacementSpec, Survive, Unmet,
     index::{Index, State},
     order::lot,
 };
@@ -80,7 +80,7 @@ impl Choice {
 /// [`Unmet`] when the nodes that are not dead for good cannot do what the wish asks.
 pub fn choose_voters(
     keyspace: KeyspaceId,
-    wish: &Wish,
+    wish: &PlacementSpec,
     auto_home: Option<&str>,
     cluster: &Cluster,
     load: &BTreeMap<NodeId, Load>,
@@ -160,7 +160,7 @@ enum Role {
 /// A keyspace whose voters are to be chosen, and what it has.
 pub(crate) struct Question<'a> {
     pub(crate) keyspace: KeyspaceId,
-    pub(crate) wish: &'a Wish,
+    pub(crate) wish: &'a PlacementSpec,
     pub(crate) home: Option<&'a str>,
     pub(crate) voters: &'a BTreeSet<NodeId>,
     pub(crate) learners: &'a BTreeSet<NodeId>,

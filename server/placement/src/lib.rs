@@ -1,6 +1,6 @@
 //! Where the replicas of every keyspace live, and which of them leads.
 //!
-//! A keyspace states a [`Wish`]: where its writes come from, what it must survive, who takes over. This
+//! A keyspace states a [`PlacementSpec`]: where its writes come from, what it must survive, who takes over. This
 //! crate turns wishes and what is observed of the cluster into single steps, and says in words why.
 //! It computes and does nothing: there is no clock, no randomness and no I/O in it, time enters as
 //! a [`Duration`](std::time::Duration) since any fixed epoch, and the same calls give the same answers.
@@ -62,4 +62,4 @@ pub use risk::{Risk, risks};
 pub use step::{Action, Step};
 pub use topology::{Cluster, Health, KeyspaceId, Node, NodeId, RoundTrips};
 pub use what_if::{Broken, Outlook, WhatIf, WriteLatency, predict_write, what_if};
-pub use wish::{Home, Survive, Unmet, Wish};
+pub use wish::{Home, PlacementSpec, Survive, Unmet};

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{Cluster, KeyspaceId, NodeId, Wish};
+use crate::{Cluster, KeyspaceId, NodeId, PlacementSpec};
 
 /// Everything that is seen at a moment.
 #[derive(Clone, Debug, Default)]
@@ -20,7 +20,7 @@ pub struct Observed {
 #[derive(Clone, Debug)]
 pub struct Observation {
     /// What its owner asks for.
-    pub wish: Wish,
+    pub wish: PlacementSpec,
     /// Who votes, by the newest membership that is committed.
     pub voters: BTreeSet<NodeId>,
     /// Who only listens. Placement looks after learners: one that it has no use for is removed.
@@ -66,7 +66,7 @@ impl std::fmt::Display for WritesRefused {
 
 impl Observation {
     /// A keyspace with these voters, of which nothing else is known.
-    pub fn new(wish: Wish, voters: impl IntoIterator<Item = NodeId>) -> Self {
+    pub fn new(wish: PlacementSpec, voters: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
             wish,
             voters: voters.into_iter().collect(),

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{KeyspaceId, NodeId, Wish};
+use crate::{KeyspaceId, NodeId, PlacementSpec};
 
 /// A fixed number for a keyspace and a node, well spread (the finalizer of SplitMix64).
 pub(crate) fn lot(keyspace: KeyspaceId, node: NodeId) -> u64 {
@@ -21,7 +21,7 @@ pub(crate) fn lot(keyspace: KeyspaceId, node: NodeId) -> u64 {
 
 /// The place of a zone in the order of a keyspace: 0 is home; all zones that the wish does not name
 /// share the last one.
-pub(crate) fn rank(wish: &Wish, home: Option<&str>, zone: &str) -> usize {
+pub(crate) fn rank(wish: &PlacementSpec, home: Option<&str>, zone: &str) -> usize {
     if home == Some(zone) {
         return 0;
     }
@@ -36,7 +36,7 @@ pub(crate) fn rank(wish: &Wish, home: Option<&str>, zone: &str) -> usize {
 /// [`Memory::auto_home`](crate::Memory::auto_home) knows. Longer logs come before any of this: only the voters
 /// with the longest log can win.
 pub fn election_order(
-    wish: &Wish,
+    wish: &PlacementSpec,
     auto_home: Option<&str>,
     voters: &BTreeMap<NodeId, String>,
     keyspace: KeyspaceId,

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
-    Action, Cluster, Health, Home, KeyspaceId, Memory, Node, NodeId, Observation, Observed, Step,
-    Survive, Wish, plan,
+    Action, Cluster, Health, Home, KeyspaceId, Memory, Node, NodeId, Observation, Observed,
+    PlacementSpec, Step, Survive, plan,
 };
 
 pub(crate) const fn secs(seconds: u64) -> Duration {
@@ -31,9 +31,9 @@ pub(crate) fn cluster(drawn: &str) -> Cluster {
 }
 
 /// A wish for a home and failover zones: `"a, b, c"`.
-pub(crate) fn wish(survive: Survive, zones: &str) -> Wish {
+pub(crate) fn wish(survive: Survive, zones: &str) -> PlacementSpec {
     let mut zones = zones.split(", ").map(str::to_owned);
-    let mut wish = Wish::new("orders", Home::Zone(zones.next().unwrap()));
+    let mut wish = PlacementSpec::new("orders", Home::Zone(zones.next().unwrap()));
     wish.failover = zones.collect();
     wish.survive = survive;
     wish
@@ -60,7 +60,7 @@ impl World {
     pub(crate) fn keyspace(
         &mut self,
         id: KeyspaceId,
-        wish: Wish,
+        wish: PlacementSpec,
         voters: &[NodeId],
     ) -> &mut Observation {
         let mut observation = Observation::new(wish, voters.iter().copied());

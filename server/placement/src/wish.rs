@@ -36,7 +36,7 @@ impl std::fmt::Display for Survive {
 
 /// What the owner of a keyspace asks of its placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wish {
+pub struct PlacementSpec {
     /// The name of the keyspace, for messages.
     pub name: String,
     /// Where it is led while all is well.
@@ -50,7 +50,7 @@ pub struct Wish {
     pub replicas: Option<usize>,
 }
 
-impl Wish {
+impl PlacementSpec {
     /// A wish for a home, with the survival goal `zone` and everything else by default.
     pub fn new(name: impl Into<String>, home: Home) -> Self {
         Self {

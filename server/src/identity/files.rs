@@ -7,10 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use holdfast_consensus::raft::NodeId;
+use holdfast_host::Cause;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{checksum, session::Sessions};
-use crate::{raft::NodeId, storage::cause::Cause};
 
 pub(super) const IDENTITY: &str = "identity.json";
 pub(super) const PEERS: &str = "peers.json";

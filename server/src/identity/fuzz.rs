@@ -1,8 +1,9 @@
 //! The files by which a node knows itself and its peers, whole and damaged: what is read is what was
 //! written, or an error that names the file.
 
+use holdfast_testing::fuzz;
+
 use super::*;
-use crate::fuzz;
 
 #[test]
 fn fuzz_identities_and_promises() {

@@ -9,13 +9,13 @@
 
 use std::path::Path;
 
+use holdfast_consensus::raft::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{
     files::{FORMAT, Identity, IdentityError, read_json, write_json},
     session::Session,
 };
-use crate::raft::NodeId;
 
 pub(super) const OWNER: &str = "owner.json";
 

@@ -8,16 +8,14 @@
 
 use std::{collections::BTreeMap, path::Path};
 
+use holdfast_consensus::raft::{AckedStates, GroupId, NodeId, Reach};
+use holdfast_wal::DroppedGroups;
 use serde::{Deserialize, Serialize};
 
 use super::{
     DataDir,
     files::{FORMAT, IdentityError, PEERS, read_json, write_json},
     session::{Session, Sessions},
-};
-use crate::{
-    raft::{GroupId, NodeId, Promises, Reach},
-    storage::log::DroppedGroups,
 };
 
 /// What is on record of a peer.
@@ -74,9 +72,9 @@ impl From<Stored> for Record {
     }
 }
 
-pub(super) fn read(path: &Path) -> Result<(BTreeMap<NodeId, Record>, Promises), IdentityError> {
+pub(super) fn read(path: &Path) -> Result<(BTreeMap<NodeId, Record>, AckedStates), IdentityError> {
     let stored: BTreeMap<NodeId, Stored> = read_json(path, FORMAT)?.unwrap_or_default();
-    let promises = Promises::default();
+    let promises = AckedStates::default();
     let records: BTreeMap<NodeId, Record> = stored
         .into_iter()
         .map(|(node, stored)| (node, stored.into()))
@@ -283,7 +281,7 @@ impl DataDir {
     }
 }
 
-fn promised(promises: &Promises, node: NodeId) -> Vec<Promised> {
+fn promised(promises: &AckedStates, node: NodeId) -> Vec<Promised> {
     let promised = promises.of(node).into_iter();
     promised
         .map(|(group, reach)| Promised { group, reach })

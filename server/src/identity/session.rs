@@ -8,7 +8,7 @@
 //! A peer keeps the last session that it met. The chain of a directory which went on from there
 //! holds that session; a chain that ends before it, or has another nonce at its number, belongs to
 //! a copy from before. A copy of the last session itself passes, which is why peers also keep how
-//! far the node's memory had come; see [`crate::raft::Reach`].
+//! far the node's memory had come; see [`holdfast_consensus::raft::Reach`].
 
 use serde::{Deserialize, Serialize};
 

@@ -23,13 +23,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use holdfast_consensus::raft::GroupId;
+use holdfast_keyspace::Assignment;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    identity::{IdentityError, read_json, write_json},
-    keyspace::Assignment,
-    raft::GroupId,
-};
+use crate::identity::{IdentityError, read_json, write_json};
 
 pub(super) const FILE: &str = "groups.json";
 const FORMAT: u32 = 1;

@@ -2,13 +2,12 @@
 
 use std::path::PathBuf;
 
-use crate::{
-    detector::DetectorError,
-    identity::IdentityError,
-    raft::{DecodeError, StartError as RaftStartError},
-    service::{ServeError, peer::AddressError},
-    storage::{cause::Cause, state::StateError},
-};
+use holdfast_consensus::raft::{DecodeError, StartError as RaftStartError};
+use holdfast_detector::DetectorError;
+use holdfast_host::Cause;
+use holdfast_store::state::StateError;
+
+use crate::{identity::IdentityError, net::ServeError, transport::AddressError};
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +20,7 @@ pub enum StartError {
     Serve(#[from] ServeError),
     /// The log cannot be looked into.
     #[error("the log: {0}")]
-    Log(#[from] crate::storage::log::OpenError),
+    Log(#[from] holdfast_wal::OpenError),
     /// A vote in the log does not decode.
     #[error("the log: {0}")]
     Vote(#[from] DecodeError),
@@ -60,9 +59,9 @@ pub(super) enum RunError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error("the log: {0}")]
-    Log(#[from] crate::storage::log::OpenError),
+    Log(#[from] holdfast_wal::OpenError),
     #[error(transparent)]
-    Dropped(#[from] crate::storage::log::GroupDropped),
+    Dropped(#[from] holdfast_wal::GroupDropped),
     #[error("the state: {0}")]
     State(StateError),
     #[error(transparent)]
@@ -103,7 +102,7 @@ impl RunError {
             Self::Identity(error) => error.cause(),
             Self::Log(error) => error.into(),
             Self::State(error) => error.into(),
-            Self::Raft(RaftStartError::State(error)) => Cause::of(error),
+            Self::Raft(RaftStartError::State(error)) => holdfast_consensus::cause_of(error),
             Self::Raft(_)
             | Self::NothingToRestoreFrom { .. }
             | Self::NotRestored { .. }
@@ -112,7 +111,9 @@ impl RunError {
             | Self::NotAssigned { .. }
             | Self::Panicked(_)
             | Self::StaysOut(_) => Cause::Other,
-            Self::Directory { source, .. } | Self::Leave { error: source, .. } => Cause::of(source),
+            Self::Directory { source, .. } | Self::Leave { error: source, .. } => {
+                holdfast_consensus::cause_of(source)
+            }
         }
     }
 }

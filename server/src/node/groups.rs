@@ -8,28 +8,26 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_consensus::{
+    group::{Group, GroupLimits, Raising, Retention, keep_log_within},
+    raft::{
+        GroupId, NodeId, Parts, PeerTransport, RaftGroup, ReceiveError, SnapshotRate, Tuning,
+        Voter, restore_state,
+    },
+};
+use holdfast_host::Cause;
+use holdfast_keyspace::{Assignment, SYSTEM_GROUP};
+use holdfast_planted::planted;
 use holdfast_proto::command::Settings;
+use holdfast_store::state::{Database, StateStore};
+use holdfast_wal::{GroupLog, Log};
 use tokio::{
     sync::Semaphore,
     task::{AbortHandle, JoinSet},
 };
 
 use super::{Inner, assigned::Assigned, error::RunError, starting::Start, stopping::Stops};
-use crate::{
-    group::{Group, GroupLimits, Raising, Retention, keep_log_within},
-    keyspace::{Assignment, SYSTEM_GROUP},
-    limits,
-    planted::planted,
-    raft::{
-        GroupId, NodeId, Parts, PeerTransport, RaftGroup, ReceiveError, SnapshotRate, Tuning,
-        Voter, restore_state,
-    },
-    storage::{
-        cause::Cause,
-        log::{GroupLog, Log},
-        state::{Database, StateStore},
-    },
-};
+use crate::limits;
 
 /// Time between two rounds of asking peers for a state that was lost.
 const RESTORE_EVERY: Duration = Duration::from_millis(500);

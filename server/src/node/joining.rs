@@ -3,16 +3,16 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use holdfast_consensus::raft::{GroupId, NodeId, Reach, reach_of};
+use holdfast_keyspace::{AutoCompactor, Reconciler, placement::Controller};
+use holdfast_wal::{DroppedGroups, Log};
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 
 use super::{Inner, error::RunError, groups::Opened, lifecycle::Handle, refusals};
 use crate::{
     identity::Memory,
-    keyspace::{AutoCompactor, Reconciler, placement::Controller},
     limits,
-    raft::{GroupId, NodeId, Reach, reach_of},
-    service::peer::{Gate, Introduction, LostMemory},
-    storage::log::{DroppedGroups, Log},
+    transport::{Gate, Introduction, LostMemory},
 };
 
 impl Inner {

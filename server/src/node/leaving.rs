@@ -7,13 +7,13 @@
 
 use std::{sync::Arc, time::Instant};
 
+use holdfast_consensus::raft::{GroupId, purge_applied};
+use holdfast_keyspace::LifecycleError;
+use holdfast_store::state::Database;
+use holdfast_wal::Log;
+
 use super::{Inner, error::RunError, groups::Surroundings, lifecycle::failed};
-use crate::{
-    keyspace::LifecycleError,
-    limits,
-    raft::{GroupId, purge_applied},
-    storage::{log::Log, state::Database},
-};
+use crate::limits;
 
 impl Inner {
     /// Leaves groups that were stopped.

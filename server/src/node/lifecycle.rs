@@ -8,18 +8,17 @@ use std::{
     time::Instant,
 };
 
+use holdfast_consensus::raft::{GroupId, NodeId, transport::BoxFuture};
+use holdfast_keyspace::{Assignment, Lifecycle, LifecycleError};
+use holdfast_store::state::StateError;
+use holdfast_wal::GroupDropped;
 use tokio::{
     sync::{MappedMutexGuard, Mutex, MutexGuard},
     task::JoinSet,
 };
 
 use super::{Inner, assigned::Assigned, error::RunError, groups::Surroundings, stopping::Stops};
-use crate::{
-    keyspace::{Assignment, Lifecycle, LifecycleError},
-    limits,
-    raft::{GroupId, NodeId, transport::BoxFuture},
-    storage::{log::GroupDropped, state::StateError},
-};
+use crate::limits;
 
 /// What is needed to change which groups there are. Held while they are changed.
 pub(super) struct Owned {

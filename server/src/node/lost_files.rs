@@ -5,8 +5,10 @@
 
 use std::{io, path::PathBuf, sync::Arc, thread};
 
+use holdfast_host::Cause;
+
 use super::{Inner, assigned};
-use crate::{limits, storage::cause::Cause};
+use crate::limits;
 
 /// Checks the files for as long as the node lives.
 pub(super) fn watch(inner: &Arc<Inner>) -> io::Result<()> {

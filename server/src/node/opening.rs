@@ -3,26 +3,26 @@
 
 use std::{sync::Arc, time::Instant};
 
+use holdfast_config::{Config, EngineName};
+use holdfast_consensus::raft::GroupId;
+use holdfast_keyspace::{Assignment, DEFAULT, DEFAULT_GROUP, SYSTEM, SYSTEM_GROUP};
+use holdfast_store::{
+    engine::OpenEngine,
+    lsm_engine::Lsm,
+    sled_engine::Sled,
+    state::{Database, StateOptions, StateStore},
+};
+use holdfast_wal::{Log, LogOptions, files::DiskFiles};
+
 use super::{
     Inner,
     assigned::Assigned,
+    disk_space,
     error::RunError,
     groups::{OpenState, Opened},
-    lost_files, space,
+    lost_files,
 };
-use crate::{
-    config::{Config, EngineName},
-    keyspace::{Assignment, DEFAULT, DEFAULT_GROUP, SYSTEM, SYSTEM_GROUP},
-    limits, planted,
-    raft::GroupId,
-    storage::{
-        engine::OpenEngine,
-        log::{Log, LogOptions, files::DiskFiles},
-        lsm_engine::Lsm,
-        sled_engine::Sled,
-        state::{Database, StateOptions, StateStore},
-    },
-};
+use crate::limits;
 
 /// A group that all members of the cluster found together.
 fn of_all(config: &Config, id: GroupId, keyspace: &str) -> Assignment {
@@ -44,7 +44,7 @@ impl Inner {
         let files = Arc::new(DiskFiles);
         let stored = Log::stored_id(&log_dir, &*files)?;
         if let Some(why) = data.log_mismatch(stored)?
-            && !planted::trusts_any_memory()
+            && !holdfast_planted::trusts_any_memory()
         {
             return Err(RunError::StaysOut(why));
         }
@@ -57,7 +57,7 @@ impl Inner {
         let session = data.begin_session(recovery.log_id)?;
         tracing::info!(elapsed = ?began.elapsed(), session = session.number, ?recovery, "log opened");
         *self.log.lock() = Some(log.clone());
-        space::watch(self);
+        disk_space::watch(self);
         let database = self.open_database()?;
         let mut assigned = Assigned::read(data.path())?;
         self.finish_drops(&log, &database, &mut assigned)?;

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::raft::NodeId;
+use holdfast_consensus::raft::NodeId;
 
 fn path(data_dir: &Path, member: NodeId) -> PathBuf {
     data_dir.join(format!("refused-by-{member}"))

@@ -4,10 +4,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use holdfast_consensus::raft::GroupId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-
-use crate::raft::GroupId;
 
 /// The groups of a node that are starting.
 #[derive(Default)]

@@ -19,17 +19,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_consensus::raft::GroupId;
+use holdfast_keyspace::{Assignment, LifecycleError};
 use tokio::{
     sync::watch,
     task::{JoinHandle, JoinSet},
 };
 
 use super::{Inner, error::RunError, groups::Surroundings, leave, lifecycle::failed};
-use crate::{
-    keyspace::{Assignment, LifecycleError},
-    limits,
-    raft::GroupId,
-};
+use crate::limits;
 
 /// What a stop waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use crate::{
     sketch::{cluster, millis, secs, wish},
 };
 
-fn chosen(wish: &Wish, cluster: &Cluster) -> Result<Choice, Unmet> {
+fn chosen(wish: &PlacementSpec, cluster: &Cluster) -> Result<Choice, Unmet> {
     choose_voters(1, wish, None, cluster, &BTreeMap::new())
 }
 
@@ -18,7 +18,7 @@ fn per_zone(choice: &Choice) -> BTreeMap<&str, usize> {
     zones
 }
 
-fn refusal(wish: &Wish, drawn: &str) -> String {
+fn refusal(wish: &PlacementSpec, drawn: &str) -> String {
     chosen(wish, &cluster(drawn)).unwrap_err().to_string()
 }
 
@@ -270,7 +270,7 @@ fn any_cluster() -> impl Strategy<Value = (Cluster, BTreeMap<NodeId, Load>)> {
     })
 }
 
-fn any_wish() -> impl Strategy<Value = Wish> {
+fn any_wish() -> impl Strategy<Value = PlacementSpec> {
     let replicas = prop_oneof![3 => Just(None), 1 => (0..9_usize).prop_map(Some)];
     let failover = proptest::sample::subsequence(vec!["z0", "z1", "z2", "z3"], 0..4);
     (0..4_u8, failover.prop_shuffle(), any::<bool>(), replicas).prop_map(
@@ -278,7 +278,7 @@ fn any_wish() -> impl Strategy<Value = Wish> {
             let home = format!("z{home}");
             let failover = failover.into_iter().filter(|zone| *zone != home);
             let failover = failover.map(str::to_owned).collect();
-            let mut wish = Wish::new("k", Home::Zone(home));
+            let mut wish = PlacementSpec::new("k", Home::Zone(home));
             wish.failover = failover;
             wish.survive = if is_zone {
                 Survive::Zone

@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    Health, Home, Survive, Wish,
+    Health, Home, PlacementSpec, Survive,
     sketch::{World, secs, wish},
 };
 
@@ -90,7 +90,7 @@ fn a_voter_that_is_replaced_and_the_one_that_takes_its_place_are_told() {
 #[test]
 fn an_automatic_home_tells_what_it_saw() {
     let mut world = World::new("a: 1, b: 2, c: 3");
-    world.keyspace(7, Wish::new("orders", Home::Auto), &[1, 2, 3]);
+    world.keyspace(7, PlacementSpec::new("orders", Home::Auto), &[1, 2, 3]);
     world.run(secs(10));
     world.seen(7).writes_by_zone = [("b".to_owned(), 9_000), ("a".to_owned(), 1_000)].into();
     world.run(secs(600));

@@ -7,7 +7,7 @@ use std::{
 
 use super::{Changes, NodeRecord};
 use crate::{
-    Action, Cluster, Home, KeyspaceId, Load, NodeId, Observation, Policy, Wish,
+    Action, Cluster, Home, KeyspaceId, Load, NodeId, Observation, PlacementSpec, Policy,
     auto_home::AutoHome,
     choice::{Question, lot_home},
     index::{Index, State},
@@ -43,7 +43,7 @@ struct Basis {
 /// What is remembered of a keyspace.
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
-    wish: Wish,
+    wish: PlacementSpec,
     /// What `target` was chosen for, besides the wish.
     basis: Basis,
     /// The voters that it should have.
@@ -70,7 +70,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    pub(super) fn new(wish: Wish) -> Self {
+    pub(super) fn new(wish: PlacementSpec) -> Self {
         Self {
             wish,
             basis: Basis::default(),
@@ -140,7 +140,7 @@ impl Record {
     }
 
     /// The home zone, as far as it is known.
-    pub(crate) fn home<'a>(&'a self, wish: &'a Wish) -> Option<&'a str> {
+    pub(crate) fn home<'a>(&'a self, wish: &'a PlacementSpec) -> Option<&'a str> {
         wish.home_zone(self.auto.as_ref().map(|auto| auto.home.as_str()))
     }
 
@@ -362,7 +362,7 @@ impl Record {
     pub(crate) fn seats_of(
         &self,
         voters: &BTreeSet<NodeId>,
-        wish: &Wish,
+        wish: &PlacementSpec,
         index: &Index<'_>,
     ) -> Vec<(NodeId, bool)> {
         let home = self.home(wish);

@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::{
-    Health, Home, Survive, Wish,
+    Health, Home, PlacementSpec, Survive,
     sketch::{World, millis, secs, wish},
 };
 
@@ -216,7 +216,7 @@ fn a_step_that_is_known_to_have_failed_is_tried_again_sooner() {
 #[test]
 fn an_automatic_home_follows_the_writes() {
     let mut world = World::new(NINE);
-    let asked = Wish::new("orders", Home::Auto);
+    let asked = PlacementSpec::new("orders", Home::Auto);
     world.keyspace(7, asked, &[1, 2, 4, 5, 7]);
     assert_eq!(world.run(secs(60)), none());
     assert_eq!(world.memory.auto_home(7), Some("a"));
@@ -243,7 +243,11 @@ fn an_automatic_home_follows_the_writes() {
 #[test]
 fn an_automatic_home_that_was_found_survives_the_planner() {
     let mut world = World::new(NINE);
-    world.keyspace(7, Wish::new("orders", Home::Auto), &[1, 2, 4, 5, 7]);
+    world.keyspace(
+        7,
+        PlacementSpec::new("orders", Home::Auto),
+        &[1, 2, 4, 5, 7],
+    );
     world.memory.restore_auto_home(7, "b", &world.observed);
     world.run(secs(60));
     assert_eq!(world.memory.auto_home(7), Some("b"));

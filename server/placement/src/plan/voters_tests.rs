@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    Health, Node, NodeId, Survive, Wish,
+    Health, Node, NodeId, PlacementSpec, Survive,
     sketch::{World, secs, wish},
 };
 
@@ -241,7 +241,7 @@ fn replicas_of_a_zone_are_evened_out_one_at_a_time() {
 #[test]
 fn a_change_that_would_lose_a_quorum_is_refused_and_told_once() {
     let mut world = World::new("a: 1 2 3, b: 4 5");
-    let five = Wish {
+    let five = PlacementSpec {
         replicas: Some(5),
         ..wish(Survive::Node, "a, b")
     };
@@ -249,7 +249,7 @@ fn a_change_that_would_lose_a_quorum_is_refused_and_told_once() {
     world.run(secs(20));
     world.down(4);
     world.down(5);
-    world.seen(7).wish = Wish {
+    world.seen(7).wish = PlacementSpec {
         replicas: Some(3),
         ..wish(Survive::Node, "b, a")
     };

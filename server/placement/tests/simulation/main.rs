@@ -22,8 +22,8 @@ use std::{
 
 use cluster::{Becomes, Event, Sim, millis};
 use holdfast_placement::{
-    Cluster, Health, Home, KeyspaceId, Load, Node, NodeId, Observation, Observed, Policy, Survive,
-    Wish, choose_voters, risks,
+    Cluster, Health, Home, KeyspaceId, Load, Node, NodeId, Observation, Observed, PlacementSpec,
+    Policy, Survive, choose_voters, risks,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
@@ -72,11 +72,11 @@ fn cluster(rng: &mut StdRng, scale: &Scale) -> Cluster {
     cluster
 }
 
-fn wish(rng: &mut StdRng, scale: &Scale, id: KeyspaceId) -> Wish {
+fn wish(rng: &mut StdRng, scale: &Scale, id: KeyspaceId) -> PlacementSpec {
     let zone = |n: u64| format!("zone-{}", n % scale.zones);
     let home = rng.random_range(0..scale.zones);
     let is_auto = scale.has_auto && id.is_multiple_of(8);
-    let mut wish = Wish::new(format!("k{id}"), Home::Zone(zone(home)));
+    let mut wish = PlacementSpec::new(format!("k{id}"), Home::Zone(zone(home)));
     if is_auto {
         wish.home = Home::Auto;
     }

@@ -1,7 +1,8 @@
 //! The file of the groups of a node, whole and damaged.
 
+use holdfast_testing::fuzz;
+
 use super::*;
-use crate::fuzz;
 
 #[test]
 fn fuzz_assigned_groups() {

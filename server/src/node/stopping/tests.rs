@@ -5,22 +5,20 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
+use holdfast_config::Config;
+use holdfast_consensus::group::{Group, GroupError};
+use holdfast_keyspace::Keyspaces;
 use holdfast_mvcc as mvcc;
 use holdfast_proto::{
     command::{Command, answer, command::Op},
     etcdserverpb::{PutRequest, RangeRequest},
 };
+use holdfast_testing::{until, within_a_minute};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tempfile::TempDir;
 
 use super::*;
-use crate::{
-    config::Config,
-    group::{Group, GroupError},
-    keyspace::Keyspaces,
-    node::Node,
-    raft::scripted::{until, within_a_minute},
-};
+use crate::node::Node;
 
 /// Of the groups that are written to.
 const STOPPED: GroupId = 3;
@@ -176,7 +174,7 @@ async fn stopped_and_started_under_writes(dir: &TempDir, seed: u64) -> BTreeSet<
         // What it had promised is what peers would be told.
         let log = inner.log.lock().clone().unwrap().group(STOPPED).unwrap();
         let last = log.state().last.unwrap();
-        let reach = crate::raft::reach_of(&log, Some(&store)).unwrap();
+        let reach = holdfast_consensus::raft::reach_of(&log, Some(&store)).unwrap();
         // It may have been stopped while it stood for election: its vote is of a later term than its entries.
         assert!(
             reach.index == last.index && reach.term >= last.term,
@@ -337,7 +335,7 @@ fn a_group_that_was_left_keeps_what_it_promised_and_no_data_until_it_is_dropped(
         assert!(refused.to_string().contains("to be stopped"), "{refused}");
         inner.stop_assigned(vec![STOPPED]).await.unwrap();
         let store = inner.states.lock()[&STOPPED].store.clone();
-        let promised = crate::raft::reach_of(&log(&inner), Some(&store)).unwrap();
+        let promised = holdfast_consensus::raft::reach_of(&log(&inner), Some(&store)).unwrap();
         inner.leave_groups(vec![STOPPED]).await.unwrap();
         let purged = log(&inner).state().purged;
         assert_eq!(purged.map(|at| at.index), Some(store.applied_index()));
@@ -348,7 +346,7 @@ fn a_group_that_was_left_keeps_what_it_promised_and_no_data_until_it_is_dropped(
     run(async {
         let node = start(&dir).await;
         let inner = node.inner.clone();
-        let remembered = crate::raft::reach_of(&log(&inner), None).unwrap();
+        let remembered = holdfast_consensus::raft::reach_of(&log(&inner), None).unwrap();
         assert_eq!(remembered, promised);
         assert!(!inner.states.lock().contains_key(&STOPPED), "its data went");
         assert!(keyspaces(&node).by_id(STOPPED).is_none());

@@ -1,0 +1,119 @@
+//! Parses the value of a flag or an environment variable.
+
+use holdfast_settings::value::split;
+
+use super::{
+    address::{self, Addresses},
+    quantity::{BYTES_FORM, MS_FORM, parse_bytes, parse_ms},
+};
+
+/// What kind of value a setting takes on the command line and in the environment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Any text.
+    Text,
+    /// A whole number of 0 or more.
+    Integer,
+    /// A size; bare numbers are bytes.
+    Bytes,
+    /// A time; bare numbers are milliseconds.
+    Millis,
+    /// A host and a port.
+    Address,
+    /// Hosts with ports, separated by commas.
+    Addresses,
+    /// One of these words.
+    Choice(&'static [&'static str]),
+    /// `ID=ZONE=PEER_URL=CLIENT_URL`, separated by commas.
+    Members,
+    /// Names of domains, separated by commas.
+    Domains,
+    /// `ID=URL`, separated by commas.
+    Routes,
+}
+
+impl Kind {
+    /// Name of the value in the usage.
+    pub fn placeholder(self) -> &'static str {
+        match self {
+            Kind::Text => "TEXT",
+            Kind::Integer => "N",
+            Kind::Bytes => "SIZE",
+            Kind::Millis => "TIME",
+            Kind::Address => "HOST:PORT",
+            Kind::Addresses => "HOST:PORT,...",
+            Kind::Choice(_) => "WORD",
+            Kind::Members => "ID=ZONE=PEER_URL=CLIENT_URL,...",
+            Kind::Domains => "DOMAIN,...",
+            Kind::Routes => "ID=URL,...",
+        }
+    }
+
+    /// Whether it has several parts, which may be given one by one.
+    pub fn is_list(self) -> bool {
+        matches!(
+            self,
+            Kind::Addresses | Kind::Members | Kind::Domains | Kind::Routes
+        )
+    }
+
+    /// Reads a value; the error says what would be right.
+    pub fn parse(self, text: &str) -> Result<toml::Value, String> {
+        let integer = |value: Option<u64>, form: &str| {
+            value
+                .and_then(|value| i64::try_from(value).ok())
+                .map(toml::Value::Integer)
+                .ok_or_else(|| format!("must be {form}"))
+        };
+        match self {
+            Kind::Text => Ok(toml::Value::String(text.to_owned())),
+            Kind::Integer => integer(text.trim().parse().ok(), "a whole number of 0 or more"),
+            Kind::Bytes => integer(parse_bytes(text), BYTES_FORM),
+            Kind::Millis => integer(parse_ms(text), MS_FORM),
+            Kind::Address => address::parse(text).map(|_| text.into()),
+            Kind::Addresses => Addresses::parse(text).map(|_| text.into()),
+            Kind::Choice(words) => words
+                .iter()
+                .find(|word| word.eq_ignore_ascii_case(text.trim()))
+                .map(|word| (*word).into())
+                .ok_or_else(|| format!("must be {}", words.join(" or "))),
+            Kind::Members => parse_members(text),
+            Kind::Domains => Ok(split(text).collect::<Vec<_>>().into()),
+            Kind::Routes => parse_routes(text),
+        }
+    }
+}
+
+fn parse_members(text: &str) -> Result<toml::Value, String> {
+    let members = split(text).map(|part| {
+        let form = || format!("`{part}` must be ID=ZONE=PEER_URL=CLIENT_URL, such as 1=zone-a=http://10.0.0.1:2380=http://10.0.0.1:2379");
+        let fields: Vec<&str> = part.split('=').map(str::trim).collect();
+        if matches!(fields[..], [_, url] if url.contains("://")) {
+            return Err(format!("{}; etcd's NAME=PEER_URL lacks the zone and the client URL", form()));
+        }
+        let [id, zone, peer_url, client_url] = fields[..] else {
+            return Err(form());
+        };
+        let id: i64 = id.parse().map_err(|_| form())?;
+        Ok(toml::Value::Table(toml::Table::from_iter([
+            ("id".to_owned(), toml::Value::Integer(id)),
+            ("zone".to_owned(), toml::Value::String(zone.to_owned())),
+            ("peer_url".to_owned(), toml::Value::String(peer_url.to_owned())),
+            ("client_url".to_owned(), toml::Value::String(client_url.to_owned())),
+        ])))
+    });
+    Ok(toml::Value::Array(members.collect::<Result<_, _>>()?))
+}
+
+fn parse_routes(text: &str) -> Result<toml::Value, String> {
+    let routes = split(text).map(|part| {
+        let form = || format!("`{part}` must be ID=URL, such as 2=http://127.0.0.1:7380");
+        let (id, url) = part.split_once('=').ok_or_else(form)?;
+        let id: i64 = id.parse().map_err(|_| form())?;
+        Ok(toml::Value::Table(toml::Table::from_iter([
+            ("id".to_owned(), toml::Value::Integer(id)),
+            ("url".to_owned(), toml::Value::String(url.to_owned())),
+        ])))
+    });
+    Ok(toml::Value::Array(routes.collect::<Result<_, String>>()?))
+}

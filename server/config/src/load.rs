@@ -1,0 +1,180 @@
+//! Puts the sources of the configuration together.
+//!
+//! File, environment and flags become one TOML table, and that becomes a [`Config`]: so there is one
+//! way in which a value is read, and an unknown field is refused wherever it came from.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use holdfast_settings::{FileError, expand_home};
+
+use super::{
+    environment,
+    error::{ConfigError, Origin, Problem},
+    sections::Config,
+    settings::{SETTINGS, Setting},
+};
+
+/// What was given beside the defaults.
+#[derive(Debug, Clone, Default)]
+pub struct Given {
+    /// The configuration file.
+    pub file: Option<PathBuf>,
+    /// Variables of the environment, by name. `HOLDFAST_*` is read; `ETCD_*` only causes warnings.
+    pub environment: BTreeMap<String, String>,
+    /// Flags, by name without the dashes; those given several times are joined by commas.
+    pub flags: BTreeMap<String, String>,
+}
+
+/// Merges all sources, fills in what follows and checks every rule.
+pub fn load(given: &Given) -> Result<Config, ConfigError> {
+    load_with_warnings(given, &mut Vec::new())
+}
+
+/// Like [`load`], and adds probable mistakes to `warnings`. They may explain an error, too.
+pub fn load_with_warnings(
+    given: &Given,
+    warnings: &mut Vec<String>,
+) -> Result<Config, ConfigError> {
+    let mut table = toml::Table::new();
+    let mut origins: BTreeMap<String, Origin> = BTreeMap::new();
+    if let Some(path) = &given.file {
+        let file = expand_home(path);
+        warnings.extend(file.warning);
+        table = read_file(&file.path)?;
+        for setting in SETTINGS {
+            let section = table.get(setting.section).and_then(toml::Value::as_table);
+            if section.is_some_and(|section| section.contains_key(setting.name)) {
+                origins.insert(setting.field(), Origin::File(path.clone()));
+            }
+        }
+    }
+    let mut problems = Vec::new();
+    for setting in SETTINGS {
+        // Environment first, so that the flag has the last word.
+        let variable = setting.variable();
+        let flag = format!("--{}", setting.flag);
+        for (text, origin) in [
+            (
+                environment::value(&given.environment, setting),
+                Origin::Environment(variable),
+            ),
+            (given.flags.get(setting.flag), Origin::Flag(flag)),
+        ] {
+            let Some(text) = text else { continue };
+            match setting.kind.parse(text) {
+                Ok(value) => insert(&mut table, setting, value),
+                Err(remedy) => problems.push(Problem {
+                    field: setting.field(),
+                    value: text.clone(),
+                    remedy,
+                    origin: Some(origin.clone()),
+                }),
+            }
+            origins.insert(setting.field(), origin);
+        }
+    }
+    let has_zone = origins.contains_key("node.zone");
+    warnings.extend(environment::warnings(&given.environment, has_zone));
+    if !problems.is_empty() {
+        return Err(ConfigError::Invalid(problems));
+    }
+    let mut config: Config = table.try_into().map_err(|error: toml::de::Error| {
+        ConfigError::Invalid(vec![Problem {
+            field: "configuration".to_owned(),
+            value: String::new(),
+            remedy: error.message().to_owned(),
+            origin: None,
+        }])
+    })?;
+    let data_dir = expand_home(&config.node.data_dir);
+    config.node.data_dir = data_dir.path;
+    warnings.extend(data_dir.warning);
+    let resolved = config
+        .clone()
+        .resolve()
+        .or_else(|error| with_short_timers(config, &origins, warnings).ok_or(error));
+    let config = resolved.map_err(|error| match error {
+        ConfigError::Invalid(mut problems) => {
+            for problem in &mut problems {
+                problem.origin = Some(origin_of(&origins, &problem.field));
+            }
+            ConfigError::Invalid(problems)
+        }
+        other => other,
+    })?;
+    warnings.extend(config.warnings());
+    Ok(config)
+}
+
+/// Fills the unset Raft timers with their deprecated, short defaults, if that makes the configuration valid.
+///
+/// Existing installations may set one short timer and rely on these values for the others.
+fn with_short_timers(
+    mut config: Config,
+    origins: &BTreeMap<String, Origin>,
+    warnings: &mut Vec<String>,
+) -> Option<Config> {
+    let raft = &mut config.raft;
+    let mut filled = Vec::new();
+    for (field, value, ms) in [
+        (
+            "raft.heartbeat_interval_ms",
+            &mut raft.heartbeat_interval_ms,
+            40,
+        ),
+        (
+            "raft.election_timeout_min_ms",
+            &mut raft.election_timeout_min_ms,
+            100,
+        ),
+        (
+            "raft.election_timeout_max_ms",
+            &mut raft.election_timeout_max_ms,
+            160,
+        ),
+    ] {
+        if !origins.contains_key(field) {
+            *value = ms;
+            filled.push(format!("{field} = {ms}"));
+        }
+    }
+    let config = config.resolve().ok()?;
+    warnings.push(format!(
+        "the given Raft timers are too short for the defaults of the others, so the node uses {}; \
+         this is deprecated: set all Raft timers or none",
+        filled.join(", ")
+    ));
+    Some(config)
+}
+
+/// Where a field came from; parts of a list come from where the list came from.
+fn origin_of(origins: &BTreeMap<String, Origin>, field: &str) -> Origin {
+    let field = field.split('[').next().unwrap_or(field);
+    origins.get(field).cloned().unwrap_or(Origin::Default)
+}
+
+/// Reads the file. It is read as a configuration first, because only then do errors have a line.
+fn read_file(path: &Path) -> Result<toml::Table, ConfigError> {
+    let bytes = std::fs::read(path).map_err(|source| ConfigError::Unreadable {
+        path: path.to_owned(),
+        source,
+    })?;
+    let refused = |error: FileError| ConfigError::File {
+        path: path.to_owned(),
+        message: error.to_string(),
+    };
+    holdfast_settings::parse::<Config>(&bytes).map_err(refused)?;
+    holdfast_settings::parse(&bytes).map_err(refused)
+}
+
+fn insert(table: &mut toml::Table, setting: &Setting, value: toml::Value) {
+    let section = table
+        .entry(setting.section)
+        .or_insert_with(|| toml::Value::Table(toml::Table::new()));
+    if let toml::Value::Table(section) = section {
+        section.insert(setting.name.to_owned(), value);
+    }
+}

@@ -1,0 +1,248 @@
+//! The time of leases: keep-alives and remaining time, answered by the leader.
+//!
+//! ```text
+//!   any replica ── batch of ids ──▶ leader: renew ─▶ a quorum confirms (shared with reads) ─▶ answer
+//!                                              ▼
+//!   state machine ── granted, ended ──▶ deadlines ◀── expiry: advances the clock, proposes revocations
+//! ```
+//!
+//! - A later leader is elected after an answered keep-alive arrived, and it restarts the time of every lease.
+//! - A keep-alive makes no log entry, except to remove a checkpoint.
+//! - A lease is reported as gone only after its revocation is committed. So no later leader revives it.
+//! - A follower only forwards. Its own disk and state can lag without harm to a lease.
+//!
+//! [`crate::limits::lease`] says how long a lease can outlive its time to live.
+
+mod deadlines;
+pub(super) mod expiry;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Instant,
+};
+
+use holdfast_mvcc as mvcc;
+use holdfast_proto::{
+    command::{Command, LeaseCheckpoint, command::Op},
+    peer::{self, LeaseQuery, LeaseTimes, forward, forward_reply::Reply, lease_times::Time},
+};
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::{Notify, RwLock, watch};
+
+use self::deadlines::Deadlines;
+use super::{Group, GroupError, leader_retry::Asked, propose::Attempt};
+use crate::{
+    limits,
+    raft::{NodeId, ReadIndexError},
+};
+
+/// What a group knows of the time of its leases.
+#[derive(Default)]
+pub(super) struct Leases {
+    /// Set while this node leads and has loaded the leases.
+    term: watch::Sender<Option<Arc<LeaseTerm>>>,
+    /// The keyspace has reached [`limits::lease::LEASES_MAX`].
+    is_full: AtomicBool,
+}
+
+impl Leases {
+    /// Refuses a grant if the keyspace has too many leases.
+    pub(super) fn admit(&self, is_grant: impl FnOnce() -> bool) -> Result<(), GroupError> {
+        if self.is_full.load(Ordering::Relaxed) && is_grant() {
+            let max = limits::lease::LEASES_MAX;
+            let why = format!("a keyspace holds at most {max} leases; revoke some");
+            return Err(GroupError::Full(why));
+        }
+        Ok(())
+    }
+}
+
+/// The leases during one term of this node as the leader.
+struct LeaseTerm {
+    term: u64,
+    /// The state machine takes this lock too. No other lock is taken under it.
+    deadlines: Mutex<Deadlines>,
+    /// Signals the first lease in an empty table.
+    granted: Notify,
+    /// Locked for writing from the choice of checkpoints until they are committed, and for reading while
+    /// checkpoints are removed. So a removal follows its checkpoint in the log.
+    checkpoint_order: RwLock<()>,
+}
+
+impl LeaseTerm {
+    fn new(term: u64) -> Self {
+        LeaseTerm {
+            term,
+            deadlines: Mutex::new(Deadlines::new(Instant::now())),
+            granted: Notify::new(),
+            checkpoint_order: RwLock::new(()),
+        }
+    }
+}
+
+impl Group {
+    /// The number of leases, if this node leads.
+    pub fn lease_count(&self) -> Option<usize> {
+        let leases = self.leases.term.borrow().clone()?;
+        Some(leases.deadlines.lock().len())
+    }
+
+    /// Asks the leader for the time of leases. Asks each new leader again, until `deadline`.
+    pub async fn lease_times(
+        &self,
+        query: &LeaseQuery,
+        deadline: Instant,
+    ) -> Result<LeaseTimes, GroupError> {
+        if self.version() < mvcc::LEASES {
+            self.linearizable(deadline).await?;
+            let (published, _) = self.read();
+            if published.version < mvcc::LEASES {
+                // There are no leases, and the leader may not know the question.
+                return Ok(LeaseTimes {
+                    times: vec![Time::default(); query.ids.len()],
+                    revision: published.revisions.current,
+                    term: self.leadership().borrow().term,
+                });
+            }
+        }
+        let mut chase = self.chase(deadline);
+        loop {
+            match chase
+                .ask(|leader| self.ask_lease_times(leader, query))
+                .await
+            {
+                Asked::Answered(Ok(times)) => return Ok(times),
+                Asked::Answered(Err(other)) => chase.hint(other),
+                Asked::Deposed | Asked::NoLeader => {}
+                Asked::OutOfTime => return Err(GroupError::NoLeader),
+                Asked::Stopped(why) => return Err(GroupError::Stopped(why)),
+            }
+            if !chase.again().await {
+                return Err(GroupError::NoLeader);
+            }
+        }
+    }
+
+    /// One attempt. The error names the node to ask next, if one is known.
+    async fn ask_lease_times(
+        &self,
+        leader: NodeId,
+        query: &LeaseQuery,
+    ) -> Result<LeaseTimes, Option<NodeId>> {
+        let other = |node: NodeId| Some(node).filter(|node| *node != 0 && *node != leader);
+        if self.leads(leader) {
+            return self.lease_times_here(query).await.map_err(|e| match e {
+                ReadIndexError::NotLeader(node) => node.and_then(other),
+                _ => None,
+            });
+        }
+        if self.is_dead(leader) {
+            return Err(None);
+        }
+        let question = peer::Forward {
+            id: 0,
+            group_id: self.id(),
+            request: Some(forward::Request::Leases(query.clone())),
+        };
+        let answer = self.transport.forward(leader, question).await;
+        match answer.ok().and_then(|answer| answer.reply) {
+            Some(Reply::Leases(times)) if times.times.len() == query.ids.len() => Ok(times),
+            Some(Reply::Error(error)) => Err(other(error.leader)),
+            _ => Err(None),
+        }
+    }
+
+    /// Answers a query if this node leads.
+    pub(super) async fn lease_times_here(
+        &self,
+        query: &LeaseQuery,
+    ) -> Result<LeaseTimes, ReadIndexError> {
+        let leader = self.leadership().borrow().leader;
+        if leader != Some(self.node_id) {
+            return Err(ReadIndexError::NotLeader(leader));
+        }
+        let answer = async {
+            let leases = self.lease_term().await;
+            if query.renew {
+                // A keep-alive wins from its arrival on, also while the quorum is asked.
+                leases.deadlines.lock().renew(&query.ids, Instant::now());
+            }
+            self.confirm_term(leases.term).await?;
+            let times = if query.renew {
+                self.renew(&leases, &query.ids).await?
+            } else {
+                let (deadlines, now) = (leases.deadlines.lock(), Instant::now());
+                let times = query.ids.iter().map(|id| deadlines.time(*id, now));
+                times.collect()
+            };
+            Ok(LeaseTimes {
+                times,
+                revision: self.read().0.revisions.current,
+                term: leases.term,
+            })
+        };
+        let answer = tokio::time::timeout(limits::READ_INDEX_MAX, answer).await;
+        answer.unwrap_or(Err(ReadIndexError::NoQuorum))
+    }
+
+    /// Waits until this node leads and has loaded the leases.
+    async fn lease_term(&self) -> Arc<LeaseTerm> {
+        if let Some(leases) = self.leases.term.borrow().clone() {
+            return leases;
+        }
+        let mut term = self.leases.term.subscribe();
+        let loaded = term.wait_for(Option::is_some).await;
+        let loaded = loaded.ok().and_then(|leases| leases.clone());
+        loaded.expect("the sender lives in the group")
+    }
+
+    /// Succeeds if this node still led in `term` after the call began, and has applied all that was committed.
+    async fn confirm_term(&self, term: u64) -> Result<(), ReadIndexError> {
+        let index = self.leader_index().await?;
+        let mut published = self.raft.shared().watch();
+        match published.until(|now| now.index >= Some(index)).await {
+            Ok(applied) if applied.term == term => Ok(()),
+            _ => Err(ReadIndexError::NotLeader(None)),
+        }
+    }
+
+    /// Renews leases, and waits until the answer also holds under a later leader.
+    async fn renew(&self, leases: &LeaseTerm, ids: &[i64]) -> Result<Vec<Time>, ReadIndexError> {
+        let mut published = self.raft.shared().watch();
+        let renewed = loop {
+            let renewed = leases.deadlines.lock().renew(ids, Instant::now());
+            if !renewed.is_expiring {
+                break renewed;
+            }
+            let applied = published.changed().await;
+            applied.map_err(|_| ReadIndexError::NotLeader(None))?;
+        };
+        if !renewed.outdated.is_empty() {
+            let _order = leases.checkpoint_order.read().await;
+            let removal = Op::LeaseCheckpoint(LeaseCheckpoint {
+                leases: renewed.outdated.clone(),
+            });
+            if !self.propose_as_leader(removal, true).await {
+                return Err(ReadIndexError::NotLeader(None));
+            }
+            let mut deadlines = leases.deadlines.lock();
+            deadlines.checkpoints_removed(&renewed.outdated);
+        }
+        Ok(renewed.times)
+    }
+
+    /// Appends to this node's log, without admission control. True if the command was applied.
+    async fn propose_as_leader(&self, op: Op, may_share: bool) -> bool {
+        let command = Command {
+            min_version: mvcc::LEASES,
+            op: Some(op),
+            ..Default::default()
+        };
+        let attempt = self.offer_here(command.encode_to_vec().into(), may_share);
+        matches!(attempt.await, Attempt::Done(_))
+    }
+}

@@ -1,0 +1,263 @@
+//! The deadlines of all leases during one term of a leader. No I/O: the caller passes the time.
+//!
+//! Deadlines are on a clock that runs only while the leader can answer keep-alives:
+//!
+//! ```text
+//!   confirmed by a quorum   ▼   ▼   ▼                    ▼   ▼
+//!   clock of the leases     ━━━━━━━━━━━━━━ stands ······ ━━━━━━━
+//!                                   └step┘
+//! ```
+//!
+//! It never runs faster than real time, so no lease ends early. Stopping it extends all leases at no cost.
+
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    time::{Duration, Instant},
+};
+
+use holdfast_mvcc::Lease;
+use holdfast_proto::{
+    command::{LeaseExpire, lease_checkpoint::Remaining},
+    peer::lease_times::Time,
+};
+
+use crate::limits::lease::{CHECKPOINT_INTERVAL, CLOCK_STEP_MAX, EXPIRY_BATCH_MAX, TICK};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Running,
+    /// The log may hold a checkpoint. It must be removed before a keep-alive is answered.
+    Checkpointed,
+    /// Its revocation is proposed. It cannot be renewed any more.
+    Expiring,
+}
+
+struct Entry {
+    ttl_seconds: u64,
+    granted_at: u64,
+    state: State,
+    deadline: Duration,
+    checkpoint_at: Duration,
+    /// Its place in the queue.
+    queued_at: Duration,
+}
+
+impl Entry {
+    /// When the next checkpoint or the revocation is due.
+    fn due(&self) -> Duration {
+        if self.checkpoint_at + CHECKPOINT_INTERVAL <= self.deadline {
+            self.checkpoint_at
+        } else {
+            self.deadline
+        }
+    }
+}
+
+/// What the leader must propose.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Due {
+    pub expired: Vec<LeaseExpire>,
+    pub checkpoints: Vec<Remaining>,
+}
+
+/// The result of keep-alives.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Renewed {
+    pub times: Vec<Time>,
+    /// Checkpoints that must be removed before the keep-alives are answered.
+    pub outdated: Vec<Remaining>,
+    /// One of the leases is being revoked. Its answer is known only when that has been applied.
+    pub is_expiring: bool,
+}
+
+/// The leases of a keyspace, with their deadlines.
+///
+/// - Each lease is in `queue` once, at `queued_at`.
+/// - A running lease is queued no later than it is due. A keep-alive usually leaves the queue alone.
+pub(super) struct Deadlines {
+    leases: HashMap<i64, Entry>,
+    queue: BTreeSet<(Duration, i64)>,
+    /// While the table is loaded: leases that have changed, for which the scan may be outdated.
+    changed_while_loading: Option<HashSet<i64>>,
+    /// The last confirmation, and the clock's time at that moment.
+    confirmed: (Instant, Duration),
+}
+
+impl Deadlines {
+    /// An empty table that is being loaded.
+    pub fn new(now: Instant) -> Self {
+        Deadlines {
+            leases: HashMap::new(),
+            queue: BTreeSet::new(),
+            changed_while_loading: Some(HashSet::new()),
+            confirmed: (now, Duration::ZERO),
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.leases.len()
+    }
+
+    fn clock(&self, now: Instant) -> Duration {
+        let (at, time) = self.confirmed;
+        time + now.saturating_duration_since(at).min(CLOCK_STEP_MAX)
+    }
+
+    /// Adds a lease that a scan of the state has found.
+    pub fn load(&mut self, id: i64, lease: Lease, now: Instant) {
+        #[cfg(feature = "planted-bugs")]
+        let lease = crate::planted::elections::inherited(lease);
+        let changed = self.changed_while_loading.as_ref();
+        if !changed.is_some_and(|changed| changed.contains(&id)) {
+            self.insert(id, lease, now);
+        }
+    }
+
+    /// The scan has ended.
+    pub fn finish_loading(&mut self) {
+        self.changed_while_loading = None;
+    }
+
+    /// Follows a change that the state machine has applied. `None` ends the lease.
+    pub fn apply(&mut self, id: i64, lease: Option<Lease>, now: Instant) {
+        if let Some(changed) = &mut self.changed_while_loading {
+            changed.insert(id);
+        }
+        match lease {
+            // This leader's own checkpoint.
+            Some(_) if self.leases.contains_key(&id) => {}
+            Some(lease) => self.insert(id, lease, now),
+            None => {
+                if let Some(entry) = self.leases.remove(&id) {
+                    self.queue.remove(&(entry.queued_at, id));
+                }
+            }
+        }
+    }
+
+    fn insert(&mut self, id: i64, lease: Lease, now: Instant) {
+        let time = self.clock(now);
+        let (state, seconds) = match lease.remaining_seconds {
+            0 => (State::Running, lease.ttl_seconds),
+            remaining => (State::Checkpointed, remaining),
+        };
+        let mut entry = Entry {
+            ttl_seconds: lease.ttl_seconds,
+            granted_at: lease.granted_at,
+            state,
+            deadline: time + Duration::from_secs(seconds),
+            checkpoint_at: time + CHECKPOINT_INTERVAL,
+            queued_at: time,
+        };
+        entry.queued_at = entry.due();
+        self.queue.insert((entry.queued_at, id));
+        self.leases.insert(id, entry);
+    }
+
+    /// Restarts the time of these leases.
+    pub fn renew(&mut self, ids: &[i64], now: Instant) -> Renewed {
+        let time = self.clock(now);
+        let mut renewed = Renewed::default();
+        for &id in ids {
+            let Some(entry) = self.leases.get_mut(&id) else {
+                holdfast_planted::planted!(LeaseRevived => if crate::planted::elections::has_inherited() {
+                    renewed.times.push(Time { granted_seconds: 2, remaining_seconds: 2 });
+                    continue;
+                });
+                renewed.times.push(Time::default());
+                continue;
+            };
+            renewed.times.push(Time {
+                granted_seconds: entry.ttl_seconds as i64,
+                remaining_seconds: entry.ttl_seconds as i64,
+            });
+            match entry.state {
+                State::Running => {}
+                State::Checkpointed => renewed.outdated.push(Remaining {
+                    id,
+                    granted_at: entry.granted_at,
+                    remaining_seconds: 0,
+                }),
+                State::Expiring => {
+                    renewed.is_expiring = true;
+                    continue;
+                }
+            }
+            entry.deadline = time + Duration::from_secs(entry.ttl_seconds);
+            entry.checkpoint_at = time + CHECKPOINT_INTERVAL;
+            if entry.due() < entry.queued_at {
+                self.queue.remove(&(entry.queued_at, id));
+                entry.queued_at = entry.due();
+                self.queue.insert((entry.queued_at, id));
+            }
+        }
+        renewed
+    }
+
+    /// The removal of these checkpoints is committed.
+    pub fn checkpoints_removed(&mut self, removed: &[Remaining]) {
+        for checkpoint in removed {
+            if let Some(entry) = self.leases.get_mut(&checkpoint.id)
+                && entry.granted_at == checkpoint.granted_at
+                && entry.state == State::Checkpointed
+            {
+                entry.state = State::Running;
+            }
+        }
+    }
+
+    /// The time of a lease. As in etcd, only whole seconds that have not begun count.
+    pub fn time(&self, id: i64, now: Instant) -> Time {
+        self.leases.get(&id).map_or_else(Time::default, |entry| {
+            let begun = self.clock(now) + Duration::from_nanos(1);
+            Time {
+                granted_seconds: entry.ttl_seconds as i64,
+                remaining_seconds: entry.deadline.saturating_sub(begun).as_secs() as i64,
+            }
+        })
+    }
+
+    /// A quorum has just confirmed the leader. Advances the clock and returns a batch of what is due.
+    pub fn tick(&mut self, now: Instant) -> Due {
+        let time = self.clock(now);
+        self.confirmed = (now, time);
+        let mut due = Due::default();
+        for _ in 0..EXPIRY_BATCH_MAX {
+            let Some(&(_, id)) = self.queue.first().filter(|(at, _)| *at <= time) else {
+                break;
+            };
+            self.queue.pop_first();
+            let entry = self.leases.get_mut(&id).expect("a queued lease exists");
+            let granted_at = entry.granted_at;
+            if entry.deadline <= time {
+                entry.state = State::Expiring;
+                due.expired.push(LeaseExpire { id, granted_at });
+            } else if entry.due() <= time {
+                entry.state = State::Checkpointed;
+                entry.checkpoint_at = time + CHECKPOINT_INTERVAL;
+                due.checkpoints.push(Remaining {
+                    id,
+                    granted_at,
+                    // Rounded up, so that the next leader does not end the lease early.
+                    remaining_seconds: (entry.deadline - time).as_secs() + 1,
+                });
+            }
+            entry.queued_at = match entry.state {
+                // The revocation is proposed again if it fails.
+                State::Expiring => time + TICK,
+                State::Running | State::Checkpointed => entry.due(),
+            };
+            self.queue.insert((entry.queued_at, id));
+        }
+        due
+    }
+
+    /// How long until something can be due. `None` if there are no leases.
+    pub fn next_due(&self, now: Instant) -> Option<Duration> {
+        let (at, _) = self.queue.first()?;
+        Some(at.saturating_sub(self.clock(now)))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,322 @@
+//! The limits of a keyspace: bytes of data, and requests a second.
+//!
+//! ```text
+//!   request ─▶ bucket of this node ─▶ propose ─▶ leader: counted + proposed since > limit? ─▶ refuse what adds
+//!                                                      ▲
+//!                                       count, when it is worth it, beside the requests
+//! ```
+//!
+//! Both are looked at before a command is proposed, never where it is applied: an answer must be the same on every
+//! replica, and neither a limit that is altered nor a size on a disk is. So the limit of bytes is a soft one: what is
+//! on its way while the leader counts gets in.
+//!
+//! - A keyspace without limits looks at one flag.
+//! - Deletions, compactions and revocations always get in: they are the way out, as with etcd's alarm NOSPACE.
+//! - Whoever is refused causes the next count. `report.rs` also counts, less often.
+
+mod report;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use holdfast_mvcc as mvcc;
+use holdfast_mvcc::Reader;
+use holdfast_store::state::StateStore;
+use parking_lot::Mutex;
+
+use super::{Group, GroupError};
+use crate::limits;
+
+/// What a keyspace may use; 0 stands for no limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyspaceLimits {
+    /// Bytes of keys and values, those of older versions included until they are compacted.
+    pub bytes_max: u64,
+    /// Requests a second that one node takes.
+    pub requests_per_second_max: u64,
+    /// Whom to ask, for those who are refused.
+    pub owner: String,
+}
+
+impl KeyspaceLimits {
+    fn owner(&self) -> String {
+        match self.owner.as_str() {
+            "" => String::new(),
+            owner => format!(" (owner: {owner})"),
+        }
+    }
+}
+
+/// How far the requests of a keyspace have used its rate up.
+///
+/// A token bucket that holds those of a second, kept as the moment at which it is full again (the generic cell rate
+/// algorithm, ITU-T I.371).
+#[derive(Default)]
+struct Bucket(Option<Instant>);
+
+impl Bucket {
+    /// Takes a token, or says how long until there is one.
+    fn take(&mut self, per_second: u64, now: Instant) -> Result<(), Duration> {
+        const SECOND: Duration = Duration::from_secs(1);
+        let token = Duration::from_nanos(1_000_000_000 / per_second.clamp(1, 1_000_000_000));
+        let full_at = self.0.map_or(now, |at| at.max(now)) + token;
+        match full_at.duration_since(now).checked_sub(SECOND) {
+            Some(wait) if !wait.is_zero() => Err(wait),
+            _ => {
+                self.0 = Some(full_at);
+                Ok(())
+            }
+        }
+    }
+}
+
+/// A finished count.
+#[derive(Clone, Copy, Debug)]
+struct Count {
+    bytes: u64,
+    /// Of the leader that counted: what others have proposed since is not known.
+    term: u64,
+    /// When it may be made again for those who are refused.
+    again_at: Instant,
+}
+
+/// What the leader knows of the size of a keyspace.
+#[derive(Default)]
+struct Usage {
+    counted: Option<Count>,
+    /// Bytes proposed since.
+    since: u64,
+    /// As many had been proposed when the count under way began.
+    counting_from: Option<u64>,
+}
+
+/// What becomes of a command that adds to the data.
+#[derive(Debug, PartialEq, Eq)]
+struct Judged {
+    /// Bytes in use, if they are too many.
+    refused_at: Option<u64>,
+    /// It is time to count.
+    count: bool,
+}
+
+impl Usage {
+    /// Part of the limit that may be proposed after a count before it is too old to refuse anybody.
+    const STALE_PART: u64 = 64;
+
+    fn judge(&mut self, bytes: u64, max: u64, term: u64, now: Instant) -> Judged {
+        let is_counting = self.counting_from.is_some();
+        let known = self.counted.filter(|count| count.term == term);
+        let used = known.map(|count| (count, count.bytes + self.since));
+        let judged = match used {
+            Some((_, used)) if used + bytes <= max => Judged {
+                refused_at: None,
+                count: false,
+            },
+            Some((count, used))
+                if count.bytes + bytes > max || self.since < max / Self::STALE_PART =>
+            {
+                Judged {
+                    refused_at: Some(used),
+                    count: !is_counting && now >= count.again_at,
+                }
+            }
+            // What is known does not suffice to refuse anybody.
+            _ => Judged {
+                refused_at: None,
+                count: !is_counting,
+            },
+        };
+        if judged.refused_at.is_none() {
+            self.since += bytes;
+        }
+        if judged.count {
+            self.counting_from = Some(self.since);
+        }
+        judged
+    }
+
+    /// A count has ended; `None` if it failed, and then the next command begins another.
+    fn counted(&mut self, count: Option<Count>) {
+        let from = self.counting_from.take().unwrap_or(0);
+        if let Some(count) = count {
+            self.since -= from;
+            self.counted = Some(count);
+        }
+    }
+}
+
+/// The limits of a group, and how far they are used.
+#[derive(Default)]
+pub(super) struct Quota {
+    is_limited: AtomicBool,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    limits: KeyspaceLimits,
+    requests: Bucket,
+    usage: Usage,
+    refusal: report::Refusal,
+}
+
+impl Group {
+    /// Says what the keyspace may use.
+    pub fn set_limits(&self, limits: KeyspaceLimits) {
+        let is_limited = limits.bytes_max > 0 || limits.requests_per_second_max > 0;
+        self.quota.state.lock().limits = limits;
+        self.quota.is_limited.store(is_limited, Ordering::Relaxed);
+    }
+
+    /// Lets a request of a client in, or refuses it because this node has taken too many within a second.
+    pub fn admit_request(&self) -> Result<(), GroupError> {
+        if !self.quota.is_limited.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let mut state = self.quota.state.lock();
+        let per_second = state.limits.requests_per_second_max;
+        if per_second == 0 {
+            return Ok(());
+        }
+        let taken = state.requests.take(per_second, Instant::now());
+        taken.map_err(|wait| GroupError::TooFast {
+            why: format!(
+                "keyspace {:?}{} takes {per_second} requests a second on each node \
+                 (requests_per_second_max); ask again in {} ms",
+                self.keyspace,
+                state.limits.owner(),
+                wait.as_millis().max(1)
+            ),
+            wait,
+        })
+    }
+
+    /// Lets a command that adds to the data in, or refuses it because the keyspace has reached its limit.
+    /// `adds` says whether it does, and is asked only if that matters.
+    pub(super) fn admit_bytes(
+        &self,
+        bytes: usize,
+        adds: impl FnOnce() -> bool,
+    ) -> Result<(), GroupError> {
+        if !self.quota.is_limited.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let max = self.quota.state.lock().limits.bytes_max;
+        if max == 0 || !adds() {
+            return Ok(());
+        }
+        let term = self.leadership().borrow().term;
+        let mut state = self.quota.state.lock();
+        let judged = state.usage.judge(bytes as u64, max, term, Instant::now());
+        state.refusal.note(bytes, max, judged.refused_at.is_some());
+        if judged.count {
+            let store = self.raft.shared().store().clone();
+            let quota = self.quota.state.clone();
+            tokio::task::spawn_blocking(move || {
+                let begun = Instant::now();
+                let bytes = count(&store, max);
+                let now = Instant::now();
+                let pause = limits::KEYSPACE_COUNTED_EVERY.max(4 * (now - begun));
+                let count = bytes.map(|bytes| Count {
+                    bytes,
+                    term,
+                    again_at: now + pause,
+                });
+                quota.lock().usage.counted(count);
+            });
+        }
+        let Some(used) = judged.refused_at else {
+            return Ok(());
+        };
+        Err(GroupError::Full(format!(
+            "keyspace {:?}{} holds {used} bytes of {max} at most (bytes_max); delete keys and compact",
+            self.keyspace,
+            state.limits.owner(),
+        )))
+    }
+}
+
+/// Bytes of the data of a group. Half of the limit is far enough away for what files take, where much may be dead.
+fn count(store: &StateStore, max: u64) -> Option<u64> {
+    let files = store.size_bytes().ok()?;
+    if files <= max / 2 {
+        return Some(files);
+    }
+    let view = store.view();
+    let spans = [mvcc::versions_span(), mvcc::leases_span()].into_iter();
+    let records = spans.flat_map(|(start, end)| view.scan(start, end));
+    let bytes = records.map(|record| record.map(|(key, value)| (key.len() + value.len()) as u64));
+    bytes.sum::<Result<u64, _>>().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_s_worth_of_requests_gets_in_at_once_and_then_one_at_a_time() {
+        let begun = Instant::now();
+        let at = |ms| begun + Duration::from_millis(ms);
+        let mut bucket = Bucket::default();
+        for _ in 0..10 {
+            assert_eq!(bucket.take(10, begun), Ok(()));
+        }
+        assert_eq!(bucket.take(10, begun), Err(Duration::from_millis(100)));
+        assert_eq!(bucket.take(10, at(40)), Err(Duration::from_millis(60)));
+        assert_eq!(bucket.take(10, at(100)), Ok(()));
+        assert!(bucket.take(10, at(199)).is_err(), "refusals cost nothing");
+        assert_eq!(bucket.take(10, at(200)), Ok(()));
+        for _ in 0..10 {
+            assert_eq!(bucket.take(10, at(60_000)), Ok(()), "it is full again");
+        }
+        assert!(bucket.take(10, at(60_000)).is_err(), "and not fuller");
+    }
+
+    const MAX: u64 = 64_000;
+
+    fn counted(usage: &mut Usage, bytes: u64, term: u64, now: Instant) {
+        usage.counted(Some(Count {
+            bytes,
+            term,
+            again_at: now + Duration::from_secs(1),
+        }));
+    }
+
+    #[test]
+    fn past_the_limit_commands_are_refused_until_a_count_finds_less() {
+        let now = Instant::now();
+        let mut usage = Usage::default();
+        let admitted = |count| Judged {
+            refused_at: None,
+            count,
+        };
+        assert_eq!(usage.judge(10, MAX, 1, now), admitted(true), "unknown yet");
+        assert_eq!(usage.judge(10, MAX, 1, now), admitted(false), "one count");
+        counted(&mut usage, 30_000, 1, now);
+        assert_eq!(usage.judge(20_000, MAX, 1, now), admitted(false));
+        // Much was proposed since: a new count is to tell, and nobody is refused before.
+        assert_eq!(usage.judge(20_000, MAX, 1, now), admitted(true));
+        counted(&mut usage, 63_990, 1, now);
+        assert_eq!(usage.judge(10, MAX, 1, now), admitted(false));
+        let refused = |count| Judged {
+            refused_at: Some(64_000),
+            count,
+        };
+        assert_eq!(usage.judge(10, MAX, 1, now), refused(false));
+        let later = now + Duration::from_secs(1);
+        assert_eq!(usage.judge(10, MAX, 1, later), refused(true));
+        assert_eq!(
+            usage.judge(10, MAX, 1, later),
+            refused(false),
+            "while it counts"
+        );
+        counted(&mut usage, 100, 1, later);
+        assert_eq!(usage.judge(10, MAX, 1, later), admitted(false));
+        assert_eq!(usage.judge(10, MAX, 2, later), admitted(true), "new leader");
+    }
+}

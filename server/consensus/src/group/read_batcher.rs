@@ -1,0 +1,470 @@
+//! Work that many callers share: who arrives while a round is under way gets the next one.
+//!
+//! A linearizable read needs a leadership check that *began after* the read arrived. So a caller
+//! may share a round that has not begun, never one that has. Two rounds may overlap, and more of them
+//! where a round takes long because others are far away: those begin at even distances, so a caller
+//! waits for little more than the round that it shares.
+//!
+//! ```text
+//!   short     ├──1──┤├──3──┤          a round begins when one of two has ended
+//!               ├──2──┤├──4──┤
+//!   long      ├────────1────────┤     and with callers always waiting, each eighth of a round
+//!             ├────────2────────┤
+//!               ├────────3────────┤
+//!                 ├────────4────────┤
+//! ```
+//!
+//! A caller that gives up leaves its place at once, so the bound counts those who still wait,
+//! however long the rounds before them take.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, oneshot},
+    time::{Instant, timeout_at},
+};
+
+/// Rounds under way at the same time.
+const OVERLAP: usize = 2;
+/// The same of rounds that take at least [`LONG`].
+const OVERLAP_OF_LONG: usize = 8;
+/// The shortest round of which a part is worth waiting for: timers count in milliseconds.
+const LONG: Duration = Duration::from_millis(8);
+
+/// Why a caller got no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum JoinError {
+    /// Too many wait for a round to begin.
+    Full,
+    /// The rounds have ended.
+    Ended,
+}
+
+/// A shared piece of work with a result for all who joined.
+pub(super) struct ReadBatcher<T> {
+    waiting_max: usize,
+    hall: Arc<Queue<T>>,
+}
+
+/// Where callers wait for a round to begin.
+struct Queue<T> {
+    waiting: Mutex<Waiting<T>>,
+    arrived: Notify,
+}
+
+/// - A caller is in `callers` from its arrival until its round begins or it gives up.
+struct Waiting<T> {
+    callers: BTreeMap<u64, oneshot::Sender<T>>,
+    /// Number of the next caller.
+    next: u64,
+    /// Nobody can join any more.
+    closed: bool,
+}
+
+impl<T: Clone + Send + 'static> ReadBatcher<T> {
+    /// Rounds that run `round`, with at most `waiting_max` callers waiting for one to begin.
+    pub(super) fn new<F, Fut>(waiting_max: usize, round: F) -> Self
+    where
+        F: Fn() -> Fut + Send + 'static,
+        Fut: Future<Output = T> + Send + 'static,
+    {
+        let hall = Arc::new(Queue {
+            waiting: Mutex::new(Waiting {
+                callers: BTreeMap::new(),
+                next: 0,
+                closed: false,
+            }),
+            arrived: Notify::new(),
+        });
+        tokio::spawn(begin_rounds(hall.clone(), round));
+        Self {
+            waiting_max: waiting_max.max(1),
+            hall,
+        }
+    }
+
+    /// Joins the next round. When too many are waiting, that is said at once. A future that is
+    /// dropped has given its place up.
+    pub(super) async fn join(&self) -> Result<T, JoinError> {
+        let (tx, rx) = oneshot::channel();
+        let number = {
+            let mut waiting = self.hall.waiting.lock();
+            if waiting.callers.len() >= self.waiting_max {
+                // A round that nobody waits for takes nobody's place. It was begun before others came.
+                let unwaited = waiting.callers.first_entry();
+                match unwaited.filter(|first| first.get().is_closed()) {
+                    Some(first) => drop(first.remove()),
+                    None => return Err(JoinError::Full),
+                }
+            }
+            let number = waiting.next;
+            waiting.next += 1;
+            waiting.callers.insert(number, tx);
+            number
+        };
+        let _place = Place {
+            hall: &self.hall,
+            number,
+        };
+        self.hall.arrived.notify_one();
+        rx.await.map_err(|_| JoinError::Ended)
+    }
+
+    /// Has a round begin for whoever comes later, though nobody may wait for it.
+    pub(super) fn begin_another(&self) {
+        let mut waiting = self.hall.waiting.lock();
+        if waiting.callers.is_empty() {
+            let number = waiting.next;
+            waiting.next += 1;
+            waiting.callers.insert(number, oneshot::channel().0);
+            drop(waiting);
+            self.hall.arrived.notify_one();
+        }
+    }
+
+    /// Callers that wait for a round to begin.
+    #[cfg(test)]
+    pub(super) fn waiting(&self) -> usize {
+        self.hall.waiting.lock().callers.len()
+    }
+}
+
+impl<T> Drop for ReadBatcher<T> {
+    fn drop(&mut self) {
+        self.hall.waiting.lock().closed = true;
+        self.hall.arrived.notify_one();
+    }
+}
+
+/// A caller's place among those who wait, left with it.
+struct Place<'a, T> {
+    hall: &'a Queue<T>,
+    number: u64,
+}
+
+impl<T> Drop for Place<'_, T> {
+    fn drop(&mut self) {
+        // A caller whose round has begun is not there any more.
+        self.hall.waiting.lock().callers.remove(&self.number);
+    }
+}
+
+/// The rounds under way.
+#[derive(Default)]
+struct Pace {
+    seen: Mutex<Seen>,
+    ended: Notify,
+}
+
+#[derive(Default)]
+struct Seen {
+    running: usize,
+    /// When the last one began.
+    begun: Option<Instant>,
+    /// How long the last one took that has ended.
+    took: Duration,
+}
+
+/// When the next round may begin.
+#[derive(Debug, PartialEq, Eq)]
+enum Next {
+    Now,
+    At(Instant),
+    /// As soon as one has ended.
+    AfterOne,
+}
+
+impl Seen {
+    fn next(&self, now: Instant) -> Next {
+        let Some(begun) = self.begun.filter(|_| self.running >= OVERLAP) else {
+            return Next::Now;
+        };
+        if self.took < LONG || self.running >= OVERLAP_OF_LONG {
+            return Next::AfterOne;
+        }
+        let due = begun + self.took / OVERLAP_OF_LONG as u32;
+        if due <= now { Next::Now } else { Next::At(due) }
+    }
+}
+
+impl Pace {
+    async fn until_next(&self) {
+        loop {
+            let next = self.seen.lock().next(Instant::now());
+            // A round that ends before this waits has left a permit.
+            match next {
+                Next::Now => return,
+                Next::AfterOne => self.ended.notified().await,
+                // Either way it is looked at again.
+                Next::At(due) => drop(timeout_at(due, self.ended.notified()).await),
+            }
+        }
+    }
+
+    fn begin(self: &Arc<Self>) -> Underway {
+        let begun = Instant::now();
+        let mut seen = self.seen.lock();
+        seen.running += 1;
+        seen.begun = Some(begun);
+        let pace = self.clone();
+        Underway { pace, begun }
+    }
+}
+
+/// One round, until it is dropped.
+struct Underway {
+    pace: Arc<Pace>,
+    begun: Instant,
+}
+
+impl Drop for Underway {
+    fn drop(&mut self) {
+        let mut seen = self.pace.seen.lock();
+        seen.running -= 1;
+        seen.took = self.begun.elapsed();
+        drop(seen);
+        self.pace.ended.notify_one();
+    }
+}
+
+async fn begin_rounds<T, F, Fut>(hall: Arc<Queue<T>>, round: F)
+where
+    T: Clone + Send + 'static,
+    F: Fn() -> Fut + Send + 'static,
+    Fut: Future<Output = T> + Send + 'static,
+{
+    let pace = Arc::new(Pace::default());
+    loop {
+        pace.until_next().await;
+        let joined = {
+            let mut waiting = hall.waiting.lock();
+            if waiting.closed {
+                return;
+            }
+            std::mem::take(&mut waiting.callers)
+        };
+        if joined.is_empty() {
+            // One that arrives before this waits has left a permit.
+            hall.arrived.notified().await;
+            continue;
+        }
+        let (work, underway) = (round(), pace.begin());
+        tokio::spawn(async move {
+            let result = work.await;
+            for caller in joined.into_values() {
+                // A caller that went away needs no answer.
+                let _ = caller.send(result.clone());
+            }
+            drop(underway);
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::{sync::Semaphore, task::JoinHandle};
+
+    use super::*;
+
+    /// Rounds that tell their number, from 1, once they may end.
+    struct Gated {
+        rounds: Arc<ReadBatcher<usize>>,
+        begun: Arc<AtomicUsize>,
+        gate: Arc<Semaphore>,
+    }
+
+    impl Gated {
+        fn new(waiting_max: usize) -> Self {
+            let begun = Arc::new(AtomicUsize::new(0));
+            let gate = Arc::new(Semaphore::new(0));
+            let rounds = ReadBatcher::new(waiting_max, {
+                let (begun, gate) = (begun.clone(), gate.clone());
+                move || {
+                    let number = begun.fetch_add(1, Ordering::SeqCst) + 1;
+                    let gate = gate.clone();
+                    async move {
+                        gate.acquire().await.expect("the gate stays").forget();
+                        number
+                    }
+                }
+            });
+            Self {
+                rounds: Arc::new(rounds),
+                begun,
+                gate,
+            }
+        }
+
+        fn join(&self) -> JoinHandle<Result<usize, JoinError>> {
+            let rounds = self.rounds.clone();
+            tokio::spawn(async move { rounds.join().await })
+        }
+
+        /// Callers of as many rounds as run at a time. The rounds have begun and do not end by themselves,
+        /// as while a quorum is lost.
+        async fn running(&self) -> Vec<JoinHandle<Result<usize, JoinError>>> {
+            let mut running = Vec::new();
+            for expected in 1..=OVERLAP {
+                running.push(self.join());
+                while self.begun.load(Ordering::SeqCst) < expected {
+                    tokio::task::yield_now().await;
+                }
+            }
+            running
+        }
+
+        /// Waits until so many callers wait for a round to begin.
+        async fn until_waiting(&self, callers: usize) {
+            while self.rounds.waiting() < callers {
+                tokio::task::yield_now().await;
+            }
+        }
+
+        /// Ten rounds may end.
+        fn open(&self) {
+            self.gate.add_permits(10);
+        }
+    }
+
+    #[tokio::test]
+    async fn callers_share_a_round_and_never_join_one_that_has_begun() {
+        let gated = Gated::new(1000);
+        let early = gated.running().await;
+        let late: Vec<_> = (0..100).map(|_| gated.join()).collect();
+        gated.until_waiting(100).await;
+        assert_eq!(
+            gated.begun.load(Ordering::SeqCst),
+            OVERLAP,
+            "late callers must wait"
+        );
+        gated.open();
+        for caller in early {
+            assert!(caller.await.expect("no panic").expect("answered") <= OVERLAP);
+        }
+        for caller in late {
+            let round = caller.await.expect("no panic").expect("answered");
+            assert_eq!(round, OVERLAP + 1, "all late callers share one round");
+        }
+    }
+
+    /// Mean time in milliseconds until the round of a caller begins, if one arrives each millisecond.
+    fn mean_wait_ms(round_ms: u64) -> f64 {
+        let start = Instant::now();
+        let (mut seen, mut ends, mut waiting, mut waits) =
+            (Seen::default(), vec![], vec![], vec![]);
+        for ms in 0..100 * round_ms {
+            if ends.contains(&ms) {
+                seen.running -= 1;
+                seen.took = Duration::from_millis(round_ms);
+            }
+            waiting.push(ms);
+            let now = start + Duration::from_millis(ms);
+            if seen.next(now) == Next::Now {
+                seen.running += 1;
+                seen.begun = Some(now);
+                ends.push(ms + round_ms);
+                waits.extend(waiting.drain(..).map(|arrived| ms - arrived));
+            }
+        }
+        waits.iter().sum::<u64>() as f64 / waits.len() as f64
+    }
+
+    #[test]
+    fn callers_wait_for_a_small_part_of_a_long_round_before_theirs_begins() {
+        assert!(mean_wait_ms(80) < 8.0, "{}", mean_wait_ms(80));
+        assert!(mean_wait_ms(300) < 25.0, "{}", mean_wait_ms(300));
+    }
+
+    #[test]
+    fn short_rounds_do_not_multiply() {
+        let now = Instant::now();
+        let mut seen = Seen {
+            running: 1,
+            begun: Some(now),
+            took: LONG / 2,
+        };
+        assert_eq!(seen.next(now), Next::Now);
+        seen.running = OVERLAP;
+        assert_eq!(seen.next(now + LONG), Next::AfterOne);
+        seen.took = LONG;
+        assert_eq!(seen.next(now), Next::At(now + LONG / 8));
+        seen.running = OVERLAP_OF_LONG;
+        assert_eq!(seen.next(now + LONG), Next::AfterOne);
+    }
+
+    #[tokio::test]
+    async fn a_caller_too_many_is_told_at_once() {
+        let gated = Gated::new(1);
+        let mut placed = gated.running().await;
+        placed.push(gated.join());
+        gated.until_waiting(1).await;
+        assert_eq!(gated.rounds.join().await, Err(JoinError::Full));
+        gated.open();
+        for caller in placed {
+            assert!(caller.await.expect("no panic").is_ok());
+        }
+        assert!(gated.rounds.join().await.is_ok(), "there is room again");
+    }
+
+    #[tokio::test]
+    async fn a_round_that_nobody_waits_for_takes_no_place() {
+        let gated = Gated::new(1);
+        let running = gated.running().await;
+        gated.rounds.begin_another();
+        assert_eq!(gated.rounds.waiting(), 1);
+        let caller = gated.join();
+        // It is neither refused nor beside the other.
+        tokio::task::yield_now().await;
+        assert_eq!(gated.rounds.waiting(), 1);
+        assert_eq!(gated.rounds.join().await, Err(JoinError::Full));
+        gated.open();
+        for caller in running.into_iter().chain([caller]) {
+            assert!(caller.await.expect("no panic").is_ok());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_caller_that_gives_up_leaves_its_place_to_another() {
+        let gated = Gated::new(4);
+        let running = gated.running().await;
+        for _ in 0..100 {
+            let late: Vec<_> = (0..4).map(|_| gated.join()).collect();
+            gated.until_waiting(4).await;
+            assert_eq!(gated.rounds.join().await, Err(JoinError::Full), "all wait");
+            for caller in &late {
+                caller.abort();
+            }
+            for caller in late {
+                assert!(caller.await.expect_err("given up").is_cancelled());
+            }
+            assert_eq!(gated.rounds.waiting(), 0, "nobody waits any more");
+        }
+        let last = gated.join();
+        gated.until_waiting(1).await;
+        gated.open();
+        for caller in running {
+            assert!(caller.await.expect("no panic").is_ok());
+        }
+        assert!(last.await.expect("no panic").is_ok());
+    }
+
+    #[tokio::test]
+    async fn rounds_end_with_their_owner() {
+        let alive = Arc::new(());
+        let rounds = ReadBatcher::new(1, {
+            let alive = alive.clone();
+            move || {
+                let alive = alive.clone();
+                async move { drop(alive) }
+            }
+        });
+        assert_eq!(rounds.join().await, Ok(()));
+        drop(rounds);
+        while Arc::strong_count(&alive) > 1 {
+            tokio::task::yield_now().await;
+        }
+    }
+}

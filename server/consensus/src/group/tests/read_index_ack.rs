@@ -1,0 +1,142 @@
+//! What a linearizable read costs: whom a leader asks before it names a read index.
+
+use std::{collections::BTreeSet, sync::atomic::AtomicBool};
+
+use futures_util::StreamExt;
+
+use super::*;
+
+/// Voters of which some answer.
+#[derive(Default)]
+struct Voters {
+    answering: Arc<Mutex<BTreeSet<NodeId>>>,
+    /// They run a program that knows no questions but those for heartbeats and entries.
+    old: AtomicBool,
+    asked: AtomicUsize,
+}
+
+impl Script for Voters {
+    fn append(
+        &self,
+        to: NodeId,
+        requests: crate::raft::transport::BoxStream<peer::AppendRequest>,
+    ) -> Fate<scripted::AppendAnswers> {
+        let answering = self.answering.clone();
+        let answers = requests.filter_map(move |request| {
+            let answers = answering.lock().contains(&to);
+            std::future::ready(answers.then(|| Ok(scripted::confirm(&request))))
+        });
+        Box::pin(std::future::ready(Ok(Box::pin(answers) as _)))
+    }
+
+    fn heartbeat(&self, to: NodeId, request: peer::AppendRequest) -> Fate<peer::AppendResponse> {
+        match self.answering.lock().contains(&to) {
+            true => Box::pin(std::future::ready(Ok(scripted::confirm(&request)))),
+            false => Box::pin(std::future::pending()),
+        }
+    }
+
+    fn forward(&self, to: NodeId, _: peer::Forward) -> Fate<peer::ForwardReply> {
+        self.asked.fetch_add(1, Ordering::Relaxed);
+        if !self.answering.lock().contains(&to) {
+            return Box::pin(std::future::pending());
+        }
+        let reply = match self.old.load(Ordering::Relaxed) {
+            true => forward_error(Kind::Stopped, None, "the request names no operation"),
+            false => Reply::Vouched(peer::Vouched { term: 1 }),
+        };
+        Box::pin(std::future::ready(Ok(peer::ForwardReply {
+            id: 0,
+            reply: Some(reply),
+        })))
+    }
+}
+
+struct Leader {
+    group: Arc<Group>,
+    voters: Arc<Voters>,
+    _dir: TempDir,
+}
+
+impl Leader {
+    /// Node 1 of so many leads, and all followed it until now.
+    async fn of(nodes: NodeId) -> Self {
+        let voters = Arc::new(Voters::default());
+        voters.answering.lock().extend(1..=nodes);
+        let dir = tempfile::tempdir().unwrap();
+        let views = watch::Sender::new(Arc::new(Suspicions::new(1))).subscribe();
+        let group = among(voters.clone(), views, dir.path()).await;
+        let all = (1..=nodes).map(|id| (id, Voter::default())).collect();
+        group.raft().initialize(all).await.unwrap();
+        now(async { while group.propose(put(""), late()).await.is_err() {} }).await;
+        voters.answering.lock().clear();
+        Self {
+            group,
+            voters,
+            _dir: dir,
+        }
+    }
+
+    /// The answer to a voter that has voted in this term last.
+    async fn index_for(&self, voter: NodeId, term: u64) -> Result<u64, ReadIndexError> {
+        let question = peer::ReadIndex { voter, term };
+        now(self.group.index_for(question)).await
+    }
+
+    fn term(&self) -> u64 {
+        self.group.leadership().borrow().term
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_of_three_voters_that_asks_is_answered_without_a_word_to_the_third() {
+    let leader = Leader::of(3).await;
+    let asked = leader.voters.asked.load(Ordering::Relaxed);
+    let committed = leader.group.raft().committed_index();
+    assert!(leader.index_for(2, leader.term()).await.unwrap() >= committed);
+    assert!(
+        leader.index_for(3, 0).await.is_ok(),
+        "it has not voted since"
+    );
+    assert_eq!(leader.voters.asked.load(Ordering::Relaxed), asked);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_has_voted_for_a_later_leader_or_is_no_voter_is_no_witness() {
+    let leader = Leader::of(3).await;
+    for (node, term) in [
+        (2, leader.term() + 1),
+        (9, leader.term()),
+        (1, leader.term()),
+    ] {
+        let answer = leader.index_for(node, term).await;
+        assert!(
+            matches!(answer, Err(ReadIndexError::NoQuorum)),
+            "{node}: {answer:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_of_five_voters_that_asks_waits_for_the_nearest_one_only() {
+    let leader = Leader::of(5).await;
+    leader.voters.answering.lock().insert(2);
+    let alone = leader.index_for(0, 0).await;
+    assert!(matches!(alone, Err(ReadIndexError::NoQuorum)), "{alone:?}");
+    assert!(leader.index_for(5, leader.term()).await.is_ok());
+    leader.voters.answering.lock().clear();
+    let refused = leader.index_for(5, leader.term()).await;
+    assert!(
+        matches!(refused, Err(ReadIndexError::NoQuorum)),
+        "{refused:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voters_that_do_not_know_the_question_vouch_by_heartbeats() {
+    let leader = Leader::of(3).await;
+    leader.voters.old.store(true, Ordering::Relaxed);
+    leader.voters.answering.lock().extend([2, 3]);
+    assert!(leader.index_for(0, 0).await.is_ok());
+    assert!(leader.voters.asked.load(Ordering::Relaxed) >= 2);
+}

@@ -1,0 +1,118 @@
+//! Installs a snapshot that has arrived completely.
+//!
+//! ```text
+//!   spool ─▶ load beside the running state ─▶ openraft: switch to it, purge the log
+//!            (the node votes meanwhile)       (one small write; votes wait)
+//! ```
+//!
+//! A snapshot that ends inside the local log is not installed. openraft would move its record of the end of the log
+//! back, and would not apply the entries behind the snapshot until the next write. The entries are applied from the
+//! log instead.
+
+use std::{io, sync::Arc};
+
+use bytes::Bytes;
+use holdfast_store::{
+    snapshot_file::SnapshotFile,
+    state::{Replacement, Staged},
+};
+use openraft::raft::AppendEntriesResponse;
+
+use super::{
+    RaftGroup, ReceiveError,
+    codec::AppendEntriesRequest,
+    snapshot::{InstallProgress, SnapshotData, remove_spool},
+    state_machine::decode_applied,
+    type_config::{LogId, SnapshotMeta, Vote},
+};
+
+impl RaftGroup {
+    /// Brings the group up to a snapshot from the leader with this `vote`. Returns the vote of this node.
+    pub(super) async fn install(
+        &self,
+        vote: Vote,
+        spool: SnapshotFile,
+        applied_record: Bytes,
+        progress: Arc<InstallProgress>,
+    ) -> Result<Vote, ReceiveError> {
+        let record = decode_applied(&applied_record)?;
+        let last = record.applied;
+        if let Some(answer) = self.commit_from_log(vote, last).await? {
+            let removed = tokio::task::spawn_blocking(move || remove_spool(spool)).await;
+            removed.map_err(|e| ReceiveError::Load(e.into()))?;
+            return Ok(answer);
+        }
+        let data = SnapshotData::Spooled {
+            spool,
+            applied_record,
+            progress: progress.clone(),
+        };
+        let index = last.map_or(0, |id| id.index);
+        let staged = self.stage(vote, data, index, &progress).await;
+        let staged = staged
+            .inspect_err(|error| self.shared.install_failed(index, error))
+            .map_err(ReceiveError::Load)?;
+
+        // Entries from an earlier stream may have arrived during the load.
+        let _no_appends = self.switching.write().await;
+        if let Some(answer) = self.commit_from_log(vote, last).await? {
+            return Ok(answer);
+        }
+        let snapshot = openraft::Snapshot {
+            meta: SnapshotMeta {
+                last_log_id: last,
+                last_membership: record.membership,
+            },
+            snapshot: SnapshotData::Staged(staged),
+        };
+        let answer = self.raft.install_full_snapshot(vote, snapshot).await;
+        let answer = answer.map_err(|e| ReceiveError::Stopped(e.to_string()))?;
+        Ok(answer.vote)
+    }
+
+    /// Commits the log up to `last`, as a heartbeat of the sender would. Returns the answer for the sender, or
+    /// `None` if the log lacks that entry and the snapshot is needed.
+    async fn commit_from_log(
+        &self,
+        vote: Vote,
+        last: Option<LogId>,
+    ) -> Result<Option<Vote>, ReceiveError> {
+        let heartbeat = AppendEntriesRequest {
+            vote,
+            prev_log_id: last,
+            entries: Vec::new(),
+            leader_commit: last,
+        };
+        match self.raft.append_entries(heartbeat).await {
+            Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) => {
+                Ok(Some(vote))
+            }
+            Ok(AppendEntriesResponse::HigherVote(higher)) => Ok(Some(higher)),
+            Ok(AppendEntriesResponse::Conflict) => Ok(None),
+            Err(e) => Err(ReceiveError::Stopped(e.to_string())),
+        }
+    }
+
+    /// Loads the snapshot beside the running state.
+    async fn stage(
+        &self,
+        vote: Vote,
+        data: SnapshotData,
+        index: u64,
+        progress: &InstallProgress,
+    ) -> io::Result<Staged> {
+        tracing::info!(group = self.id, index, "loading a snapshot");
+        let shared = self.shared.clone();
+        let load = move || data.load(shared.store(), index).map(Replacement::stage);
+        let mut loading = tokio::task::spawn_blocking(load);
+        // openraft refuses the snapshot of a former leader, and that of the next leader waits for this load.
+        let mut leadership = self.leadership();
+        let obsolete =
+            leadership.wait_for(|now| now.term > vote.leader_id.term || now.stopped.is_some());
+        tokio::select! {
+            staged = &mut loading => return staged?,
+            _ = obsolete => progress.cancel(),
+        }
+        loading.await?
+    }
+}

@@ -1,0 +1,216 @@
+//! Read indexes: what they need to count, and those of a moment ago.
+//!
+//! A leader that gives a read index must know that no later leader had been elected before the read arrived
+//! (Raft thesis, section 6.4). It knows that of a voter that says afterwards in which term it voted last, so each
+//! voter is asked for that, and a voter that asks for a read index itself says it with its question:
+//!
+//! ```text
+//!   follower  ── read index? I have not voted beyond term 7 ──▶ leader of term 7, itself one of three voters
+//!             ◀────────────── index 42 ─────────────────────── two of three: nobody else has to be asked
+//! ```
+//!
+//! - Whoever is elected later needs a vote of that quorum, and gets it after the read arrived. So it had
+//!   acknowledged nothing by then, and the index covers all that others had.
+//! - No clock is part of it: neither a lease nor a timeout.
+//!
+//! Heartbeats would show the same, but there is one at a time on its way to each voter, and a read that arrives
+//! behind one waits for two round trips.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use holdfast_planted::planted;
+use openraft::{
+    ReadPolicy,
+    async_runtime::WatchReceiver,
+    errors::{LinearizableReadError, RaftError},
+};
+
+use super::{NodeId, RaftGroup, ReadIndexError, Voters};
+use crate::limits;
+
+/// What a voter says of itself: it has voted in no later term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadIndexAck {
+    /// The voter.
+    pub voter: NodeId,
+    /// The term.
+    pub term: u64,
+}
+
+/// The read index of a leader, which counts once a quorum has vouched for its term.
+///
+/// - Whoever vouches does so after this was made, or after the read arrived that it is for.
+#[derive(Clone, Debug)]
+pub struct ReadClaim {
+    index: u64,
+    term: u64,
+    voters: Voters,
+    vouched: BTreeSet<NodeId>,
+}
+
+impl ReadClaim {
+    /// Takes the word of a voter.
+    pub fn vouch(&mut self, witness: ReadIndexAck) {
+        if witness.term <= self.term {
+            self.vouched.insert(witness.voter);
+        }
+    }
+
+    /// The index, once it counts.
+    pub fn confirmed(&self) -> Option<u64> {
+        let vouched = |voter| self.vouched.contains(&voter);
+        self.voters.is_quorum(vouched).then_some(self.index)
+    }
+
+    /// Voters that have not vouched.
+    pub fn silent(&self) -> BTreeSet<NodeId> {
+        let voters = self.voters.iter().copied();
+        voters
+            .filter(|voter| !self.vouched.contains(voter))
+            .collect()
+    }
+}
+
+/// An index at or before which all stands that was acknowledged until some time ago, in any term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PastReadIndex {
+    /// The index.
+    pub index: u64,
+    /// How long ago that time is.
+    pub age: Duration,
+}
+
+impl RaftGroup {
+    /// The index that a linearizable read must have applied (Raft thesis, section 6.4), confirmed
+    /// by a quorum after this call began. Only the leader can tell.
+    pub async fn read_index(&self) -> Result<u64, ReadIndexError> {
+        planted!(DeposedLeaderReads => {
+            let metrics = self.raft.metrics().borrow_watched().clone();
+            if metrics.state.is_leader() {
+                return Ok(metrics.last_applied.map_or(0, |id| id.index));
+            }
+        });
+        if let Some(why) = self.stopped() {
+            return Err(ReadIndexError::Stopped(why));
+        }
+        let mut confirmed = std::pin::pin!(self.confirmed_read_index());
+        let deadline = tokio::time::Instant::now() + limits::READ_INDEX_MAX;
+        // openraft asks once for each read, and then not before the next heartbeat. Of one voter it asks one
+        // question at a time, so a needless one would hold up the next read for a round trip.
+        let ask_every = limits::READ_BEAT_EVERY + 2 * self.round_trip();
+        loop {
+            tokio::select! {
+                confirmed = &mut confirmed => return confirmed,
+                () = tokio::time::sleep(ask_every) => self.beat().await,
+                () = tokio::time::sleep_until(deadline) => return Err(ReadIndexError::NoQuorum),
+            }
+        }
+    }
+
+    /// Takes openraft's read index, and waits until a quorum has acknowledged requests sent after this call.
+    /// openraft's own confirmation is not enough, see [`super::acks`].
+    async fn confirmed_read_index(&self) -> Result<u64, ReadIndexError> {
+        let began = Instant::now();
+        let me = self.node_id;
+        let led = self.raft.with_raft_state(|state| *state.vote_ref()).await;
+        let led = led.map_err(|e| ReadIndexError::Stopped(e.to_string()))?;
+        let index = match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+            Ok(linearizer) => linearizer.read_log_id().index(),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
+                return Err(ReadIndexError::NotLeader(to.leader_id));
+            }
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                return Err(ReadIndexError::NoQuorum);
+            }
+            Err(RaftError::Fatal(e)) => return Err(ReadIndexError::Stopped(e.to_string())),
+        };
+        let mut leadership = self.leadership();
+        loop {
+            let acked = self.acks.next();
+            let voters = self.raft.with_raft_state(move |state| {
+                let membership = state.membership_state.effective().membership();
+                (state.vote_ref().leader_id == led.leader_id)
+                    .then(|| super::voters::voters_of(membership))
+            });
+            let voters = voters
+                .await
+                .map_err(|e| ReadIndexError::Stopped(e.to_string()))?
+                .ok_or(ReadIndexError::NotLeader(None))?;
+            if voters.is_quorum(|node| node == me)
+                || self.acks.quorum_time(me, led.leader_id.term, &voters) > Some(began)
+            {
+                return Ok(index);
+            }
+            tokio::select! {
+                () = acked => {}
+                Ok(()) = leadership.changed() => {}
+            }
+        }
+    }
+
+    /// What this node says of itself as a voter; none if the group has stopped here.
+    pub async fn witness(&self) -> Option<ReadIndexAck> {
+        let term = self
+            .raft
+            .with_raft_state(|state| state.vote_ref().leader_id.term);
+        Some(ReadIndexAck {
+            voter: self.node_id,
+            term: term.await.ok()?,
+        })
+    }
+
+    /// The read index that this node would give as the leader; none if it does not lead, or has committed nothing in
+    /// its term: what earlier leaders acknowledged may stand beyond what it knows to be committed.
+    pub async fn claim_read_index(&self) -> Option<ReadClaim> {
+        let me = self.node_id;
+        let claim = self.raft.with_raft_state(move |state| {
+            let vote = state.vote_ref();
+            let term = vote.leader_id.term;
+            let committed = state.local_committed()?;
+            let leads = vote.committed && vote.leader_id.voted_for == me;
+            let membership = state.membership_state.effective().membership();
+            (leads && committed.leader_id.term == term).then(|| ReadClaim {
+                index: committed.index,
+                term,
+                voters: super::voters::voters_of(membership),
+                vouched: BTreeSet::from([me]),
+            })
+        });
+        claim.await.ok()?
+    }
+
+    /// The read index of the time when this leader last asked what a quorum has answered; none if it does not
+    /// lead, or nothing was answered yet.
+    ///
+    /// Whoever answered had voted for no later leader when it was asked, so none had acknowledged anything. What
+    /// earlier leaders acknowledged is known to be committed once an entry of this term is.
+    pub fn past_read_index(&self) -> Option<PastReadIndex> {
+        // The metrics are let go before anything else is looked at: consensus waits for whoever holds them.
+        let (committed, term, voters) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let committed = metrics.local_committed.as_ref()?;
+            if !metrics.state.is_leader() || committed.leader_id.term != metrics.current_term {
+                return None;
+            }
+            let voters = super::voters::voters_of(metrics.membership_config.membership());
+            (committed.index, metrics.current_term, voters)
+        };
+        let age = if voters.is_quorum(|node| node == self.node_id) {
+            Duration::ZERO
+        } else {
+            self.acks
+                .quorum_time(self.node_id, term, &voters)?
+                .elapsed()
+        };
+        // What this node has acknowledged is applied here, and the metrics may not tell it yet.
+        let applied = self.shared.applied_index().unwrap_or(0);
+        Some(PastReadIndex {
+            index: committed.max(applied),
+            age,
+        })
+    }
+}

@@ -1,0 +1,367 @@
+//! The state machine of one group: applies committed entries to the keyspace.
+//!
+//! ```text
+//!  committed entries ─▶ decode ─▶ mvcc::StateMachine::apply ─▶ writes ─▶ StateStore (memory table)
+//!                                        │                                   │ mark_applied
+//!                                        ▼                                   ▼
+//!                                     answers ◀── sent after ── Published{index, revisions}
+//! ```
+//!
+//! Entries are taken in chunks. A chunk's writes go to the memory table, then its applied mark,
+//! then the new revision is published to readers, then the proposers get their answers: who has
+//! an answer can read what it wrote. Nothing here waits for the checkpoint engine, except when
+//! the memory tables are full.
+
+mod apply;
+mod checkpoint;
+mod large_command;
+mod shared;
+mod version_cache;
+
+use std::{io, sync::Arc};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use holdfast_host::StallMonitor;
+use holdfast_mvcc as mvcc;
+use holdfast_proto::snapshot as wire;
+use holdfast_store::state::{StateStore, View};
+use openraft::{
+    OptionalSend,
+    storage::{EntryResponder, RaftStateMachine},
+};
+use prost::Message;
+use tokio::sync::watch;
+
+use self::version_cache::GroupVersionCache;
+pub use self::{
+    checkpoint::Checkpoint,
+    shared::{Pin, Published, SharedState},
+    version_cache::VersionCache,
+};
+use super::{
+    codec::{DecodeError, log_id, membership_from_bytes, membership_to_bytes},
+    snapshot::{LiveSnapshot, SnapshotData},
+    type_config::{GroupId, LogId, SnapshotMeta, StoredMembership, TypeConfig},
+};
+use crate::limits;
+
+type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>;
+
+/// Applies the log of one group.
+///
+/// - `machine` is exactly what [`mvcc::StateMachine::load`] would give from the store.
+/// - The published index never runs ahead of what readers can read.
+/// - Entries are applied without a gap: the next one is at the index after `applied`, across chunks,
+///   restarts and snapshots. Another one stops the group.
+pub struct GroupStateMachine {
+    group_id: GroupId,
+    shared: Arc<SharedState>,
+    machine: mvcc::StateMachine,
+    applied: Option<LogId>,
+    membership: StoredMembership,
+    /// The membership encoded, because every applied mark carries it.
+    membership_bytes: Bytes,
+    /// A scrub under way, and the compact revision it works towards. A pin that comes later pins a
+    /// revision that is not lower.
+    scrub: Option<(mvcc::ScrubCursor, i64)>,
+    scrubbed_to: i64,
+    newest: GroupVersionCache,
+    /// The counters as the last entry left them, until the next applied mark: all changes write them, and
+    /// only the last of a chunk counts.
+    revisions: Option<mvcc::Write>,
+    /// Bytes of the records and answers of the current chunk.
+    chunk_bytes: u64,
+    /// Where it says that it applies.
+    vitals: Arc<StallMonitor>,
+    /// Dropped with it.
+    life: watch::Sender<()>,
+}
+
+impl GroupStateMachine {
+    /// Loads the counters of a group from its store.
+    pub fn open(
+        group_id: GroupId,
+        store: Arc<StateStore>,
+        versions: Arc<VersionCache>,
+    ) -> io::Result<Self> {
+        let loaded = Loaded::read(&store.view(), store.applied_record())?;
+        let shared = Arc::new(SharedState::new(store, loaded.published()));
+        Ok(Self {
+            group_id,
+            shared,
+            membership_bytes: membership_to_bytes(loaded.record.membership.membership()),
+            machine: loaded.machine,
+            applied: loaded.record.applied,
+            membership: loaded.record.membership,
+            scrub: None,
+            scrubbed_to: -1,
+            newest: GroupVersionCache::within(versions),
+            revisions: None,
+            chunk_bytes: 0,
+            vitals: Arc::default(),
+            life: watch::Sender::new(()),
+        })
+    }
+
+    /// Says to `vitals` what it is doing.
+    #[must_use]
+    pub fn watched_by(mut self, vitals: Arc<StallMonitor>) -> Self {
+        self.vitals = vitals;
+        self
+    }
+
+    /// Whoever looks at this when the machine is dropped sees its sender gone.
+    pub(super) fn life(&self) -> watch::Receiver<()> {
+        self.life.subscribe()
+    }
+
+    /// What readers share.
+    pub fn shared(&self) -> Arc<SharedState> {
+        self.shared.clone()
+    }
+
+    /// Goes on from a state that has taken the place of the one before.
+    fn take_over(&mut self, loaded: Loaded) {
+        self.membership_bytes = membership_to_bytes(loaded.record.membership.membership());
+        self.machine = loaded.machine;
+        self.applied = loaded.record.applied;
+        self.membership = loaded.record.membership;
+        self.scrub = None;
+        self.scrubbed_to = -1;
+        self.newest.clear();
+    }
+
+    /// The last entry applied.
+    #[cfg(feature = "planted-bugs")]
+    pub(crate) fn applied(&self) -> Option<LogId> {
+        self.applied
+    }
+
+    /// Moves the applied position without applying.
+    #[cfg(feature = "planted-bugs")]
+    pub(crate) fn stand_at(&mut self, applied: LogId) {
+        self.applied = Some(applied);
+        self.publish();
+    }
+
+    /// Takes everything before `index` for applied.
+    #[cfg(test)]
+    pub(super) fn stand_before(&mut self, index: u64) {
+        if self.applied.map_or(0, |applied| applied.index + 1) != index {
+            self.applied = index.checked_sub(1).map(|before| log_id(0, before));
+        }
+    }
+
+    fn publish(&self) {
+        let published = Published::at(self.applied, &self.machine);
+        self.shared.published.send_replace(published);
+    }
+
+    fn applied_record(&self) -> Bytes {
+        let membership_id = *self.membership.log_id();
+        wire::AppliedRecord {
+            term: self.applied.map_or(0, |id| id.leader_id.term),
+            index: self.applied.map_or(0, |id| id.index),
+            has_applied: self.applied.is_some(),
+            membership_term: membership_id.map_or(0, |id| id.leader_id.term),
+            membership_index: membership_id.map_or(0, |id| id.index),
+            membership: self.membership_bytes.clone(),
+            has_membership: membership_id.is_some(),
+        }
+        .encode_to_vec()
+        .into()
+    }
+
+    /// An error of the machine, not of the request: the group stops here before it can diverge.
+    fn stops(&self, id: LogId, e: impl std::fmt::Display) -> io::Error {
+        tracing::error!(
+            group = self.group_id,
+            index = id.index,
+            error = %e,
+            "applying failed; the group stops on this node"
+        );
+        io::Error::other(format!(
+            "group {}: applying entry {}: {e}",
+            self.group_id, id.index
+        ))
+    }
+
+    /// Removes superseded versions, looking at `records_max` records at most in this step. Returns
+    /// whether there is more to remove now. The caller awaits room in the store between two steps.
+    pub fn scrub_step(&mut self, records_max: usize) -> io::Result<bool> {
+        let Some(applied) = self.applied else {
+            return Ok(false);
+        };
+        let compact = self.machine.revisions().compact;
+        // A snapshot needs everything that is visible from its own compact revision on.
+        let target = self
+            .shared
+            .lowest_pin()
+            .map_or(compact, |pin| pin.min(compact));
+        if target <= self.scrubbed_to {
+            return Ok(false);
+        }
+        let (cursor, goal) = self
+            .scrub
+            .take()
+            .unwrap_or((mvcc::ScrubCursor::default(), target));
+        let view = self.shared.store.view();
+        let (writes, next) =
+            mvcc::scrub(&view, cursor, goal, records_max).map_err(io::Error::other)?;
+        if !writes.is_empty() {
+            let store = &self.shared.store;
+            store.write(writes).map_err(io::Error::other)?;
+            // A table is cut only at a mark. Without one nothing would go down to the disk until the
+            // next entry, which may never come.
+            store
+                .mark_applied(applied.index, self.applied_record())
+                .map_err(io::Error::other)?;
+        }
+        match next {
+            Some(next) => self.scrub = Some((next, goal)),
+            None => self.scrubbed_to = goal,
+        }
+        Ok(self.scrub.is_some() || self.scrubbed_to < target)
+    }
+
+    /// Compact revision up to which superseded versions have been removed since the start.
+    pub fn scrubbed_to(&self) -> i64 {
+        self.scrubbed_to
+    }
+
+    /// A consistent picture of the group at the applied entry. Called between entries: the records
+    /// without versions are copied now, the versions are read later at this revision.
+    pub(super) fn live_snapshot(&self) -> io::Result<LiveSnapshot> {
+        let (published, view) = self.shared.read();
+        Ok(LiveSnapshot {
+            _pin: self.shared.pin(published.revisions.compact),
+            revisions: published.revisions,
+            unversioned: mvcc::unversioned(&view).map_err(io::Error::other)?,
+            applied_record: self.applied_record(),
+            view,
+        })
+    }
+
+    fn meta(&self) -> SnapshotMeta {
+        SnapshotMeta {
+            last_log_id: self.applied,
+            last_membership: self.membership.clone(),
+        }
+    }
+
+    fn snapshot(&self) -> io::Result<Snapshot> {
+        Ok(Snapshot {
+            meta: self.meta(),
+            snapshot: SnapshotData::Live(Box::new(self.live_snapshot()?)),
+        })
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for GroupStateMachine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = Checkpoint;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        Ok((self.applied, self.membership.clone()))
+    }
+
+    async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
+    where
+        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+    {
+        self.newest.learn(&self.shared.store);
+        let mut chunks = entries.ready_chunks(limits::APPLY_CHUNK_ENTRIES_MAX);
+        while let Some(chunk) = chunks.next().await {
+            let mut chunk = chunk.into_iter();
+            while chunk.len() > 0 {
+                let room = self.shared.store.wait_for_room().await;
+                room.map_err(io::Error::other)?;
+                self.apply_chunk(&mut chunk).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Checkpoint {
+        Checkpoint::at(self.meta(), self.shared.clone())
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotData,
+    ) -> Result<(), io::Error> {
+        let index = meta.last_log_id.map_or(0, |id| id.index);
+        tracing::info!(group = self.group_id, index, "installing a snapshot");
+        let shared = self.shared.clone();
+        let expected = meta.last_log_id;
+        // The switch waits for the disk; it must not hold a thread that serves requests.
+        let loaded = tokio::task::spawn_blocking(move || shared.install(snapshot, expected))
+            .await
+            .map_err(io::Error::other)?;
+        let loaded = loaded.inspect_err(|error| self.shared.install_failed(index, error))?;
+        self.take_over(loaded);
+        tracing::info!(group = self.group_id, index, "snapshot installed");
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+        match self.applied {
+            Some(_) => self.snapshot().map(Some),
+            None => Ok(None),
+        }
+    }
+}
+
+/// What the records of a state say of it.
+struct Loaded {
+    machine: mvcc::StateMachine,
+    record: AppliedRecord,
+}
+
+impl Loaded {
+    fn read(view: &View, applied_record: Option<Bytes>) -> io::Result<Self> {
+        Ok(Self {
+            machine: mvcc::StateMachine::load(view, mvcc::Limits::default())
+                .map_err(io::Error::other)?,
+            record: match applied_record {
+                Some(bytes) => decode_applied(&bytes)?,
+                None => AppliedRecord::default(),
+            },
+        })
+    }
+
+    fn published(&self) -> Published {
+        Published::at(self.record.applied, &self.machine)
+    }
+}
+
+/// The applied mark, decoded.
+#[derive(Default)]
+pub(super) struct AppliedRecord {
+    pub(super) applied: Option<LogId>,
+    pub(super) membership: StoredMembership,
+}
+
+pub(super) fn decode_applied(bytes: &[u8]) -> Result<AppliedRecord, DecodeError> {
+    let record =
+        wire::AppliedRecord::decode(bytes).map_err(|e| DecodeError::new("applied record", e))?;
+    let membership = if record.has_membership {
+        StoredMembership::new(
+            Some(log_id(record.membership_term, record.membership_index)),
+            membership_from_bytes(&record.membership)?,
+        )
+    } else {
+        StoredMembership::default()
+    };
+    Ok(AppliedRecord {
+        applied: record
+            .has_applied
+            .then(|| log_id(record.term, record.index)),
+        membership,
+    })
+}
+
+#[cfg(test)]
+mod tests;

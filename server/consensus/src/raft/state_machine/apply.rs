@@ -1,0 +1,129 @@
+//! Applies a chunk of committed entries: writes, applied mark, publication, answers.
+
+use std::{io, vec};
+
+use holdfast_mvcc as mvcc;
+use holdfast_proto::command::{Answer, Command};
+use holdfast_store::state::StateError;
+use openraft::{EntryPayload, storage::EntryResponder};
+use prost::Message;
+
+use super::{
+    GroupStateMachine,
+    large_command::{Bounded, BoundedError},
+    version_cache::CachedReader,
+};
+use crate::{
+    limits,
+    raft::{
+        codec::membership_to_bytes,
+        log_store::check_next,
+        type_config::{Entry, LogId, Outcome, StoredMembership, TypeConfig},
+    },
+};
+
+impl GroupStateMachine {
+    /// Applies entries until none is left or [`limits::APPLY_CHUNK_BYTES_MAX`] is reached. The caller
+    /// has waited for room in the memory tables.
+    pub(super) async fn apply_chunk(
+        &mut self,
+        entries: &mut vec::IntoIter<io::Result<EntryResponder<TypeConfig>>>,
+    ) -> io::Result<()> {
+        let vitals = self.vitals.clone();
+        let mut applying = vitals.applies();
+        let mut responses = Vec::with_capacity(entries.len());
+        self.chunk_bytes = 0;
+        while self.chunk_bytes < limits::APPLY_CHUNK_BYTES_MAX
+            && let Some(item) = entries.next()
+        {
+            let (entry, responder) = item?;
+            let id = entry.log_id;
+            let commands = self.begin_entry(entry)?;
+            let mut answers = Vec::with_capacity(commands.len());
+            for (position, command) in commands.into_iter().enumerate() {
+                let answer = match self.apply_small(id, &command)? {
+                    Some(answer) => answer,
+                    None => {
+                        // This takes long on every replica, so it is no sign of a degraded node.
+                        drop(applying);
+                        let answer = self.apply_large(id.index, command, position == 0).await;
+                        applying = vitals.applies();
+                        answer.map_err(|e| self.stops(id, e))?
+                    }
+                };
+                // An answer can be large. It is kept only if a proposer waits for it.
+                if responder.is_some() {
+                    self.chunk_bytes += answer.encoded_len() as u64;
+                    answers.push(answer);
+                }
+            }
+            self.applied = Some(id);
+            responses.extend(responder.map(|responder| (responder, answers)));
+        }
+        if let Some(applied) = self.applied {
+            self.mark_applied().map_err(|e| self.stops(applied, e))?;
+            self.publish();
+        }
+        for (responder, answers) in responses {
+            responder.send(Outcome(answers));
+        }
+        Ok(())
+    }
+
+    /// Checks the entry's position and takes over its membership. Returns its commands.
+    fn begin_entry(&mut self, entry: Entry) -> io::Result<Vec<Command>> {
+        let id = entry.log_id;
+        let due = self.applied.map_or(0, |applied| applied.index + 1);
+        check_next(due, Some(id.index)).map_err(|e| self.stops(id, e))?;
+        match entry.payload {
+            EntryPayload::Blank => Ok(Vec::new()),
+            EntryPayload::Membership(membership) => {
+                self.membership_bytes = membership_to_bytes(&membership);
+                self.membership = StoredMembership::new(Some(id), membership);
+                Ok(Vec::new())
+            }
+            // A newer replica may know a command that this one cannot decode. Skipping it would diverge.
+            EntryPayload::Normal(proposal) => {
+                mvcc::decode_entry(proposal.0).map_err(|e| self.stops(id, e))
+            }
+        }
+    }
+
+    /// Applies a command in place. Returns `None`, with nothing changed, if it is too large for that.
+    fn apply_small(&mut self, id: LogId, command: &Command) -> io::Result<Option<Answer>> {
+        #[cfg(feature = "planted-bugs")]
+        if crate::planted::state::is_skipped(command) {
+            return Ok(Some(Answer::default()));
+        }
+        let reader = Bounded::new(CachedReader::of(&self.newest, &self.shared.store));
+        let applied = match self.machine.apply(&reader, id.index, command) {
+            Ok(applied) => applied,
+            Err(mvcc::StateError::Read(BoundedError::TooLarge)) => return Ok(None),
+            Err(error) => return Err(self.stops(id, error)),
+        };
+        self.write(applied.writes).map_err(|e| self.stops(id, e))?;
+        Ok(Some(applied.answer))
+    }
+
+    /// Writes records of a command to the memory table. Its counters wait for the next mark.
+    pub(super) fn write(&mut self, mut writes: Vec<mvcc::Write>) -> Result<(), StateError> {
+        self.newest.remember(&writes);
+        self.chunk_bytes += writes.iter().map(mvcc::Write::bytes).sum::<usize>() as u64;
+        let is_revisions = |write: &mvcc::Write| write.key[..] == mvcc::REVISIONS;
+        if let Some(at) = writes.iter().position(is_revisions) {
+            self.revisions = Some(writes.remove(at));
+        }
+        let store = &self.shared.store;
+        self.shared.leases.around(writes, |all| store.write(all))
+    }
+
+    /// Lets everything written so far go to the disk, as the state after the last applied entry.
+    pub(super) fn mark_applied(&mut self) -> Result<(), StateError> {
+        let Some(applied) = self.applied else {
+            return Ok(());
+        };
+        let store = &self.shared.store;
+        store.write(self.revisions.take().into_iter().collect())?;
+        store.mark_applied(applied.index, self.applied_record())
+    }
+}

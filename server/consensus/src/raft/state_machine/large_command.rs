@@ -1,0 +1,139 @@
+//! Applies a command that reads or deletes a large range.
+//!
+//! ```text
+//!   command ─▶ tried in place, with a bound on what it scans ─▶ done, for nearly all commands
+//!                  └─ past the bound ─▶ evaluated on a blocking thread
+//!                                       ─▶ its tombstones, in steps that wait for room in memory
+//!                                       ─▶ its counters and its answer
+//! ```
+//!
+//! The steps reach the disk under the applied mark of the entry before. Readers do not see them,
+//! because their revision is published only at the end. After a crash the entry, which is
+//! committed, is applied again and writes the same records.
+
+use std::{cell::Cell, io};
+
+use bytes::Bytes;
+use holdfast_mvcc as mvcc;
+use holdfast_mvcc::{Newest, Reader};
+use holdfast_proto::command::{Answer, Command, answer::Result as Outcome, command::Op};
+use holdfast_store::state::StateError;
+use tokio::task::spawn_blocking;
+
+use super::GroupStateMachine;
+use crate::limits;
+
+/// What a scanned record costs beside its key and value.
+const RECORD_OVERHEAD_BYTES: usize = 128;
+
+/// Why a [`Bounded`] reader failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BoundedError {
+    #[error("the command scans too much to be applied in place")]
+    TooLarge,
+    #[error(transparent)]
+    Store(#[from] StateError),
+}
+
+/// A reader whose scans fail after [`limits::APPLY_SCAN_BYTES_MAX`].
+pub(super) struct Bounded<R> {
+    reader: R,
+    bytes_left: Cell<usize>,
+}
+
+impl<R> Bounded<R> {
+    pub(super) fn new(reader: R) -> Self {
+        let bytes_left = Cell::new(limits::APPLY_SCAN_BYTES_MAX);
+        Bounded { reader, bytes_left }
+    }
+}
+
+impl<R: Reader<Error = StateError>> Reader for Bounded<R> {
+    type Error = BoundedError;
+
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, BoundedError> {
+        Ok(self.reader.get(key)?)
+    }
+
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), BoundedError>> + '_ {
+        self.reader.scan(start, end).map(|record| {
+            let (key, value) = record?;
+            let cost = key.len() + value.len() + RECORD_OVERHEAD_BYTES;
+            let left = self.bytes_left.get().checked_sub(cost);
+            self.bytes_left.set(left.ok_or(BoundedError::TooLarge)?);
+            Ok((key, value))
+        })
+    }
+
+    fn first(&self, start: &[u8], end: &[u8]) -> Result<Option<(Bytes, Bytes)>, BoundedError> {
+        Ok(self.reader.first(start, end)?)
+    }
+
+    fn remembered(&self, prefix: &[u8]) -> Option<Newest> {
+        self.reader.remembered(prefix)
+    }
+}
+
+impl GroupStateMachine {
+    /// Applies a command of the entry at `index` without blocking the runtime.
+    ///
+    /// Memory is bounded if the command `is_first` in its entry: the disk must never hold the
+    /// effects of only some commands of an entry. Leaders give each range deletion its own entry;
+    /// only older versions did not.
+    pub(super) async fn apply_large(
+        &mut self,
+        index: u64,
+        command: Command,
+        is_first: bool,
+    ) -> io::Result<Answer> {
+        let store = self.shared.store.clone();
+        let (mut machine, view) = (self.machine.clone(), store.view());
+        let (evaluated, machine, command) = spawn_blocking(move || {
+            (
+                machine.apply_in_steps(&view, index, &command),
+                machine,
+                command,
+            )
+        })
+        .await?;
+        let (mut deferred, applied) = evaluated.map_err(io::Error::other)?;
+        while !deferred.is_done() {
+            if is_first {
+                self.mark_applied().map_err(io::Error::other)?;
+                store.wait_for_room().await.map_err(io::Error::other)?;
+            }
+            // A view keeps memory tables alive, so each step takes a new one.
+            let view = store.view();
+            let step = move || {
+                (
+                    deferred.step(&view, limits::DELETE_STEP_BYTES_MAX),
+                    deferred,
+                )
+            };
+            let writes;
+            (writes, deferred) = spawn_blocking(step).await?;
+            let writes = writes.map_err(io::Error::other)?;
+            self.write(writes).map_err(io::Error::other)?;
+        }
+        let mvcc::Applied { answer, writes } = applied;
+        self.write(writes).map_err(io::Error::other)?;
+        let revision = machine.revisions().current;
+        if let Some(Op::DeleteRange(request)) = &command.op
+            && let Some(Outcome::DeleteRange(response)) = &answer.result
+            // A repeated request gets its first answer and deletes nothing.
+            && revision > self.machine.revisions().current
+        {
+            let keys = response.deleted as usize;
+            store.view().known_gaps().deleted(request, revision, keys);
+        }
+        self.machine = machine;
+        Ok(answer)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,45 @@
+//! The voters of a group, from openraft's membership.
+
+use holdfast_detector::Voters;
+use openraft::async_runtime::WatchReceiver;
+
+use super::{RaftGroup, type_config::Membership};
+
+pub(super) fn voters_of(membership: &Membership) -> Voters {
+    match membership.get_joint_config().as_slice() {
+        [only] => Voters::new(only.iter().copied()),
+        sets => Voters::joint(sets),
+    }
+}
+
+impl RaftGroup {
+    /// The voters of the present membership.
+    pub fn voters(&self) -> Voters {
+        let metrics = self.raft.metrics();
+        voters_of(metrics.borrow_watched().membership_config.membership())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::NodeId;
+
+    fn is_quorum(old: [NodeId; 3], new: [NodeId; 3], nodes: &[NodeId]) -> bool {
+        let membership = Membership::new_with_defaults(vec![old.into(), new.into()], []);
+        voters_of(&membership).is_quorum(|node| nodes.contains(&node))
+    }
+
+    #[test]
+    fn a_quorum_during_a_change_is_a_majority_of_each_set() {
+        assert!(is_quorum([1, 2, 3], [1, 2, 4], &[1, 2]));
+        assert!(!is_quorum([1, 2, 3], [1, 2, 4], &[1, 3]));
+        assert!(!is_quorum([1, 2, 3], [1, 4, 5], &[1, 2, 3]));
+        assert!(is_quorum([1, 2, 3], [1, 4, 5], &[1, 2, 4]));
+    }
+
+    #[test]
+    fn a_group_without_voters_has_no_quorum() {
+        assert!(!voters_of(&Membership::default()).is_quorum(|_| true));
+    }
+}

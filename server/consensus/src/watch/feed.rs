@@ -1,0 +1,353 @@
+//! Serves the watches of one stream from the local replica.
+//!
+//! A watch reads either the hub's ring or the history in the store. It starts in the history if it
+//! begins in the past, and returns there if the ring has moved on. It changes to the ring when it
+//! has read the history up to the published revision.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_mvcc as mvcc;
+use holdfast_mvcc::Revisions;
+use holdfast_store::state::StateError;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+use super::{
+    batch::{Batch, Interest, Selection},
+    hub::{FeedId, Hub},
+    watches::{Source, Watch, Watches},
+};
+use crate::limits::watch as limits;
+
+/// The store could not be read. The positions of the watches are still right.
+pub type HistoryError = mvcc::StateError<StateError>;
+
+/// What a stream must tell its client.
+pub enum Update {
+    /// A watch has got all its events up to `through`. Without events, this is a progress notification.
+    Events {
+        /// The watch.
+        id: i64,
+        /// Not before the last event.
+        through: i64,
+        /// Those that it had not got before.
+        events: Selection,
+    },
+    /// The answer to one progress request: all watches have got their events up to this revision.
+    Progress(i64),
+    /// A watch has ended, because its next events cannot be delivered.
+    Compacted {
+        /// The watch.
+        id: i64,
+        /// The first revision from which a new watch can start.
+        compact_revision: i64,
+        /// Empty if a compaction was the cause.
+        reason: String,
+    },
+}
+
+/// Limits the CPU time that all feeds of a node spend on history.
+#[derive(Clone)]
+pub struct HistoryReads(Arc<Semaphore>);
+
+impl Default for HistoryReads {
+    fn default() -> Self {
+        HistoryReads(Arc::new(Semaphore::new(limits::WATCH_HISTORY_READS_MAX)))
+    }
+}
+
+/// Keeps a turn for as long again as its read took.
+fn pause(turn: OwnedSemaphorePermit, took: Duration) {
+    if took >= limits::WATCH_PAUSE_MIN {
+        tokio::spawn(async move {
+            tokio::time::sleep(took).await;
+            drop(turn);
+        });
+    }
+}
+
+/// The watches of one stream on this node. Every watch is subscribed at the hub.
+pub struct Feed {
+    hub: Arc<Hub>,
+    id: FeedId,
+    wake: Arc<Notify>,
+    history_reads: HistoryReads,
+    /// Shared only with a blocking thread that this feed waits for.
+    watches: Arc<parking_lot::Mutex<Watches>>,
+    /// Progress requests without an answer.
+    progress_requests: usize,
+    /// Their answer must not be lower.
+    progress_target: i64,
+    notifications_due: bool,
+}
+
+impl Feed {
+    /// A feed without watches.
+    pub fn new(hub: Arc<Hub>, history_reads: HistoryReads) -> Self {
+        let wake = Arc::new(Notify::new());
+        Feed {
+            id: hub.join(wake.clone()),
+            hub,
+            wake,
+            history_reads,
+            watches: Arc::default(),
+            progress_requests: 0,
+            progress_target: 0,
+            notifications_due: false,
+        }
+    }
+
+    /// The published revision.
+    pub fn revision(&self) -> i64 {
+        self.hub.shared.read().0.revisions.current
+    }
+
+    /// Adds a watch under an id that is not in use.
+    pub fn add(&mut self, id: i64, watch: Watch) {
+        // Subscribe first. Then the ring has every revision after the one that is read here.
+        self.hub.subscribe(self.id, &watch);
+        let source = if watch.next > self.revision() {
+            Source::Ring
+        } else {
+            self.wake.notify_one();
+            Source::History
+        };
+        self.watches.lock().insert(id, watch, source);
+    }
+
+    /// Removes a watch, if it exists.
+    pub fn remove(&mut self, id: i64) {
+        let removed = self.watches.lock().remove(id);
+        if let Some(watch) = removed {
+            self.hub.unsubscribe(self.id, &watch);
+        }
+    }
+
+    /// Asks for one [`Update::Progress`] with the published revision or a later one.
+    pub fn request_progress(&mut self) {
+        self.progress_requests += 1;
+        self.progress_target = self.revision();
+        self.wake.notify_one();
+    }
+
+    /// Asks for a progress notification of each watch that wants them and got no event since the last call.
+    pub fn notify_progress(&mut self) {
+        self.notifications_due = true;
+        self.wake.notify_one();
+    }
+
+    /// The watches with their positions, to go on elsewhere.
+    pub fn into_watches(self) -> BTreeMap<i64, Watch> {
+        let from = self.hub.unread(self.id).from;
+        let mut watches = self.watches.lock();
+        watches.fall_behind(from);
+        let slots = watches.slots.iter();
+        slots.map(|(id, slot)| (*id, slot.watch.clone())).collect()
+    }
+
+    /// Waits until [`Self::updates`] may have something. Safe to cancel.
+    pub async fn ready(&self) {
+        self.wake.notified().await;
+    }
+
+    /// Takes one bounded step. If it is cancelled, the feed must not be used again.
+    pub async fn updates(&mut self) -> Result<Vec<Update>, HistoryError> {
+        let mut updates = Vec::new();
+        // History comes second. A watch that it hands over to the ring must not be behind the ring's position.
+        let through = self.read_ring(&mut updates).await;
+        if !self.watches.lock().behind.is_empty()
+            && let Err(error) = self.read_history(&mut updates).await
+            // What the ring gave must be delivered. The error comes again in the next step.
+            && updates.is_empty()
+        {
+            return Err(error);
+        }
+        if std::mem::take(&mut self.notifications_due) {
+            self.notify_quiet_watches(through, &mut updates);
+        }
+        if self.watches.lock().behind.is_empty() {
+            self.answer_progress_requests(through, &mut updates);
+        } else {
+            self.wake.notify_one();
+        }
+        Ok(updates)
+    }
+
+    /// Returns the revision up to which the watches that read the ring have all their events.
+    async fn read_ring(&mut self, updates: &mut Vec<Update>) -> i64 {
+        let unread = self.hub.unread(self.id);
+        let (from, to) = (unread.from, unread.through);
+        let Some(batches) = unread.batches else {
+            self.watches.lock().fall_behind(from);
+            self.hub.advance(self.id, to);
+            return from - 1;
+        };
+        let is_large = |batch: &Arc<Batch>| batch.events.len() > limits::WATCH_BATCH_CHANGES_MAX;
+        let has_large = batches.iter().any(is_large);
+        let select = move |all: &mut Watches| all.select(Source::Ring, &batches, from, to);
+        let (through, selected) = if has_large {
+            self.blocking(select).await
+        } else {
+            select(&mut self.watches.lock())
+        };
+        self.hub.advance(self.id, through);
+        holdfast_planted::planted!(EventLostAtFailover => {
+            let term = self.hub.shared.read().0.term;
+            if !selected.is_empty() && crate::planted::elections::is_new_term(term) {
+                return through;
+            }
+        });
+        updates.extend(events(through, selected));
+        through
+    }
+
+    async fn read_history(&mut self, updates: &mut Vec<Update>) -> Result<(), HistoryError> {
+        let turn = self.history_reads.0.clone().acquire_owned().await;
+        let (turn, begun) = (turn.expect("it is never closed"), Instant::now());
+        let (published, view, _pin) = self.hub.shared.read_pinned();
+        let Revisions { current, compact } = published.revisions;
+        self.end_watches(compact, "", |next, _| next < compact, updates);
+        let from = self
+            .watches
+            .lock()
+            .behind()
+            .map(|(_, s)| s.watch.next)
+            .min();
+        let Some(from) = from else {
+            return Ok(());
+        };
+        let read = self.blocking(move |watches| {
+            let batch = Arc::new(Batch::read(&view, from, current, |change| {
+                let interest = watches.interest_in_history(change);
+                // The versions before the compact revision are gone.
+                if change.revision.main > compact {
+                    interest
+                } else {
+                    interest.min(Interest::Event)
+                }
+            })?);
+            let to = batch.through - i64::from(batch.too_large);
+            let selected = watches.select(Source::History, std::slice::from_ref(&batch), from, to);
+            Ok::<_, HistoryError>((batch, to, selected))
+        });
+        let (batch, to, (mut through, selected)) = read.await?;
+        pause(turn, begun.elapsed());
+        updates.extend(events(through, selected));
+        if batch.too_large && through == to {
+            through = batch.through;
+            let reason = format!(
+                "holdfast: the events of revision {through} exceed {} MiB; read the keys again, and watch from there",
+                limits::WATCH_REVISION_BYTES_MAX >> 20
+            );
+            self.end_watches(through + 1, &reason, |_, last| last == through, updates);
+        }
+        let source = if through >= current {
+            Source::Ring
+        } else {
+            Source::History
+        };
+        self.watches.lock().advance_behind(through, source);
+        Ok(())
+    }
+
+    /// Ends the watches in the history for which `ends` holds, given their next revision and their last match.
+    fn end_watches(
+        &mut self,
+        compact_revision: i64,
+        reason: &str,
+        ends: impl Fn(i64, i64) -> bool,
+        updates: &mut Vec<Update>,
+    ) {
+        let watches = self.watches.lock();
+        let ended = watches.behind();
+        let ended = ended.filter(|(_, slot)| ends(slot.watch.next, slot.last_match));
+        let ended: Vec<i64> = ended.map(|(id, _)| id).collect();
+        drop(watches);
+        for id in ended {
+            self.remove(id);
+            updates.push(Update::Compacted {
+                id,
+                compact_revision,
+                reason: reason.to_owned(),
+            });
+        }
+    }
+
+    fn notify_quiet_watches(&self, through: i64, updates: &mut Vec<Update>) {
+        let mut watches = self.watches.lock();
+        let quiet = watches.slots.iter_mut().filter_map(|(id, slot)| {
+            let was_quiet = std::mem::replace(&mut slot.is_quiet, true);
+            let is_in_step = slot.source == Source::Ring && slot.watch.next <= through + 1;
+            (slot.watch.progress_notify && was_quiet && is_in_step)
+                .then(|| (*id, Selection::default()))
+        });
+        updates.extend(events(through, quiet));
+    }
+
+    fn answer_progress_requests(&mut self, through: i64, updates: &mut Vec<Update>) {
+        if self.progress_requests == 0 {
+            return;
+        }
+        if through >= self.progress_target {
+            // Clients resume after the revision of the answer. So it must not be before the position of any watch.
+            let watches = self.watches.lock();
+            let positions = watches.slots.values().map(|slot| slot.watch.next - 1);
+            self.progress_target = positions.fold(self.progress_target, i64::max);
+        }
+        if through >= self.progress_target {
+            let requests = std::mem::take(&mut self.progress_requests);
+            updates.extend((0..requests).map(|_| Update::Progress(through)));
+        } else {
+            self.hub.wake_after(self.id, through);
+        }
+    }
+
+    /// Works on the watches on a thread that may block.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Watches) -> T + Send + 'static,
+    ) -> T {
+        let watches = self.watches.clone();
+        match tokio::task::spawn_blocking(move || work(&mut watches.lock())).await {
+            Ok(done) => done,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The runtime is shutting down, and drops this task too.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+fn events(
+    through: i64,
+    selected: impl IntoIterator<Item = (i64, Selection)>,
+) -> impl Iterator<Item = Update> {
+    selected
+        .into_iter()
+        .map(move |(id, events)| Update::Events {
+            id,
+            through,
+            events,
+        })
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        let (hub, id, watches) = (self.hub.clone(), self.id, self.watches.clone());
+        let leave = move || {
+            for slot in watches.lock().slots.values() {
+                hub.unsubscribe(id, &slot.watch);
+            }
+            hub.leave(id);
+        };
+        // A cancelled step may still hold the watches, and wait for the disk.
+        match tokio::runtime::Handle::try_current() {
+            Ok(runtime) if Arc::strong_count(&self.watches) > 2 => {
+                drop(runtime.spawn_blocking(leave))
+            }
+            _ => leave(),
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The end of a keyspace, which comes after it was struck from the registry.
+//!
+//! Each node drops its group when it hears of that. One that is cut off does not: as many as are a quorum would go on to
+//! acknowledge writes that nobody finds again, and would answer for a new keyspace of the same name. So a name is
+//! free again only when too few nodes are left that may run the group.
+//!
+//! ```text
+//!   drop ─▶ registry: ending/NAME, with its members ─▶ every member: dropped? ─▶ enough have ─▶ the name is free
+//! ```
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use holdfast_consensus::raft::{GroupId, NodeId, transport::BoxFuture};
+
+use super::{Keyspaces, placement::PlacementPeers};
+
+/// Time between two questions to a node whether it has dropped a group.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A keyspace that was dropped, and that some nodes may not have heard of yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Deletion {
+    /// Its group.
+    pub group: GroupId,
+    /// Who voted in it.
+    pub voters: Vec<NodeId>,
+    /// Who had a replica and did not vote yet.
+    pub learners: Vec<NodeId>,
+    /// Revision of its record.
+    pub(super) mod_revision: i64,
+}
+
+/// How the node `me` learns whether a node has dropped a group.
+pub fn drop_query(
+    me: NodeId,
+    keyspaces: Arc<Keyspaces>,
+    peers: Arc<dyn PlacementPeers>,
+    group: GroupId,
+) -> impl Fn(NodeId) -> BoxFuture<bool> + Clone + Send + 'static {
+    move |node| {
+        if node == me {
+            return Box::pin(std::future::ready(keyspaces.has_dropped(group)));
+        }
+        let answer = peers.has_dropped(node, group);
+        Box::pin(async move { answer.await.is_ok_and(|answer| answer.is_dropped) })
+    }
+}
+
+impl Deletion {
+    /// Waits until so many nodes have dropped the group that the others are no quorum, whoever among them votes by
+    /// now. If that takes longer than until `deadline`, tells who has not dropped it. Asks `has_dropped` of
+    /// each member; one that is no `member` of the cluster any more is not asked.
+    pub async fn until_over(
+        &self,
+        is_member: impl Fn(NodeId) -> bool,
+        has_dropped: impl Fn(NodeId) -> BoxFuture<bool> + Clone + Send + 'static,
+        deadline: Instant,
+    ) -> Result<(), Vec<NodeId>> {
+        let members = self.voters.iter().chain(&self.learners);
+        let mut left: Vec<NodeId> = members.copied().filter(|node| is_member(*node)).collect();
+        let quorum = self.voters.len() / 2 + 1;
+        let dropped = left.iter().map(|&node| -> BoxFuture<NodeId> {
+            let has_dropped = has_dropped.clone();
+            Box::pin(async move {
+                while !has_dropped(node).await {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+                node
+            })
+        });
+        let mut dropped: FuturesUnordered<_> = dropped.collect();
+        while left.len() >= quorum {
+            match tokio::time::timeout_at(deadline.into(), dropped.next()).await {
+                Ok(Some(node)) => left.retain(|other| *other != node),
+                Ok(None) | Err(_) => return Err(left),
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn over(dropped: &[NodeId], members: &[NodeId]) -> Result<(), Vec<NodeId>> {
+        let ending = Deletion {
+            group: 7,
+            voters: vec![1, 2, 3],
+            learners: vec![4],
+            mod_revision: 9,
+        };
+        let dropped = dropped.to_vec();
+        let has_dropped = move |node| -> BoxFuture<bool> {
+            Box::pin(std::future::ready(dropped.contains(&node)))
+        };
+        let deadline = Instant::now() + 3 * POLL_INTERVAL;
+        let is_member = |node| members.contains(&node);
+        ending.until_over(is_member, has_dropped, deadline).await
+    }
+
+    #[tokio::test]
+    async fn a_keyspace_is_over_when_those_who_may_run_it_are_no_quorum() {
+        let all = [1, 2, 3, 4, 5];
+        assert_eq!(over(&[1, 2, 3], &all).await, Ok(()));
+        assert_eq!(over(&[1, 2, 4], &all).await, Ok(()));
+        // The one that listened may vote by now.
+        assert_eq!(over(&[1, 2], &all).await, Err(vec![3, 4]));
+        assert_eq!(over(&[], &all).await, Err(vec![1, 2, 3, 4]));
+        assert_eq!(over(&[1], &[1, 2]).await, Ok(()), "others are gone");
+    }
+}

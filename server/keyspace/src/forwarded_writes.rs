@@ -1,0 +1,49 @@
+//! Writes that this node took from clients and passed on: it has no replica of their keyspaces.
+//!
+//! A keyspace that follows its writes is at home where its clients are, and those need not be near a replica.
+
+use std::collections::HashMap;
+
+use holdfast_consensus::raft::GroupId;
+use holdfast_wal::DroppedGroups;
+use parking_lot::Mutex;
+
+/// How many, by group, since the node started.
+#[derive(Default)]
+pub struct ForwardedWrites(Mutex<HashMap<GroupId, u64>>);
+
+impl ForwardedWrites {
+    /// Counts one.
+    pub fn count(&self, group: GroupId) {
+        *self.0.lock().entry(group).or_default() += 1;
+    }
+
+    /// All of them.
+    pub fn all(&self) -> Vec<(GroupId, u64)> {
+        let writes = self.0.lock();
+        writes
+            .iter()
+            .map(|(group, writes)| (*group, *writes))
+            .collect()
+    }
+
+    /// Forgets those of groups that were dropped.
+    pub(super) fn forget(&self, dropped: &DroppedGroups) {
+        self.0.lock().retain(|group, _| !dropped.contains(*group));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_dropped_leaves_no_count() {
+        let writes = ForwardedWrites::default();
+        for group in [3, 4, 3] {
+            writes.count(group);
+        }
+        writes.forget(&[(4, 9)].into_iter().collect());
+        assert_eq!(writes.all(), [(3, 2)]);
+    }
+}

@@ -1,0 +1,219 @@
+//! From the name of a keyspace to the group that replicates it.
+
+mod auto_compaction;
+mod deletion;
+mod forwarded_writes;
+mod leader_cache;
+mod lifecycle;
+pub mod limits;
+pub mod name;
+pub mod placement;
+pub mod placement_spec;
+#[cfg(feature = "planted-bugs")]
+mod planted;
+mod reconciler;
+mod registry;
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+use parking_lot::RwLock;
+use tokio::sync::watch;
+
+use self::forwarded_writes::ForwardedWrites;
+pub use self::{
+    auto_compaction::AutoCompactor,
+    deletion::{Deletion, drop_query},
+    leader_cache::LeaderCache,
+    lifecycle::{Assignment, Lifecycle, LifecycleError},
+    reconciler::Reconciler,
+    registry::{ChangeError, Contents, Registry},
+};
+use holdfast_consensus::{group::Group, raft::GroupId};
+use holdfast_wal::DroppedGroups;
+
+/// Group that replicates what the cluster knows of itself.
+pub const SYSTEM_GROUP: GroupId = 1;
+/// Keyspace of that group.
+pub const SYSTEM: &str = "system";
+/// Group behind the keyspace that a stock etcd client reaches.
+pub const DEFAULT_GROUP: GroupId = 2;
+/// That keyspace.
+pub const DEFAULT: &str = "default";
+
+/// The keyspaces that run on this node.
+///
+/// Empty until the node takes part in its cluster. The locks are held for a look-up only, which takes
+/// the same time however many there are.
+#[derive(Default)]
+pub struct Keyspaces {
+    running: RwLock<Running>,
+    /// Names of keyspaces whose groups are on their way. Never locked together with `running`.
+    awaited: RwLock<HashSet<String>>,
+    /// Names of keyspaces whose groups were stopped. Never locked together with the others.
+    stopped: RwLock<HashSet<String>>,
+    /// Groups that were dropped in the cluster, and do not run here any more.
+    dropped: RwLock<DroppedGroups>,
+    /// Counts what was added and taken away.
+    changes: watch::Sender<u64>,
+    /// Who leads which group, whether it runs here or not.
+    pub led: LeaderCache,
+    /// Writes that clients sent to this node for groups that run elsewhere.
+    pub passed_writes: ForwardedWrites,
+}
+
+/// - Clients reach groups by name: those of which this node is a full replica. One that catches up is there by its
+///   id, for its peers.
+#[derive(Default)]
+struct Running {
+    by_id: HashMap<GroupId, Arc<Group>>,
+    by_name: HashMap<String, Arc<Group>>,
+}
+
+impl Keyspaces {
+    /// Announces keyspaces whose groups come one by one, each as soon as it can run.
+    pub fn expect<'a>(&self, names: impl IntoIterator<Item = &'a str>) {
+        let names = names.into_iter().map(str::to_owned);
+        self.awaited.write().extend(names);
+    }
+
+    /// Adds a group that runs on this node, and whether clients reach it here.
+    pub fn add(&self, group: Arc<Group>, serves: bool) {
+        let name = group.keyspace().to_owned();
+        let mut running = self.running.write();
+        running.by_id.insert(group.id(), group.clone());
+        if serves {
+            running.by_name.insert(name.clone(), group);
+        }
+        drop(running);
+        // Last, so that the keyspace is known all the time.
+        self.awaited.write().remove(&name);
+        self.stopped.write().remove(&name);
+        self.changes.send_modify(|changes| *changes += 1);
+    }
+
+    /// Says whether clients reach a group here, if it runs.
+    pub fn serve(&self, id: GroupId, serves: bool) {
+        let now = |running: &Running| {
+            let name = running.by_id.get(&id)?.keyspace();
+            Some(running.by_name.contains_key(name))
+        };
+        if now(&self.running.read()).is_none_or(|now| now == serves) {
+            return;
+        }
+        let mut running = self.running.write();
+        let Some(group) = running.by_id.get(&id).cloned() else {
+            return;
+        };
+        match serves {
+            true => running.by_name.insert(group.keyspace().to_owned(), group),
+            false => running.by_name.remove(group.keyspace()),
+        };
+        drop(running);
+        self.changes.send_modify(|changes| *changes += 1);
+    }
+
+    /// Takes a group away that is about to stop and is to start again.
+    pub fn stop(&self, id: GroupId) -> Option<Arc<Group>> {
+        let name = self.by_id(id)?.keyspace().to_owned();
+        if self.by_name(&name).is_some() {
+            // First, so that the keyspace is known all the time.
+            self.stopped.write().insert(name);
+        }
+        self.remove(id)
+    }
+
+    /// Forgets a keyspace whose group was stopped, or still waited for its state, and will not start again.
+    pub fn forget(&self, name: &str) {
+        self.awaited.write().remove(name);
+        self.stopped.write().remove(name);
+    }
+
+    /// Says which groups were dropped in the cluster. None of them runs here, or will.
+    pub fn are_dropped(&self, groups: &DroppedGroups) {
+        if *self.dropped.read() != *groups {
+            self.dropped.write().clone_from(groups);
+            self.passed_writes.forget(groups);
+        }
+    }
+
+    /// Whether a group was dropped and does not run here any more, as far as this node has heard.
+    pub fn has_dropped(&self, id: GroupId) -> bool {
+        self.dropped.read().contains(id)
+    }
+
+    /// Takes a group away that is about to stop for good.
+    pub fn remove(&self, id: GroupId) -> Option<Arc<Group>> {
+        let mut running = self.running.write();
+        let group = running.by_id.remove(&id)?;
+        running.by_name.remove(group.keyspace());
+        drop(running);
+        self.changes.send_modify(|changes| *changes += 1);
+        Some(group)
+    }
+
+    /// Told whenever a group was added or taken away.
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    /// Whether the group of a keyspace is on its way: it waits for its state.
+    pub fn is_awaited(&self, name: &str) -> bool {
+        self.awaited.read().contains(name)
+    }
+
+    /// Whether the group of a keyspace was stopped.
+    pub fn is_stopped(&self, name: &str) -> bool {
+        self.stopped.read().contains(name)
+    }
+
+    /// The group of a keyspace, if clients reach it here.
+    pub fn by_name(&self, name: &str) -> Option<Arc<Group>> {
+        self.running.read().by_name.get(name).cloned()
+    }
+
+    /// A group by its id, as peers name it.
+    pub fn by_id(&self, id: GroupId) -> Option<Arc<Group>> {
+        self.running.read().by_id.get(&id).cloned()
+    }
+
+    /// Whether no group runs.
+    pub fn is_empty(&self) -> bool {
+        self.running.read().by_id.is_empty()
+    }
+
+    /// All groups, by id.
+    pub fn all(&self) -> Vec<Arc<Group>> {
+        let mut groups: Vec<_> = self.running.read().by_id.values().cloned().collect();
+        groups.sort_unstable_by_key(|group| group.id());
+        groups
+    }
+
+    /// The groups that clients reach here, by id.
+    pub fn served(&self) -> Vec<Arc<Group>> {
+        let mut groups: Vec<_> = self.running.read().by_name.values().cloned().collect();
+        groups.sort_unstable_by_key(|group| group.id());
+        groups
+    }
+
+    /// Takes all groups away, for shutdown.
+    pub fn take_all(&self) -> Vec<Arc<Group>> {
+        let running = std::mem::take(&mut *self.running.write());
+        running.by_id.into_values().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_keyspace_that_goes_while_its_state_is_fetched_is_not_waited_for() {
+        let keyspaces = Keyspaces::default();
+        keyspaces.expect(["orders", "stock"]);
+        keyspaces.forget("orders");
+        assert!(!keyspaces.is_awaited("orders") && keyspaces.is_awaited("stock"));
+    }
+}

@@ -1,0 +1,407 @@
+//! From what an operator asks for to what placement understands, and what may be asked for at all.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use holdfast_config::Config;
+use holdfast_consensus::{group::KeyspaceLimits, raft::NodeId};
+use holdfast_detector::{Report, State};
+use holdfast_placement::{Cluster, Health, Home, Load, Node, Objectives, PlacementSpec, Survive};
+use holdfast_planted::planted;
+use holdfast_proto::v1::{Keyspace, KeyspaceSettings, SurvivalGoal};
+
+use super::registry::{ChangeError, Contents};
+use crate::limits::{
+    KEYSPACE_FAILOVER_ZONES_MAX as FAILOVER_ZONES_MAX,
+    KEYSPACE_OWNER_CHARACTERS_MAX as OWNER_CHARACTERS_MAX, KEYSPACE_REPLICAS_MAX as REPLICAS_MAX,
+    KEYSPACE_ZONE_CHARACTERS_MAX as ZONE_CHARACTERS_MAX,
+};
+
+/// Zones from which none may be lost for good in a cluster that spreads a keyspace over zones.
+const ZONES_FOR_SURVIVAL: usize = 3;
+
+/// What is told of a value that was sent: enough to know it by, for a status must stay small.
+pub fn beginning(value: &str) -> String {
+    format!(
+        "{:?}",
+        value.chars().take(OWNER_CHARACTERS_MAX).collect::<String>()
+    )
+}
+
+/// Refuses settings that no cluster could meet.
+pub fn check(settings: &KeyspaceSettings) -> Result<(), String> {
+    let refuse = |field: &str, value: &dyn std::fmt::Display, right: &str| {
+        Err(format!("{field} = {value}: {right}"))
+    };
+    let survive = settings.survive;
+    if SurvivalGoal::try_from(survive).is_err() {
+        return refuse("survive", &survive, "must be node or zone");
+    }
+    if settings.replicas > REPLICAS_MAX {
+        let right = format!("must be at most {REPLICAS_MAX}");
+        return refuse("replicas", &settings.replicas, &right);
+    }
+    if settings.failover.len() > FAILOVER_ZONES_MAX {
+        let right = format!("must name at most {FAILOVER_ZONES_MAX} zones");
+        return refuse("failover", &settings.failover.len(), &right);
+    }
+    if settings.failover.iter().any(String::is_empty) {
+        return refuse("failover", &"\"\"", "must be names of zones");
+    }
+    let mut zones = settings.failover.iter().chain([&settings.home]);
+    if let Some(zone) = zones.find(|zone| zone.chars().count() > ZONE_CHARACTERS_MAX) {
+        let right = format!("a zone has at most {ZONE_CHARACTERS_MAX} characters");
+        return refuse("home, failover", &beginning(zone), &right);
+    }
+    if let Some(policy) = settings.auto_compaction
+        && policy.revisions > 0
+        && policy.period_ms > 0
+    {
+        let right = "must be 0 if period_ms is set";
+        return refuse("auto_compaction.revisions", &policy.revisions, right);
+    }
+    let owner = &settings.owner;
+    if owner.chars().count() > OWNER_CHARACTERS_MAX || owner.chars().any(char::is_control) {
+        let right = format!("must be one line of at most {OWNER_CHARACTERS_MAX} characters");
+        return refuse("owner", &beginning(owner), &right);
+    }
+    Ok(())
+}
+
+/// What is asked of the placement of a keyspace.
+pub fn of(name: &str, settings: &KeyspaceSettings, cluster: &Cluster) -> PlacementSpec {
+    PlacementSpec {
+        name: name.to_owned(),
+        home: match settings.home.as_str() {
+            "" => Home::Auto,
+            zone => Home::Zone(zone.to_owned()),
+        },
+        failover: settings.failover.clone(),
+        survive: match settings.survive() {
+            SurvivalGoal::Node => Survive::Node,
+            SurvivalGoal::Zone => Survive::Zone,
+            SurvivalGoal::Unspecified => possible_goal(cluster),
+        },
+        replicas: usize::try_from(settings.replicas).ok().filter(|n| *n > 0),
+    }
+}
+
+/// The best goal that the zones of a cluster allow.
+fn possible_goal(cluster: &Cluster) -> Survive {
+    match cluster.zones().len() >= ZONES_FOR_SURVIVAL {
+        true => Survive::Zone,
+        false => Survive::Node,
+    }
+}
+
+/// The same in the words of the API.
+pub fn goal(survive: Survive) -> SurvivalGoal {
+    match survive {
+        Survive::Node => SurvivalGoal::Node,
+        Survive::Zone => SurvivalGoal::Zone,
+    }
+}
+
+/// What the owner of a keyspace counts on.
+pub fn objectives(settings: &KeyspaceSettings) -> Objectives {
+    Objectives {
+        rto: Some(settings.rto_ms)
+            .filter(|ms| *ms > 0)
+            .map(Duration::from_millis),
+        rpo: settings.rpo_ms.map(Duration::from_millis),
+    }
+}
+
+/// What a keyspace may use.
+pub fn limits(keyspace: &Keyspace) -> KeyspaceLimits {
+    let settings = keyspace.settings.as_ref();
+    settings.map_or_else(KeyspaceLimits::default, |settings| KeyspaceLimits {
+        bytes_max: settings.bytes_max,
+        requests_per_second_max: settings.requests_per_second_max,
+        owner: settings.owner.clone(),
+    })
+}
+
+/// The nodes of the cluster and how this node sees them, `now` after any epoch.
+pub fn cluster(config: &Config, reports: &[Report], now: Duration) -> Cluster {
+    let health = |id: NodeId| {
+        let report = reports.iter().find(|report| report.node == id);
+        match report.map(|report| (report.state, report.since)) {
+            Some((State::Suspected(_), since)) => Health::Down {
+                since: now.saturating_sub(since.unwrap_or_default()),
+            },
+            // A short stall is none of which a leader hands over.
+            Some((State::Sick(_), since)) if since >= Some(crate::limits::SICK_AFTER) => {
+                Health::Sick
+            }
+            _ => Health::Healthy,
+        }
+    };
+    let members = config.cluster.members.iter();
+    let nodes = members.map(|member| {
+        let node = Node {
+            zone: member.zone.clone(),
+            health: health(member.id),
+        };
+        (member.id, node)
+    });
+    let mut cluster = Cluster {
+        now,
+        nodes: nodes.collect(),
+        ..Cluster::default()
+    };
+    cluster.policy.dead_after = config.placement.dead_after();
+    planted!(LeaderReturnedLagging => cluster.policy = crate::planted::hasty());
+    if let Some(here) = config.this_member() {
+        for report in reports {
+            let there = config.cluster.members.iter().find(|m| m.id == report.node);
+            if let (Some(there), Some(round_trip)) = (there, report.round_trip) {
+                cluster.round_trips.set(&here.zone, &there.zone, round_trip);
+            }
+        }
+    }
+    cluster
+}
+
+/// How many replicas each node has, and of keyspaces that are at home in its zone.
+fn load(contents: &Contents, cluster: &Cluster) -> BTreeMap<NodeId, Load> {
+    let mut load: BTreeMap<NodeId, Load> = BTreeMap::new();
+    for keyspace in contents.keyspaces.values() {
+        let home = keyspace
+            .settings
+            .as_ref()
+            .map_or("", |settings| &settings.home);
+        for node in &keyspace.voters {
+            let load = load.entry(*node).or_default();
+            load.replicas += 1;
+            load.home += usize::from(
+                cluster
+                    .nodes
+                    .get(node)
+                    .is_some_and(|node| node.zone == home),
+            );
+        }
+    }
+    load
+}
+
+/// A new keyspace with the voters that it is to begin with.
+pub fn place(
+    name: &str,
+    settings: &KeyspaceSettings,
+    cluster: &Cluster,
+    contents: &Contents,
+) -> Result<Keyspace, ChangeError> {
+    let wish = of(name, settings, cluster);
+    let id = contents.next_group();
+    let choice =
+        holdfast_placement::choose_voters(id, &wish, None, cluster, &load(contents, cluster));
+    let choice = choice.map_err(|unmet| ChangeError::Refused(unmet.to_string()))?;
+    Ok(Keyspace {
+        name: name.to_owned(),
+        group_id: id,
+        found_home: match wish.home {
+            Home::Auto => choice.home.clone(),
+            Home::Zone(_) => String::new(),
+        },
+        settings: Some(KeyspaceSettings {
+            survive: goal(wish.survive).into(),
+            ..settings.clone()
+        }),
+        voters: choice.nodes().into_iter().collect(),
+        founders: choice.nodes().into_iter().collect(),
+        ..Keyspace::default()
+    })
+}
+
+/// In which order the voters of a keyspace should lead. As long as no home was found for one that follows its writes,
+/// each such keyspace draws an order of its own.
+pub fn election_order(keyspace: &Keyspace, zones: &BTreeMap<NodeId, String>) -> Vec<NodeId> {
+    let settings = keyspace.settings.clone().unwrap_or_default();
+    let wish = of(&keyspace.name, &settings, &Cluster::default());
+    let voters = keyspace
+        .voters
+        .iter()
+        .filter_map(|node| Some((*node, zones.get(node)?.clone())));
+    let found = Some(keyspace.found_home.as_str()).filter(|home| !home.is_empty());
+    holdfast_placement::election_order(&wish, found, &voters.collect(), keyspace.group_id)
+}
+
+/// Settings that the nodes have to be able to meet. Others are altered whatever has become of the nodes.
+const PLACING: [&str; 4] = ["home", "failover", "survive", "replicas"];
+
+/// Whether the present nodes can have a keyspace of which these fields were altered. Its voters move afterwards.
+pub fn check_altered(
+    keyspace: &Keyspace,
+    fields: &[String],
+    cluster: &Cluster,
+    contents: &Contents,
+) -> Result<(), ChangeError> {
+    if !fields.iter().any(|field| PLACING.contains(&&**field)) {
+        return Ok(());
+    }
+    let settings = keyspace.settings.clone().unwrap_or_default();
+    let wish = of(&keyspace.name, &settings, cluster);
+    let load = load(contents, cluster);
+    let choice = holdfast_placement::choose_voters(keyspace.group_id, &wish, None, cluster, &load);
+    let unmet = choice
+        .err()
+        .map(|unmet| ChangeError::Refused(unmet.to_string()));
+    unmet.map_or(Ok(()), Err)
+}
+
+/// The best goal that voters meet while all of them are well.
+pub fn goal_of_voters(voters: &[NodeId], cluster: &Cluster) -> Survive {
+    match zone_with_quorum(voters, cluster) {
+        None => Survive::Zone,
+        Some(_) => Survive::Node,
+    }
+}
+
+/// The zone without which the voters are no quorum, if there is one.
+fn zone_with_quorum<'a>(voters: &[NodeId], cluster: &'a Cluster) -> Option<&'a str> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for node in voters.iter().filter_map(|id| cluster.nodes.get(id)) {
+        *counts.entry(&node.zone).or_default() += 1;
+    }
+    let survives = |count: usize| 2 * (voters.len() - count) > voters.len();
+    let zone = counts.into_iter().find(|(_, count)| !survives(*count));
+    zone.map(|(zone, _)| zone)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster(zones: &[&str]) -> Cluster {
+        let nodes = (1..).zip(zones).map(|(id, zone)| {
+            let node = Node {
+                zone: (*zone).to_owned(),
+                health: Health::Healthy,
+            };
+            (id, node)
+        });
+        Cluster {
+            nodes: nodes.collect(),
+            ..Cluster::default()
+        }
+    }
+
+    #[test]
+    fn settings_that_no_cluster_could_meet_are_refused_with_field_and_value() {
+        let whole = KeyspaceSettings {
+            home: "zone-a".into(),
+            failover: vec!["zone-b".into()],
+            owner: "shop@example.com".into(),
+            ..Default::default()
+        };
+        assert_eq!(check(&whole), Ok(()));
+        let wrong = |change: fn(&mut KeyspaceSettings)| {
+            let mut settings = whole.clone();
+            change(&mut settings);
+            check(&settings).expect_err("it is wrong")
+        };
+        assert!(wrong(|s| s.survive = 7).starts_with("survive = 7"));
+        assert!(wrong(|s| s.replicas = 11).starts_with("replicas = 11"));
+        assert!(wrong(|s| s.failover.push(String::new())).starts_with("failover"));
+        let long = wrong(|s| s.home = "z".repeat(1_000_000));
+        assert!(
+            long.starts_with("home") && long.len() < 1_000,
+            "{}",
+            long.len()
+        );
+        let long = wrong(|s| s.owner = "o".repeat(1_000_000));
+        assert!(long.len() < 1_000, "{}", long.len());
+        assert!(wrong(|s| s.owner = "two\nlines".into()).starts_with("owner"));
+    }
+
+    #[test]
+    fn a_goal_that_was_not_stated_is_the_best_one_possible() {
+        let three = cluster(&["a", "b", "c"]);
+        let contents = Contents::default();
+        let placed = place("orders", &KeyspaceSettings::default(), &three, &contents).unwrap();
+        assert_eq!(placed.voters, [1, 2, 3]);
+        assert_eq!(placed.settings.unwrap().survive(), SurvivalGoal::Zone);
+        let two = cluster(&["a", "b", "b"]);
+        let placed = place("orders", &KeyspaceSettings::default(), &two, &contents).unwrap();
+        assert_eq!(placed.settings.unwrap().survive(), SurvivalGoal::Node);
+        let zone = KeyspaceSettings {
+            survive: SurvivalGoal::Zone.into(),
+            ..Default::default()
+        };
+        let refused = place("orders", &zone, &two, &contents).unwrap_err();
+        assert!(refused.to_string().contains("3 zones"), "{refused}");
+    }
+
+    #[test]
+    fn voters_at_the_home_that_was_found_stand_for_election_first() {
+        let five = cluster(&["a", "a", "b", "b", "c"]);
+        let contents = Contents::default();
+        let placed = place("orders", &KeyspaceSettings::default(), &five, &contents).unwrap();
+        let zones = five.nodes.iter();
+        let zones: BTreeMap<NodeId, String> =
+            zones.map(|(id, node)| (*id, node.zone.clone())).collect();
+        assert!(zones.values().any(|zone| *zone == placed.found_home));
+        for home in ["a", "b", "c"] {
+            let found = Keyspace {
+                found_home: home.to_owned(),
+                ..placed.clone()
+            };
+            assert_eq!(zones[&election_order(&found, &zones)[0]], home);
+        }
+        let asked = KeyspaceSettings {
+            home: "b".into(),
+            ..Default::default()
+        };
+        let placed = place("orders", &asked, &five, &contents).unwrap();
+        assert_eq!(placed.found_home, "", "nobody has to look for it");
+    }
+
+    #[test]
+    fn altering_refuses_what_the_nodes_do_not_meet_and_nothing_else() {
+        let five = cluster(&["a", "a", "a", "b", "c"]);
+        let mut keyspace = Keyspace {
+            name: "orders".into(),
+            group_id: 7,
+            voters: vec![1, 2, 3],
+            ..Default::default()
+        };
+        let contents = Contents::default();
+        let mut alter = |survive: SurvivalGoal, replicas| {
+            keyspace.settings = Some(KeyspaceSettings {
+                survive: survive.into(),
+                replicas,
+                ..Default::default()
+            });
+            let fields = ["survive".to_owned(), "replicas".to_owned()];
+            check_altered(&keyspace, &fields, &five, &contents).map_err(|e| e.to_string())
+        };
+        assert_eq!(alter(SurvivalGoal::Zone, 3), Ok(()), "others will vote");
+        assert_eq!(alter(SurvivalGoal::Node, 5), Ok(()));
+        assert!(alter(SurvivalGoal::Zone, 5).is_err(), "three are in a");
+        assert!(alter(SurvivalGoal::Node, 7).is_err());
+    }
+    #[test]
+    fn a_limit_is_altered_whatever_has_become_of_the_nodes() {
+        let mut lost = cluster(&["a", "b", "c"]);
+        lost.nodes.get_mut(&3).unwrap().health = Health::Down {
+            since: Duration::ZERO,
+        };
+        lost.now = Duration::from_secs(1_000_000);
+        let keyspace = Keyspace {
+            name: "orders".into(),
+            group_id: 7,
+            voters: vec![1, 2, 3],
+            settings: Some(KeyspaceSettings {
+                survive: SurvivalGoal::Zone.into(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let alter = |field: &str| {
+            let fields = ["owner".to_owned(), field.to_owned()];
+            check_altered(&keyspace, &fields, &lost, &Contents::default())
+        };
+        assert!(alter("bytes_max").is_ok());
+        assert!(alter("home").is_err(), "two zones are left");
+    }
+}

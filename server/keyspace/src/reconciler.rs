@@ -1,0 +1,349 @@
+//! What this node runs, brought in line with the registry: again after each change of it, and until it is done.
+//!
+//! ```text
+//!   system group applies ─▶ compare(registry, groups of this node) ─▶ drop, then create ─▶ wait for a change
+//!                                        ▲                                  │ failed
+//!                                        └──────── a moment later ◀─────────┘
+//! ```
+//!
+//! The registry is read as this node has applied it. It may be behind: then a group starts later, or starts
+//! and is dropped again. Nothing is dropped that the registry does not say is to go.
+//!
+//! A group that goes on without this node is left. A registry that is behind looks the same, and what a voter
+//! acknowledged must not go: so the registry is asked as it is now, the group is stopped, and its leader, which a
+//! quorum has just followed, says whether this node is a member. One that has stopped the group acknowledges
+//! nothing, so it cannot have become a voter since.
+
+mod starts;
+
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::future::join_all;
+use holdfast_consensus::raft::{GroupId, NodeId};
+use holdfast_planted::planted;
+use holdfast_proto::v1::Keyspace;
+
+use self::starts::Starts;
+use super::{
+    Assignment, Lifecycle, LifecycleError,
+    placement::PlacementPeers,
+    registry::{ChangeError, Contents, ReadError, Registry},
+};
+use crate::limits;
+
+/// Pause before what failed is tried again.
+const AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// Time between two lines about the same trouble.
+const TOLD_AGAIN_AFTER: Duration = Duration::from_secs(60);
+
+/// Why a node does not run what the registry says.
+#[derive(Debug, thiserror::Error)]
+enum ReconcileError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Lifecycle(#[from] LifecycleError),
+    #[error(transparent)]
+    Registry(#[from] ChangeError),
+    #[error("keyspace {0:?} goes on without this node, and no leader of it has said so yet")]
+    NotSaid(String),
+}
+
+/// What is to be done on a node.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Work {
+    drop: Vec<GroupId>,
+    create: Vec<Assignment>,
+    /// Keyspaces whose groups run here and go on without this node.
+    leave: Vec<Keyspace>,
+}
+
+/// What a node has to do that is `assigned` these groups.
+fn compare(contents: &Contents, me: NodeId, assigned: &[Assignment]) -> Work {
+    let here: BTreeSet<GroupId> = assigned.iter().map(|group| group.id).collect();
+    let drop = here.iter().copied();
+    let drop = drop.filter(|id| contents.dropped.contains(*id)).collect();
+    let wanted = contents.keyspaces.values();
+    let wanted = wanted.filter(|keyspace| runs(keyspace, me) && !here.contains(&keyspace.group_id));
+    let create = wanted.map(|keyspace| Assignment {
+        id: keyspace.group_id,
+        keyspace: keyspace.name.clone(),
+        voters: keyspace.founders.clone(),
+    });
+    let left = contents.keyspaces.values();
+    let left = left.filter(|keyspace| !runs(keyspace, me) && here.contains(&keyspace.group_id));
+    Work {
+        drop,
+        create: create.collect(),
+        leave: left.cloned().collect(),
+    }
+}
+
+/// Whether a node has a replica of a keyspace.
+fn runs(keyspace: &Keyspace, node: NodeId) -> bool {
+    keyspace.voters.contains(&node) || keyspace.learners.contains(&node)
+}
+
+/// The last trouble, and when it was told.
+struct Told {
+    error: String,
+    since: Instant,
+    told: Option<Instant>,
+}
+
+impl Told {
+    fn new(error: String) -> Self {
+        Self {
+            error,
+            since: Instant::now(),
+            told: None,
+        }
+    }
+
+    fn tell(&mut self, error: &ReconcileError) {
+        let text = error.to_string();
+        if self.error != text {
+            *self = Self::new(text);
+        }
+        // Whoever removes this node from a group waits until it has stopped it.
+        let is_new = self.since.elapsed() < limits::MEMBERS_CHANGE_MAX;
+        let is_expected = matches!(error, ReconcileError::NotSaid(_)) && is_new;
+        if is_expected || self.told.is_some_and(|at| at.elapsed() < TOLD_AGAIN_AFTER) {
+            return;
+        }
+        let error = &self.error;
+        tracing::warn!(
+            error,
+            "this node does not run the groups that the registry says"
+        );
+        self.told = Some(Instant::now());
+    }
+}
+
+/// Keeps the groups of a node in line with the registry.
+pub struct Reconciler {
+    node: NodeId,
+    registry: Arc<Registry>,
+    lifecycle: Arc<dyn Lifecycle>,
+    peers: Arc<dyn PlacementPeers>,
+    starts: Starts,
+}
+
+impl Reconciler {
+    /// Of `node`, whose groups `lifecycle` owns. The `peers` know who the members of a group are.
+    pub fn new(
+        node: NodeId,
+        registry: Arc<Registry>,
+        lifecycle: Arc<dyn Lifecycle>,
+        peers: Arc<dyn PlacementPeers>,
+    ) -> Self {
+        Self {
+            node,
+            registry,
+            starts: Starts::new(lifecycle.clone()),
+            lifecycle,
+            peers,
+        }
+    }
+
+    /// Works until it is dropped; a change that has begun goes on to its end.
+    pub async fn run(mut self) {
+        let mut told = Told::new(String::new());
+        let mut running = self.registry.running();
+        loop {
+            let Some(system) = self.registry.system() else {
+                // The sender lives in the registry.
+                let _ = running.changed().await;
+                continue;
+            };
+            let mut published = system.raft().shared().watch();
+            let mut leadership = system.leadership();
+            loop {
+                running.borrow_and_update();
+                let revision = published.now().revisions.current;
+                let local = self.registry.local(&system);
+                let done = match local {
+                    Ok(contents) => self.reconcile(&contents).await,
+                    Err(e) => Err(e.into()),
+                };
+                let changed = published.until(|now| now.revisions.current != revision);
+                let stopped = async {
+                    let _ = leadership.wait_for(|now| now.stopped.is_some()).await;
+                };
+                let again = async {
+                    match done {
+                        Ok(()) => std::future::pending().await,
+                        Err(e) => {
+                            told.tell(&e);
+                            tokio::time::sleep(AGAIN_AFTER).await;
+                        }
+                    }
+                };
+                tokio::select! {
+                    changed = changed => if changed.is_err() { break },
+                    () = stopped => break,
+                    // A group that has come to run does not know its order yet.
+                    _ = running.changed() => {}
+                    () = again => {}
+                    started = self.starts.next() => if let Err(e) = started {
+                        told.tell(&e.into());
+                        tokio::time::sleep(AGAIN_AFTER).await;
+                    }
+                }
+            }
+            drop(system);
+            tokio::time::sleep(AGAIN_AFTER).await;
+        }
+    }
+
+    async fn reconcile(&mut self, contents: &Contents) -> Result<(), ReconcileError> {
+        for keyspace in contents.keyspaces.values() {
+            self.registry.brief(keyspace);
+            self.registry.tell_whether_served(keyspace, self.node);
+        }
+        let assigned = self.lifecycle.assigned().await?;
+        let left = self.lifecycle.left().await?;
+        let mut work = compare(contents, self.node, &assigned);
+        let dropped = |id: &GroupId| contents.dropped.contains(*id);
+        work.drop.extend(left.into_iter().filter(dropped));
+        let dropped = match work.drop.is_empty() {
+            true => Ok(()),
+            false => self.lifecycle.drop_groups(work.drop).await,
+        };
+        if dropped.is_ok() {
+            self.tell_of_drops(contents);
+        }
+        let here: BTreeSet<GroupId> = assigned.iter().map(|group| group.id).collect();
+        let leaves = work.leave.iter().map(|keyspace| keyspace.group_id);
+        let stays = &here - &leaves.collect();
+        self.starts.start_idle(&stays, &here);
+        self.starts.create(work.create);
+        let started = self.starts.awaited().await;
+        if dropped.is_ok() {
+            // A start that was given up for a drop has ended only now.
+            self.tell_of_drops(contents);
+        }
+        let mut left = Ok(());
+        for keyspace in work.leave {
+            left = left.and(self.leave(&keyspace).await);
+        }
+        // What cannot be dropped yet holds up nothing else.
+        Ok(dropped.and(started)?).and(left)
+    }
+
+    /// Says that nothing of what was dropped runs here, if none of it is being created still.
+    fn tell_of_drops(&self, contents: &Contents) {
+        if !self.starts.creates_any_of(&contents.dropped) {
+            self.registry.are_dropped_here(&contents.dropped);
+        }
+    }
+
+    /// Leaves the group of a keyspace that goes on without this node.
+    async fn leave(&mut self, keyspace: &Keyspace) -> Result<(), ReconcileError> {
+        planted!(OldVotersGoOn => return Ok(()));
+        let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
+        let (name, group) = (&keyspace.name, keyspace.group_id);
+        let now = self.registry.read(deadline).await?;
+        let now = now.keyspaces.get(name).filter(|now| now.group_id == group);
+        let Some(now) = now.filter(|now| !runs(now, self.node)) else {
+            return Ok(());
+        };
+        self.starts.is_idle(group);
+        self.lifecycle.stop(vec![group]).await?;
+        let voters = now.voters.iter().filter(|voter| **voter != self.node);
+        let told = join_all(voters.map(|voter| self.peers.members(*voter, group))).await;
+        let mut told = told.into_iter().filter_map(Result::ok);
+        match told.find(|told| told.is_known) {
+            Some(told) if !told.node_ids.contains(&self.node) => {
+                Ok(self.lifecycle.leave(vec![group]).await?)
+            }
+            _ => Err(ReconcileError::NotSaid(name.clone())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn contents(keyspaces: &[(&str, GroupId, &[NodeId])], dropped: &[GroupId]) -> Contents {
+        let keyspaces = keyspaces.iter().map(|(name, id, voters)| {
+            let keyspace = Keyspace {
+                name: (*name).to_owned(),
+                group_id: *id,
+                voters: voters.to_vec(),
+                founders: voters.to_vec(),
+                ..Default::default()
+            };
+            ((*name).to_owned(), keyspace)
+        });
+        Contents {
+            keyspaces: keyspaces.collect(),
+            dropped: dropped.iter().map(|id| (*id, *id)).collect(),
+            ..Default::default()
+        }
+    }
+
+    fn assigned(id: GroupId) -> Assignment {
+        Assignment {
+            id,
+            keyspace: format!("k{id}"),
+            voters: vec![1, 2, 3],
+        }
+    }
+
+    #[test]
+    fn what_is_missing_here_is_created_and_what_is_to_go_is_dropped() {
+        let registry = contents(
+            &[
+                ("k3", 3, &[1, 2, 3]),
+                ("k4", 4, &[1, 2, 3]),
+                ("elsewhere", 5, &[2, 3, 4]),
+            ],
+            &[6, 7],
+        );
+        let work = compare(&registry, 1, &[assigned(3), assigned(6)]);
+        assert_eq!(work.drop, [6]);
+        assert_eq!(work.create, [assigned(4)]);
+    }
+
+    #[test]
+    fn who_learns_runs_the_group_as_founded_and_who_is_no_member_leaves() {
+        let mut registry = contents(&[("k3", 3, &[1, 2, 3])], &[]);
+        let k3 = registry.keyspaces.get_mut("k3").expect("it is there");
+        k3.learners = vec![4];
+        let joins = compare(&registry, 4, &[]);
+        assert_eq!(
+            joins.create,
+            [assigned(3)],
+            "with the first voters, 4 not among them"
+        );
+        let k3 = registry.keyspaces.get_mut("k3").expect("it is there");
+        (k3.voters, k3.learners) = (vec![1, 2, 4], vec![]);
+        assert_eq!(compare(&registry, 4, &[assigned(3)]), Work::default());
+        let leaves = compare(&registry, 3, &[assigned(3)]).leave;
+        assert_eq!(leaves[0].name, "k3");
+        assert_eq!(compare(&registry, 3, &[]), Work::default());
+    }
+
+    #[test]
+    fn a_registry_that_lacks_a_group_drops_nothing() {
+        let here = [assigned(3), assigned(4)];
+        assert_eq!(compare(&Contents::default(), 1, &here), Work::default());
+        let behind = contents(&[("k3", 3, &[1, 2, 3])], &[]);
+        assert_eq!(compare(&behind, 1, &here), Work::default());
+    }
+
+    #[test]
+    fn a_name_that_came_back_is_another_group() {
+        let registry = contents(&[("k3", 9, &[1, 2, 3])], &[3]);
+        let work = compare(&registry, 1, &[assigned(3)]);
+        assert_eq!(work.drop, [3]);
+        assert_eq!(work.create[0].id, 9);
+        assert_eq!(work.create[0].keyspace, "k3");
+    }
+}

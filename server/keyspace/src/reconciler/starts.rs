@@ -1,0 +1,237 @@
+//! Groups that start beside all else that the reconciler does: one that fetches its state from a peer may take as
+//! long as there is data, and meanwhile other keyspaces come and go.
+
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
+
+use holdfast_consensus::raft::GroupId;
+use holdfast_wal::DroppedGroups;
+use tokio::task::{JoinError, JoinSet};
+
+use super::super::{Assignment, Lifecycle, LifecycleError};
+use crate::limits;
+
+type Ended = (Vec<GroupId>, Result<(), LifecycleError>);
+
+/// The starts of a node's groups.
+pub struct Starts {
+    lifecycle: Arc<dyn Lifecycle>,
+    /// Groups that are assigned here and may not run: those that are being left, and those that did not start.
+    idle: BTreeSet<GroupId>,
+    /// Groups that are being created, and may not be assigned here yet.
+    created: BTreeSet<GroupId>,
+    under_way: JoinSet<Ended>,
+}
+
+impl Starts {
+    pub fn new(lifecycle: Arc<dyn Lifecycle>) -> Self {
+        Self {
+            lifecycle,
+            idle: BTreeSet::new(),
+            created: BTreeSet::new(),
+            under_way: JoinSet::new(),
+        }
+    }
+
+    /// A group may not run from here on, until somebody wants it after all.
+    pub fn is_idle(&mut self, group: GroupId) {
+        self.idle.insert(group);
+    }
+
+    /// Begins to start what may not run, of those that are `wanted` here.
+    pub fn start_idle(&mut self, wanted: &BTreeSet<GroupId>, assigned: &BTreeSet<GroupId>) {
+        self.idle.retain(|id| assigned.contains(id));
+        let groups: Vec<GroupId> = self.idle.intersection(wanted).copied().collect();
+        if !groups.is_empty() {
+            self.idle.retain(|id| !wanted.contains(id));
+            let start = self.lifecycle.start(groups.clone());
+            self.under_way.spawn(async move { (groups, start.await) });
+        }
+    }
+
+    /// Begins to create groups.
+    pub fn create(&mut self, groups: Vec<Assignment>) {
+        if !groups.is_empty() {
+            let ids: Vec<GroupId> = groups.iter().map(|group| group.id).collect();
+            self.created.extend(&ids);
+            let created = create(self.lifecycle.clone(), groups);
+            self.under_way.spawn(async move { (ids, created.await) });
+        }
+    }
+
+    /// Whether one of these groups is being created, because it was not known to be dropped then.
+    pub fn creates_any_of(&self, dropped: &DroppedGroups) -> bool {
+        self.created.iter().any(|id| dropped.contains(*id))
+    }
+
+    /// Waits for the starts under way, but not for long. Gives the first trouble.
+    pub async fn awaited(&mut self) -> Result<(), LifecycleError> {
+        let deadline = Instant::now() + limits::GROUP_STARTS_AWAITED_MAX;
+        let mut first = Ok(());
+        while let Ok(Some(ended)) =
+            tokio::time::timeout_at(deadline.into(), self.under_way.join_next()).await
+        {
+            first = first.and(self.ended(ended));
+        }
+        first
+    }
+
+    /// Resolves when a start has ended; never if none is under way.
+    pub async fn next(&mut self) -> Result<(), LifecycleError> {
+        match self.under_way.join_next().await {
+            Some(ended) => self.ended(ended),
+            None => std::future::pending().await,
+        }
+    }
+
+    fn ended(&mut self, ended: Result<Ended, JoinError>) -> Result<(), LifecycleError> {
+        let (groups, started) = ended.map_err(|e| LifecycleError::Failed(e.to_string()))?;
+        self.created.retain(|id| !groups.contains(id));
+        if started.is_err() {
+            // They may be assigned by now, and not run.
+            self.idle.extend(groups);
+        }
+        started
+    }
+}
+
+async fn create(
+    lifecycle: Arc<dyn Lifecycle>,
+    groups: Vec<Assignment>,
+) -> Result<(), LifecycleError> {
+    match lifecycle.create(groups.clone()).await {
+        // One that cannot be holds up no other.
+        Err(LifecycleError::Refused { .. }) if groups.len() > 1 => {
+            let mut first = Ok(());
+            for group in groups {
+                first = first.and(lifecycle.create(vec![group]).await);
+            }
+            first
+        }
+        created => created,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use holdfast_consensus::raft::transport::BoxFuture;
+    use parking_lot::Mutex;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    const FETCHES: GroupId = 3;
+    const REFUSED: GroupId = 4;
+
+    /// A node on which one group starts as slowly as the test wants, and one not at all.
+    #[derive(Default)]
+    struct Scripted {
+        asked: Mutex<Vec<Vec<GroupId>>>,
+        fetched: Arc<Mutex<Option<Arc<Semaphore>>>>,
+    }
+
+    impl Scripted {
+        fn begin(&self, groups: Vec<GroupId>) -> BoxFuture<Result<(), LifecycleError>> {
+            self.asked.lock().push(groups.clone());
+            if groups.contains(&REFUSED) {
+                let refused = LifecycleError::Refused {
+                    id: REFUSED,
+                    keyspace: String::new(),
+                    why: String::new(),
+                };
+                return Box::pin(ready(Err(refused)));
+            }
+            let fetched = self.fetched.lock().clone();
+            match fetched.filter(|_| groups.contains(&FETCHES)) {
+                Some(fetched) => Box::pin(async move {
+                    let _permit = fetched.acquire().await;
+                    Err(LifecycleError::Failed("no peer has it".into()))
+                }),
+                None => Box::pin(ready(Ok(()))),
+            }
+        }
+    }
+
+    impl Lifecycle for Scripted {
+        fn create(&self, groups: Vec<Assignment>) -> BoxFuture<Result<(), LifecycleError>> {
+            self.begin(groups.iter().map(|group| group.id).collect())
+        }
+
+        fn start(&self, groups: Vec<GroupId>) -> BoxFuture<Result<(), LifecycleError>> {
+            self.begin(groups)
+        }
+
+        fn drop_groups(&self, _: Vec<GroupId>) -> BoxFuture<Result<(), LifecycleError>> {
+            unreachable!("nothing is dropped")
+        }
+
+        fn stop(&self, _: Vec<GroupId>) -> BoxFuture<Result<(), LifecycleError>> {
+            unreachable!("nothing is stopped")
+        }
+
+        fn leave(&self, _: Vec<GroupId>) -> BoxFuture<Result<(), LifecycleError>> {
+            unreachable!("nothing is left")
+        }
+
+        fn assigned(&self) -> BoxFuture<Result<Vec<Assignment>, LifecycleError>> {
+            unreachable!("the caller knows")
+        }
+
+        fn left(&self) -> BoxFuture<Result<Vec<GroupId>, LifecycleError>> {
+            unreachable!("the caller knows")
+        }
+
+        fn next_id(&self) -> GroupId {
+            unreachable!("no id is given")
+        }
+    }
+
+    fn assignment(id: GroupId) -> Assignment {
+        Assignment {
+            id,
+            keyspace: format!("k{id}"),
+            voters: vec![1, 2, 3],
+        }
+    }
+
+    #[tokio::test]
+    async fn a_group_that_takes_long_holds_up_no_other_and_is_started_again_when_it_failed() {
+        let node = Arc::new(Scripted::default());
+        let fetched = Arc::new(Semaphore::new(0));
+        *node.fetched.lock() = Some(fetched.clone());
+        let mut starts = Starts::new(node.clone());
+        starts.create(vec![assignment(FETCHES)]);
+        starts.awaited().await.expect("it goes on");
+        starts.create(vec![assignment(5)]);
+        starts.awaited().await.expect("the other one starts");
+        assert_eq!(*node.asked.lock(), [[FETCHES], [5]]);
+
+        fetched.close();
+        let failed = starts.next().await.expect_err("nobody had its state");
+        assert!(matches!(failed, LifecycleError::Failed(_)), "{failed}");
+        *node.fetched.lock() = None;
+        let assigned = BTreeSet::from([FETCHES, 5]);
+        starts.start_idle(&assigned, &assigned);
+        starts.awaited().await.expect("it starts");
+        assert_eq!(node.asked.lock().last(), Some(&vec![FETCHES]));
+        starts.start_idle(&assigned, &assigned);
+        assert_eq!(node.asked.lock().len(), 3, "both run");
+    }
+
+    #[tokio::test]
+    async fn a_group_that_cannot_be_holds_up_none_that_was_asked_for_with_it() {
+        let node = Arc::new(Scripted::default());
+        let mut starts = Starts::new(node.clone());
+        starts.create([REFUSED, 5].map(assignment).to_vec());
+        let refused = starts.awaited().await.expect_err("one is refused");
+        assert!(matches!(refused, LifecycleError::Refused { .. }));
+        let asked = node.asked.lock().clone();
+        assert_eq!(asked, [vec![REFUSED, 5], vec![REFUSED], vec![5]]);
+        // It is not assigned, so there is nothing to start.
+        let assigned = BTreeSet::from([5]);
+        starts.start_idle(&assigned, &assigned);
+        starts.awaited().await.expect("nothing failed");
+        assert_eq!(node.asked.lock().last(), Some(&vec![5]));
+    }
+}

@@ -1,0 +1,481 @@
+//! What the registry looks like inside the system keyspace: ordinary keys and values.
+//!
+//! ```text
+//!   registry/keyspace/NAME   KeyspaceRecord             a keyspace
+//!   registry/homes/ID        name of a zone             home that was found by the writes of a group's keyspace
+//!   registry/compaction/ID   AutoCompaction             how much history a group's keyspace keeps
+//!   registry/next-group      decimal number             id of the group that is made next
+//!   registry/dropped/ID      "from ID"                  groups that are to be dropped wherever they are left
+//!   registry/ending/NAME     KeyspaceRecord             a keyspace that was dropped, until nobody serves it
+//! ```
+//!
+//! Ids in keys have 20 digits. Groups that were dropped and lie side by side have one record, that of the last, which
+//! says where they begin. One that says something else is of its group alone.
+
+mod compaction;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use holdfast_consensus::raft::{GroupId, NodeId};
+use holdfast_mvcc as mvcc;
+use holdfast_proto::{
+    etcdserverpb::{
+        Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+        request_op::Request,
+    },
+    mvccpb::KeyValue,
+    registry::KeyspaceRecord,
+    v1::{AutoCompaction, Keyspace, KeyspaceSettings},
+};
+use holdfast_store::state::{StateError, View};
+use holdfast_wal::DroppedGroups;
+use prost::Message;
+
+use super::super::{DEFAULT, DEFAULT_GROUP, Deletion};
+
+const KEYSPACES: &str = "registry/keyspace/";
+const DROPPED: &str = "registry/dropped/";
+const DROPPED_END: &str = "registry/dropped0";
+/// Before the first id in a record of groups that were dropped. No name of a keyspace has a space.
+const FROM: &str = "from ";
+const ENDING: &str = "registry/ending/";
+/// Comes before the keyspaces, so that a home is known when its keyspace is read.
+const HOMES: &str = "registry/homes/";
+const NEXT_GROUP: &str = "registry/next-group";
+const ALL: (&[u8], &[u8]) = (b"registry/", b"registry0");
+
+/// The first group that is neither the system's nor `default`'s.
+const FIRST_GROUP: GroupId = DEFAULT_GROUP + 1;
+
+/// A registry that cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The state does not give it.
+    #[error("the system keyspace cannot be read: {0}")]
+    State(#[from] mvcc::ReadError<StateError>),
+    /// A record is not what this program writes.
+    #[error("the record {key:?} of the system keyspace is damaged or of another program: {why}")]
+    Damaged {
+        /// Its key.
+        key: String,
+        /// What is wrong with it.
+        why: String,
+    },
+}
+
+/// The registry at a revision.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Contents {
+    /// Keyspaces by name, `default` among them.
+    pub keyspaces: BTreeMap<String, Keyspace>,
+    /// Groups that are to be dropped wherever they are left.
+    pub dropped: DroppedGroups,
+    /// Keyspaces that were dropped and may still be served, by name.
+    pub ending: BTreeMap<String, Deletion>,
+    /// Revision of the system keyspace.
+    pub revision: i64,
+    /// Homes that were found, by group, until their keyspaces are read.
+    pub(crate) homes: BTreeMap<GroupId, String>,
+    /// The same for auto-compaction.
+    pub(crate) compactions: BTreeMap<GroupId, AutoCompaction>,
+    /// Id of the group that is made next, and the revision at which that was written; 0 for never.
+    pub(crate) next_group: (GroupId, i64),
+}
+
+impl Contents {
+    /// The id that the next keyspace gets.
+    pub fn next_group(&self) -> GroupId {
+        self.next_group.0
+    }
+
+    /// The registry as a view of the system keyspace holds it. `members` vote in `default` before anybody
+    /// has written it down.
+    pub(super) fn read(
+        view: &View,
+        revisions: mvcc::Revisions,
+        members: &[NodeId],
+    ) -> Result<Self, ReadError> {
+        let all = RangeRequest {
+            key: Bytes::from_static(ALL.0),
+            range_end: Bytes::from_static(ALL.1),
+            ..Default::default()
+        };
+        let kvs = mvcc::range(view, revisions, &all)?.kvs;
+        let mut contents = Self {
+            revision: revisions.current,
+            next_group: (FIRST_GROUP, 0),
+            ..Self::default()
+        };
+        for kv in &kvs {
+            contents.take(kv)?;
+        }
+        if !contents.dropped.contains(DEFAULT_GROUP) && !contents.keyspaces.contains_key(DEFAULT) {
+            let default = Keyspace {
+                name: DEFAULT.to_owned(),
+                group_id: DEFAULT_GROUP,
+                settings: Some(KeyspaceSettings::default()),
+                voters: members.to_vec(),
+                founders: members.to_vec(),
+                ..Default::default()
+            };
+            contents.keyspaces.insert(DEFAULT.to_owned(), default);
+        }
+        Ok(contents)
+    }
+
+    fn take(&mut self, kv: &KeyValue) -> Result<(), ReadError> {
+        let damaged = |why: String| ReadError::Damaged {
+            key: String::from_utf8_lossy(&kv.key).into_owned(),
+            why,
+        };
+        let key = std::str::from_utf8(&kv.key).map_err(|e| damaged(e.to_string()))?;
+        if let Some(name) = key.strip_prefix(KEYSPACES) {
+            let record = KeyspaceRecord::decode(kv.value.clone());
+            let record = record.map_err(|e| damaged(e.to_string()))?;
+            let voters = match record.voters.is_empty() {
+                true => record.founders.clone(),
+                false => record.voters,
+            };
+            let mut settings = record.settings.unwrap_or_default();
+            settings.auto_compaction = self.compactions.remove(&record.group_id);
+            let found_home = self.homes.remove(&record.group_id);
+            let found_home = found_home.filter(|_| settings.home.is_empty());
+            let keyspace = Keyspace {
+                name: name.to_owned(),
+                group_id: record.group_id,
+                found_home: found_home.unwrap_or_default(),
+                settings: Some(settings),
+                voters,
+                learners: record.learners,
+                founders: record.founders,
+                create_revision: kv.create_revision,
+                mod_revision: kv.mod_revision,
+            };
+            self.keyspaces.insert(name.to_owned(), keyspace);
+        } else if let Some(id) = key.strip_prefix(DROPPED) {
+            let no_number = |_| damaged("no number".to_owned());
+            let last: GroupId = id.parse().map_err(no_number)?;
+            let first = std::str::from_utf8(&kv.value).ok();
+            let first = match first.and_then(|value| value.strip_prefix(FROM)) {
+                Some(first) => first.parse().map_err(no_number)?,
+                None => last,
+            };
+            if first > last {
+                return Err(damaged(format!("it begins with {first}")));
+            }
+            self.dropped.insert_range(first, last);
+        } else if let Some(name) = key.strip_prefix(ENDING) {
+            let record = KeyspaceRecord::decode(kv.value.clone());
+            let record = record.map_err(|e| damaged(e.to_string()))?;
+            let ending = Deletion {
+                group: record.group_id,
+                voters: record.voters,
+                learners: record.learners,
+                mod_revision: kv.mod_revision,
+            };
+            self.ending.insert(name.to_owned(), ending);
+        } else if let Some(id) = key.strip_prefix(HOMES) {
+            let id = id.parse().map_err(|_| damaged("no number".to_owned()))?;
+            let home = String::from_utf8(kv.value.to_vec());
+            let home = home.map_err(|e| damaged(e.to_string()))?;
+            self.homes.insert(id, home);
+        } else if let Some(id) = key.strip_prefix(compaction::PREFIX) {
+            let id = id.parse().map_err(|_| damaged("no number".to_owned()))?;
+            let policy = AutoCompaction::decode(kv.value.clone());
+            let policy = policy.map_err(|e| damaged(e.to_string()))?;
+            self.compactions.insert(id, policy);
+        } else if key == NEXT_GROUP {
+            let number = std::str::from_utf8(&kv.value).ok();
+            let number = number.and_then(|number| number.parse().ok());
+            let number = number.ok_or_else(|| damaged("no number".to_owned()))?;
+            self.next_group = (number, kv.mod_revision);
+        }
+        // Other keys are those of later programs.
+        Ok(())
+    }
+}
+
+fn key_of(name: &str) -> Bytes {
+    Bytes::from(format!("{KEYSPACES}{name}"))
+}
+
+fn home_of(group: GroupId) -> Bytes {
+    Bytes::from(format!("{HOMES}{group:020}"))
+}
+
+fn dropped_up_to(group: GroupId) -> Bytes {
+    Bytes::from(format!("{DROPPED}{group:020}"))
+}
+
+fn ending_of(name: &str) -> Bytes {
+    Bytes::from(format!("{ENDING}{name}"))
+}
+
+fn delete(key: impl Into<Bytes>) -> RequestOp {
+    let delete = DeleteRangeRequest {
+        key: key.into(),
+        ..Default::default()
+    };
+    RequestOp {
+        request: Some(Request::RequestDeleteRange(delete)),
+    }
+}
+
+fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> RequestOp {
+    let put = PutRequest {
+        key: key.into(),
+        value: value.into(),
+        ..Default::default()
+    };
+    RequestOp {
+        request: Some(Request::RequestPut(put)),
+    }
+}
+
+/// That a key was written last at this revision; 0 for one that is not there.
+fn unchanged(key: impl Into<Bytes>, mod_revision: i64) -> Compare {
+    Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        key: key.into(),
+        target_union: Some(TargetUnion::ModRevision(mod_revision)),
+        ..Default::default()
+    }
+}
+
+fn record(keyspace: &Keyspace) -> Vec<u8> {
+    let record = KeyspaceRecord {
+        group_id: keyspace.group_id,
+        settings: keyspace.settings.clone().map(|settings| KeyspaceSettings {
+            auto_compaction: None,
+            ..settings
+        }),
+        founders: keyspace.founders.clone(),
+        voters: match keyspace.voters == keyspace.founders {
+            true => Vec::new(),
+            false => keyspace.voters.clone(),
+        },
+        learners: keyspace.learners.clone(),
+    };
+    record.encode_to_vec()
+}
+
+/// Writes a new keyspace down, whose group is the next one of `contents`, if nobody was faster.
+pub(super) fn create(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
+    let (id, written) = contents.next_group;
+    debug_assert_eq!(keyspace.group_id, id, "a new keyspace has the next group");
+    let mut success = vec![
+        put(key_of(&keyspace.name), record(keyspace)),
+        put(NEXT_GROUP, (id + 1).to_string()),
+        compaction::write(keyspace),
+    ];
+    if !keyspace.found_home.is_empty() {
+        success.push(put(home_of(id), keyspace.found_home.clone()));
+    }
+    TxnRequest {
+        compare: vec![
+            unchanged(key_of(&keyspace.name), 0),
+            unchanged(ending_of(&keyspace.name), 0),
+            unchanged(NEXT_GROUP, written),
+        ],
+        success,
+        failure: Vec::new(),
+    }
+}
+
+/// Writes down the home that was found for a keyspace, if nobody has altered the keyspace since it was read.
+pub(super) fn found_home(keyspace: &Keyspace) -> TxnRequest {
+    let home = keyspace.found_home.clone();
+    TxnRequest {
+        compare: vec![unchanged(key_of(&keyspace.name), keyspace.mod_revision)],
+        success: vec![put(home_of(keyspace.group_id), home)],
+        failure: Vec::new(),
+    }
+}
+
+/// That no keyspace was dropped after this revision.
+fn none_dropped_after(revision: i64) -> Compare {
+    Compare {
+        result: CompareResult::Less.into(),
+        range_end: Bytes::from_static(DROPPED_END.as_bytes()),
+        ..unchanged(DROPPED, revision + 1)
+    }
+}
+
+/// Writes a keyspace down anew, if nobody has since it was read in `contents` of this `revision`. A home that is asked
+/// for takes the place of one that was found.
+pub(super) fn alter(keyspace: &Keyspace, revision: i64) -> TxnRequest {
+    let mut success = vec![put(key_of(&keyspace.name), record(keyspace))];
+    success.push(compaction::write(keyspace));
+    let settings = keyspace.settings.as_ref();
+    if settings.is_some_and(|settings| !settings.home.is_empty()) {
+        success.push(delete(home_of(keyspace.group_id)));
+    }
+    let mut compare = vec![unchanged(key_of(&keyspace.name), keyspace.mod_revision)];
+    if keyspace.mod_revision == 0 {
+        // One that was never written down looks the same once it is dropped.
+        compare.push(none_dropped_after(revision));
+    }
+    TxnRequest {
+        compare,
+        success,
+        failure: Vec::new(),
+    }
+}
+
+/// Strikes a keyspace and leaves a record that its group is to go, if nobody has changed it or dropped another since
+/// `contents` were read.
+pub(super) fn drop(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
+    let id = keyspace.group_id;
+    let ending = KeyspaceRecord {
+        group_id: id,
+        voters: keyspace.voters.clone(),
+        learners: keyspace.learners.clone(),
+        ..Default::default()
+    };
+    let mut success = vec![
+        delete(key_of(&keyspace.name)),
+        delete(home_of(id)),
+        delete(compaction::key_of(id)),
+        put(ending_of(&keyspace.name), ending.encode_to_vec()),
+    ];
+    let (mut first, mut last) = (id, id);
+    for (start, end) in contents.dropped.ranges() {
+        if end + 1 == id {
+            first = start;
+            success.push(delete(dropped_up_to(end)));
+        } else if start == id + 1 {
+            last = end;
+        }
+    }
+    success.push(put(dropped_up_to(last), format!("{FROM}{first}")));
+    TxnRequest {
+        compare: vec![
+            unchanged(key_of(&keyspace.name), keyspace.mod_revision),
+            none_dropped_after(contents.revision),
+        ],
+        success,
+        failure: Vec::new(),
+    }
+}
+
+/// Removes the record of a keyspace that is over, if it is the same still.
+pub(super) fn free(name: &str, over: &Deletion) -> TxnRequest {
+    TxnRequest {
+        compare: vec![unchanged(ending_of(name), over.mod_revision)],
+        success: vec![delete(ending_of(name))],
+        failure: Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What is read of these, in the order of their keys.
+    fn read(kvs: &[(&str, Vec<u8>)]) -> Contents {
+        assert!(kvs.is_sorted(), "as a range of keys comes");
+        let mut contents = Contents::default();
+        for (key, value) in kvs {
+            let kv = KeyValue {
+                key: Bytes::copy_from_slice(key.as_bytes()),
+                value: value.clone().into(),
+                ..Default::default()
+            };
+            contents.take(&kv).unwrap();
+        }
+        contents
+    }
+
+    fn record_of(group_id: GroupId, home: &str) -> Vec<u8> {
+        record(&Keyspace {
+            group_id,
+            settings: Some(KeyspaceSettings {
+                home: home.to_owned(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        })
+    }
+
+    #[test]
+    fn a_home_that_was_found_counts_unless_one_was_asked_for() {
+        let contents = read(&[
+            ("registry/homes/00000000000000000003", b"zone-a".to_vec()),
+            ("registry/homes/00000000000000000004", b"zone-a".to_vec()),
+            ("registry/keyspace/asked", record_of(4, "zone-b")),
+            ("registry/keyspace/follows", record_of(3, "")),
+            ("registry/keyspace/new", record_of(5, "")),
+        ]);
+        let homes = contents.keyspaces.values();
+        let homes: Vec<&str> = homes.map(|keyspace| keyspace.found_home.as_str()).collect();
+        assert_eq!(homes, ["", "zone-a", ""]);
+    }
+
+    #[test]
+    fn one_that_has_no_record_is_altered_only_if_none_was_dropped_meanwhile() {
+        let keyspace = |mod_revision| Keyspace {
+            name: "orders".into(),
+            group_id: 7,
+            mod_revision,
+            ..Default::default()
+        };
+        assert_eq!(alter(&keyspace(5), 9).compare.len(), 1);
+        let compare = alter(&keyspace(0), 9).compare;
+        assert_eq!(compare[1], none_dropped_after(9));
+        assert_eq!(compare[1].target_union, Some(TargetUnion::ModRevision(10)));
+        assert_eq!(compare[1].result(), CompareResult::Less);
+    }
+
+    #[test]
+    fn groups_that_were_dropped_and_lie_side_by_side_have_one_record() {
+        // As an earlier program wrote it.
+        let earlier = KeyValue {
+            key: dropped_up_to(3),
+            value: "orders".into(),
+            ..Default::default()
+        };
+        let mut records = BTreeMap::from([(earlier.key.clone(), earlier)]);
+        let read = |records: &BTreeMap<Bytes, KeyValue>| {
+            let mut contents = Contents::default();
+            records.values().for_each(|kv| contents.take(kv).unwrap());
+            contents
+        };
+        for (group_id, ranges) in [
+            (5, vec![(3, 3), (5, 5)]),
+            (9, vec![(3, 3), (5, 5), (9, 9)]),
+            (4, vec![(3, 5), (9, 9)]),
+            (8, vec![(3, 5), (8, 9)]),
+            (6, vec![(3, 6), (8, 9)]),
+            (7, vec![(3, 9)]),
+        ] {
+            let keyspace = Keyspace {
+                name: "orders".into(),
+                group_id,
+                ..Default::default()
+            };
+            for change in drop(&read(&records), &keyspace).success {
+                match change.request {
+                    Some(Request::RequestPut(put)) => {
+                        let kv = KeyValue {
+                            key: put.key.clone(),
+                            value: put.value,
+                            ..Default::default()
+                        };
+                        records.insert(put.key, kv);
+                    }
+                    Some(Request::RequestDeleteRange(delete)) => {
+                        records.remove(&delete.key);
+                    }
+                    other => panic!("{other:?}"),
+                }
+            }
+            let contents = read(&records);
+            assert!(contents.dropped.ranges().eq(ranges.iter().copied()));
+            assert_eq!(contents.ending["orders"].group, group_id);
+            assert_eq!(records.len(), ranges.len() + 1, "{records:?}");
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! etcd's JSON gateway.
+//!
+//! ```text
+//!   POST /v3/… ─▶ routes ─▶ requests: JSON to gRPC frames ─▶ the node's own gRPC entry, in process
+//!   client     ◀─ responses: gRPC frames to JSON ◀──────────────┘
+//! ```
+//!
+//! The descriptors drive the translation, so this module knows no message. Keyspaces, forwarding, deadlines and
+//! limits are handled behind the gRPC entry, as for any client.
+
+mod requests;
+mod responses;
+mod routes;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, future::BoxFuture, stream};
+use holdfast_proto::metadata::{HAS_LEADER, TIMEOUT};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
+    header, request::Parts,
+};
+use http_body::Frame;
+use http_body_util::{Full, StreamBody};
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+use tokio::sync::mpsc;
+use tonic::{Status, body::Body};
+
+use self::{requests::Requests, responses::Messages};
+use super::{TEXT, whole};
+use crate::{api::status, limits};
+
+/// HTTP headers with this prefix carry gRPC metadata, in both directions.
+const METADATA_PREFIX: &str = "grpc-metadata-";
+/// Holdfast's own metadata needs no other prefix in a request.
+const OWN_PREFIX: &str = "holdfast-";
+
+/// The gRPC entry of the node.
+type Grpc = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+
+/// Translates between JSON and gRPC.
+pub(in crate::api) struct Gateway {
+    routes: HashMap<&'static str, (Uri, MethodDescriptor)>,
+    grpc: Grpc,
+    message_bytes_max: usize,
+}
+
+impl Gateway {
+    pub(in crate::api) fn new(
+        descriptors: &DescriptorPool,
+        message_bytes_max: usize,
+        grpc: Grpc,
+    ) -> Self {
+        Self {
+            routes: routes::resolve(descriptors),
+            grpc,
+            message_bytes_max,
+        }
+    }
+
+    /// Answers a request whose path ends with `route`.
+    pub(super) async fn answer(&self, route: &str, request: Request<Body>) -> Response<Body> {
+        let (head, body) = request.into_parts();
+        let Some((uri, method)) = self.routes.get(route) else {
+            return responses::error(&if routes::is_unsupported(route) {
+                status::unsupported(&format!("/v3/{route}"))
+            } else {
+                Status::not_found("Not Found")
+            });
+        };
+        match head.method {
+            Method::POST => {}
+            Method::OPTIONS => return whole(StatusCode::OK, TEXT, Bytes::new()),
+            _ => return responses::error(&Status::unimplemented("Method Not Allowed")),
+        }
+        let mut requests = Requests::new(
+            body,
+            method.input(),
+            self.message_bytes_max,
+            limits::JSON_ARRIVAL_MAX,
+        );
+        let first = if method.is_client_streaming() {
+            requests.next().await
+        } else {
+            requests.only().await.map(Some)
+        };
+        let first = match first {
+            Ok(first) => first,
+            Err(refusal) => return responses::error(&refusal),
+        };
+        let (report, bad_request) = mpsc::channel(1);
+        let frames = match first {
+            Some(first) if method.is_client_streaming() => frames(first, requests, report),
+            Some(only) => Body::new(Full::new(only)),
+            None => Body::empty(),
+        };
+        let (answer, body) = (self.grpc)(call(uri, &head, frames)).await.into_parts();
+        let messages = Messages::new(&answer.headers, body);
+        let mut response = if method.is_server_streaming() {
+            responses::streamed(messages, method.output(), bad_request).await
+        } else {
+            responses::unary(messages, method.output()).await
+        };
+        copy_metadata(&answer.headers, response.headers_mut());
+        response
+    }
+}
+
+/// The body of a call with a stream of requests. A bad request ends it, and is reported to the response.
+fn frames(first: Bytes, rest: Requests, report: mpsc::Sender<Status>) -> Body {
+    let rest = stream::unfold((rest, report), async |(mut rest, report)| {
+        match rest.next().await {
+            Ok(frame) => Some((frame?, (rest, report))),
+            Err(refusal) => {
+                // It fails only if the response has ended.
+                let _ = report.try_send(refusal);
+                None
+            }
+        }
+    });
+    let frames = stream::iter([first]).chain(rest).fuse();
+    let frames = frames.map(|frame| Ok::<_, Status>(Frame::data(frame)));
+    Body::new(StreamBody::new(frames))
+}
+
+/// The gRPC call for an HTTP request.
+fn call(uri: &Uri, head: &Parts, frames: Body) -> Request<Body> {
+    let mut call = Request::new(frames);
+    *call.method_mut() = Method::POST;
+    *call.version_mut() = Version::HTTP_2;
+    *call.uri_mut() = uri.clone();
+    let headers = call.headers_mut();
+    for (name, value) in &head.headers {
+        let name = name.as_str();
+        let name = name.strip_prefix(METADATA_PREFIX).unwrap_or(name);
+        let is_metadata = name.starts_with(OWN_PREFIX)
+            || [HAS_LEADER, TIMEOUT, "token", "authorization"].contains(&name);
+        if is_metadata && let Ok(name) = HeaderName::try_from(name) {
+            headers.append(name, value.clone());
+        }
+    }
+    let authority = head.uri.authority();
+    let host = authority.and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
+    if let Some(host) = host.or_else(|| head.headers.get(header::HOST).cloned()) {
+        headers.insert(header::HOST, host);
+    }
+    let grpc = HeaderValue::from_static("application/grpc");
+    headers.insert(header::CONTENT_TYPE, grpc);
+    headers.insert(header::TE, HeaderValue::from_static("trailers"));
+    call
+}
+
+/// Shows Holdfast's metadata of a gRPC response, such as the age of a serializable read.
+fn copy_metadata(from: &HeaderMap, to: &mut HeaderMap) {
+    for (name, value) in from {
+        if name.as_str().starts_with(OWN_PREFIX)
+            && let Ok(name) = HeaderName::try_from(format!("{METADATA_PREFIX}{name}"))
+        {
+            to.append(name, value.clone());
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! Turns a gRPC response into JSON.
+//!
+//! - Names are those of the `.proto` files. 64-bit integers are strings, bytes are base64, defaults are left out.
+//! - Each message of a stream is one HTTP chunk: `{"result":…}` or `{"error":…}`, and a newline.
+//! - A large message is converted field by field while it arrives, so it is never in memory as a whole.
+
+use std::fmt::Display;
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::{Stream, StreamExt, stream};
+use holdfast_proto::framing::PREFIX_BYTES;
+use http::{HeaderMap, Response, StatusCode};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tonic::{Code, Status, body::Body};
+
+use crate::{
+    api::http_api::{JSON, response, whole},
+    limits,
+};
+
+/// The messages of a gRPC response.
+pub(super) struct Messages {
+    body: Body,
+    buffer: BytesMut,
+    /// The final status, once it has arrived.
+    status: Option<Status>,
+}
+
+impl Messages {
+    pub(super) fn new(headers: &HeaderMap, body: Body) -> Self {
+        Self {
+            body,
+            buffer: BytesMut::new(),
+            status: Status::from_header_map(headers),
+        }
+    }
+
+    /// Waits until the buffer has so many bytes. Returns false if the response ended without an error before.
+    async fn fill(&mut self, bytes: usize) -> Result<bool, Status> {
+        while self.buffer.len() < bytes {
+            match &self.status {
+                Some(status) if status.code() == Code::Ok => return Ok(false),
+                Some(status) => return Err(status.clone()),
+                None => {}
+            }
+            if self.buffer.is_empty() {
+                // An idle stream keeps no large buffer.
+                self.buffer = BytesMut::new();
+            }
+            let frame = self.body.frame().await.ok_or_else(cut_off)??;
+            match frame.into_data() {
+                Ok(data) => self.buffer.extend_from_slice(&data),
+                Err(frame) => self.status = frame.trailers_ref().and_then(Status::from_header_map),
+            }
+        }
+        Ok(true)
+    }
+
+    async fn peek(&mut self, bytes: usize) -> Result<&[u8], Status> {
+        self.fill(bytes).await?;
+        self.buffer.get(..bytes).ok_or_else(cut_off)
+    }
+
+    async fn take(&mut self, bytes: usize) -> Result<Bytes, Status> {
+        self.peek(bytes).await?;
+        Ok(self.buffer.split_to(bytes).freeze())
+    }
+
+    /// The length of the next message, whose prefix stays in the buffer.
+    async fn next_length(&mut self) -> Result<Option<usize>, Status> {
+        let has_next = self.fill(PREFIX_BYTES).await?;
+        Ok(has_next.then(|| (&self.buffer[1..]).get_u32() as usize))
+    }
+
+    /// The next message. Dropping the future loses nothing.
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        let Some(length) = self.next_length().await? else {
+            return Ok(None);
+        };
+        let frame = self.take(PREFIX_BYTES + length).await?;
+        Ok(Some(frame.slice(PREFIX_BYTES..)))
+    }
+}
+
+fn cut_off() -> Status {
+    Status::internal("holdfast: the response was cut off")
+}
+
+fn malformed(error: impl Display) -> Status {
+    Status::internal(format!("holdfast: the response is malformed: {error}"))
+}
+
+fn write_json(
+    descriptor: &MessageDescriptor,
+    message: Bytes,
+    json: &mut Vec<u8>,
+) -> Result<(), Status> {
+    let message = DynamicMessage::decode(descriptor.clone(), message).map_err(malformed)?;
+    let options = SerializeOptions::new().use_proto_field_name(true);
+    let written = message.serialize_with_options(&mut serde_json::Serializer::new(json), &options);
+    written.map_err(malformed)
+}
+
+/// The HTTP status that etcd's gateway gives a gRPC code.
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::Cancelled => StatusCode::from_u16(499).expect("it has three digits"),
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+    }
+}
+
+fn error_json(status: &Status) -> Value {
+    json!({"code": i32::from(status.code()), "message": status.message()})
+}
+
+pub(super) fn error(status: &Status) -> Response<Body> {
+    let body = error_json(status).to_string();
+    whole(http_status(status.code()), JSON, body)
+}
+
+fn chunked(chunks: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response<Body> {
+    let frames = chunks.fuse().map(|chunk| chunk.map(Frame::data));
+    response(StatusCode::OK, JSON, Body::new(StreamBody::new(frames)))
+}
+
+/// The response of a method that returns one message.
+pub(super) async fn unary(mut messages: Messages, descriptor: MessageDescriptor) -> Response<Body> {
+    let converted = async move {
+        let length = messages.next_length().await?.ok_or_else(cut_off)?;
+        if length > limits::JSON_WHOLE_BYTES_MAX {
+            messages.take(PREFIX_BYTES).await?;
+            let fields = Fields {
+                messages,
+                descriptor,
+                bytes_left: length,
+                open: Open::Nothing,
+            };
+            // The status is sent already, so an error closes the connection.
+            return Ok(chunked(stream::try_unfold(fields, Fields::next_chunk)));
+        }
+        let message = messages.next().await?.ok_or_else(cut_off)?;
+        // The status follows the message.
+        messages.next().await?;
+        let mut json = Vec::new();
+        write_json(&descriptor, message, &mut json)?;
+        Ok(whole(StatusCode::OK, JSON, json))
+    };
+    let converted: Result<_, Status> = converted.await;
+    converted.unwrap_or_else(|status| error(&status))
+}
+
+/// Converts one message field by field. The elements of a list follow each other, as every encoder writes them.
+struct Fields {
+    messages: Messages,
+    descriptor: MessageDescriptor,
+    bytes_left: usize,
+    open: Open,
+}
+
+/// What the JSON that was written so far leaves open.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Open {
+    Nothing,
+    Object,
+    /// The object, and in it the list with this protobuf key.
+    List(usize),
+}
+
+impl Fields {
+    async fn next_chunk(mut self) -> Result<Option<(Bytes, Self)>, Status> {
+        if self.bytes_left == 0 {
+            // The status follows the message.
+            return self.messages.next().await.map(|_| None);
+        }
+        let mut chunk = Vec::new();
+        while self.bytes_left > 0 && chunk.len() < limits::RESPONSE_SLICE_BYTES {
+            self.convert_field(&mut chunk).await?;
+        }
+        if self.bytes_left == 0 {
+            chunk.extend_from_slice(match self.open {
+                Open::Nothing => b"{}",
+                Open::Object => b"}",
+                Open::List(_) => b"]}",
+            });
+        }
+        Ok(Some((chunk.into(), self)))
+    }
+
+    async fn convert_field(&mut self, chunk: &mut Vec<u8>) -> Result<(), Status> {
+        /// A key and a length: two varints.
+        const HEAD_BYTES: usize = 20;
+        const VARINT: usize = 0;
+        const LENGTH_DELIMITED: usize = 2;
+        let head_bytes = self.bytes_left.min(HEAD_BYTES);
+        let mut head = self.messages.peek(head_bytes).await?;
+        let key = prost::decode_length_delimiter(&mut head).map_err(malformed)?;
+        let number = prost::decode_length_delimiter(&mut head).map_err(malformed)?;
+        let bytes = match key % 8 {
+            VARINT => head_bytes - head.len(),
+            LENGTH_DELIMITED => number.saturating_add(head_bytes - head.len()),
+            other => return Err(malformed(format_args!("wire type {other}"))),
+        };
+        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(cut_off)?;
+        let field = self.messages.take(bytes).await?;
+
+        // A field alone is a message: `{"name":value}`, `{"name":[element]}` or `{}`.
+        let mut json = Vec::new();
+        write_json(&self.descriptor, field, &mut json)?;
+        let member = &json[1..json.len() - 1];
+        if member.is_empty() {
+            return Ok(());
+        }
+        let (now, mut text) = match member.strip_suffix(b"]") {
+            Some(unclosed) => (Open::List(key), unclosed),
+            None => (Open::Object, member),
+        };
+        chunk.extend_from_slice(match self.open {
+            Open::Nothing => b"{",
+            Open::Object => b",",
+            Open::List(_) if self.open == now => {
+                let bracket = text.iter().position(|byte| *byte == b'[');
+                text = &text[bracket.map_or(0, |at| at + 1)..];
+                b","
+            }
+            Open::List(_) => b"],",
+        });
+        chunk.extend_from_slice(text);
+        self.open = now;
+        Ok(())
+    }
+}
+
+/// The response of a method that returns a stream. It waits for the first message, so that an early error gets its
+/// HTTP status.
+pub(super) async fn streamed(
+    messages: Messages,
+    descriptor: MessageDescriptor,
+    bad_request: mpsc::Receiver<Status>,
+) -> Response<Body> {
+    let mut lines = Lines {
+        messages,
+        descriptor,
+        bad_request,
+    };
+    let first = match lines.next().await {
+        Ok(Some(first)) => first,
+        Ok(None) => return whole(StatusCode::OK, JSON, Bytes::new()),
+        Err(status) => return whole(http_status(status.code()), JSON, error_line(&status)),
+    };
+    let rest = stream::unfold(Some(lines), async |lines| {
+        let mut lines = lines?;
+        match lines.next().await {
+            Ok(line) => Some((line?, Some(lines))),
+            Err(status) => Some((error_line(&status), None)),
+        }
+    });
+    chunked(stream::iter([first]).chain(rest).map(Ok))
+}
+
+fn error_line(status: &Status) -> Bytes {
+    format!("{}\n", json!({"error": error_json(status)})).into()
+}
+
+struct Lines {
+    messages: Messages,
+    descriptor: MessageDescriptor,
+    /// Why a later request of the stream was refused.
+    bad_request: mpsc::Receiver<Status>,
+}
+
+impl Lines {
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        let message = tokio::select! {
+            biased;
+            message = self.messages.next() => message?,
+            Some(refusal) = self.bad_request.recv() => return Err(refusal),
+        };
+        let Some(message) = message else {
+            return self.bad_request.try_recv().map_or(Ok(None), Err);
+        };
+        let mut line = br#"{"result":"#.to_vec();
+        write_json(&self.descriptor, message, &mut line)?;
+        line.extend_from_slice(b"}\n");
+        Ok(Some(line.into()))
+    }
+}

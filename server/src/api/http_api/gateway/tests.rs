@@ -1,0 +1,163 @@
+//! The gateway against a scripted gRPC entry.
+
+use std::time::Duration;
+
+use holdfast_proto::{
+    FILE_DESCRIPTOR_SET,
+    etcdserverpb::{RangeResponse, ResponseHeader},
+    framing::framed,
+    mvccpb::KeyValue,
+};
+use holdfast_testing::fuzz;
+use http_body_util::BodyExt;
+use serde_json::{Value, json};
+use tonic::Code;
+
+use super::{
+    requests::{Scanner, to_frame},
+    *,
+};
+
+fn pool() -> DescriptorPool {
+    DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap()
+}
+
+/// A body of these pieces that never ends.
+fn open_body(pieces: &[&'static str]) -> Body {
+    let pieces = pieces.iter().map(|piece| Frame::data(Bytes::from(*piece)));
+    let pieces: Vec<Result<_, Status>> = pieces.map(Ok).collect();
+    Body::new(StreamBody::new(
+        stream::iter(pieces).chain(stream::pending()),
+    ))
+}
+
+/// A gateway whose every call returns these bytes, in small pieces, and then this status.
+fn scripted(frames: Bytes, status: Status) -> Gateway {
+    let grpc = move |_| {
+        let mut trailers = HeaderMap::new();
+        status.add_header(&mut trailers).unwrap();
+        let data = frames.chunks(1000).map(Bytes::copy_from_slice);
+        let all = data.map(Frame::data).chain([Frame::trailers(trailers)]);
+        let all: Vec<Result<_, Status>> = all.map(Ok).collect();
+        let response = Response::new(Body::new(StreamBody::new(stream::iter(all))));
+        Box::pin(std::future::ready(response)) as BoxFuture<'static, _>
+    };
+    Gateway::new(&pool(), 1 << 20, Box::new(grpc))
+}
+
+fn post(body: &'static str) -> Request<Body> {
+    let body = Body::new(Full::new(Bytes::from(body)));
+    Request::post("/").body(body).unwrap()
+}
+
+#[test]
+fn every_method_of_etcd_has_a_route() {
+    let pool = pool();
+    let routes = routes::resolve(&pool);
+    let services = pool.services();
+    let services = services.filter(|service| !service.full_name().starts_with("holdfast."));
+    let mut missing = Vec::new();
+    for service in services {
+        let methods = service.methods();
+        let methods = methods.filter(|method| routes.values().all(|(_, known)| known != method));
+        missing.extend(methods.map(|method| method.name().to_owned()));
+    }
+    assert_eq!(missing, ["RangeStream"], "etcd serves it only over gRPC");
+}
+
+#[tokio::test]
+async fn a_large_message_is_converted_in_pieces_to_the_same_json() {
+    let kv = KeyValue {
+        key: "k".into(),
+        value: vec![0; 3000].into(),
+        mod_revision: 7,
+        ..Default::default()
+    };
+    for (keys, more) in [(2, true), (400, true), (400, false)] {
+        let response = RangeResponse {
+            header: Some(ResponseHeader::default()),
+            kvs: vec![kv.clone(); keys],
+            more,
+            count: i64::from(more),
+        };
+        let gateway = scripted(framed(&response).unwrap(), Status::ok(""));
+        let answer = gateway.answer("kv/range", post("")).await;
+        let is_whole = answer.headers().contains_key(header::CONTENT_LENGTH);
+        assert_eq!(is_whole, keys == 2);
+        let body = answer.into_body().collect().await.unwrap().to_bytes();
+        let kv = json!({"key": "aw==", "mod_revision": "7", "value": "A".repeat(4000)});
+        let mut expected = json!({"header": {}, "kvs": vec![kv; keys]});
+        if more {
+            expected["more"] = json!(true);
+            expected["count"] = json!("1");
+        }
+        assert!(serde_json::from_slice::<Value>(&body).unwrap() == expected);
+    }
+}
+
+#[tokio::test]
+async fn an_error_in_a_stream_is_its_last_line_and_an_early_one_sets_the_status() {
+    let error = "{\"error\":{\"code\":14,\"message\":\"gone\"}}\n";
+    let empty_message = Bytes::from_static(&[0; 5]);
+    for (frames, status, lines) in [
+        (empty_message, 200, vec!["{\"result\":{}}\n", error]),
+        (Bytes::new(), 503, vec![error]),
+    ] {
+        let gateway = scripted(frames, Status::unavailable("gone"));
+        let answer = gateway.answer("watch", post("{}")).await;
+        assert_eq!(answer.status(), status);
+        let chunks = answer.into_body().into_data_stream().map(Result::unwrap);
+        assert_eq!(chunks.collect::<Vec<_>>().await, lines);
+    }
+}
+
+#[tokio::test]
+async fn a_stream_of_requests_is_split_anywhere_and_each_request_is_bounded() {
+    let pool = pool();
+    let descriptor = pool.get_message_by_name("etcdserverpb.LeaseKeepAliveRequest");
+    let requests = |pieces| {
+        let limit = Duration::from_millis(50);
+        Requests::new(open_body(pieces), descriptor.clone().unwrap(), 20, limit)
+    };
+    let mut stream = requests(&[
+        "\n{\"I",
+        r#"D":1,"x":"\"#,
+        r#""}"} {"ID":"2"}"#,
+        "\r\n",
+        "{",
+    ]);
+    for id in [1, 2] {
+        let frame = stream.next().await.unwrap().unwrap();
+        assert_eq!(frame, [0, 0, 0, 0, 2, 8, id][..]);
+    }
+    let code = |outcome: Result<Option<Bytes>, Status>| outcome.unwrap_err().code();
+    assert_eq!(code(stream.next().await), Code::DeadlineExceeded);
+    assert_eq!(
+        code(requests(&["nope"]).next().await),
+        Code::InvalidArgument
+    );
+    let long = &["{\"x\":\"", "0123456789012345678901234567890123456789"];
+    assert_eq!(code(requests(long).next().await), Code::ResourceExhausted);
+    let only = async |pieces| requests(pieces).only().await.unwrap_err().code();
+    assert_eq!(only(long).await, Code::ResourceExhausted);
+    assert_eq!(only(&["{"]).await, Code::DeadlineExceeded);
+}
+
+#[test]
+fn fuzz_json_requests() {
+    let descriptor = pool().get_message_by_name("etcdserverpb.TxnRequest");
+    let descriptor = std::panic::AssertUnwindSafe(descriptor.unwrap());
+    let txn = br#"{"compare":[{"key":"YQ==","target":"MOD","mod_revision":"7"}],
+        "success":[{"request_txn":{"failure":[{"requestPut":{"key":"YQ","lease":1}}]}}]}"#;
+    fuzz::check("gateway", [txn.to_vec()], move |bytes| {
+        let descriptor = &descriptor;
+        let end = Scanner::default().find_end(bytes);
+        let mut scanner = Scanner::default();
+        let in_pieces = (0..=bytes.len()).find_map(|n| scanner.find_end(&bytes[..n]));
+        assert_eq!(end, in_pieces);
+        if let Ok(frame) = to_frame(descriptor, bytes) {
+            let object = &bytes[..end.expect("a valid object has an end")];
+            assert_eq!(to_frame(descriptor, object).unwrap(), frame);
+        }
+    });
+}

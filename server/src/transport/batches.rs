@@ -1,0 +1,121 @@
+//! Streams on which many requests share a message, and so do their answers.
+
+use std::sync::Arc;
+
+use futures_util::{FutureExt, Stream, StreamExt, stream::FuturesUnordered};
+use holdfast_keyspace::Keyspaces;
+use holdfast_proto::peer::{self, forward::Request as Forwarded, forward_error::Kind};
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::server::{Replies, UNSURE};
+use crate::limits;
+
+/// Hands a heartbeat to its group, if it `lets` the sender.
+pub(super) async fn answer_heartbeat(
+    lets: bool,
+    keyspaces: Arc<Keyspaces>,
+    heartbeat: peer::Heartbeat,
+) -> peer::HeartbeatResponse {
+    let id = heartbeat.id;
+    let answer = match heartbeat.request {
+        Some(_) if !lets => Err(UNSURE.to_string()),
+        Some(request) => match keyspaces.by_id(request.group_id) {
+            Some(group) => group
+                .raft()
+                .handle_heartbeat(request)
+                .await
+                .map_err(|e| e.to_string()),
+            None => Err(format!("group {} does not run here", request.group_id)),
+        },
+        None => Err("the heartbeat is empty".to_string()),
+    };
+    match answer {
+        Ok(response) => peer::HeartbeatResponse {
+            id,
+            response: Some(response),
+            unavailable: String::new(),
+        },
+        Err(unavailable) => peer::HeartbeatResponse {
+            id,
+            response: None,
+            unavailable,
+        },
+    }
+}
+
+/// Hands a forwarded request to its group. Whoever does not `let` the sender vouches for nothing.
+pub(super) async fn answer_forward(
+    lets: bool,
+    keyspaces: Arc<Keyspaces>,
+    request: peer::Forward,
+) -> peer::ForwardReply {
+    let id = request.id;
+    let refused = |kind, why| peer::ForwardReply {
+        id,
+        reply: Some(holdfast_consensus::group::forward_error(kind, None, why)),
+    };
+    if !lets && matches!(request.request, Some(Forwarded::Vouch(_))) {
+        return refused(Kind::Stopped, UNSURE);
+    }
+    let Some(group) = keyspaces.by_id(request.group_id) else {
+        return refused(Kind::Stopped, "the group does not run on this node");
+    };
+    let answer = group.handle_forward(request).await;
+    match forwarded_bytes(&answer) as u64 <= limits::FORWARDED_ANSWER_BYTES_MAX {
+        true => answer,
+        false => refused(Kind::UnknownOutcome, "the answer is too large to be sent"),
+    }
+}
+
+/// What an answer takes of a message.
+pub(super) fn forwarded_bytes(answer: &peer::ForwardReply) -> usize {
+    answer.encoded_len()
+}
+
+/// Serves a multiplexed stream: requests are answered as they are done, and answers that are
+/// ready together share a message, up to [`limits::FORWARD_BATCH_BYTES_MAX`] and one more.
+pub(super) fn serve_batches<Req, Rep, Batch, F, Fut>(
+    requests: impl Stream<Item = Vec<Req>> + Send + 'static,
+    answer: F,
+    bytes: fn(&Rep) -> usize,
+    pack: fn(Vec<Rep>) -> Batch,
+) -> Replies<Batch>
+where
+    Req: Send + 'static,
+    Rep: Send + 'static,
+    Batch: Send + 'static,
+    F: Fn(Req) -> Fut + Send + 'static,
+    Fut: Future<Output = Rep> + Send + 'static,
+{
+    let (tx, rx) = mpsc::channel(4);
+    tokio::spawn(async move {
+        let mut requests = Box::pin(requests);
+        let mut working = FuturesUnordered::new();
+        let mut open = true;
+        while open || !working.is_empty() {
+            tokio::select! {
+                batch = requests.next(), if open && working.len() < limits::FORWARDS_WORKING_MAX => match batch {
+                    Some(batch) => working.extend(batch.into_iter().map(&answer)),
+                    None => open = false,
+                },
+                Some(first) = working.next() => {
+                    let mut taken = bytes(&first) as u64;
+                    let mut done = vec![first];
+                    while done.len() < limits::FORWARD_BATCH_REQUESTS_MAX
+                        && taken < limits::FORWARD_BATCH_BYTES_MAX
+                        && let Some(Some(more)) = working.next().now_or_never()
+                    {
+                        taken += bytes(&more) as u64;
+                        done.push(more);
+                    }
+                    if tx.send(Ok(pack(done))).await.is_err() {
+                        return;
+                    }
+                }
+            }
+        }
+    });
+    Box::pin(ReceiverStream::new(rx))
+}

@@ -1,0 +1,125 @@
+//! Who leads which group, and whether a quorum follows: asked once for all groups of a peer, so that groups
+//! which nobody uses cost nothing of their own.
+//!
+//! ```text
+//!   every peer ── which do you lead? ──▶ groups, with the age of their quorum's last answer
+//!   this node's own groups ─────────────▶ the same, without a question
+//!                                          ├─▶ Group::led: health, `holdfastctl status`, the log
+//!                                          ├─▶ Group::learn_read_index: how old serializable reads may be
+//!                                          └─▶ LedGroups: whom requests for other nodes' groups go to
+//! ```
+//!
+//! The heartbeats of a leader are what keeps the proof fresh; nobody else has to ask its followers.
+
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_consensus::raft::NodeId;
+use holdfast_keyspace::Keyspaces;
+use holdfast_proto::peer;
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::{GrpcTransport, client::PeerAddress};
+use crate::limits;
+
+/// The groups that this node leads, for a peer that asks.
+pub(super) fn led_here(keyspaces: &Keyspaces) -> peer::LeadingResponse {
+    let groups = keyspaces.all().into_iter().filter_map(|group| {
+        let age = group.raft().quorum_age()?.as_millis();
+        let read = group.raft().past_read_index().and_then(|read| {
+            // Rounded up: what was acknowledged later may stand beyond the index.
+            let age = u32::try_from(read.age.as_millis() + 1).ok()?;
+            Some((read.index, age))
+        });
+        let (read_index, read_index_age_ms) = read.unwrap_or_default();
+        Some(peer::Led {
+            group_id: group.id(),
+            quorum_age_ms: u32::try_from(age).unwrap_or(u32::MAX),
+            committed_index: group.raft().committed_index(),
+            read_index,
+            read_index_age_ms,
+        })
+    });
+    peer::LeadingResponse {
+        groups: groups.collect(),
+    }
+}
+
+/// Keeps all groups told who leads them, for as long as it is polled.
+pub async fn follow(
+    me: NodeId,
+    transport: Arc<GrpcTransport>,
+    peers: Vec<PeerAddress>,
+    keyspaces: Arc<Keyspaces>,
+) {
+    let others = peers
+        .iter()
+        .map(|peer| follow_one(peer.id, &transport, &keyspaces));
+    tokio::join!(
+        look_here(me, &keyspaces),
+        futures_util::future::join_all(others)
+    );
+}
+
+async fn look_here(me: NodeId, keyspaces: &Keyspaces) {
+    let mut ticks = ticks();
+    loop {
+        ticks.tick().await;
+        for group in keyspaces.all() {
+            group.looked_at();
+            group.learn_own_read_index();
+            if let Some(age) = group.raft().quorum_age()
+                && let Some(acked) = Instant::now().checked_sub(age)
+            {
+                group.led(me, acked, group.raft().committed_index());
+            }
+        }
+    }
+}
+
+/// A peer that does not answer holds up nobody but itself.
+async fn follow_one(peer: NodeId, transport: &GrpcTransport, keyspaces: &Keyspaces) {
+    let mut ticks = ticks();
+    loop {
+        ticks.tick().await;
+        let asked = Instant::now();
+        // Why it does not answer is told by whoever watches its reachability.
+        let Ok(answer) = transport.leading(peer).await else {
+            continue;
+        };
+        let Some(answer) = answer else {
+            // A peer of an older version can prove its leadership only by answering a read.
+            for group in keyspaces.all() {
+                group.probe_leader(peer);
+            }
+            continue;
+        };
+        let mut led_there = HashMap::new();
+        for led in answer.groups {
+            let ago = |ms: u32| asked.checked_sub(Duration::from_millis(ms.into()));
+            let acked = ago(led.quorum_age_ms);
+            led_there.extend(acked.map(|acked| (led.group_id, acked)));
+            let Some(group) = keyspaces.by_id(led.group_id) else {
+                continue;
+            };
+            if let Some(acked) = acked {
+                group.led(peer, acked, led.committed_index);
+            }
+            if led.read_index > 0
+                && let Some(at) = ago(led.read_index_age_ms)
+            {
+                group.learn_read_index(led.read_index, at);
+            }
+        }
+        keyspaces.led.told(peer, led_there);
+    }
+}
+
+fn ticks() -> tokio::time::Interval {
+    let mut ticks = interval(limits::LEADERS_ASKED_EVERY);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}

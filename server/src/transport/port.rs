@@ -1,0 +1,100 @@
+//! The peer port: the peer service, and client requests that other nodes forward.
+//!
+//! Every forwarded request is checked like a peer message before its service sees it.
+
+use std::{convert::Infallible, net::SocketAddr, sync::Arc};
+
+use holdfast_detector::Doorway;
+use holdfast_proto::{gathering::Gathering, peer::peer_server::PeerServer as PeerGrpc};
+use http::{Request, Response};
+use tokio_stream::StreamExt;
+use tonic::{
+    body::Body,
+    server::NamedService,
+    service::{Routes, interceptor::InterceptedService},
+    transport::Server,
+};
+use tower::Service;
+
+use super::{Forwarded, PeerServer};
+use crate::{
+    limits,
+    net::{
+        ServeError, Serving, bind,
+        listener::{self, Settles},
+        run,
+    },
+};
+
+/// The services of the peer port, before it listens.
+pub struct PeerPort {
+    server: Arc<PeerServer>,
+    routes: Routes,
+}
+
+impl PeerPort {
+    /// A port with the peer service alone.
+    pub fn new(server: PeerServer) -> Self {
+        let server = Arc::new(server);
+        let service = PeerGrpc::from_arc(server.clone())
+            .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX as usize)
+            // Answers to forwarded writes may be larger. Everything else is bounded where it is made.
+            .max_encoding_message_size(usize::MAX);
+        let routes = Routes::new(service);
+        Self { server, routes }
+    }
+
+    /// Adds a client service that answers forwarded requests.
+    pub fn with_forwarded<S>(mut self, service: S) -> Self
+    where
+        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+        S: NamedService + Clone + Send + Sync + 'static,
+        S::Future: Send,
+    {
+        let server = self.server.clone();
+        let check = move |mut request: tonic::Request<()>| {
+            server.check_memory(&request)?;
+            request.extensions_mut().insert(Forwarded);
+            Ok(request)
+        };
+        self.routes = self
+            .routes
+            .add_service(InterceptedService::new(service, check));
+        self
+    }
+
+    /// Listens for at most `connections_max` connections. Those of failure detectors go to `doorway`.
+    pub async fn serve(
+        self,
+        address: SocketAddr,
+        connections_max: usize,
+        doorway: Doorway,
+    ) -> Result<Serving, ServeError> {
+        let socket = bind("node.peer_addr", address).await?;
+        let incoming = listener::accept(
+            vec![socket],
+            "peers",
+            connections_max,
+            Settles::BySignature,
+            Some(doorway),
+        )
+        .map(|connection| connection.map(Gathering::new));
+        let router = peer_builder().add_routes(self.routes);
+        Ok(run("peers", |stopped| {
+            Box::pin(router.serve_with_incoming_shutdown(incoming, stopped))
+        }))
+    }
+}
+
+/// A server for peers, with what they may have sent before it is read.
+pub(super) fn peer_builder() -> Server {
+    Server::builder()
+        .tcp_nodelay(true)
+        .http2_keepalive_interval(Some(limits::CLIENT_KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(limits::CLIENT_KEEPALIVE_TIMEOUT))
+        .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
+        .http2_max_header_list_size(limits::METADATA_WIRE_BYTES_MAX)
+        .http2_max_pending_accept_reset_streams(Some(limits::STREAMS_GIVEN_UP_MAX))
+        .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
+}

@@ -1,0 +1,248 @@
+//! The default engine: an LSM tree made of the tables of `lsm-tree`, without a journal.
+//!
+//! The Raft log is the journal, and a batch is already sorted. So a batch is written as tables of its own,
+//! and takes effect when the list of tables is replaced.
+//!
+//! ```text
+//!   apply_batch   sorted tables, fsync ─▶ new list of tables, fsync ─▶ current, renamed, fsync
+//!   sync          nothing: all of it was durable before
+//!   merging       one thread: [`plan`] chooses tables, [`merge`] rewrites them in bounded steps
+//! ```
+//!
+//! The crate provides tables, filters, caches and the file formats. Its own `Tree` is not used, because it
+//! - does not verify its list of tables, and deletes the tables that a damaged list omits;
+//! - writes a list that it cannot read when a level has more than 255 runs;
+//! - cannot bound the size of a merge, and other crates cannot implement its strategy trait;
+//! - blocks readers while it syncs the list.
+//!
+//! The table API is public but undocumented, so the version is pinned. Every call is guarded against panics.
+//! A table cannot hold keys over 64 KiB: see [`long_keys`].
+//!
+//! Every block carries a checksum that is verified when it is read, so damage is an error of the read
+//! that meets it.
+
+mod compaction;
+mod levels;
+mod list;
+mod load;
+mod long_keys;
+mod merge;
+mod merge_space;
+mod output;
+mod pace;
+mod plan;
+mod size;
+mod tree;
+
+#[cfg(test)]
+mod file_tests;
+#[cfg(test)]
+mod merge_tests;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::AtomicU64},
+};
+
+use bytes::Bytes;
+use lsm_tree::{Cache, DescriptorTable, Slice};
+use parking_lot::Mutex;
+
+use self::{compaction::Compactor, levels::Levels, load::TreeLoad, tree::Tree};
+use super::{
+    clock,
+    engine::{Batch, Change, Engine, EngineError, Load, OpenEngine, Scan, allocated_bytes},
+    panic_guard::guarded,
+};
+use crate::limits;
+
+/// How to open trees. What is opened through one of these, or its clones, shares its caches.
+#[derive(Clone)]
+pub struct Lsm {
+    cache: Arc<Cache>,
+    descriptors: Arc<DescriptorTable>,
+    /// Counts the trees that have used the caches.
+    trees: Arc<AtomicU64>,
+    /// The size of a full table on a large disk.
+    table_bytes: u64,
+}
+
+impl Lsm {
+    /// Trees that together keep `cache_bytes` of blocks in memory and `files_max` files open.
+    pub fn new(cache_bytes: u64, files_max: usize) -> Self {
+        Lsm {
+            cache: Arc::new(Cache::with_capacity_bytes(cache_bytes)),
+            descriptors: Arc::new(DescriptorTable::new(files_max)),
+            trees: Arc::default(),
+            table_bytes: limits::LSM_TABLE_BYTES,
+        }
+    }
+}
+
+impl Default for Lsm {
+    fn default() -> Self {
+        Lsm::new(64 * 1024 * 1024, 128)
+    }
+}
+
+impl OpenEngine for Lsm {
+    fn name(&self) -> &'static str {
+        "lsm-tree"
+    }
+
+    fn open(&self, dir: &Path) -> Result<Box<dyn Engine>, EngineError> {
+        Ok(Box::new(LsmEngine::open(dir, self)?))
+    }
+}
+
+/// One open tree.
+///
+/// - Merging starts with the first batch or sync, so a caller can check the contents first.
+/// - Dropped, it has stopped its compaction: nobody writes to the directory any more.
+pub struct LsmEngine {
+    // Dropped first: it works on the tree.
+    compactor: Compactor,
+    dir: PathBuf,
+    tree: Arc<Tree>,
+    /// One batch at a time.
+    writer: Mutex<()>,
+}
+
+impl LsmEngine {
+    /// Opens or creates the tree in `dir`.
+    pub fn open(dir: &Path, options: &Lsm) -> Result<Self, EngineError> {
+        clock::check(dir)?;
+        guarded(dir, || {
+            let tree = Arc::new(Tree::open(dir, options)?);
+            let compactor = Compactor::start(tree.clone()).map_err(|e| EngineError::io(dir, e))?;
+            Ok(LsmEngine {
+                compactor,
+                dir: dir.to_path_buf(),
+                tree,
+                writer: Mutex::new(()),
+            })
+        })
+    }
+
+    fn ingest(&self, changes: &mut dyn Iterator<Item = Change>) -> Result<(), EngineError> {
+        let mut changes = changes.peekable();
+        if changes.peek().is_none() {
+            return Ok(());
+        }
+        let _one_at_a_time = self.writer.lock();
+        let mut load = TreeLoad::begin(self)?;
+        for (key, value) in changes {
+            load.write(key, value)?;
+        }
+        Box::new(load).finish()
+    }
+
+    fn get_short(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let found = self.tree.get(key).map_err(failed(&self.dir))?;
+        Ok(found.map(to_bytes))
+    }
+
+    /// The tree's own records of `[start, end)`.
+    fn scan_short(&self, levels: &Levels, start: &[u8], end: &[u8]) -> Scan<'_> {
+        if start >= end {
+            return Box::new(std::iter::empty());
+        }
+        let mut records = match guarded(&self.dir, || Ok(levels.range(start, end))) {
+            Ok(records) => records,
+            Err(error) => return Box::new(std::iter::once(Err(error))),
+        };
+        Box::new(std::iter::from_fn(move || {
+            guarded(&self.dir, || {
+                let record = records.next().transpose().map_err(failed(&self.dir))?;
+                Ok(record.map(|(key, value)| (to_bytes(key), to_bytes(value))))
+            })
+            .transpose()
+        }))
+    }
+}
+
+impl Engine for LsmEngine {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        guarded(&self.dir, || {
+            long_keys::get(key, &self.dir, |key| self.get_short(key))
+        })
+    }
+
+    fn scan<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a> {
+        let levels = self.tree.levels();
+        let open = move |start: &[u8], end: &[u8]| self.scan_short(&levels, start, end);
+        long_keys::scan(open, start, end, &self.dir)
+    }
+
+    fn apply_batch(&self, batch: Batch) -> Result<(), EngineError> {
+        self.ingest(&mut batch.into_iter())
+    }
+
+    fn apply_sorted(&self, changes: &mut dyn Iterator<Item = Change>) -> Result<(), EngineError> {
+        self.ingest(changes)
+    }
+
+    /// Batches go in beside it, whatever its length.
+    fn begin_load(&self) -> Result<Option<Box<dyn Load + '_>>, EngineError> {
+        Ok(Some(Box::new(TreeLoad::begin(self)?)))
+    }
+
+    fn release(&self, start: &[u8], end: &[u8]) -> Result<(), EngineError> {
+        guarded(&self.dir, || self.tree.release(start, end))?;
+        // A merge may have been waiting for this space.
+        self.compactor.wake();
+        Ok(())
+    }
+
+    fn lost_file(&self) -> Option<PathBuf> {
+        self.tree.lost_file()
+    }
+
+    /// Nothing is left to do: a batch is durable when it is applied. Tells what compaction met.
+    fn sync(&self) -> Result<(), EngineError> {
+        self.compactor.wake();
+        self.compactor.check()
+    }
+
+    fn disk_bytes(&self) -> Result<u64, EngineError> {
+        allocated_bytes(&self.dir).map_err(|e| EngineError::io(&self.dir, e))
+    }
+
+    fn range_bytes(&self, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
+        guarded(&self.dir, || {
+            size::of_range(&self.tree.levels(), start, end).map_err(failed(&self.dir))
+        })
+    }
+}
+
+/// The tree's errors in ours: what tells of the contents, and what only of the surroundings.
+fn failed(dir: &Path) -> impl Fn(lsm_tree::Error) -> EngineError + '_ {
+    move |error| match error {
+        lsm_tree::Error::Io(source) if reports_damage(&source) => EngineError::Corrupt {
+            path: dir.to_path_buf(),
+            reason: source.to_string(),
+        },
+        lsm_tree::Error::Io(source) => EngineError::io(dir, source),
+        error => EngineError::Corrupt {
+            path: dir.to_path_buf(),
+            reason: format!("{error:?}"),
+        },
+    }
+}
+
+/// A missing, short or invalid file is damage. Other I/O errors say nothing about the contents.
+fn reports_damage(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+    matches!(error.kind(), NotFound | UnexpectedEof | InvalidData)
+}
+
+fn to_bytes(slice: Slice) -> Bytes {
+    if slice.len() < limits::LSM_SHARED_VALUE_BYTES_MIN {
+        Bytes::copy_from_slice(&slice)
+    } else {
+        slice.into()
+    }
+}

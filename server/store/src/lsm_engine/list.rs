@@ -1,0 +1,262 @@
+//! The list of tables on disk, in the format of lsm-tree's version files.
+//!
+//! ```text
+//!   current     number N u64, xxh3-128 of the file vN, 0        replaced atomically
+//!   vN          an sfa archive. Its section "tables", little-endian:
+//!                 levels u8, each: runs u8, each: tables u32, each: id u64, 0, checksum u128, sequence u64
+//!   tables/ID   a table, also an sfa archive
+//! ```
+//!
+//! Reading verifies the list and changes nothing. Writing refuses a list that the format cannot hold.
+
+use std::{
+    fs::{self, File},
+    io::{self, Cursor, Write as _},
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+};
+
+use bytes::{Buf as _, BufMut as _};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::engine::EngineError;
+
+pub(super) const CURRENT: &str = "current";
+pub(super) const TABLES: &str = "tables";
+/// The number of levels, level 0 included.
+pub(super) const LEVELS: usize = 7;
+const FORMAT: u8 = 3;
+/// The release of lsm-tree that defines the layout of the file.
+const LAYOUT_OF: &str = "3.1.10";
+/// The end of an archive: magic 4, versions 2, then checksum 16, offset 8 and length 8 of its table of contents.
+const TRAILER_BYTES: usize = 38;
+
+/// A table as the list names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub(super) id: u64,
+    pub(super) checksum: u128,
+    /// Added to the sequence number of each record of the table.
+    pub(super) sequence: u64,
+}
+
+/// Levels, their runs from newest to oldest, and the tables of each run.
+pub(super) type List = Vec<Vec<Vec<Entry>>>;
+
+pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("v{number}"))
+}
+
+pub(super) fn table_path(dir: &Path, id: u64) -> PathBuf {
+    dir.join(TABLES).join(id.to_string())
+}
+
+/// The numbers of the files in `dir` whose name is `prefix` and a number.
+pub(super) fn numbered(dir: &Path, prefix: &str) -> Result<Vec<u64>, EngineError> {
+    let files = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        files => files.map_err(|error| EngineError::io(dir, error))?,
+    };
+    let mut numbers = Vec::new();
+    for file in files {
+        let name = file
+            .map_err(|error| EngineError::io(dir, error))?
+            .file_name();
+        let digits = name.to_str().and_then(|name| name.strip_prefix(prefix));
+        numbers.extend(digits.and_then(|digits| digits.parse::<u64>().ok()));
+    }
+    Ok(numbers)
+}
+
+/// Reads the current list and its number. Returns `None` if `dir` never held a table.
+pub(super) fn read(dir: &Path) -> Result<Option<(u64, List)>, EngineError> {
+    let current = dir.join(CURRENT);
+    let Some(pointer) = read_file(&current)? else {
+        let is_new = numbered(&dir.join(TABLES), "")?.is_empty()
+            && numbered(dir, "v")?.iter().all(|&number| number == 0);
+        return if is_new {
+            Ok(None)
+        } else {
+            Err(damaged(&current, "the file is missing"))
+        };
+    };
+    if pointer.len() != 25 || pointer[24] != 0 {
+        return Err(damaged(&current, "it does not name a list of tables"));
+    }
+    let mut pointer = &pointer[..];
+    let (number, checksum) = (pointer.get_u64_le(), pointer.get_u128_le());
+    let path = path(dir, number);
+    let current = current.display();
+    let bytes = read_file(&path)?.ok_or_else(|| {
+        damaged(
+            &path,
+            format!("the file is missing, but {current} names it"),
+        )
+    })?;
+    check_archive(&path)?;
+    let archive = sfa::Reader::from_reader(&mut Cursor::new(&bytes))
+        .map_err(|error| damaged(&path, format!("{error:?}")))?;
+    let section = |name: &str| {
+        let section = archive.toc().section(name.as_bytes())?;
+        bytes
+            .get(section.pos() as usize..)?
+            .get(..section.len() as usize)
+    };
+    // The format comes first, because a newer format may define the checksum differently.
+    if let Some(&[found]) = section("format_version")
+        && found > FORMAT
+    {
+        return Err(EngineError::NewerFormat {
+            path,
+            what: "list of tables",
+            found: found.into(),
+            supported: FORMAT.into(),
+        });
+    }
+    if xxh3_128(&bytes) != checksum {
+        return Err(damaged(
+            &path,
+            format!("it does not match the checksum in {current}"),
+        ));
+    }
+    let list = section(TABLES).and_then(decode);
+    let list = list.ok_or_else(|| damaged(&path, "the list of tables does not decode"))?;
+    Ok(Some((number, list)))
+}
+
+/// Verifies the table of contents of an archive.
+///
+/// sfa allocates memory by a count in it before it verifies the checksum. A flipped bit could abort the process.
+pub(super) fn check_archive(path: &Path) -> Result<(), EngineError> {
+    let is_valid = || -> io::Result<bool> {
+        let file = File::open(path)?;
+        let Some(end) = file.metadata()?.len().checked_sub(TRAILER_BYTES as u64) else {
+            return Ok(false);
+        };
+        let mut trailer = [0; TRAILER_BYTES];
+        file.read_exact_at(&mut trailer, end)?;
+        let mut fields = &trailer[6..];
+        let (checksum, start, len) = (
+            fields.get_u128_le(),
+            fields.get_u64_le(),
+            fields.get_u64_le(),
+        );
+        if start.checked_add(len) != Some(end) {
+            return Ok(false);
+        }
+        let mut contents = vec![0; len as usize];
+        file.read_exact_at(&mut contents, start)?;
+        Ok(xxh3_128(&contents) == checksum)
+    };
+    match is_valid() {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(damaged(path, "the end of the file is missing or changed")),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(damaged(path, "the file is missing"))
+        }
+        Err(error) => Err(EngineError::io(path, error)),
+    }
+}
+
+/// Makes `list` the current list, durably. After an error, either the old or the new list is current.
+pub(super) fn write(dir: &Path, number: u64, list: &List) -> Result<(), EngineError> {
+    let path = path(dir, number);
+    let write = || {
+        let bytes = encode(list)?;
+        write_file(&path, &bytes)?;
+        let directory = File::open(dir)?;
+        directory.sync_all()?;
+        let pointer = [
+            &number.to_le_bytes()[..],
+            &xxh3_128(&bytes).to_le_bytes(),
+            &[0],
+        ];
+        let temporary = dir.join("current.new");
+        write_file(&temporary, &pointer.concat())?;
+        fs::rename(temporary, dir.join(CURRENT))?;
+        directory.sync_all()
+    };
+    write().map_err(|error| EngineError::io(&path, error))
+}
+
+fn encode(list: &List) -> io::Result<Vec<u8>> {
+    let mut tables = vec![LEVELS as u8];
+    for level in list {
+        let runs = u8::try_from(level.len());
+        tables.put_u8(runs.map_err(|_| io::Error::other("a level has more than 255 runs"))?);
+        for run in level {
+            tables.put_u32_le(u32::try_from(run.len()).map_err(io::Error::other)?);
+            for table in run {
+                tables.put_u64_le(table.id);
+                tables.put_u8(0);
+                tables.put_u128_le(table.checksum);
+                tables.put_u64_le(table.sequence);
+            }
+        }
+    }
+    let sections: [(&str, &[u8]); 8] = [
+        ("format_version", &[FORMAT]),
+        ("crate_version", LAYOUT_OF.as_bytes()),
+        ("tree_type", &[0]),
+        ("level_count", &[LEVELS as u8]),
+        ("filter_hash_type", &[0]),
+        (TABLES, &tables),
+        ("blob_files", &[0; 4]),
+        ("blob_gc_stats", &[0; 4]),
+    ];
+    let mut archive = sfa::Writer::from_writer(Cursor::new(Vec::new()));
+    for (name, bytes) in sections {
+        archive.start(name)?;
+        archive.write_all(bytes)?;
+    }
+    Ok(archive.into_inner().map_err(io::Error::other)?.into_inner())
+}
+
+/// lsm-tree stores the number of runs modulo 256. The right number is the one that uses up the section.
+fn decode(bytes: &[u8]) -> Option<List> {
+    (0..bytes.len())
+        .step_by(256)
+        .find_map(|uncounted| decode_with(bytes, uncounted))
+}
+
+fn decode_with(mut bytes: &[u8], mut uncounted_runs: usize) -> Option<List> {
+    let mut list = vec![Vec::new(); bytes.try_get_u8().ok()?.into()];
+    for level in &mut list {
+        let runs = usize::from(bytes.try_get_u8().ok()?) + std::mem::take(&mut uncounted_runs);
+        for _ in 0..runs {
+            let tables = bytes.try_get_u32_le().ok().filter(|&tables| tables > 0)?;
+            let run = (0..tables).map(|_| {
+                let id = bytes.try_get_u64_le().ok()?;
+                bytes.try_get_u8().ok().filter(|&kind| kind == 0)?;
+                Some(Entry {
+                    id,
+                    checksum: bytes.try_get_u128_le().ok()?,
+                    sequence: bytes.try_get_u64_le().ok()?,
+                })
+            });
+            level.push(run.collect::<Option<_>>()?);
+        }
+    }
+    (bytes.is_empty() && list.len() == LEVELS).then_some(list)
+}
+
+fn read_file(path: &Path) -> Result<Option<Vec<u8>>, EngineError> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(EngineError::io(path, error)),
+    }
+}
+
+fn write_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    file.write_all(bytes)?;
+    file.sync_all()
+}
+
+fn damaged(path: &Path, reason: impl Into<String>) -> EngineError {
+    EngineError::Corrupt {
+        path: path.to_path_buf(),
+        reason: reason.into(),
+    }
+}

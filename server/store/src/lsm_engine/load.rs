@@ -1,0 +1,92 @@
+//! Records on their way into a tree: tables are written while they come, and are there when all have come.
+//!
+//! ```text
+//!   write ─▶ the table being written ─full─▶ table, fsync          nobody knows of them: a crash leaves files
+//!   finish ─▶ last table, fsync ─▶ new list of tables, fsync       that the next opening removes
+//! ```
+//!
+//! Whatever their number, there is one list of tables more and one run to merge, and memory holds the blocks
+//! and the index of one table.
+
+use bytes::Bytes;
+use lsm_tree::{InternalValue, Slice, ValueType};
+
+use super::{
+    LsmEngine,
+    long_keys::Gathering,
+    output::{Index, Output},
+};
+use crate::{
+    engine::{EngineError, Load},
+    panic_guard::guarded,
+};
+
+pub(super) struct TreeLoad<'a> {
+    engine: &'a LsmEngine,
+    output: Output<'a>,
+    long_keys: Gathering,
+    /// Only looked at where assertions are on.
+    last: Bytes,
+}
+
+impl<'a> TreeLoad<'a> {
+    /// Waits while too many runs lie unmerged.
+    pub(super) fn begin(engine: &'a LsmEngine) -> Result<Self, EngineError> {
+        engine.compactor.wait_for_room()?;
+        Ok(TreeLoad {
+            engine,
+            output: Output::new(&engine.tree, Index::Cached),
+            long_keys: Gathering::default(),
+            last: Bytes::new(),
+        })
+    }
+}
+
+/// Writes what [`Gathering`] gives.
+fn put(output: &mut Output<'_>) -> impl FnMut(Bytes, Option<Bytes>) -> Result<(), EngineError> {
+    move |key, value| {
+        let key = Slice::from(key);
+        // The run gets its sequence number when it is added to the tree.
+        output.write(match value {
+            Some(value) => InternalValue::from_components(key, value, 0, ValueType::Value),
+            None => InternalValue::new_tombstone(key, 0),
+        })
+    }
+}
+
+impl Load for TreeLoad<'_> {
+    fn write(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), EngineError> {
+        debug_assert!(
+            self.last < key,
+            "changes are sorted, their keys unique and not empty"
+        );
+        if cfg!(debug_assertions) {
+            self.last = key.clone();
+        }
+        let Self {
+            engine,
+            output,
+            long_keys,
+            ..
+        } = self;
+        guarded(&engine.dir, || {
+            let read = |bucket: &[u8]| engine.get_short(bucket);
+            long_keys.push((key, value), &engine.dir, read, put(output))
+        })
+    }
+
+    fn finish(self: Box<Self>) -> Result<(), EngineError> {
+        let Self {
+            engine,
+            mut output,
+            mut long_keys,
+            ..
+        } = *self;
+        guarded(&engine.dir, || {
+            long_keys.end(put(&mut output))?;
+            engine.tree.add_run(output)
+        })?;
+        engine.compactor.batch();
+        Ok(())
+    }
+}

@@ -1,0 +1,240 @@
+//! Runs one merge, in steps that each free the tables that they replace.
+//!
+//! ```text
+//!   upper   ├─────────────────────────────────────────┤   stays in the tree until the last step
+//!   lower   ├── a ──┤├── b ──┤├── c ──┤├── d ──┤├── e ──┤
+//!           └─ step 1: commit ┘ skipped └─ step 2: commit ┘   c: no upper record is in its range
+//! ```
+//!
+//! Between two steps some upper records exist twice. Reads find the upper copy first, so a merge may stop
+//! after any step. A merge needs space for a copy of the upper tables and for one step, whatever the size of
+//! the tree.
+
+use std::{io, iter::Peekable, mem, ops::Bound::Unbounded, time::Instant};
+
+use lsm_tree::{InternalValue, Slice, Table};
+
+use super::{
+    failed,
+    levels::{self, Record, Run, covering, first_key, last_key, read_table},
+    output::{Index, Output, record_bytes},
+    pace::Pace,
+    plan::{self, Job},
+    tree::Tree,
+};
+use crate::{engine::EngineError, limits};
+
+/// Runs a job and returns the bytes of the records that it wrote. The caller holds `tree.removing`.
+pub(super) fn run(tree: &Tree, pace: &Pace, job: Job) -> Result<u64, EngineError> {
+    match job {
+        Job::Merge { upper, level } => Merge::new(tree, pace, level).merge(&upper),
+        Job::Move { run, level } => Merge::new(tree, pace, level).move_in(&run),
+        Job::Gather { runs } => gather(tree, &runs),
+    }
+}
+
+fn gather(tree: &Tree, runs: &[Run]) -> Result<u64, EngineError> {
+    let mut output = Output::new(tree, Index::Cached);
+    // The runs may be many. Reading through the cache bounds the open files.
+    let sources = runs
+        .iter()
+        .map(|run| levels::read_range(run, &(Unbounded, Unbounded)));
+    for record in levels::newest(sources.collect()) {
+        output.write(record.map_err(failed(&tree.dir))?)?;
+    }
+    let gathered = output.take_tables(0)?;
+    let written = levels::bytes(&gathered);
+    tree.commit(|levels| {
+        let at = levels
+            .unmerged
+            .iter()
+            .position(|run| run[0].id() == runs[0][0].id());
+        let at = at.expect("nothing else removes tables during a merge");
+        levels
+            .unmerged
+            .splice(at..at + runs.len(), [gathered.into()]);
+    })?;
+    Ok(written)
+}
+
+/// A merge into one level.
+struct Merge<'a> {
+    tree: &'a Tree,
+    pace: &'a Pace,
+    level: usize,
+    output: Output<'a>,
+    /// The tables of the level that the current step replaces.
+    replaced: Vec<Table>,
+    /// The levels below. A tombstone is needed only if one of their tables may hold its key.
+    deeper: Vec<Run>,
+    /// Keys at which a new table starts, descending.
+    cuts: Vec<Slice>,
+    written_bytes: u64,
+    /// The work since the last pause: records, their bytes, and its start.
+    unpaused: (usize, u64, Instant),
+}
+
+impl<'a> Merge<'a> {
+    fn new(tree: &'a Tree, pace: &'a Pace, level: usize) -> Self {
+        let levels = tree.levels();
+        let index = match level.saturating_sub(plan::base_level(&levels, &tree.room)) {
+            0 => Index::Pinned,
+            1 => Index::Cached,
+            _ => Index::Partitioned,
+        };
+        let deeper = levels.merged[level + 1..].to_vec();
+        // A new table overlaps few tables of the next level. That bounds the merge that will take it there.
+        let next = deeper.first().map_or(&[][..], |run| run);
+        let cuts = next
+            .iter()
+            .step_by(limits::LSM_OVERLAPPED_TABLES_MAX)
+            .skip(1)
+            .rev();
+        Merge {
+            tree,
+            pace,
+            level,
+            output: Output::new(tree, index),
+            replaced: Vec::new(),
+            cuts: cuts.map(|table| first_key(table).into()).collect(),
+            deeper,
+            written_bytes: 0,
+            unpaused: (0, 0, Instant::now()),
+        }
+    }
+
+    fn merge(mut self, upper: &[Run]) -> Result<u64, EngineError> {
+        let upper_tables = upper.concat();
+        let mut lower = self.tree.levels().merged[self.level].to_vec();
+        lower.retain(|table| upper_tables.iter().all(|upper| upper.id() != table.id()));
+        let sources = upper.iter().map(|run| run.iter().flat_map(read_table));
+        let mut upper = levels::newest(sources.collect()).peekable();
+        let room = &self.tree.room;
+        let step_bytes = (room.bytes() / 8).min(limits::LSM_MERGE_STEP_TABLES * room.table_bytes);
+        let mut follows_change = false;
+        for table in lower {
+            follows_change |= self.copy_while(&mut upper, |key| key < first_key(&table))?;
+            let is_changed = upper
+                .peek()
+                .is_some_and(|next| has_key(next, |key| key <= last_key(&table)));
+            // A small table joins its changed neighbour, so the level does not fall into fragments.
+            let joins = follows_change && table.metadata.file_size < room.table_bytes / 4;
+            follows_change = is_changed;
+            if !is_changed && !joins {
+                self.output.end_table()?;
+                continue;
+            }
+            let full = step_bytes + if joins { room.table_bytes } else { 0 };
+            if is_changed && levels::bytes(&self.replaced) > full {
+                self.commit(&[], &[])?;
+            }
+            self.rewrite(table, &mut upper)?;
+        }
+        self.copy_while(&mut upper, |_| true)?;
+        self.commit(&upper_tables, &[])?;
+        Ok(self.written_bytes)
+    }
+
+    /// Puts a run into the level as it is. A table that spans the run's key range is split around it.
+    fn move_in(mut self, run: &[Table]) -> Result<u64, EngineError> {
+        let start = first_key(&run[0]);
+        let spanning = covering(&self.tree.levels().merged[self.level], start).cloned();
+        if let Some(table) = spanning {
+            self.cuts = vec![start.into()];
+            self.rewrite(table, &mut std::iter::empty().peekable())?;
+        }
+        self.commit(run, run)?;
+        Ok(self.written_bytes)
+    }
+
+    /// Writes the records of a lower table together with the upper records in its key range.
+    fn rewrite(
+        &mut self,
+        table: Table,
+        upper: &mut Peekable<impl Iterator<Item = Record>>,
+    ) -> Result<(), EngineError> {
+        for record in read_table(&table) {
+            let record = record.map_err(failed(&self.tree.dir))?;
+            let own = &record.key.user_key[..];
+            self.copy_while(upper, |key| key < own)?;
+            if !self.copy_while(upper, |key| key == own)? {
+                self.write(record)?;
+            }
+        }
+        self.replaced.push(table);
+        Ok(())
+    }
+
+    /// Writes upper records while their keys are `wanted`. Returns whether there was one.
+    fn copy_while(
+        &mut self,
+        upper: &mut Peekable<impl Iterator<Item = Record>>,
+        wanted: impl Fn(&[u8]) -> bool,
+    ) -> Result<bool, EngineError> {
+        let mut copied = false;
+        while upper.peek().is_some_and(|next| has_key(next, &wanted))
+            && let Some(record) = upper.next()
+        {
+            self.write(record.map_err(failed(&self.tree.dir))?)?;
+            copied = true;
+        }
+        Ok(copied)
+    }
+
+    fn write(&mut self, record: InternalValue) -> Result<(), EngineError> {
+        let key = &record.key.user_key;
+        let is_needed =
+            !record.is_tombstone() || self.deeper.iter().any(|run| covering(run, key).is_some());
+        self.unpaused.0 += 1;
+        if is_needed {
+            while self.cuts.pop_if(|cut| *cut <= *key).is_some() {
+                self.output.end_table()?;
+            }
+            let bytes = record_bytes(&record);
+            self.written_bytes += bytes;
+            self.unpaused.1 += bytes;
+            self.output.write(record)?;
+        }
+        self.pause_if_due()
+    }
+
+    /// Leaves time to the threads that serve. Fails if the tree is closing or the disk is full.
+    fn pause_if_due(&mut self) -> Result<(), EngineError> {
+        let (records, bytes, since) = self.unpaused;
+        let room = &self.tree.room;
+        if records < limits::LSM_MERGED_BETWEEN_RESTS && bytes < room.table_bytes / 4 {
+            return Ok(());
+        }
+        let stop = |kind: io::ErrorKind| Err(EngineError::io(&self.tree.dir, kind.into()));
+        if self.pace.is_stopped() {
+            return stop(io::ErrorKind::Interrupted);
+        }
+        if bytes > 0 && room.bytes() == 0 {
+            return stop(io::ErrorKind::StorageFull);
+        }
+        std::thread::sleep(self.pace.rest_after(since.elapsed()));
+        self.unpaused = (0, 0, Instant::now());
+        Ok(())
+    }
+
+    /// Ends a step. In the same change, `removed` leave their levels and `added` join this one.
+    fn commit(&mut self, removed: &[Table], added: &[Table]) -> Result<(), EngineError> {
+        let mut tables = self.output.take_tables(0)?;
+        tables.extend_from_slice(added);
+        let replaced = mem::take(&mut self.replaced);
+        self.tree.commit(|levels| {
+            levels.remove(replaced.iter().chain(removed));
+            levels.insert(self.level, &tables);
+        })?;
+        // Waiting for the disk is not work to rest from.
+        self.unpaused.2 = Instant::now();
+        Ok(())
+    }
+}
+
+/// An error counts as wanted, so that it is taken and reported.
+fn has_key(record: &Record, wanted: impl Fn(&[u8]) -> bool) -> bool {
+    record
+        .as_ref()
+        .map_or(true, |record| wanted(&record.key.user_key))
+}

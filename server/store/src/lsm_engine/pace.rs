@@ -1,0 +1,101 @@
+//! How fast tables are merged: not at once, for whoever is served would wait, and never too late.
+//!
+//! A merge reads and writes some hundred MiB, which takes a processor and a disk for a second or more; with three
+//! nodes on two cores, whose tables fill up together, throughput halved whenever they merged. So a merge rests
+//! between some thousand records, for a multiple of the time that it has worked. The multiple falls as runs of
+//! tables gather, and is nothing before a batch would have to wait for room, or when no batch comes any more.
+
+use std::{
+    sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    time::{Duration, Instant},
+};
+
+use crate::limits::{
+    LSM_MERGING_REST_FACTOR_MAX, LSM_MERGING_RESTS_WITHIN, LSM_RUNS_MAX, LSM_TABLES_MERGED_AT,
+};
+
+/// What a merge checks when it pauses. Shared with the threads that write batches and close the tree.
+pub(super) struct Pace {
+    /// Set when the tree is closed: ends a merge at its next pause.
+    stopped: AtomicBool,
+    /// Runs that lay unmerged after the last batch.
+    runs: AtomicUsize,
+    /// When it came, in milliseconds after `begun`.
+    last_batch_ms: AtomicU64,
+    begun: Instant,
+}
+
+impl Pace {
+    pub(super) fn new() -> Self {
+        Pace {
+            stopped: AtomicBool::new(false),
+            runs: AtomicUsize::new(0),
+            last_batch_ms: AtomicU64::new(0),
+            begun: Instant::now(),
+        }
+    }
+
+    /// Ends the merge that runs, and every other.
+    pub(super) fn stop(&self) {
+        self.stopped.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.stopped.load(Ordering::Relaxed)
+    }
+
+    /// A batch came in, with which so many runs lie unmerged.
+    pub(super) fn batch(&self, runs: usize) {
+        let now = self.begun.elapsed().as_millis() as u64;
+        self.runs.store(runs, Ordering::Relaxed);
+        self.last_batch_ms.store(now, Ordering::Relaxed);
+    }
+
+    pub(super) fn rest_after(&self, worked: Duration) -> Duration {
+        let last_batch = Duration::from_millis(self.last_batch_ms.load(Ordering::Relaxed));
+        let quiet = self.begun.elapsed().saturating_sub(last_batch);
+        rest(worked, self.runs.load(Ordering::Relaxed), quiet)
+    }
+}
+
+/// How long a merge rests that has `worked` so long since its last rest, while `runs` lie unmerged and the last
+/// batch came `quiet` ago.
+fn rest(worked: Duration, runs: usize, quiet: Duration) -> Duration {
+    let merged_at = usize::from(LSM_TABLES_MERGED_AT);
+    // One more, and the next batch waits.
+    let last = LSM_RUNS_MAX - 1;
+    if quiet > LSM_MERGING_RESTS_WITHIN || runs >= last {
+        return Duration::ZERO;
+    }
+    let left = (last - runs.max(merged_at)) as f64 / (last - merged_at) as f64;
+    worked.mul_f64(LSM_MERGING_REST_FACTOR_MAX * left)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WORKED: Duration = Duration::from_millis(4);
+
+    #[test]
+    fn a_merge_rests_less_the_more_lies_unmerged_and_not_when_a_batch_would_wait() {
+        let at = |runs| rest(WORKED, runs, Duration::ZERO);
+        let merged_at = usize::from(LSM_TABLES_MERGED_AT);
+        assert_eq!(at(0), WORKED.mul_f64(LSM_MERGING_REST_FACTOR_MAX));
+        assert_eq!(at(merged_at), at(0));
+        for runs in merged_at..LSM_RUNS_MAX - 1 {
+            assert!(at(runs + 1) < at(runs), "{runs}");
+        }
+        assert_eq!(at(LSM_RUNS_MAX - 1), Duration::ZERO);
+        assert_eq!(at(LSM_RUNS_MAX + 5), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_merge_does_not_rest_when_nobody_writes() {
+        let quiet = LSM_MERGING_RESTS_WITHIN + Duration::from_millis(1);
+        assert_eq!(rest(WORKED, 0, quiet), Duration::ZERO);
+        let pace = Pace::new();
+        pace.batch(1);
+        assert!(!pace.rest_after(WORKED).is_zero());
+    }
+}

@@ -1,0 +1,208 @@
+//! Chooses the next merge. The first rule that applies decides:
+//!
+//! 1. A large run in an unused key range, such as a snapshot, moves to the bottom level without a rewrite.
+//! 2. The level that is furthest over its size merges tables into the next level.
+//! 3. Tables with many tombstones merge into the next level, until the tombstones meet their records.
+//!    Otherwise deleted records would take space and slow scans down until enough new data arrives.
+//!
+//! If the disk has no room for these merges, [`gather`] keeps the number of runs low.
+
+use std::ops::Bound::Included;
+
+use lsm_tree::{Slice, Table};
+
+use super::{
+    levels::{self, BOTTOM, Levels, Run, bytes, first_key, last_key, overlapping},
+    merge_space::MergeSpace,
+};
+use crate::limits;
+
+/// One unit of work for the merge thread.
+pub(super) enum Job {
+    /// Merges runs into a deeper level. They are one table, or the oldest tables of level 0.
+    Merge { upper: Vec<Run>, level: usize },
+    /// Moves a run to a deeper level. No older run down to that level has a record in its key range.
+    Move { run: Run, level: usize },
+    /// Merges neighbouring runs of level 0 into one run of level 0.
+    Gather { runs: Vec<Run> },
+}
+
+/// The level into which level 0 is merged. It rises as the bottom level grows.
+pub(super) fn base_level(levels: &Levels, room: &MergeSpace) -> usize {
+    let bottom_bytes = bytes(&levels.merged[BOTTOM]);
+    let is_base = |&level: &usize| {
+        !levels.merged[level].is_empty() || bottom_bytes > level_bytes(BOTTOM - 1 - level, room)
+    };
+    (1..BOTTOM).find(is_base).unwrap_or(BOTTOM)
+}
+
+/// The intended size of the level that lies `depth` levels below the base level.
+fn level_bytes(depth: usize, room: &MergeSpace) -> u64 {
+    room.table_bytes
+        * u64::from(limits::LSM_TABLES_MERGED_AT)
+        * limits::LSM_LEVEL_RATIO.pow(depth as u32)
+}
+
+/// Rules 1 and 2.
+pub(super) fn by_size(levels: &Levels, room: &MergeSpace) -> lsm_tree::Result<Option<Job>> {
+    for (at, run) in levels.unmerged.iter().enumerate().rev() {
+        if bytes(run) < room.table_bytes {
+            continue;
+        }
+        let keys = (
+            Included(Slice::from(first_key(&run[0]))),
+            Included(Slice::from(last_key(&run[run.len() - 1]))),
+        );
+        let mut older = levels
+            .runs()
+            .skip(at + 1)
+            .flat_map(|older| levels::read_range(older, &keys));
+        if older.next().transpose()?.is_none() {
+            return Ok(Some(Job::Move {
+                run: run.clone(),
+                level: BOTTOM,
+            }));
+        }
+    }
+    let base = base_level(levels, room);
+    let fill = |level: usize| {
+        if level == 0 {
+            levels.unmerged.len() as f64 / f64::from(limits::LSM_TABLES_MERGED_AT)
+        } else {
+            bytes(&levels.merged[level]) as f64 / level_bytes(level - base, room) as f64
+        }
+    };
+    let full = (base..BOTTOM)
+        .chain([0])
+        .filter(|&level| fill(level) >= 1.0);
+    Ok(match full.max_by(|&a, &b| fill(a).total_cmp(&fill(b))) {
+        None => None,
+        Some(0) => Some(merge_oldest(levels, room)),
+        Some(level) => {
+            let cost = |table: &Table| {
+                bytes(below(levels, level, table)) as f64 / table.metadata.file_size as f64
+            };
+            let cheapest = levels.merged[level]
+                .iter()
+                .min_by(|a, b| cost(a).total_cmp(&cost(b)));
+            cheapest.map(|table| push_down(levels, level, table))
+        }
+    })
+}
+
+/// Rule 3, for merges that pay for themselves: a large share of the records that they read are tombstones.
+pub(super) fn by_tombstone_share(levels: &Levels, room: &MergeSpace) -> Option<Job> {
+    by_tombstones(levels, room, |tombstones, records| {
+        tombstones * limits::LSM_RECORDS_PER_TOMBSTONE_MAX > records
+    })
+}
+
+/// Rule 3, for merges that may rewrite much for little. The caller limits their rate.
+pub(super) fn by_tombstone_count(levels: &Levels, room: &MergeSpace) -> Option<Job> {
+    let enough = if room.is_low() {
+        1
+    } else {
+        limits::LSM_CLEANUP_TOMBSTONES_MIN
+    };
+    by_tombstones(levels, room, |tombstones, _| tombstones >= enough)
+}
+
+/// The merge with the largest share of tombstones among those that are due by their tombstones and records.
+fn by_tombstones(
+    levels: &Levels,
+    room: &MergeSpace,
+    is_due: impl Fn(u64, u64) -> bool,
+) -> Option<Job> {
+    let records = |tables: &[Table]| {
+        tables
+            .iter()
+            .map(|table| table.metadata.item_count)
+            .sum::<u64>()
+    };
+    let unmerged = levels.unmerged.concat();
+    let base = &levels.merged[base_level(levels, room)];
+    let level_0 = (
+        unmerged.iter().map(Table::tombstone_count).sum::<u64>(),
+        records(&unmerged) + records(base),
+        None,
+    );
+    let tables = (1..=BOTTOM).flat_map(|level| {
+        let tables = levels.merged[level]
+            .iter()
+            .filter(|table| table.tombstone_count() > 0);
+        tables.map(move |table| {
+            let read = table.metadata.item_count + records(below(levels, level, table));
+            (table.tombstone_count(), read, Some((level, table)))
+        })
+    });
+    let due = std::iter::once(level_0)
+        .chain(tables)
+        .filter(|&(tombstones, read, _)| tombstones > 0 && is_due(tombstones, read));
+    let (_, _, source) = due.min_by_key(|&(tombstones, read, _)| read / tombstones)?;
+    Some(match source {
+        None => merge_oldest(levels, room),
+        Some((level, table)) => push_down(levels, level, table),
+    })
+}
+
+/// Merges the newest runs, as many as fit into one table and into half of the free space.
+pub(super) fn gather(levels: &Levels, room: &MergeSpace) -> Option<Job> {
+    let runs = &levels.unmerged;
+    if runs.len() < limits::LSM_TABLES_MERGED_AT.into() {
+        return None;
+    }
+    let budget = room.table_bytes.min(room.free_bytes() / 2);
+    let mut taken = 0;
+    let fitting = runs.iter().take_while(|run| {
+        taken += bytes(run);
+        taken <= budget
+    });
+    // A list written by lsm-tree may have more runs than can be written again.
+    let count = fitting
+        .count()
+        .max((runs.len() + 1).saturating_sub(u8::MAX.into()));
+    (count > 1).then(|| Job::Gather {
+        runs: runs[..count].to_vec(),
+    })
+}
+
+/// Merges the oldest tables of level 0. They exist twice until the merge ends, so the free space limits them.
+fn merge_oldest(levels: &Levels, room: &MergeSpace) -> Job {
+    let budget = (room.bytes() / 2).min(limits::LSM_MERGE_INPUT_BYTES_MAX);
+    let mut taken = 0;
+    let mut upper = Vec::new();
+    for run in levels.unmerged.iter().rev().take(limits::LSM_RUNS_MAX) {
+        let fitting = run.iter().take_while(|table| {
+            let is_first = taken == 0;
+            taken += table.metadata.file_size;
+            is_first || taken <= budget
+        });
+        upper.push(fitting.cloned().collect());
+    }
+    Job::Merge {
+        upper,
+        level: base_level(levels, room),
+    }
+}
+
+fn push_down(levels: &Levels, level: usize, table: &Table) -> Job {
+    let run = Run::from([table.clone()]);
+    if table.tombstone_count() == 0 && below(levels, level, table).is_empty() {
+        return Job::Move {
+            run,
+            level: level + 1,
+        };
+    }
+    // A table of the bottom level is rewritten in place, without its tombstones.
+    Job::Merge {
+        upper: vec![run],
+        level: BOTTOM.min(level + 1),
+    }
+}
+
+/// The tables of the next level that overlap a table of `level`.
+fn below<'a>(levels: &'a Levels, level: usize, table: &Table) -> &'a [Table] {
+    levels.merged.get(level + 1).map_or(&[], |next| {
+        overlapping(next, first_key(table), last_key(table))
+    })
+}

@@ -1,0 +1,235 @@
+//! The files of one tree: opening them, and replacing the set of tables.
+//!
+//! ```text
+//!   open     verify the list ─▶ open every listed table ─▶ only then delete unlisted files
+//!   commit   new list, synced ─▶ readers see it ─▶ a replaced table is deleted after its last reader
+//! ```
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use lsm_tree::{Checksum, Slice, Table};
+use parking_lot::{Mutex, RwLock};
+
+use super::{
+    Lsm, failed,
+    levels::{self, Levels, Run},
+    list::{self, CURRENT, Entry, TABLES},
+    merge_space::MergeSpace,
+    output::Output,
+};
+use crate::{engine::EngineError, limits};
+
+/// An open tree. Locks are taken in the order of the fields.
+pub(super) struct Tree {
+    pub(super) dir: PathBuf,
+    pub(super) room: MergeSpace,
+    /// Held by a merge from its plan to its end, and by anything else that removes tables.
+    pub(super) removing: Mutex<()>,
+    /// The next sequence number. Held while a run is added, so runs are in the order of their numbers.
+    sequence: Mutex<u64>,
+    /// The numbers of the list files on disk, ascending. Held during a commit.
+    lists: Mutex<Vec<u64>>,
+    /// Never held during I/O, so a stalled write does not stall readers.
+    levels: RwLock<Arc<Levels>>,
+    next_table: AtomicU64,
+    /// Separates this tree from others in the shared caches.
+    cache_id: u64,
+    options: Lsm,
+}
+
+impl Tree {
+    /// Opens or creates the tree. If a file is damaged or too new, nothing is changed.
+    pub(super) fn open(dir: &Path, options: &Lsm) -> Result<Self, EngineError> {
+        let (number, list) = match list::read(dir)? {
+            Some(found) => found,
+            None => {
+                let empty = Levels::default().to_list();
+                list::write(dir, 0, &empty)?;
+                (0, empty)
+            }
+        };
+        let tree = Tree {
+            dir: dir.to_path_buf(),
+            room: MergeSpace::on(dir, options.table_bytes),
+            removing: Mutex::new(()),
+            sequence: Mutex::new(0),
+            lists: Mutex::new(vec![number]),
+            levels: RwLock::default(),
+            next_table: AtomicU64::new(0),
+            cache_id: options.trees.fetch_add(1, Ordering::Relaxed),
+            options: options.clone(),
+        };
+        let mut levels = Levels::default();
+        // The format allows several runs in any level. Such a level counts as unmerged, with all above it.
+        let last_unmerged = list.iter().rposition(|runs| runs.len() > 1).unwrap_or(0);
+        for (level, runs) in list.iter().enumerate() {
+            for run in runs {
+                let tables = run.iter().map(|entry| {
+                    list::check_archive(&list::table_path(dir, entry.id))?;
+                    tree.open_table(*entry, level == 0)
+                });
+                let run = tables.collect::<Result<Run, _>>()?;
+                if level <= last_unmerged {
+                    levels.unmerged.push(run);
+                } else {
+                    levels.insert(level, &run);
+                }
+            }
+        }
+        let next = |of: fn(&Table) -> u64| levels.tables().map(of).max().map_or(0, |last| last + 1);
+        *tree.sequence.lock() = next(Table::get_highest_seqno);
+        tree.next_table.store(next(Table::id), Ordering::Relaxed);
+        remove_unlisted(dir, number, &levels)?;
+        *tree.levels.write() = Arc::new(levels);
+        Ok(tree)
+    }
+
+    /// The current tables. Their files stay on disk while the result lives.
+    pub(super) fn levels(&self) -> Arc<Levels> {
+        self.levels.read().clone()
+    }
+
+    pub(super) fn unmerged_runs(&self) -> usize {
+        self.levels.read().unmerged.len()
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> lsm_tree::Result<Option<Slice>> {
+        self.levels().get(key)
+    }
+
+    pub(super) fn new_table_id(&self) -> u64 {
+        self.next_table.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// With `pin_index`, the index of the table stays in memory outside the cache.
+    pub(super) fn open_table(&self, entry: Entry, pin_index: bool) -> Result<Table, EngineError> {
+        let path = list::table_path(&self.dir, entry.id);
+        let pin_filter = false;
+        let table = Table::recover(
+            path.clone(),
+            Checksum::from_raw(entry.checksum),
+            entry.sequence,
+            self.cache_id,
+            self.options.cache.clone(),
+            Some(self.options.descriptors.clone()),
+            pin_filter,
+            pin_index,
+        )
+        .map_err(failed(&path))?;
+        if table.id() != entry.id {
+            let reason = format!("the file holds table {}", table.id());
+            return Err(EngineError::Corrupt { path, reason });
+        }
+        Ok(table)
+    }
+
+    /// Adds the tables of a batch as the newest run.
+    pub(super) fn add_run(&self, mut output: Output<'_>) -> Result<(), EngineError> {
+        output.end_table()?;
+        let mut sequence = self.sequence.lock();
+        let runs = self.unmerged_runs();
+        if runs >= limits::LSM_RUNS_CEILING {
+            let why = format!("no space to merge {runs} runs of tables");
+            return Err(EngineError::io(
+                &self.dir,
+                io::Error::new(io::ErrorKind::StorageFull, why),
+            ));
+        }
+        let run = output.take_tables(*sequence)?;
+        if run.is_empty() {
+            return Ok(());
+        }
+        *sequence += 1;
+        self.commit(|levels| levels.unmerged.insert(0, run.into()))
+    }
+
+    /// Removes the tables that lie wholly in `start..end`.
+    pub(super) fn release(&self, start: &[u8], end: &[u8]) -> Result<(), EngineError> {
+        let _removing = self.removing.lock();
+        let before = self.levels();
+        let is_within =
+            |table: &&Table| start <= levels::first_key(table) && levels::last_key(table) < end;
+        let within: Vec<_> = before.tables().filter(is_within).collect();
+        if within.is_empty() {
+            return Ok(());
+        }
+        self.commit(|levels| levels.remove(within))
+    }
+
+    /// Changes the set of tables atomically and durably.
+    ///
+    /// After an error either list may be current on disk, so the files of both are kept.
+    pub(super) fn commit(&self, change: impl FnOnce(&mut Levels)) -> Result<(), EngineError> {
+        let mut lists = self.lists.lock();
+        let before = self.levels();
+        let mut after = Levels::clone(&before);
+        change(&mut after);
+        let number = lists.last().expect("a tree has a list") + 1;
+        lists.push(number);
+        list::write(&self.dir, number, &after.to_list())?;
+        let listed: BTreeSet<u64> = after.tables().map(Table::id).collect();
+        *self.levels.write() = Arc::new(after);
+        for table in before
+            .tables()
+            .filter(|table| !listed.contains(&table.id()))
+        {
+            table.is_deleted.store(true, Ordering::Release);
+        }
+        for old in lists.extract_if(.., |list| *list != number) {
+            // If this fails, the next start removes the file.
+            let _ = fs::remove_file(list::path(&self.dir, old));
+        }
+        // Dropping `before` deletes large files. A batch must not wait for that.
+        drop(lists);
+        Ok(())
+    }
+
+    /// A file that the next start would need and not find.
+    pub(super) fn lost_file(&self) -> Option<PathBuf> {
+        let levels = self.levels();
+        let is_lost = |path: &PathBuf| path.try_exists().is_ok_and(|exists| !exists);
+        // A commit that is under way writes a new list.
+        let list = self.lists.try_lock().map(|lists| lists[0]);
+        let list = list.filter(|&number| {
+            is_lost(&list::path(&self.dir, number))
+                && self
+                    .lists
+                    .try_lock()
+                    .is_some_and(|lists| lists[0] == number)
+        });
+        let tables = levels.tables().map(|table| table.path.to_path_buf());
+        let lost = tables.chain([self.dir.join(CURRENT)]).find(is_lost);
+        lost.or(list.map(|number| list::path(&self.dir, number)))
+    }
+}
+
+/// Removes the lists and tables that a crash left behind.
+fn remove_unlisted(dir: &Path, current: u64, levels: &Levels) -> Result<(), EngineError> {
+    let tables = dir.join(TABLES);
+    fs::create_dir_all(&tables).map_err(|error| EngineError::io(&tables, error))?;
+    // A killed process may have renamed `current` without a sync. The older list is needed until that is durable.
+    File::open(dir)
+        .and_then(|dir| dir.sync_all())
+        .map_err(|error| EngineError::io(dir, error))?;
+    let listed: BTreeSet<u64> = levels.tables().map(Table::id).collect();
+    let tables = list::numbered(&tables, "")?
+        .into_iter()
+        .filter(|id| !listed.contains(id));
+    let lists = list::numbered(dir, "v")?
+        .into_iter()
+        .filter(|&number| number != current);
+    let tables = tables.map(|id| list::table_path(dir, id));
+    for path in tables.chain(lists.map(|number| list::path(dir, number))) {
+        fs::remove_file(&path).map_err(|error| EngineError::io(&path, error))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,74 @@
+//! Repeats reads of an engine that fail because file descriptors or memory are short for a moment.
+
+use bytes::Bytes;
+use holdfast_host::read_retry::ReadError;
+pub(crate) use holdfast_host::read_retry::read;
+
+use crate::engine::{Engine, EngineError};
+
+impl ReadError for EngineError {
+    fn is_temporary(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.is_temporary())
+    }
+}
+
+/// [`Engine::scan`] that continues behind its last record after a temporary error.
+pub(super) fn scan(
+    engine: &dyn Engine,
+    start: Vec<u8>,
+    end: Vec<u8>,
+) -> impl Iterator<Item = Result<(Bytes, Bytes), EngineError>> + Send {
+    let mut records = engine.scan(&start, &end);
+    let mut last: Option<Bytes> = None;
+    std::iter::from_fn(move || {
+        let mut is_retry = false;
+        let record = read(|| {
+            if std::mem::replace(&mut is_retry, true) {
+                let behind_last = last.as_ref().map(|key| [key, &[0][..]].concat());
+                records = engine.scan(behind_last.as_ref().unwrap_or(&start), &end);
+            }
+            records.next().transpose()
+        });
+        if let Ok(Some((key, _))) = &record {
+            last = Some(key.clone());
+        }
+        record.transpose()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_mvcc::{Reader, Write};
+
+    use super::*;
+    use crate::{
+        flaky_engine::Flaky,
+        state::{StateOptions, StateStore},
+    };
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_state_is_read_whole_although_descriptors_run_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Flaky::default();
+        let options = StateOptions {
+            engine: std::sync::Arc::new(disk.clone()),
+            ..StateOptions::default()
+        };
+        let store = StateStore::open(dir.path(), options).unwrap().store;
+        let keys = ["a", "b", "b\0", "c", "d"].map(Bytes::from);
+        let writes = keys.iter().map(|key| Write {
+            key: key.clone(),
+            value: Some(key.clone()),
+        });
+        store.write(writes.collect()).unwrap();
+        store.mark_applied(1, Bytes::new()).unwrap();
+        store.flush().await.unwrap();
+        let view = store.view();
+        disk.fail_reads();
+        assert_eq!(view.get(b"c").unwrap().unwrap(), "c");
+        disk.fail_reads();
+        let found: Vec<_> = view.scan(b"a", b"z").map(|r| r.unwrap().0).collect();
+        assert_eq!(found, keys);
+        store.mark_applied(2, Bytes::new()).unwrap();
+    }
+}
