@@ -19,6 +19,18 @@ pub const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 /// Time that a request has, retries included, unless set otherwise.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
+impl Client {
+    /// Starts with the settings of a client.
+    pub fn builder() -> ClientBuilder {
+        ClientBuilder::default()
+    }
+
+    /// Connects with default settings.
+    pub async fn connect<E: AsRef<str>>(endpoints: impl IntoIterator<Item = E>) -> Result<Self> {
+        Self::builder().endpoints(endpoints).connect().await
+    }
+}
+
 /// Makes a [`Client`].
 ///
 /// | setting | default |

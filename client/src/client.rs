@@ -9,8 +9,8 @@ use std::{
 use bytes::Bytes;
 use holdfast_proto::{
     etcdserverpb::{
-        CompactionRequest, HashKvRequest, HashKvResponse, Member, MemberListRequest,
-        MemberListResponse, MoveLeaderRequest, StatusRequest, StatusResponse, TxnRequest,
+        HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse,
+        MoveLeaderRequest, StatusRequest, StatusResponse,
     },
     metadata::KEYSPACE,
     v1::{
@@ -26,15 +26,12 @@ use tonic::{
 
 use crate::{
     breaker::{Breaker, BreakerState},
-    builder::ClientBuilder,
     call::{Core, Limits, Scope},
     cluster::Cluster,
     endpoint::{Endpoint, EndpointStatus, ServerKind, Transport, normalize},
     error::{Effect, Error, ErrorKind, Result},
-    kv::{Compact, Delete, Get, Put},
     namespace::{Namespace, Namespaced},
     rpc::{Class, Rpc},
-    txn::Txn,
     verdict::judge,
 };
 
@@ -77,16 +74,6 @@ impl std::fmt::Debug for Client {
 }
 
 impl Client {
-    /// Starts with the settings of a client.
-    pub fn builder() -> ClientBuilder {
-        ClientBuilder::default()
-    }
-
-    /// Connects with default settings.
-    pub async fn connect<E: AsRef<str>>(endpoints: impl IntoIterator<Item = E>) -> Result<Self> {
-        Self::builder().endpoints(endpoints).connect().await
-    }
-
     pub(crate) fn new(core: Core, limits: Limits) -> Self {
         Self {
             core: Arc::new(core),
@@ -225,43 +212,6 @@ impl Client {
 
     pub(crate) async fn run<R: Rpc>(&self, request: R) -> Result<R::Response> {
         self.core.run(request, &self.scope, self.limits).await
-    }
-
-    /// Reads a key, or with the options of [`Get`] a range of keys.
-    pub fn get(&self, key: impl Into<Bytes>) -> Get<Client> {
-        Get::bound(self.clone(), key.into())
-    }
-
-    /// Reads the keys from `start` up to, not including, `end`.
-    pub fn range(&self, start: impl Into<Bytes>, end: impl Into<Bytes>) -> Get<Client> {
-        self.get(start).range_end(end)
-    }
-
-    /// Writes a key.
-    pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put<Client> {
-        Put::bound(self.clone(), key.into(), value.into())
-    }
-
-    /// Deletes a key, or with the options of [`Delete`] a range of keys.
-    pub fn delete(&self, key: impl Into<Bytes>) -> Delete<Client> {
-        Delete::bound(self.clone(), key.into())
-    }
-
-    /// A transaction.
-    pub fn txn(&self) -> Txn<Client> {
-        Txn::bound(self.clone(), TxnRequest::default())
-    }
-
-    /// Forgets all versions that were superseded at or before `revision`.
-    pub fn compact(&self, revision: i64) -> Compact {
-        let request = CompactionRequest {
-            revision,
-            physical: false,
-        };
-        Compact {
-            client: self.clone(),
-            request,
-        }
     }
 
     /// The members of the cluster in etcd's terms.

@@ -32,9 +32,44 @@ use holdfast_proto::{
 use crate::{
     Result,
     client::{BoxFuture, Client},
+    key_range::{first_key, prefix_end},
 };
 
 pub use holdfast_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+
+impl Client {
+    /// Reads a key, or with the options of [`Get`] a range of keys.
+    pub fn get(&self, key: impl Into<Bytes>) -> Get<Client> {
+        Get::bound(self.clone(), key.into())
+    }
+
+    /// Reads the keys from `start` up to, not including, `end`.
+    pub fn range(&self, start: impl Into<Bytes>, end: impl Into<Bytes>) -> Get<Client> {
+        self.get(start).range_end(end)
+    }
+
+    /// Writes a key.
+    pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put<Client> {
+        Put::bound(self.clone(), key.into(), value.into())
+    }
+
+    /// Deletes a key, or with the options of [`Delete`] a range of keys.
+    pub fn delete(&self, key: impl Into<Bytes>) -> Delete<Client> {
+        Delete::bound(self.clone(), key.into())
+    }
+
+    /// Forgets all versions that were superseded at or before `revision`.
+    pub fn compact(&self, revision: i64) -> Compact {
+        let request = CompactionRequest {
+            revision,
+            physical: false,
+        };
+        Compact {
+            client: self.clone(),
+            request,
+        }
+    }
+}
 
 /// The client a request builder is bound to, or none.
 pub trait Binding {}
@@ -44,26 +79,6 @@ impl Binding for Unbound {}
 /// Marks a request builder that is an operation of a transaction and has no client.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Unbound;
-
-/// End of the range of all keys that start with `prefix`: the smallest key above them all. One
-/// zero byte, which means "to the last key", if there is none.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let kept = prefix
-        .iter()
-        .rposition(|&byte| byte != 0xff)
-        .map_or(0, |last| last + 1);
-    match prefix[..kept].split_last() {
-        None => Bytes::from_static(b"\0"),
-        Some((last, head)) => [head, &[last + 1]].concat().into(),
-    }
-}
-
-/// The empty key cannot be asked for: the first possible key stands in for it.
-pub(crate) fn first_key(key: &mut Bytes) {
-    if key.is_empty() {
-        *key = Bytes::from_static(b"\0");
-    }
-}
 
 /// Reads a key or a range of keys.
 #[derive(Clone, Debug)]
@@ -82,7 +97,7 @@ impl Get {
 }
 
 impl<C: Binding> Get<C> {
-    pub(crate) fn bound(client: C, key: Bytes) -> Self {
+    fn bound(client: C, key: Bytes) -> Self {
         Self {
             client,
             request: RangeRequest {
@@ -216,7 +231,7 @@ impl Put {
 }
 
 impl<C: Binding> Put<C> {
-    pub(crate) fn bound(client: C, key: Bytes, value: Bytes) -> Self {
+    fn bound(client: C, key: Bytes, value: Bytes) -> Self {
         Self {
             client,
             request: PutRequest {
@@ -273,7 +288,7 @@ impl Delete {
 }
 
 impl<C: Binding> Delete<C> {
-    pub(crate) fn bound(client: C, key: Bytes) -> Self {
+    fn bound(client: C, key: Bytes) -> Self {
         Self {
             client,
             request: DeleteRangeRequest {

@@ -88,6 +88,7 @@ mod election;
 mod endpoint;
 mod error;
 mod hangs;
+mod key_range;
 mod keyspaces;
 mod kv;
 mod leader;
@@ -115,7 +116,8 @@ pub use holdfast_proto::{
     metadata::{CLIENT_ID, KEYSPACE, REQUEST_SEQ, RETRY},
     mvccpb::{Event, KeyValue, event::EventType},
 };
-pub use kv::{Binding, Compact, Delete, Get, Put, SortOrder, SortTarget, Unbound, prefix_end};
+pub use key_range::prefix_end;
+pub use kv::{Binding, Compact, Delete, Get, Put, SortOrder, SortTarget, Unbound};
 pub use lease::{LeaseGrant, LeaseKeeper, LeaseTimeToLive};
 pub use lock::Lock;
 pub use stale::{StaleGet, StaleRead};

@@ -12,7 +12,7 @@ use holdfast_proto::{
     mvccpb::KeyValue,
 };
 
-use crate::{kv::prefix_end, rpc::Rpc};
+use crate::{key_range::prefix_end, rpc::Rpc};
 
 /// The prefix of a client handle. An empty one changes nothing.
 #[derive(Clone, Debug, Default)]

@@ -26,8 +26,16 @@ use holdfast_proto::etcdserverpb::{
 use crate::{
     Result,
     client::{BoxFuture, Client},
-    kv::{Binding, Delete, Get, Put, Unbound, awaitable, bindable, prefix_end},
+    key_range::prefix_end,
+    kv::{Binding, Delete, Get, Put, Unbound, awaitable, bindable},
 };
+
+impl Client {
+    /// A transaction.
+    pub fn txn(&self) -> Txn<Client> {
+        Txn::bound(self.clone(), TxnRequest::default())
+    }
+}
 
 /// An operation of a transaction. Made from [`Get`], [`Put`], [`Delete`] or another [`Txn`].
 #[derive(Clone, Debug, PartialEq)]
@@ -197,7 +205,7 @@ impl From<TxnRequest> for Txn {
 }
 
 impl<C: Binding> Txn<C> {
-    pub(crate) fn bound(client: C, request: TxnRequest) -> Self {
+    fn bound(client: C, request: TxnRequest) -> Self {
         Self { client, request }
     }
 

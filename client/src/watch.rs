@@ -36,7 +36,7 @@ use self::resume::{Delivery, Watcher};
 use crate::{
     Result,
     client::{BoxFuture, Client},
-    kv::{first_key, prefix_end},
+    key_range::{first_key, prefix_end},
 };
 
 impl Client {
