@@ -15,7 +15,6 @@ mod keys;
 mod report;
 mod wire;
 pub mod zones;
-mod zones_report;
 
 use std::{
     num::NonZero,

@@ -4,7 +4,7 @@
 //! this crate; only `bench` goes past it, to measure the server and not the client's failover.
 //!
 //! ```text
-//!  arguments ─▶ args ─▶ commands/* ─▶ holdfast_client ─▶ answer ─▶ output (plain, table, JSON)
+//!  arguments ─▶ cli ──▶ commands/* ─▶ holdfast_client ─▶ answer ─▶ output (plain, table, JSON)
 //!                 ▲          │                                        ▲
 //!       encoding (hex, base64, escapes) ──────────────────────────────┘      exit: the exit code
 //! ```
@@ -16,6 +16,7 @@ use holdfast_client::Client;
 
 mod args;
 mod bench;
+mod cli;
 mod commands;
 mod encoding;
 mod etcdctl;
@@ -25,7 +26,8 @@ mod signals;
 mod txn_json;
 mod txn_text;
 
-use args::{Args, BenchOf, Command, Global, MemberCommand, WriteOut};
+use args::{BenchOf, Global, WriteOut};
+use cli::{Args, Command, MemberCommand};
 use commands::{debug::DebugCommand, maintenance};
 use exit::{Code, Failure};
 use output::Screen;
@@ -123,7 +125,8 @@ async fn execute(
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
     use commands::{
-        cluster, debug, keyspace, kv, lease, lock, mirror, placement, status, watch, what_if,
+        cluster, debug, keyspace, kv, lease, lock, member, mirror, placement, status, watch,
+        what_if,
     };
     match command {
         Command::Put(args) => kv::put(client, &args, screen).await,
@@ -138,7 +141,7 @@ async fn execute(
         Command::Mirror(args) => mirror::run(client, global, &args, screen).await,
         Command::Status(args) => status::status(client, &global.endpoints, &args, screen).await,
         Command::Members => cluster::members(client, screen).await,
-        Command::Member(MemberCommand::List) => etcdctl::member_list(client, screen).await,
+        Command::Member(MemberCommand::List) => member::list(client, screen).await,
         Command::MoveLeader(args) => cluster::move_leader(client, &args, screen).await,
         Command::Keyspace(command) => keyspace::run(client, command, screen).await,
         Command::Placement(command) => placement::run(client, command, screen).await,

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 
-use super::{Consistency, duration};
-use crate::bench::zones::ZonesArgs;
+use super::{Consistency, duration, examples};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
@@ -34,6 +33,24 @@ pub struct BenchCommand {
 #[derive(Debug, Subcommand)]
 pub enum BenchOf {
     Zones(ZonesArgs),
+}
+
+/// Measure the latency from a client in each zone to a leader in each zone
+///
+/// It measures from the zones whose nodes answer this machine within 5 ms. With `holdfast dev`, that is every zone. It
+/// creates one keyspace per zone and drops them at the end, also after Ctrl-C.
+#[derive(Clone, Debug, ClapArgs)]
+#[command(after_help = examples::BENCH_ZONES)]
+pub struct ZonesArgs {
+    /// Duration of one measurement; there are three per zone
+    #[arg(long, default_value = "3s", value_parser = duration, value_name = "TIME")]
+    pub duration: Duration,
+    /// Concurrent requests per client
+    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pub concurrency: u16,
+    /// Size of the values in bytes
+    #[arg(long, default_value_t = 256, value_name = "BYTES")]
+    pub value_size: usize,
 }
 
 #[derive(Debug, ClapArgs)]

@@ -53,7 +53,7 @@ pub struct Global {
 
 impl Global {
     /// Removes spaces and empty entries. A list of only empty entries stays, so that it is refused.
-    pub(super) fn trim_endpoints(&mut self) {
+    pub fn trim_endpoints(&mut self) {
         let trimmed = self.endpoints.iter().map(|entry| entry.trim().to_owned());
         let trimmed: Vec<String> = trimmed.filter(|entry| !entry.is_empty()).collect();
         if !trimmed.is_empty() {

@@ -13,13 +13,14 @@
 //!
 //! Each zone gets a keyspace of its own for the time of the run, which is dropped at the end.
 
+mod report;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use clap::Args;
 use futures_util::future::{join_all, try_join_all};
 use holdfast_client::{
     Client, Effect, Error, ErrorKind,
@@ -28,9 +29,9 @@ use holdfast_client::{
 use http::{HeaderValue, Uri};
 use tokio::time::{sleep, timeout};
 
-use super::{Keys, Op, Signals, Tally, Target, wire::Wire, zones_report};
+use super::{Keys, Op, Signals, Tally, Target, wire::Wire};
 use crate::{
-    args::{Global, duration, examples},
+    args::{Global, ZonesArgs},
     exit::{Code, Failure, warn},
     output::Screen,
 };
@@ -46,33 +47,15 @@ const HOME_WITHIN: Duration = Duration::from_secs(30);
 /// Time between two looks at that.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Measure the latency from a client in each zone to a leader in each zone
-///
-/// It measures from the zones whose nodes answer this machine within 5 ms. With `holdfast dev`, that is every zone. It
-/// creates one keyspace per zone and drops them at the end, also after Ctrl-C.
-#[derive(Clone, Debug, Args)]
-#[command(after_help = examples::BENCH_ZONES)]
-pub struct ZonesArgs {
-    /// Duration of one measurement; there are three per zone
-    #[arg(long, default_value = "3s", value_parser = duration, value_name = "TIME")]
-    pub duration: Duration,
-    /// Concurrent requests per client
-    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
-    pub concurrency: u16,
-    /// Size of the values in bytes
-    #[arg(long, default_value_t = 256, value_name = "BYTES")]
-    pub value_size: usize,
-}
-
 /// What a client in one zone measured with a keyspace at home in another, or the same.
-pub(super) struct Cell {
-    pub(super) client: String,
-    pub(super) home: String,
+struct Cell {
+    client: String,
+    home: String,
     /// The way to the leader and from there to the nearest quorum, there and back, as the nodes measure it.
-    pub(super) distance: Option<Duration>,
-    pub(super) puts: Tally,
-    pub(super) gets: Tally,
-    pub(super) serializable_gets: Tally,
+    distance: Option<Duration>,
+    puts: Tally,
+    gets: Tally,
+    serializable_gets: Tally,
 }
 
 /// A keyspace for the time of the run.
@@ -130,7 +113,7 @@ pub async fn run(global: &Global, args: &ZonesArgs, screen: &mut Screen) -> Resu
         return Ok(code);
     }
     let cells = measured.expect("only a signal cancels the measurement")?;
-    zones_report::show(&cells, screen)?;
+    report::show(&cells, screen)?;
     failed |= cells.iter().any(|cell| cell.errors() > 0);
     Ok(if failed { Code::Failed } else { Code::Ok })
 }
@@ -140,11 +123,11 @@ impl Cell {
         [&self.puts, &self.gets, &self.serializable_gets]
     }
 
-    pub(super) fn errors(&self) -> u64 {
+    fn errors(&self) -> u64 {
         self.tallies().iter().map(|tally| tally.errors).sum()
     }
 
-    pub(super) fn first_error(&self) -> Option<String> {
+    fn first_error(&self) -> Option<String> {
         let errors = self
             .tallies()
             .into_iter()

@@ -3,9 +3,10 @@
 use std::{
     fs,
     io::{self, BufRead, BufReader, IsTerminal, Read},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
+use clap::Args;
 use holdfast_client::{
     Client, Txn,
     proto::etcdserverpb::{ResponseOp, TxnResponse, response_op::Response},
@@ -14,7 +15,6 @@ use serde_json::{Value, json};
 
 use super::kv;
 use crate::{
-    args::TxnArgs,
     encoding::Encoding,
     exit::{Code, Failure, warn},
     output::{self, Format, Screen},
@@ -23,6 +23,14 @@ use crate::{
 
 /// Some editors put this at the start of a file.
 const BYTE_ORDER_MARK: char = '\u{feff}';
+
+#[derive(Debug, Args)]
+#[command(after_long_help = txn_text::HELP)]
+pub struct TxnArgs {
+    /// Read the transaction as JSON from this file; `-` means standard input
+    #[arg(long, value_name = "FILE")]
+    pub json: Option<PathBuf>,
+}
 
 /// Reads the transaction from where the arguments say.
 pub fn read(args: &TxnArgs, screen: &Screen) -> Result<Txn, Failure> {

@@ -1,8 +1,8 @@
-//! The figures of `bench zones`.
+//! Prints the results of `bench zones` as a table or as JSON.
 
 use serde_json::{Value, json};
 
-use super::{Tally, zones::Cell};
+use super::{Cell, Tally};
 use crate::{
     exit::Failure,
     output::{self, Format, Screen},
@@ -68,7 +68,7 @@ impl Cell {
     }
 }
 
-pub fn show(cells: &[Cell], screen: &mut Screen) -> Result<(), Failure> {
+pub(super) fn show(cells: &[Cell], screen: &mut Screen) -> Result<(), Failure> {
     match screen.format {
         Format::Json => screen.json(&cells.iter().map(Cell::json).collect::<Value>())?,
         // Lines of so many figures are read as a table by people, and as JSON by programs.

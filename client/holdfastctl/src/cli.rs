@@ -1,0 +1,183 @@
+//! The command line: the list of commands, and how the arguments of the process are parsed.
+
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap_complete::Shell;
+
+use crate::{
+    args::{
+        BenchCommand, CompactArgs, DelArgs, GetArgs, Global, MoveLeaderArgs, PutArgs, StatusArgs,
+        examples,
+    },
+    commands::{
+        debug::DebugCommand,
+        keyspace::KeyspaceCommand,
+        lease::LeaseCommand,
+        lock::{ElectArgs, LockArgs},
+        maintenance::{AlarmCommand, EndpointArgs, Targets},
+        mirror::MirrorArgs,
+        placement::PlacementCommand,
+        txn::TxnArgs,
+        watch::WatchArgs,
+        what_if::WhatIfArgs,
+    },
+    exit,
+    output::Format,
+};
+
+/// Read and write keys, inspect a Holdfast cluster and run benchmarks
+#[derive(Debug, Parser)]
+#[command(name = "holdfastctl", version, after_help = exit::HELP)]
+// The width is fixed, because line breaks for a narrow terminal would split the examples.
+#[command(term_width = 80)]
+pub struct Args {
+    #[command(flatten)]
+    pub global: Global,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+impl Args {
+    /// Parses the command line and the environment. An empty variable counts as not set.
+    pub fn from_process() -> Self {
+        let command = Self::command().mut_args(|arg| {
+            let value = arg.get_env().and_then(std::env::var_os);
+            if value.is_some_and(|value| value.is_empty()) {
+                arg.env(None)
+            } else {
+                arg
+            }
+        });
+        let parsed = Self::from_arg_matches(&command.get_matches());
+        let mut args = parsed.unwrap_or_else(|error| error.exit());
+        args.global.trim_endpoints();
+        args
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Write a key
+    #[command(after_help = examples::PUT)]
+    Put(PutArgs),
+    /// Read a key or a range of keys
+    #[command(after_help = examples::GET)]
+    Get(GetArgs),
+    /// Delete a key or a range of keys
+    #[command(after_help = examples::DEL)]
+    Del(DelArgs),
+    /// Run a transaction: compare keys, then read or write atomically
+    Txn(TxnArgs),
+    /// Discard the history before a revision
+    #[command(after_help = examples::COMPACT, visible_alias = "compaction")]
+    Compact(CompactArgs),
+    /// Print the changes of a key or a range of keys
+    ///
+    /// The watch continues on another node when its node fails. A command gets each event in ETCD_WATCH_REVISION,
+    /// ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE. As with etcdctl, the last three are in double
+    /// quotes. A command that fails ends the watch.
+    #[command(after_help = examples::WATCH)]
+    Watch(WatchArgs),
+    /// Create, renew and revoke leases
+    #[command(subcommand, after_help = examples::LEASE)]
+    Lease(LeaseCommand),
+    /// Wait for a lock and hold it
+    ///
+    /// A command gets the key of the lock in ETCD_LOCK_KEY and its fencing revision in ETCD_LOCK_REV. If the lock is
+    /// lost, the command gets SIGTERM, and SIGKILL after a twentieth of the time to live.
+    #[command(after_help = examples::LOCK)]
+    Lock(LockArgs),
+    /// Campaign in an election, or follow its leaders
+    ///
+    /// A command runs as with `lock`.
+    #[command(after_help = examples::ELECT)]
+    Elect(ElectArgs),
+    /// Show nodes, leaders, round-trip times and keyspaces at risk
+    #[command(after_help = examples::STATUS)]
+    Status(StatusArgs),
+    /// List the nodes with their zones
+    #[command(after_help = examples::MEMBERS)]
+    Members,
+    /// List the nodes as etcdctl does
+    #[command(subcommand, after_help = examples::MEMBER)]
+    Member(MemberCommand),
+    /// Make another node the leader of the keyspace
+    #[command(after_help = examples::MOVE_LEADER)]
+    MoveLeader(MoveLeaderArgs),
+    /// Check single nodes as etcdctl does
+    #[command(after_help = examples::ENDPOINT)]
+    Endpoint(EndpointArgs),
+    /// List or clear alarms
+    #[command(subcommand, after_help = examples::ALARM)]
+    Alarm(AlarmCommand),
+    /// Free unused disk space; only etcd needs this
+    #[command(after_help = examples::DEFRAG)]
+    Defrag(Targets),
+    /// Copy keys to another cluster or keyspace, and follow their changes
+    ///
+    /// Either side can be etcd or Holdfast. Keys that exist on both sides are overwritten. Each revision is applied
+    /// atomically if it fits into one transaction. If a compaction overtakes the mirror, it fails; with --prune it
+    /// compares all keys again.
+    #[command(after_help = examples::MIRROR, alias = "make-mirror")]
+    Mirror(MirrorArgs),
+    /// Create, list, alter and drop keyspaces
+    #[command(after_help = examples::KEYSPACE)]
+    #[command(subcommand)]
+    Keyspace(KeyspaceCommand),
+    /// Explain the placement of leaders and replicas
+    #[command(after_help = examples::PLACEMENT)]
+    #[command(subcommand)]
+    Placement(PlacementCommand),
+    /// Predict the effect of losing zones or nodes
+    ///
+    /// It shows the new leader and the write latency of each keyspace, and what would break. A voter counts only if
+    /// replication to it works. The command changes nothing.
+    #[command(after_help = examples::WHAT_IF)]
+    WhatIf(WhatIfArgs),
+    /// Measure throughput and latency
+    ///
+    /// Every workload writes keys under a new random prefix and deletes them at the end, also after Ctrl-C. Their
+    /// history takes space until the next compaction. The workloads also run against etcd.
+    #[command(after_help = examples::BENCH)]
+    Bench(BenchCommand),
+    /// For tests and measurements
+    #[command(subcommand, hide = true)]
+    Debug(DebugCommand),
+    /// Print a completion script for a shell
+    #[command(after_help = examples::COMPLETIONS)]
+    Completions {
+        /// The shell
+        shell: Shell,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum MemberCommand {
+    /// List the members of the cluster
+    List,
+}
+
+impl Command {
+    /// Whether `--check` was given.
+    pub fn is_check(&self) -> bool {
+        match self {
+            Self::Status(args) => args.check,
+            Self::WhatIf(args) => args.check,
+            _ => false,
+        }
+    }
+
+    /// The form of the output if none is asked for.
+    pub fn format(&self) -> Format {
+        match self {
+            Self::Status(_)
+            | Self::Members
+            | Self::Keyspace(_)
+            | Self::Placement(_)
+            | Self::WhatIf(_) => Format::of_state(),
+            _ => Format::Plain,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
