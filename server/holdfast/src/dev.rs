@@ -7,7 +7,7 @@
 //! ```text
 //! holdfast dev ──▶ claim      data directory (lock), ports
 //!              ──▶ layout     ids, zones, ports, directories ──▶ table
-//!              ──▶ distance   proxies between the zones    (only with --rtt)
+//!              ──▶ proxies    delays between the zones     (only with --rtt)
 //!              ──▶ supervisor ── child ──▶ holdfast start ×3
 //!                     │      ◀─ watcher ── WatchGroups of each node
 //!                     └─ view (pure): observations ─▶ news ─▶ screen
@@ -29,6 +29,7 @@ mod distance;
 pub mod kill;
 mod layout;
 mod news;
+mod proxies;
 mod screen;
 mod signals;
 mod supervisor;
@@ -43,8 +44,8 @@ use anyhow::Context;
 use tokio::sync::mpsc;
 
 pub use args::{DevArgs, DevCommand};
-use distance::Proxies;
 use layout::NodePlan;
+use proxies::Proxies;
 use screen::Screen;
 use supervisor::{Plan, Supervisor};
 

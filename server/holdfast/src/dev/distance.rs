@@ -1,45 +1,14 @@
-//! `holdfast dev --rtt`: zones that are as far from each other as the operator says.
+//! The values of `holdfast dev --rtt`: round-trip times between zones.
 //!
-//! ```text
-//!   nodes and clients of zone-b ──▶ port "node-1 from zone-b" ──▶ half the round trip ──▶ node-1 (zone-a)
-//!                               ◀── half the round trip ◀────────────────────────────────
-//! ```
-//!
-//! Each node has a port for clients and one for peers for every other zone, with a proxy behind it, so who
-//! comes from where is clear by the port. The bytes are carried by `holdfast-links`, as in the fault-testing
-//! harness; that one has a single port in front of a node instead, and looks up who connects, because it
-//! breaks links between nodes that know one address of each other.
-//!
-//! - Everything that two zones say to each other goes through here: requests, replication, failure detection.
-//! - Distance delays and limits no rate. A new connection costs a round trip before its first byte.
-//! - While the process of a node does not run its ports refuse, as its own do. Only that comes at once, where it
-//!   takes a round trip in earnest.
+//! A distance is the same in both directions. It is zero for a pair of zones that is not named.
+//! `proxies` applies the delays.
 
-use std::{
-    collections::BTreeSet,
-    fmt,
-    net::{Ipv4Addr, SocketAddr},
-    str::FromStr,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, fmt, str::FromStr, time::Duration};
 
-use holdfast_links::{LinkFault, LinkState, carry};
 use holdfast_server::config::quantity::{MS_FORM, parse_ms};
-use rand::{SeedableRng, rngs::StdRng};
-use tokio::{
-    net::{TcpListener, TcpStream},
-    sync::watch,
-    task::JoinSet,
-    time::sleep,
-};
-
-use super::{layout::NodePlan, screen::Screen, supervisor::Status};
 
 /// Longest round trip between two zones, in milliseconds: the timers of the nodes allow for ten of them.
 const ROUND_TRIP_MS_MAX: u64 = 300;
-/// Time until a port is taken again after it could not be.
-const BIND_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// How far two zones are from each other.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,91 +74,6 @@ pub fn between(distances: &[Distance], one: &str, other: &str) -> Duration {
         |distance: &&Distance| distance.zones == [one, other] || distance.zones == [other, one];
     let found = distances.iter().find(of_both);
     found.map_or(Duration::ZERO, |distance| distance.round_trip)
-}
-
-/// The proxies between the zones. They and their connections end when this is dropped.
-pub struct Proxies {
-    _tasks: JoinSet<()>,
-}
-
-impl Proxies {
-    /// Starts a proxy for each port that leads from one zone to a node of another.
-    pub fn start(nodes: &[NodePlan], status: &watch::Receiver<Status>, screen: Screen) -> Proxies {
-        let mut tasks = JoinSet::new();
-        for node in nodes {
-            for way in &node.ways {
-                for (port, target) in [
-                    (way.client_port, node.client_port),
-                    (way.peer_port, node.peer_port),
-                ] {
-                    let proxy = Proxy {
-                        node: node.id,
-                        port,
-                        target: (Ipv4Addr::LOCALHOST, target).into(),
-                        round_trip: way.round_trip,
-                    };
-                    tasks.spawn(proxy.run(status.clone(), screen));
-                }
-            }
-        }
-        Proxies { _tasks: tasks }
-    }
-}
-
-/// One port that leads to a node from another zone.
-#[derive(Clone, Copy)]
-struct Proxy {
-    node: u64,
-    port: u16,
-    target: SocketAddr,
-    round_trip: Duration,
-}
-
-impl Proxy {
-    /// Listens whenever the process of the node runs. Ends with the supervisor.
-    async fn run(self, mut status: watch::Receiver<Status>, screen: Screen) {
-        let link = Arc::new(LinkState::new(LinkFault::distance(self.round_trip / 2)));
-        let mut connections = JoinSet::new();
-        while until(&mut status, |status| status.runs(self.node)).await {
-            let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, self.port)).await {
-                Ok(listener) => listener,
-                Err(error) => {
-                    screen.event(format!(
-                        "port {}, which leads to node-{} from another zone, cannot be used: {error}",
-                        self.port, self.node
-                    ));
-                    sleep(BIND_AGAIN_AFTER).await;
-                    continue;
-                }
-            };
-            loop {
-                tokio::select! {
-                    biased;
-                    _ = until(&mut status, |status| !status.runs(self.node)) => break,
-                    accepted = listener.accept() => match accepted {
-                        Ok((opener, _)) => {
-                            connections.spawn(self.carry(opener, link.clone()));
-                        }
-                        // Out of files, or the opener has gone already.
-                        Err(_) => sleep(BIND_AGAIN_AFTER).await,
-                    },
-                    Some(_) = connections.join_next() => {}
-                }
-            }
-        }
-    }
-
-    async fn carry(self, opener: TcpStream, link: Arc<LinkState>) {
-        // The kernel has answered the handshake, which takes a round trip in earnest.
-        sleep(self.round_trip).await;
-        // Nothing about a link that is only long is random.
-        carry(opener, self.target, &link, &link, StdRng::seed_from_u64(0)).await;
-    }
-}
-
-/// Waits until the cluster is as it should be. False if it is no more.
-async fn until(status: &mut watch::Receiver<Status>, is_so: impl Fn(&Status) -> bool) -> bool {
-    status.wait_for(is_so).await.is_ok()
 }
 
 #[cfg(test)]
