@@ -15,7 +15,6 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use holdfast_proto::{
-    command::command::Op,
     etcdserverpb::{
         DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
         RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
@@ -424,26 +423,6 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
         })
 }
 
-/// Whether a write returns or deletes ranges of keys, so that its answer or its records can be as large as the state.
-pub(crate) fn has_ranges(op: &Op) -> bool {
-    match op {
-        Op::DeleteRange(request) => !request.range_end.is_empty(),
-        Op::Txn(request) => txn_has_ranges(request),
-        Op::LeaseRevoke(_) | Op::LeaseExpire(_) => true,
-        _ => false,
-    }
-}
-
-fn txn_has_ranges(request: &TxnRequest) -> bool {
-    let mut operations = request.success.iter().chain(&request.failure);
-    operations.any(|operation| match &operation.request {
-        Some(Request::RequestRange(request)) => !request.range_end.is_empty(),
-        Some(Request::RequestDeleteRange(request)) => !request.range_end.is_empty(),
-        Some(Request::RequestTxn(request)) => txn_has_ranges(request),
-        _ => false,
-    })
-}
-
 /// Answers a transaction that [`is_read_only`] from the state at `revisions`.
 ///
 /// What [`crate::range`] says about running beside `apply` and scrubbing holds here too.
@@ -456,43 +435,4 @@ pub fn read_txn<R: Reader>(
         return Err(ReadError::NotReadOnly);
     }
     Ok(Execution::new(reader, revisions, None).txn(request)?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_write_that_may_be_large_is_known_at_any_depth() {
-        let delete = |prev_kv, range_end: &'static str| DeleteRangeRequest {
-            key: "a".into(),
-            range_end: range_end.into(),
-            prev_kv,
-        };
-        let txn = |request| {
-            let failure = vec![RequestOp {
-                request: Some(request),
-            }];
-            TxnRequest {
-                failure,
-                ..Default::default()
-            }
-        };
-        let inside = |request| {
-            let inner = txn(request);
-            has_ranges(&Op::Txn(txn(Request::RequestTxn(inner))))
-        };
-        let range = |range_end: &'static str| RangeRequest {
-            key: "a".into(),
-            range_end: range_end.into(),
-            ..Default::default()
-        };
-        assert!(has_ranges(&Op::DeleteRange(delete(true, "z"))));
-        assert!(inside(Request::RequestDeleteRange(delete(true, "z"))));
-        assert!(inside(Request::RequestRange(range("z"))));
-        assert!(has_ranges(&Op::DeleteRange(delete(false, "z"))));
-        assert!(!inside(Request::RequestDeleteRange(delete(true, ""))));
-        assert!(!inside(Request::RequestRange(range(""))));
-        assert!(!inside(Request::RequestPut(PutRequest::default())));
-    }
 }

@@ -43,7 +43,6 @@ mod compare;
 mod deferred;
 mod error;
 mod execution;
-mod gaps;
 mod hash;
 mod history;
 mod key;
@@ -63,27 +62,28 @@ mod retry;
 mod scrub;
 pub mod validate;
 mod version;
+mod write;
 
 pub use attachment::{is_small_lease, lease_keys};
 pub use deferred::Deferred;
 pub use error::{Corrupt, ReadError, StateError};
 pub use execution::{TXN_LEVELS_MAX, is_read_only, read_txn};
-pub use gaps::Gaps;
 pub use hash::hash;
 pub use history::{Change, History};
 pub use key::{Revision, version_prefix, versions_span};
 pub use lease::{
     LEASE_TTL_SECONDS_MAX, LEASE_TTL_SECONDS_MIN, Lease, lease, lease_written, leases, leases_span,
 };
-pub use machine::{Applied, Limits, StateMachine};
+pub use machine::{Applied, StateMachine};
 pub use meta::{REVISIONS, Revisions};
 pub use range::{Listing, range};
-pub use reader::{Reader, Write};
+pub use reader::{Reader, gaps::Gaps};
 pub use record::{Counters, Newest, version_written};
 pub use retained::{snapshot_versions, unversioned};
-pub use retry::{ANSWER_BYTES_MAX, CLIENT_ID_BYTES_MAX, SLOTS_PER_CLIENT};
+pub use retry::{ANSWER_BYTES_MAX, CLIENT_ID_BYTES_MAX, Limits, SLOTS_PER_CLIENT};
 pub use scrub::{ScrubCursor, ScrubStep, scrub};
 pub use version::{
     BATCHES, LEASES, REGISTRATION, Unknown, VERSION, decode, decode_entry, encode_entry, needed,
     should_share,
 };
+pub use write::Write;

@@ -22,9 +22,9 @@ use bytes::Bytes;
 use crate::{
     Reader,
     error::{Corrupt, StateError},
-    gaps::GapFinder,
     key::{self, Revision, Span},
     pending::Pending,
+    reader::gaps::GapFinder,
     record::{self, Counters, Version},
 };
 

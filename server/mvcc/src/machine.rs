@@ -17,41 +17,9 @@ use crate::{
     error::{Fail, Refusal},
     execution::Execution,
     lease, meta, record,
-    retry::{Admission, RetryTable},
+    retry::{Admission, Limits, RetryTable},
     version::{self, REGISTRATION, Unknown},
 };
-
-/// Bounds of a state that has no settings of its own: version 1. They shape the state, so they must be
-/// equal on all replicas of a group; from version 2 on they are part of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// Clients in the retry table; the one idle for longest gives way. At least 1.
-    pub clients_max: usize,
-    /// Bytes of the retry table's records; the clients idle for longest give way, but never the one
-    /// whose answer is being kept. A full table of short answers needs about 40 MiB.
-    pub retry_bytes_max: u64,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Limits {
-            clients_max: 4096,
-            retry_bytes_max: 64 * 1024 * 1024,
-        }
-    }
-}
-
-impl From<Settings> for Limits {
-    fn from(settings: Settings) -> Self {
-        let default = Limits::default();
-        let given = |number: u64, default| if number == 0 { default } else { number };
-        let clients_max = given(settings.retry_clients_max, default.clients_max as u64);
-        Limits {
-            clients_max: usize::try_from(clients_max).unwrap_or(usize::MAX),
-            retry_bytes_max: given(settings.retry_bytes_max, default.retry_bytes_max),
-        }
-    }
-}
 
 /// What applying a command gives.
 #[derive(Clone, Debug, PartialEq)]

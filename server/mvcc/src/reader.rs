@@ -1,8 +1,11 @@
-//! What the state machine needs from a store: ordered bytes to read, and records to write.
+//! What the state machine needs from a store: ordered bytes to read.
+
+pub(crate) mod gaps;
 
 use bytes::Bytes;
 
-use crate::{Gaps, Newest};
+use self::gaps::Gaps;
+use crate::Newest;
 
 /// Ordered byte keys; the newest state is readable at once.
 ///
@@ -56,33 +59,5 @@ pub trait Reader {
     /// Told when an answer under way gives up `bytes` of what it has kept.
     fn let_go(&self, bytes: usize) {
         let _ = bytes;
-    }
-}
-
-/// One record to write. Within a list of writes the order counts: readers beside the writer must
-/// never see a later one without the earlier ones.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Write {
-    /// Key with its family byte.
-    pub key: Bytes,
-    /// The new value; `None` deletes the record.
-    pub value: Option<Bytes>,
-}
-
-impl Write {
-    /// Bytes of the key and the value.
-    pub fn bytes(&self) -> usize {
-        self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
-    }
-
-    pub(crate) fn put(key: Bytes, value: Bytes) -> Self {
-        Write {
-            key,
-            value: Some(value),
-        }
-    }
-
-    pub(crate) fn delete(key: Bytes) -> Self {
-        Write { key, value: None }
     }
 }

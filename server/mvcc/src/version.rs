@@ -22,7 +22,10 @@
 //! or a constant of this crate. To change such a constant is to make a new version.
 
 use bytes::Bytes;
-use holdfast_proto::command::{Batch, Command, command::Op};
+use holdfast_proto::{
+    command::{Batch, Command, command::Op},
+    etcdserverpb::{TxnRequest, request_op::Request},
+};
 use prost::Message;
 
 /// The version of the state machine in this program.
@@ -133,7 +136,27 @@ fn may_share(op: &Op) -> bool {
 /// Whether a leader should let a command share an entry. The answers and records of an entry are in memory
 /// together, so a command that can be large gets its own.
 pub fn should_share(op: &Op) -> bool {
-    may_share(op) && !crate::execution::has_ranges(op)
+    may_share(op) && !has_ranges(op)
+}
+
+/// Whether a write returns or deletes ranges of keys, so that its answer or its records can be as large as the state.
+fn has_ranges(op: &Op) -> bool {
+    match op {
+        Op::DeleteRange(request) => !request.range_end.is_empty(),
+        Op::Txn(request) => txn_has_ranges(request),
+        Op::LeaseRevoke(_) | Op::LeaseExpire(_) => true,
+        _ => false,
+    }
+}
+
+fn txn_has_ranges(request: &TxnRequest) -> bool {
+    let mut operations = request.success.iter().chain(&request.failure);
+    operations.any(|operation| match &operation.request {
+        Some(Request::RequestRange(request)) => !request.range_end.is_empty(),
+        Some(Request::RequestDeleteRange(request)) => !request.range_end.is_empty(),
+        Some(Request::RequestTxn(request)) => txn_has_ranges(request),
+        _ => false,
+    })
 }
 
 fn decode_any(bytes: Bytes) -> Result<Command, Unknown> {
@@ -156,7 +179,10 @@ pub(crate) fn check(command: &Command) -> Result<(), Unknown> {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_proto::{command::Settings, etcdserverpb::PutRequest};
+    use holdfast_proto::{
+        command::Settings,
+        etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp},
+    };
 
     use super::*;
 
@@ -214,5 +240,39 @@ mod tests {
         assert_eq!(decode_entry(registers), Err(Unknown::Batch));
         let unknown = encode_entry(vec![put(b"a"), encoded(0, None)]);
         assert_eq!(decode_entry(unknown), Err(Unknown::Operation));
+    }
+
+    #[test]
+    fn a_write_that_may_be_large_is_known_at_any_depth() {
+        let delete = |prev_kv, range_end: &'static str| DeleteRangeRequest {
+            key: "a".into(),
+            range_end: range_end.into(),
+            prev_kv,
+        };
+        let txn = |request| {
+            let failure = vec![RequestOp {
+                request: Some(request),
+            }];
+            TxnRequest {
+                failure,
+                ..Default::default()
+            }
+        };
+        let inside = |request| {
+            let inner = txn(request);
+            has_ranges(&Op::Txn(txn(Request::RequestTxn(inner))))
+        };
+        let range = |range_end: &'static str| RangeRequest {
+            key: "a".into(),
+            range_end: range_end.into(),
+            ..Default::default()
+        };
+        assert!(has_ranges(&Op::DeleteRange(delete(true, "z"))));
+        assert!(inside(Request::RequestDeleteRange(delete(true, "z"))));
+        assert!(inside(Request::RequestRange(range("z"))));
+        assert!(has_ranges(&Op::DeleteRange(delete(false, "z"))));
+        assert!(!inside(Request::RequestDeleteRange(delete(true, ""))));
+        assert!(!inside(Request::RequestRange(range(""))));
+        assert!(!inside(Request::RequestPut(PutRequest::default())));
     }
 }
