@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, Ordering};
 use crate::layout::{
     CONTROL_VARIABLE, Control, DATA_DIR_VARIABLE, HEAD_BYTES, MAGIC, SLOTS, SLOTS_AT, Slot,
 };
-use crate::sys;
+use crate::{sys, true_clock};
 
 static HEAD: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
 /// Path of the shared file and the directory with the files of the node; of the process' environment.
@@ -45,7 +45,7 @@ extern "C" fn load() {
     if path.is_null() {
         return;
     }
-    crate::clock::find_next();
+    true_clock::find_next();
     let fd = sys::open(path, sys::O_RDWR | sys::O_CLOEXEC);
     if fd < 0 {
         return;

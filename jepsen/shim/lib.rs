@@ -22,6 +22,7 @@ mod journal;
 #[allow(dead_code, reason = "shared with the harness, which uses the rest")]
 mod layout;
 mod sys;
+mod true_clock;
 
 use std::ffi::{c_char, c_int, c_long, c_uint, c_void};
 use std::sync::atomic::Ordering;
@@ -38,9 +39,9 @@ fn delayed_and_failed() -> bool {
     };
     control.syncs.fetch_add(1, Ordering::Relaxed);
     if control.sync_delay_us.load(Ordering::Relaxed) > 0 {
-        let began = clock::monotonic_ns();
+        let began = true_clock::monotonic_ns();
         loop {
-            let passed_us = (clock::monotonic_ns() - began) / 1000;
+            let passed_us = (true_clock::monotonic_ns() - began) / 1000;
             let left_us = control
                 .sync_delay_us
                 .load(Ordering::Relaxed)
