@@ -10,8 +10,8 @@
 //!                                        dir/node-1.log
 //! ```
 //!
-//! The network is described in `netns/topology.rs`, the faults of links in `netns/rules.rs`, disks in
-//! `netns/tmpfs.rs`, and how the harness gets among all this in `netns/enter.rs`.
+//! `netns/topology.rs` describes the network, and `netns/network.rs` creates it. The faults of links are in
+//! `netns/rules.rs`, and the disks in `netns/tmpfs.rs`. `netns/enter.rs` starts the harness inside the network.
 //!
 //! What holds here:
 //!
@@ -23,6 +23,7 @@
 mod enter;
 mod error;
 mod faults;
+mod network;
 mod rules;
 mod tmpfs;
 mod tools;
@@ -41,7 +42,8 @@ use parking_lot::Mutex;
 
 pub use enter::{Entered, GRACE, enter, run_inside};
 pub use error::NetnsError;
-pub use topology::{NODES_MAX, Network, Topology, VARIABLE, possible, run_in, take_away_left};
+pub use network::{NODES_MAX, Network, possible, take_away_left};
+pub use topology::{Topology, run_in};
 
 use self::{rules::Rules, tmpfs::Disk, tools::Tools};
 use super::{
@@ -52,6 +54,8 @@ use super::{
 };
 use crate::history::NodeId;
 
+/// Environment variable with the description of the network, for the harness inside of the hub.
+pub const VARIABLE: &str = "HOLDFAST_JEPSEN_NETNS";
 /// Room for a node's data unless told otherwise: enough for minutes of a workload, and filled in
 /// well under a second.
 pub const TMPFS_BYTES: u64 = 256 << 20;

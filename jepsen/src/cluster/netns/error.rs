@@ -1,8 +1,8 @@
 //! Why there is no cluster in network namespaces. Each message says what is missing and what to do.
 
-use std::io;
+use std::{fmt, io};
 
-use super::{VARIABLE, tools::Refusal};
+use super::VARIABLE;
 use crate::cluster::{machine::about, target::BinaryError};
 
 /// Why there is no cluster in network namespaces. Nothing of it runs or is left.
@@ -97,5 +97,20 @@ impl NetnsError {
                 false => "the kernel may lack it; choose the local cluster, which does not need it",
             },
         }
+    }
+}
+
+/// A program that did not do what it was told.
+#[derive(Clone, Debug)]
+pub(super) struct Refusal {
+    /// The command, as it would be typed.
+    pub command: String,
+    /// What it said, or how it ended.
+    pub output: String,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "`{}` failed: {}", self.command, self.output)
     }
 }

@@ -23,7 +23,8 @@ use std::{collections::BTreeMap, fmt::Write, sync::OnceLock, time::Duration};
 use parking_lot::Mutex;
 
 use super::{
-    tools::{Refusal, Tools, run},
+    error::Refusal,
+    tools::{Tools, run},
     topology::{Topology, address, port},
 };
 use crate::cluster::{End, FaultError, Link, LinkFault};

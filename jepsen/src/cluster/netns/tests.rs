@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::MutexGuard;
 
-use super::{tools::Refusal, *};
+use super::{error::Refusal, *};
 use crate::cluster::{Link, LinkFault};
 
 /// A process has one network at a time, and so do the tests.

@@ -4,14 +4,13 @@
 //! it, so what the harness takes down it takes down to the end.
 
 use std::{
-    fmt,
     io::Write,
     os::unix::{fs::PermissionsExt, process::CommandExt},
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
-use super::NetnsError;
+use super::error::{NetnsError, Refusal};
 
 /// Where the programs are although the `PATH` of many users does not say so.
 const SYSTEM_DIRS: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
@@ -50,21 +49,6 @@ impl Tools {
             nft: need("nft", "nftables")?,
             tc: look("tc"),
         })
-    }
-}
-
-/// A program that did not do what it was told.
-#[derive(Clone, Debug)]
-pub(super) struct Refusal {
-    /// The command, as it would be typed.
-    pub command: String,
-    /// What it said, or how it ended.
-    pub output: String,
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` failed: {}", self.command, self.output)
     }
 }
 
