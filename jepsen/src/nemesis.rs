@@ -4,7 +4,7 @@
 //!   schedule (one task for each nemesis asked for)
 //!      │ draws a fault, holds it, heals it
 //!      ▼
-//!   fault ──▶ active_faults: who holds what down, paused, cut ──▶ cluster
+//!   injection ──▶ active_faults: who holds what down, paused, cut ──▶ cluster
 //! ```
 //!
 //! - What a fault does is looked at from outside: seen, not to be seen, or disproved, and then it was not
@@ -22,26 +22,27 @@ mod claims;
 mod disk;
 mod effect;
 mod ending;
+#[cfg(test)]
+mod fake_cluster;
 pub mod fault;
 mod injected;
+mod injection;
 mod installs;
-mod memory;
 pub mod names;
 mod network;
 pub mod observe;
-#[cfg(test)]
-mod patient;
 mod placement;
 mod process;
 pub mod radius;
 mod requirements;
 mod scarcity;
 pub mod schedule;
+mod state_loss;
 pub mod target;
 mod zones;
 
 #[cfg(test)]
-pub(crate) use self::process::{LAGS, LEADERLESS};
+pub(crate) use self::fault::{LAGS, LEADERLESS};
 pub use self::{
     active_faults::ActiveFaults,
     fault::Fault,

@@ -8,8 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     ActiveFaults, Fault,
     ending::Ending,
-    injected::{Healing, Injected},
-    process::named,
+    injected::{Healing, Injected, named},
     target::Target,
 };
 use crate::{

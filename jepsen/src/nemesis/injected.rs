@@ -47,3 +47,12 @@ impl Injected {
         }
     }
 }
+
+/// Nodes in words.
+pub(super) fn named(nodes: &[NodeId]) -> String {
+    let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    match ids.len() {
+        1 => format!("node {}", ids[0]),
+        _ => format!("nodes {}", ids.join(", ")),
+    }
+}

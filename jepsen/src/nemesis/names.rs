@@ -394,6 +394,14 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     ),
 ];
 
+impl Fault {
+    /// Its name.
+    pub fn name(self) -> &'static str {
+        let found = FAULTS.iter().find(|(_, fault, _)| *fault == self);
+        found.map_or("unnamed", |(name, _, _)| name)
+    }
+}
+
 /// The faults that a name stands for.
 ///
 /// # Errors

@@ -10,8 +10,7 @@ use rand::{
 
 use super::{
     ActiveFaults, Fault,
-    injected::{Healing, Injected},
-    process::named,
+    injected::{Healing, Injected, named},
     target::Target,
 };
 use crate::{

@@ -7,7 +7,8 @@ use rand::{rngs::StdRng, seq::SliceRandom};
 
 use super::{
     ActiveFaults,
-    injected::{Healing, Injected},
+    fault::{LAGS, LEADERLESS},
+    injected::{Healing, Injected, named},
     network,
     target::Target,
 };
@@ -20,25 +21,10 @@ use crate::{
 const FALL_BEHIND: Duration = Duration::from_millis(800);
 /// How long a node may take to take in what was under way to it when its link was cut.
 const DRAINS: Duration = Duration::from_millis(200);
-/// For how long a minority hangs and misses writes before the leader goes too. Together with [`LEADERLESS`] it
-/// must be longer than the longest time after which a voter that hears no leader stands for election.
-pub(crate) const LAGS: Duration = Duration::from_millis(1_600);
-/// For how long the others are without a leader before the minority goes on: longer than the leader's lease,
-/// and shorter than the shortest time after which one of them stands.
-pub(crate) const LEADERLESS: Duration = Duration::from_millis(2_600);
 /// How long syncs stall before the power goes.
 const STALL: Duration = Duration::from_millis(400);
 /// How long a restarted node may take to serve before the next one is restarted.
 const SERVES_WITHIN: Duration = Duration::from_secs(30);
-
-/// Nodes in words.
-pub(super) fn named(nodes: &[NodeId]) -> String {
-    let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-    match ids.len() {
-        1 => format!("node {}", ids[0]),
-        _ => format!("nodes {}", ids.join(", ")),
-    }
-}
 
 fn suffix(target: Target) -> &'static str {
     match target {

@@ -8,7 +8,11 @@
 
 use std::{collections::BTreeSet, fmt, str::FromStr, time::Duration};
 
-use super::{fault::Fault, names, process::LEADERLESS};
+use super::{
+    fault::{Fault, LEADERLESS},
+    names,
+    target::Target,
+};
 use crate::{cluster::End, history::NodeId};
 
 /// Most nodes that may be taken at the same time.
@@ -62,6 +66,28 @@ impl FromStr for BlastRadius {
                     "`{text}` must be minority, majority, all, or a number of nodes, 1 or more"
                 )),
             },
+        }
+    }
+}
+
+impl Fault {
+    /// What it takes by its name, where that may be more than a minority. Nodes that are restarted one
+    /// after the other are not taken together.
+    pub(super) fn own_radius(self) -> Option<BlastRadius> {
+        match self {
+            Fault::Kill(target) | Fault::Pause(target) | Fault::Power(target) => match target {
+                Target::Majority => Some(BlastRadius::Majority),
+                Target::All => Some(BlastRadius::All),
+                Target::One | Target::Leader | Target::Minority | Target::Zone => None,
+            },
+            Fault::LaggingCandidate => Some(BlastRadius::Majority),
+            Fault::KillStaggered
+            | Fault::KillLeaderLast
+            | Fault::PowerStalled
+            | Fault::FullDisk(Target::All)
+            | Fault::LoseLog
+            | Fault::OldCopyFollower => Some(BlastRadius::All),
+            _ => None,
         }
     }
 }

@@ -32,7 +32,7 @@ impl Nemesis {
         let unmet = needed.into_iter().filter_map(|(field, is_set)| {
             let lacking = file.nodes.iter().filter(|node| !is_set(node));
             let ids: Vec<_> = lacking.map(|node| node.id).collect();
-            let nodes = super::process::named(&ids);
+            let nodes = super::injected::named(&ids);
             (!ids.is_empty())
                 .then(|| format!("nemesis {name} needs `{field}`, which is missing for {nodes}"))
         });

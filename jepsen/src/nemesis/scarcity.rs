@@ -15,9 +15,8 @@ use tokio::{
 
 use super::{
     ActiveFaults, Fault,
-    injected::{Healing, Injected},
+    injected::{Healing, Injected, named},
     installs::Installs,
-    process::named,
     target::Target,
 };
 use crate::{

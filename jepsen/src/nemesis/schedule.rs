@@ -22,10 +22,9 @@ use tokio::{
 use super::{
     ActiveFaults, Fault,
     effect::Held,
-    injected::{Healing, Injected},
-    names,
-    process::named,
-    scarcity,
+    injected::{Healing, Injected, named},
+    injection::inject,
+    names, scarcity,
 };
 use crate::{
     cluster::{ClockFault, FaultError, SyncFault},
@@ -158,7 +157,7 @@ async fn strike(
     };
     tell(Phase::Begin, &[], "");
     let held = Held::before(fault, &active).await;
-    let injected = match fault.inject(&active, id, rng).await {
+    let injected = match inject(fault, &active, id, rng).await {
         Ok(injected) => injected,
         Err(FaultError::Skipped(why)) => return tell(Phase::Skipped, &[], &why),
         Err(FaultError::Failed(why)) => return tell(Phase::Error, &[], &why),

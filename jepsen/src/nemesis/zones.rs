@@ -10,9 +10,8 @@ use tokio::{task::JoinSet, time::sleep};
 
 use super::{
     ActiveFaults,
-    injected::{Healing, Injected},
+    injected::{Healing, Injected, named},
     network,
-    process::named,
     target::Target,
 };
 use crate::{

@@ -9,9 +9,9 @@ use super::*;
 use crate::{
     cluster::{End, Node},
     nemesis::{
-        BlastRadius, disk, network,
-        patient::{Links, Treatment, ward, ward_of, ward_where},
-        process,
+        BlastRadius, disk,
+        fake_cluster::{Action, Links, fake, fake_of, fake_where},
+        network, process,
         target::Target,
     },
 };
@@ -45,9 +45,9 @@ fn events(shared: &Shared) -> Vec<FaultEvent> {
 #[tokio::test]
 async fn the_node_that_is_killed_first_is_alone_in_that_and_started_first() {
     for seed in 0..3 {
-        let (shared, treatments, _dir) = ward();
+        let (shared, actions, _dir) = fake();
         struck(&shared, Fault::KillStaggered, seed).await;
-        let done = treatments.lock().clone();
+        let done = actions.lock().clone();
         let of = |what| done.iter().filter(move |(did, _)| *did == what);
         let [killed, started] = ["kill", "start"].map(|what| {
             let nodes: Vec<NodeId> = of(what).map(|(_, node)| *node).collect();
@@ -66,28 +66,28 @@ async fn the_node_that_is_killed_first_is_alone_in_that_and_started_first() {
 
 #[tokio::test]
 async fn who_lags_goes_on_when_the_leader_is_gone_and_the_leader_comes_back_last() {
-    let (shared, treatments, _dir) = ward();
+    let (shared, actions, _dir) = fake();
     let active = shared.active.of(Fault::LaggingCandidate);
     let injected = process::leave_behind(&active, 1, 3, vec![2]).await.unwrap();
     assert_eq!(injected.nodes, [3]);
     let steps = [("pause", 2), ("kill", 3), ("resume", 2)];
-    assert_eq!(*treatments.lock(), steps);
+    assert_eq!(*actions.lock(), steps);
     heal(&active, 1, &injected).await.unwrap();
-    assert_eq!(treatments.lock()[steps.len()..], [("start", 3)]);
+    assert_eq!(actions.lock()[steps.len()..], [("start", 3)]);
 
     // Where not all can be paused nobody is, and the leader is let be.
-    let (shared, treatments, _dir) = ward();
+    let (shared, actions, _dir) = fake();
     let active = shared.active.of(Fault::LaggingCandidate);
     let failed = process::leave_behind(&active, 1, 3, vec![1, 2]).await;
     assert!(matches!(failed, Err(FaultError::Failed(_))));
-    assert_eq!(*treatments.lock(), [("pause", 1), ("resume", 1)]);
+    assert_eq!(*actions.lock(), [("pause", 1), ("resume", 1)]);
 }
 
 #[tokio::test]
 async fn the_power_goes_while_all_syncs_stall_and_comes_back_to_disks_that_work() {
-    let (shared, treatments, _dir) = ward();
+    let (shared, actions, _dir) = fake();
     struck(&shared, Fault::PowerStalled, 1).await;
-    let done = treatments.lock().clone();
+    let done = actions.lock().clone();
     let steps: Vec<&str> = done.iter().map(|(what, _)| *what).collect();
     let expected = ["stall", "cut", "sync", "start"].map(|what| [what; 3]);
     assert_eq!(steps, expected.concat());
@@ -99,14 +99,14 @@ async fn the_power_goes_while_all_syncs_stall_and_comes_back_to_disks_that_work(
 
 #[tokio::test]
 async fn nodes_that_a_failed_fault_took_down_are_started_again() {
-    let (shared, treatments, _dir) = ward_where(true);
+    let (shared, actions, _dir) = fake_where(true);
     for fault in [Fault::Power(Target::One), Fault::PowerStalled] {
         struck(&shared, fault, 1).await;
         for node in 1..=3 {
             assert!(shared.active.cluster().is_running(node).await);
         }
     }
-    let last = treatments.lock().last().copied();
+    let last = actions.lock().last().copied();
     assert!(matches!(last, Some(("sync", _))), "{last:?}");
     let phases: Vec<Phase> = events(&shared).iter().map(|event| event.phase).collect();
     assert_eq!(phases, [Phase::Begin, Phase::Error].repeat(2));
@@ -116,9 +116,9 @@ async fn nodes_that_a_failed_fault_took_down_are_started_again() {
 
 #[tokio::test]
 async fn a_pause_that_fails_half_way_leaves_no_node_paused() {
-    let (shared, treatments, _dir) = ward();
+    let (shared, actions, _dir) = fake();
     struck(&shared, Fault::Pause(Target::Majority), 1).await;
-    let done = treatments.lock().clone();
+    let done = actions.lock().clone();
     let [("pause", paused), ("resume", resumed)] = done[..] else {
         panic!("{done:?}")
     };
@@ -129,12 +129,12 @@ async fn a_pause_that_fails_half_way_leaves_no_node_paused() {
 
 #[tokio::test]
 async fn a_disk_becomes_slower_when_its_node_installs_and_not_before() {
-    let (shared, treatments, _dir) = ward();
+    let (shared, actions, _dir) = fake();
     for node in 1..=3 {
         let log = shared.active.cluster().log_file(node).unwrap();
         std::fs::write(log, "INFO installing a snapshot group=1 index=1\n").unwrap();
     }
-    let steps = || -> Vec<&str> { treatments.lock().iter().map(|(what, _)| *what).collect() };
+    let steps = || -> Vec<&str> { actions.lock().iter().map(|(what, _)| *what).collect() };
     let strike = struck(&shared, Fault::SlowInstall, 1);
     let install = async {
         while steps() != ["kill", "stall", "start"] {
@@ -143,7 +143,7 @@ async fn a_disk_becomes_slower_when_its_node_installs_and_not_before() {
         // What another process of the node installed before is not it.
         tokio::time::sleep(Duration::from_millis(150)).await;
         assert_eq!(steps(), ["kill", "stall", "start"]);
-        let node = treatments.lock()[0].1;
+        let node = actions.lock()[0].1;
         let log = shared.active.cluster().log_file(node).unwrap();
         let mut log = std::fs::File::options().append(true).open(log).unwrap();
         std::io::Write::write_all(&mut log, b"t  INFO installing a snapshot group=2 index=7\n")
@@ -162,36 +162,36 @@ async fn a_disk_becomes_slower_when_its_node_installs_and_not_before() {
 
 #[tokio::test]
 async fn a_node_that_ends_only_after_its_fsync_is_healed_is_started_again() {
-    let (shared, treatments, _dir) = ward();
+    let (shared, actions, _dir) = fake();
     let strike = struck(&shared, Fault::FailFsync, 1);
     let end = async {
         loop {
-            let synced: Vec<Treatment> = treatments.lock().clone();
+            let synced: Vec<Action> = actions.lock().clone();
             if let [_, ("sync", node)] = synced[..] {
                 // It met the failure, and takes a while to say its last words.
                 tokio::time::sleep(Duration::from_millis(150)).await;
-                treatments.lock().push(("kill", node));
+                actions.lock().push(("kill", node));
                 return node;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     let ((), node) = tokio::join!(strike, end);
-    assert_eq!(treatments.lock().last(), Some(&("start", node)));
+    assert_eq!(actions.lock().last(), Some(&("start", node)));
     let healed = events(&shared).pop().unwrap();
     assert_eq!(healed.phase, Phase::Healed);
     assert!(healed.detail.contains("had stopped over it"), "{healed:?}");
     assert!(shared.active.ended_by_themselves().await.is_empty());
     // It has no excuse any more.
-    treatments.lock().push(("kill", node));
+    actions.lock().push(("kill", node));
     let ended = shared.active.ended_by_themselves().await;
     assert!(ended.into_keys().eq([node]));
 }
 
 #[tokio::test]
 async fn a_node_that_ended_by_itself_is_told_although_a_fault_took_it_down_later() {
-    let (shared, treatments, _dir) = ward();
-    treatments.lock().push(("exit 101", 2));
+    let (shared, actions, _dir) = fake();
+    actions.lock().push(("exit 101", 2));
     struck(&shared, Fault::Kill(Target::All), 1).await;
     assert!(shared.active.cluster().is_running(2).await);
     let ended = shared.active.ended_by_themselves().await;
@@ -200,9 +200,9 @@ async fn a_node_that_ended_by_itself_is_told_although_a_fault_took_it_down_later
 
     // One that a fault left no other way is excused, unless it ended in another way than it promises.
     for (how, is_told) in [("exit 4", false), ("exit 101", true)] {
-        let (shared, treatments, _dir) = ward();
+        let (shared, actions, _dir) = fake();
         shared.active.may_end(2).await;
-        treatments.lock().push((how, 2));
+        actions.lock().push((how, 2));
         shared.active.kill(&[2]).await.unwrap();
         let ended = shared.active.ended_by_themselves().await;
         assert_eq!(ended.contains_key(&2), is_told, "{how}: {ended:?}");
@@ -211,8 +211,8 @@ async fn a_node_that_ended_by_itself_is_told_although_a_fault_took_it_down_later
 
 #[tokio::test]
 async fn a_node_stays_out_over_damage_only_if_it_ends_as_it_promises() {
-    let (shared, treatments, _dir) = ward();
-    treatments.lock().extend([("exit 4", 1), ("exit 101", 2)]);
+    let (shared, actions, _dir) = fake();
+    actions.lock().extend([("exit 4", 1), ("exit 101", 2)]);
     let active = &shared.active;
     assert!(disk::stays_out(active, 1).await.unwrap().is_some());
     let failed = disk::stays_out(active, 2).await.unwrap_err();
@@ -227,17 +227,17 @@ async fn a_node_stays_out_over_damage_only_if_it_ends_as_it_promises() {
 #[tokio::test]
 async fn what_is_done_to_a_leader_is_not_done_where_nobody_knows_one() {
     for fault in [Fault::KillLeaderLast, Fault::LoseAnswers] {
-        let (shared, treatments, _dir) = ward();
+        let (shared, actions, _dir) = fake();
         struck(&shared, fault, 1).await;
         let phases: Vec<Phase> = events(&shared).iter().map(|event| event.phase).collect();
         assert_eq!(phases, [Phase::Begin, Phase::Skipped]);
-        assert!(treatments.lock().is_empty());
+        assert!(actions.lock().is_empty());
     }
 }
 
-/// What is done on a ward whose blast radius is a minority.
+/// What is done on a fake cluster whose blast radius is a minority.
 fn within_a_minority() -> (Arc<Shared>, tempfile::TempDir) {
-    let (shared, _, dir) = ward();
+    let (shared, _, dir) = fake();
     let mut shared = Arc::into_inner(shared).expect("nobody else has it");
     shared.active = shared.active.within(BlastRadius::Minority);
     (Arc::new(shared), dir)
@@ -262,7 +262,7 @@ async fn two_nemeses_take_turns_where_a_minority_is_all_they_may_take() {
             .filter(|e| e.nemesis == name && e.phase == Phase::Broken);
         broken.count()
     };
-    // On this ward only one pause succeeds.
+    // On the fake cluster only one pause succeeds.
     while made("kill-one") < TURNS || made("partition-one") < TURNS {
         assert!(
             begun.elapsed() < Duration::from_secs(60),
@@ -344,7 +344,7 @@ async fn a_nemesis_that_takes_all_by_its_name_may() {
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_is_done_while_nothing_else_is_broken() {
     const TEARS: usize = 3;
-    let (shared, _, _dir) = ward();
+    let (shared, _, _dir) = fake();
     let (stop, stopped) = watch::channel(false);
     let mut torments = tokio::task::JoinSet::new();
     let nemeses = Nemesis::parse_list("kill-one,pause-one,tear-log").unwrap();
@@ -414,11 +414,11 @@ fn cut_zones(links: &Links, nodes: &[Node]) -> BTreeSet<(String, String)> {
 #[tokio::test]
 async fn a_zone_is_killed_or_cut_off_as_a_whole_and_stays_whole_within() {
     for seed in 0..4 {
-        let (shared, treatments, links, _dir) = ward_of(6, 3, false);
+        let (shared, actions, links, _dir) = fake_of(6, 3, false);
         let nodes = shared.active.cluster().nodes().to_vec();
         let active = shared.active.clone().within(BlastRadius::Minority);
         let mut rng = StdRng::seed_from_u64(seed);
-        let killed = Fault::Kill(Target::Zone).inject(&active, 1, &mut rng);
+        let killed = inject(Fault::Kill(Target::Zone), &active, 1, &mut rng);
         let killed = killed.await.unwrap();
         let zones: BTreeSet<&String> = killed
             .nodes
@@ -427,9 +427,9 @@ async fn a_zone_is_killed_or_cut_off_as_a_whole_and_stays_whole_within() {
             .collect();
         assert_eq!((killed.nodes.len(), zones.len()), (2, 1));
         heal(&active, 1, &killed).await.unwrap();
-        assert_eq!(treatments.lock().len(), 4);
+        assert_eq!(actions.lock().len(), 4);
 
-        let cut = Fault::ZoneCut.inject(&active, 2, &mut rng).await.unwrap();
+        let cut = inject(Fault::ZoneCut, &active, 2, &mut rng).await.unwrap();
         let zone = &nodes[cut.nodes[0] as usize - 1].zone;
         let pairs = cut_zones(&links, &nodes);
         assert_eq!(
@@ -453,7 +453,7 @@ async fn a_zone_is_killed_or_cut_off_as_a_whole_and_stays_whole_within() {
 
 #[tokio::test]
 async fn links_are_healed_by_whoever_comes_after_a_task_that_was_aborted_while_it_did() {
-    let (shared, _, links, _dir) = ward_of(3, 3, false);
+    let (shared, _, links, _dir) = fake_of(3, 3, false);
     let nodes = shared.active.cluster().nodes().to_vec();
     let cut = network::between(&[1], &[2], network::CUT);
     shared.active.break_links(1, cut).await.unwrap();
@@ -469,11 +469,11 @@ async fn links_are_healed_by_whoever_comes_after_a_task_that_was_aborted_while_i
 
 #[tokio::test(flavor = "multi_thread")]
 async fn links_that_flap_are_cut_and_whole_in_turn_and_whole_in_the_end() {
-    let (shared, _, links, _dir) = ward_of(6, 3, false);
+    let (shared, _, links, _dir) = fake_of(6, 3, false);
     let nodes = shared.active.cluster().nodes().to_vec();
     let active = shared.active.clone().within(BlastRadius::Minority);
     let mut rng = StdRng::seed_from_u64(3);
-    let flapping = Fault::ZoneFlap.inject(&active, 1, &mut rng).await.unwrap();
+    let flapping = inject(Fault::ZoneFlap, &active, 1, &mut rng).await.unwrap();
     let first = cut_zones(&links, &nodes);
     assert_eq!(first.len(), 2, "one pair of zones: {first:?}");
     let begun = Instant::now();
@@ -492,7 +492,7 @@ async fn links_that_flap_are_cut_and_whole_in_turn_and_whole_in_the_end() {
     tokio::time::sleep(Duration::from_millis(700)).await;
     assert!(cut_zones(&links, &nodes).is_empty());
 
-    let (shared, _, _, _dir) = ward_of(4, 2, false);
-    let skipped = Fault::ZoneFlap.inject(&shared.active, 1, &mut rng).await;
+    let (shared, _, _, _dir) = fake_of(4, 2, false);
+    let skipped = inject(Fault::ZoneFlap, &shared.active, 1, &mut rng).await;
     assert!(matches!(skipped, Err(FaultError::Skipped(_))));
 }

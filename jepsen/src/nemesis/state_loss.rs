@@ -1,8 +1,8 @@
-//! A node that comes back with less than it had: without its log, or with an old copy of its files.
+//! Faults in which a node restarts without its log, or with an old copy of its files.
 //!
-//! Such a node has forgotten what it promised. It may have voted, and it may be one of those that make
-//! an acknowledged write durable. So it must stay out, and say so; if it takes part all the same, the
-//! faults here bring about the moment in which that loses writes:
+//! Such a node has lost state that it acknowledged: a vote, or its copy of a committed write. It must
+//! refuse to take part, and report that. If it does take part, these faults create the situation in
+//! which writes are lost:
 //!
 //! ```text
 //!   lagging   ──✗ (down, misses what follows) ────────────────▶ starts ─┐
@@ -10,7 +10,7 @@
 //!   the rest  ──── acknowledge writes ───✗ (down) ──────────────────────────────▶ start in the end
 //! ```
 //!
-//! It is out for the rest of the run: the others must go on without it.
+//! The node stays out for the rest of the run, and the other nodes must continue without it.
 
 use std::{path::Path, time::Duration};
 

@@ -1,4 +1,4 @@
-//! What the tests of nemeses break: a cluster of which nothing runs and to which everything can be done.
+//! A cluster for the tests of nemeses. It runs no processes; it records the faults that it is asked to make.
 
 use std::{
     collections::BTreeMap,
@@ -19,40 +19,40 @@ use crate::{
     history::{NodeId, jsonl::Recorder},
 };
 
-/// Begins a treatment that is the end of a process by itself; its exit code follows.
+/// Prefix of the action that records a process that ended by itself. The exit code follows.
 const EXIT: &str = "exit ";
 
 /// What was done, and to which node; or, as in `exit 101`, with what its process ended by itself.
-pub(super) type Treatment = (&'static str, NodeId);
+pub(super) type Action = (&'static str, NodeId);
 
 /// What is wrong with each link that anything was ever wrong with.
 pub(super) type Links = Arc<Mutex<BTreeMap<Link, LinkFault>>>;
 
 /// A cluster of which nothing runs and to which everything can be done.
-struct Patient {
+struct FakeCluster {
     /// Where power cuts go wrong half way: the nodes are down, and that was not all.
     without_cuts: bool,
     nodes: Vec<Node>,
     dir: tempfile::TempDir,
-    treatments: Arc<Mutex<Vec<Treatment>>>,
+    actions: Arc<Mutex<Vec<Action>>>,
     links: Links,
 }
 
-impl Patient {
+impl FakeCluster {
     /// What the process of a node was last started or ended by.
     fn last(&self, node: NodeId) -> Option<&'static str> {
-        let treatments = self.treatments.lock();
-        let of_node = treatments.iter().rev().filter(|(_, of)| *of == node);
+        let actions = self.actions.lock();
+        let of_node = actions.iter().rev().filter(|(_, of)| *of == node);
         let mut of_node = of_node.map(|(what, _)| *what);
         of_node.find(|what| ["start", "kill", "cut"].contains(what) || what.starts_with(EXIT))
     }
 }
 
 #[async_trait]
-impl Cluster for Patient {
+impl Cluster for FakeCluster {
     fn describe(&self) -> Description {
         Description {
-            kind: "patient".to_owned(),
+            kind: "fake".to_owned(),
             target: Target::Holdfast.to_string(),
             version: String::new(),
         }
@@ -63,13 +63,13 @@ impl Cluster for Patient {
     }
 
     async fn start(&self, node: NodeId) -> Result<(), FaultError> {
-        self.treatments.lock().push(("start", node));
+        self.actions.lock().push(("start", node));
         Ok(())
     }
 
     async fn kill(&self, node: NodeId) -> Result<(), FaultError> {
         if self.ended_with(node).await.is_none() {
-            self.treatments.lock().push(("kill", node));
+            self.actions.lock().push(("kill", node));
         }
         Ok(())
     }
@@ -79,16 +79,16 @@ impl Cluster for Patient {
     }
 
     async fn pause(&self, node: NodeId) -> Result<(), FaultError> {
-        let mut treatments = self.treatments.lock();
-        if treatments.iter().any(|(what, _)| *what == "pause") {
+        let mut actions = self.actions.lock();
+        if actions.iter().any(|(what, _)| *what == "pause") {
             return Err(FaultError::Failed("only one can be paused".to_owned()));
         }
-        treatments.push(("pause", node));
+        actions.push(("pause", node));
         Ok(())
     }
 
     async fn resume(&self, node: NodeId) -> Result<(), FaultError> {
-        self.treatments.lock().push(("resume", node));
+        self.actions.lock().push(("resume", node));
         Ok(())
     }
 
@@ -115,13 +115,13 @@ impl Cluster for Patient {
     async fn set_syncs(&self, node: NodeId, fault: SyncFault) -> Result<(), FaultError> {
         let stall = !fault.delay.is_zero() && !fault.fail;
         let what = if stall { "stall" } else { "sync" };
-        self.treatments.lock().push((what, node));
+        self.actions.lock().push((what, node));
         Ok(())
     }
 
     async fn cut_power(&self, nodes: &[NodeId]) -> Result<(), FaultError> {
         for node in nodes {
-            self.treatments.lock().push(("cut", *node));
+            self.actions.lock().push(("cut", *node));
         }
         match self.without_cuts {
             true => Err(FaultError::Failed("the cut went wrong".to_owned())),
@@ -141,25 +141,25 @@ impl Cluster for Patient {
 }
 
 /// Three nodes, what is done to them, and a directory for the history.
-pub(super) fn ward() -> (Arc<Shared>, Arc<Mutex<Vec<Treatment>>>, tempfile::TempDir) {
-    ward_where(false)
+pub(super) fn fake() -> (Arc<Shared>, Arc<Mutex<Vec<Action>>>, tempfile::TempDir) {
+    fake_where(false)
 }
 
-pub(super) fn ward_where(
+pub(super) fn fake_where(
     without_cuts: bool,
-) -> (Arc<Shared>, Arc<Mutex<Vec<Treatment>>>, tempfile::TempDir) {
-    let (shared, treatments, _, dir) = ward_of(3, 3, without_cuts);
-    (shared, treatments, dir)
+) -> (Arc<Shared>, Arc<Mutex<Vec<Action>>>, tempfile::TempDir) {
+    let (shared, actions, _, dir) = fake_of(3, 3, without_cuts);
+    (shared, actions, dir)
 }
 
 /// So many nodes, dealt to so many zones in turn.
-pub(super) fn ward_of(
+pub(super) fn fake_of(
     nodes: u64,
     zones: u64,
     without_cuts: bool,
 ) -> (
     Arc<Shared>,
-    Arc<Mutex<Vec<Treatment>>>,
+    Arc<Mutex<Vec<Action>>>,
     Links,
     tempfile::TempDir,
 ) {
@@ -174,17 +174,17 @@ pub(super) fn ward_of(
         })
         .collect();
     let observer = Observer::new(&nodes).unwrap();
-    let (treatments, links) = (Arc::default(), Links::default());
-    let patient = Patient {
+    let (actions, links) = (Arc::default(), Links::default());
+    let cluster = FakeCluster {
         without_cuts,
         nodes,
         dir: tempfile::tempdir().unwrap(),
-        treatments: Arc::clone(&treatments),
+        actions: Arc::clone(&actions),
         links: links.clone(),
     };
     let recorder = Recorder::create(&dir.path().join("history.jsonl")).unwrap();
     let shared = Shared {
-        active: ActiveFaults::new(Arc::new(patient), observer).within(BlastRadius::All),
+        active: ActiveFaults::new(Arc::new(cluster), observer).within(BlastRadius::All),
         recorder: Arc::new(recorder),
         plan: Plan {
             interval: Duration::from_millis(5),
@@ -195,5 +195,5 @@ pub(super) fn ward_of(
         turn: RwLock::default(),
         queue: Default::default(),
     };
-    (Arc::new(shared), treatments, links, dir)
+    (Arc::new(shared), actions, links, dir)
 }
