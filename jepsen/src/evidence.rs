@@ -22,6 +22,7 @@ mod page;
 pub mod progress;
 pub mod report;
 pub mod results;
+mod run;
 pub mod scoreboard;
 pub(crate) mod span;
 pub mod story;

@@ -11,18 +11,15 @@
 //! - Every term counts: an election that the same node wins, and one that nobody wins, are elections.
 //! - Which leaders a fault may cost their leadership stands with the faults
 //!   ([`may_depose`](crate::nemesis::radius::may_depose)); it excuses no election that deposes another.
-//! - Who is hurt by the loss of a zone that is not his is a question of its own: `unhurt`.
+//! - `unaffected` checks that the loss of a zone does not affect the keyspaces of other zones.
 
-mod unhurt;
+mod unaffected;
 
-use std::{fmt, str::FromStr};
-
-use serde::{Deserialize, Serialize};
-
+pub use super::run::Expected;
 use super::{
     availability::{Availability, FaultReport, quantile},
     leadership::GroupLeadership,
-    results::Run,
+    run::Run,
     span::{Span, name, spans},
 };
 use crate::{
@@ -36,81 +33,6 @@ const NAME: &str = "expected";
 /// How long after an election it may be seen: nodes are asked four times a second, and one that does not
 /// answer is waited for.
 const SEEN_WITHIN_NS: u64 = 2_000_000_000;
-
-/// What a scenario expects.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Expected {
-    /// No group elects, unless a fault took its leader.
-    #[serde(default)]
-    pub steady: bool,
-    /// No request fails, and of none is the outcome unknown. What a correct store refuses has not failed.
-    #[serde(default)]
-    pub answered: bool,
-    /// Milliseconds within which a write succeeds again that was begun after a fault had taken nodes and
-    /// left a majority.
-    #[serde(default)]
-    pub replaced_within_ms: Option<u64>,
-    /// Milliseconds by which a request may take longer than before, of a keyspace whose home and quorum no fault touches;
-    /// and none of them fails. Needs keyspaces with homes.
-    #[serde(default)]
-    pub unhurt_within_ms: Option<u64>,
-}
-
-/// How the bounds are spelled, before their times.
-const REPLACED_WITHIN: &str = "replaced-within=";
-const UNHURT_WITHIN: &str = "unhurt-within=";
-
-impl fmt::Display for Expected {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut words = Vec::new();
-        words.extend(self.steady.then(|| "steady".to_owned()));
-        words.extend(self.answered.then(|| "answered".to_owned()));
-        let bounds = [
-            (REPLACED_WITHIN, self.replaced_within_ms),
-            (UNHURT_WITHIN, self.unhurt_within_ms),
-        ];
-        let bounds = bounds
-            .into_iter()
-            .filter_map(|(name, ms)| Some((name, ms?)));
-        words.extend(bounds.map(|(name, ms)| format!("{name}{ms}ms")));
-        match words.as_slice() {
-            [] => f.write_str("nothing"),
-            _ => f.write_str(&words.join(",")),
-        }
-    }
-}
-
-impl FromStr for Expected {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let mut expected = Expected::default();
-        for word in text.split(',').map(str::trim) {
-            match word {
-                "nothing" => {}
-                "steady" => expected.steady = true,
-                "answered" => expected.answered = true,
-                _ => {
-                    let (name, time) = word.split_once('=').unwrap_or((word, ""));
-                    let time = humantime::parse_duration(time).ok();
-                    let ms = time.and_then(|time| u64::try_from(time.as_millis()).ok());
-                    let ms = ms.filter(|ms| *ms > 0);
-                    match (format!("{name}=").as_str(), ms) {
-                        (REPLACED_WITHIN, Some(_)) => expected.replaced_within_ms = ms,
-                        (UNHURT_WITHIN, Some(_)) => expected.unhurt_within_ms = ms,
-                        _ => {
-                            return Err(format!(
-                                "`{word}` must be nothing, steady, answered, {REPLACED_WITHIN}TIME or \
-                                 {UNHURT_WITHIN}TIME, such as {REPLACED_WITHIN}2s"
-                            ));
-                        }
-                    }
-                }
-            }
-        }
-        Ok(expected)
-    }
-}
 
 impl Expected {
     /// Judges a run by it; `None` if nothing is expected.
@@ -177,7 +99,7 @@ impl Expected {
             anomalies.extend(late.map(|fault| replaced_late(fault, bound_ms)));
         }
         if let Some(bound_ms) = self.unhurt_within_ms {
-            match unhurt::judge(run, &load, faults, bound_ms) {
+            match unaffected::judge(run, &load, faults, bound_ms) {
                 Ok((summary, hurt)) => {
                     told.push(summary);
                     anomalies.extend(hurt);

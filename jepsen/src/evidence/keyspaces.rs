@@ -7,10 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    availability::{Availability, quantile},
-    results::settled,
-};
+use super::availability::{Availability, quantile};
 use crate::{
     checker::{
         Finding,
@@ -166,6 +163,39 @@ impl Measured {
         all.loss = Loss::of_all(losses);
         all
     }
+}
+
+/// Names of the anomalies that are a loss of acknowledged data.
+const LOSSES: [&str; 6] = [
+    "lost",
+    "lost-write",
+    "lost-append",
+    "lost-increment",
+    "lost-element",
+    "lost-transfer",
+];
+
+/// What was counted, seen together with what the checkers found: none is gone where nothing is wrong
+/// and everything was read in the end, and where something is wrong that could not be counted, none
+/// is not the answer.
+fn settled<'a>(mut loss: Loss, findings: impl Iterator<Item = &'a Finding> + Clone) -> Loss {
+    let mut anomalies = findings.flat_map(|finding| &finding.anomalies);
+    if loss.count > 0 || loss.certainty == Certainty::Exact {
+        return loss;
+    }
+    if anomalies.clone().next().is_none() {
+        if loss.read_finally {
+            loss.certainty = Certainty::Exact;
+            loss.open.clear();
+        }
+    } else if anomalies.any(|anomaly| LOSSES.contains(&anomaly.name.as_str())) {
+        loss.count = 1;
+        loss.certainty = Certainty::AtLeast;
+        loss.open = "a checker found a loss that could not be counted".to_owned();
+    } else {
+        loss.certainty = Certainty::Unknown;
+    }
+    loss
 }
 
 #[cfg(test)]

@@ -13,11 +13,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub use super::run::Run;
 use super::{
     availability::{Availability, FaultReport},
-    expected::Expected,
-    keyspaces::{Keyspace, KeyspaceReport, Measured},
-    leadership::{GroupLeadership, Leadership},
+    keyspaces::{KeyspaceReport, Measured},
     page::count,
     span::{asked, is_write},
 };
@@ -27,50 +26,11 @@ use crate::{
         convergence::NodeState,
         loss::{Certainty, Loss},
     },
-    cluster::{Description, Node},
     history::{History, KeyspaceId, Kind, NodeId, What, keyspace_name},
 };
 
 /// Version of the format of `results.json`.
 pub const FORMAT: u32 = 1;
-
-/// What was run: all that does not follow from the history.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Run {
-    /// Name of the workload.
-    pub workload: String,
-    /// Names of the nemeses that were asked for; empty if nothing was to be broken.
-    pub nemeses: Vec<String>,
-    /// Options as they were in force, by name.
-    pub options: BTreeMap<String, String>,
-    /// Seed of all generators.
-    pub seed: u64,
-    /// Command line that runs it again, quoted for a shell.
-    pub command: String,
-    /// What the cluster was.
-    pub cluster: Description,
-    /// Its nodes.
-    pub nodes: Vec<Node>,
-    /// When it began, in the form of RFC 3339.
-    pub started_at: String,
-    /// From the begin of the run to its end, checkers left out.
-    pub duration_seconds: f64,
-    /// When the history began: milliseconds since 1970; 0 if that is not known.
-    #[serde(default)]
-    pub began_unix_ms: u64,
-    /// Keyspaces that were made for the load; empty if it went to the one that clients reach who name none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub keyspaces: Vec<Keyspace>,
-    /// Who led when, as the nodes said.
-    #[serde(default)]
-    pub leaders: Vec<Leadership>,
-    /// Who led each group when, as the nodes said that can tell.
-    #[serde(default)]
-    pub groups: Vec<GroupLeadership>,
-    /// What was expected besides a correct store.
-    #[serde(default)]
-    pub expected: Expected,
-}
 
 /// How many faults came to what.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -390,42 +350,6 @@ fn unanswered(reads: &[(KeyspaceId, String)]) -> Option<String> {
     };
     let named = named.join(", ");
     (!reads.is_empty()).then(|| format!("no node answered these final reads: {named}{more}"))
-}
-
-/// Names of the anomalies that are a loss of acknowledged data.
-const LOSSES: [&str; 6] = [
-    "lost",
-    "lost-write",
-    "lost-append",
-    "lost-increment",
-    "lost-element",
-    "lost-transfer",
-];
-
-/// What was counted, seen together with what the checkers found: none is gone where nothing is wrong
-/// and everything was read in the end, and where something is wrong that could not be counted, none
-/// is not the answer.
-pub(super) fn settled<'a>(
-    mut loss: Loss,
-    findings: impl Iterator<Item = &'a Finding> + Clone,
-) -> Loss {
-    let mut anomalies = findings.flat_map(|finding| &finding.anomalies);
-    if loss.count > 0 || loss.certainty == Certainty::Exact {
-        return loss;
-    }
-    if anomalies.clone().next().is_none() {
-        if loss.read_finally {
-            loss.certainty = Certainty::Exact;
-            loss.open.clear();
-        }
-    } else if anomalies.any(|anomaly| LOSSES.contains(&anomaly.name.as_str())) {
-        loss.count = 1;
-        loss.certainty = Certainty::AtLeast;
-        loss.open = "a checker found a loss that could not be counted".to_owned();
-    } else {
-        loss.certainty = Certainty::Unknown;
-    }
-    loss
 }
 
 /// A number of lost writes, in words that tell a bound from a number.

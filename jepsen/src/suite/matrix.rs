@@ -82,7 +82,7 @@ const NOTHING: Expected = Expected {
 const REPLACED_WITHIN_MS: u64 = 2_500;
 
 /// By how much longer than before a request may take while a zone is lost that is not its own.
-const UNHURT_WITHIN_MS: u64 = 1_000;
+const UNAFFECTED_WITHIN_MS: u64 = 1_000;
 /// Keyspaces, one at home in each zone, and clients that ask each of them through each of six nodes.
 const KEYSPACES: (u64, u64) = (3, 18);
 
@@ -200,8 +200,8 @@ impl Line {
 
     /// Who is at home elsewhere does not feel that a zone is lost. A zone that is back is excused for five seconds, so
     /// the next one is lost later than that, or there is nobody left to judge.
-    const fn unhurt(mut self) -> Self {
-        self.expected.unhurt_within_ms = Some(UNHURT_WITHIN_MS);
+    const fn unaffected(mut self) -> Self {
+        self.expected.unhurt_within_ms = Some(UNAFFECTED_WITHIN_MS);
         self.keyspaces()
     }
 
@@ -322,12 +322,12 @@ const QUICK: &[Line] = &[
     line(Register, "old-copy-follower").holdfast_only(),
     line(Register, "old-copy-leader").holdfast_only(),
     line(Register, "full-log,idle-connections").few_descriptors(),
-    line(Register, "zone").held(30, 2).resting(7).unhurt(),
+    line(Register, "zone").held(30, 2).resting(7).unaffected(),
     line(Append, "zone-loss")
         .nodes(5, "5-nodes")
         .held(30, 2)
         .resting(7)
-        .unhurt(),
+        .unaffected(),
 ];
 
 const FULL_WORKLOADS: &[Workload] = &[Register, Set, Append, Bank, CounterRetry, Stale];
@@ -354,12 +354,12 @@ const FULL_MORE: &[Line] = &[
     line(Append, "power,partition,reset").holdfast_only(),
     line(Register, "zone-loss,partition").nodes(5, "5-nodes"),
     line(Append, "kill,partition").nodes(5, "5-nodes"),
-    line(Set, "zone").held(60, 3).resting(8).unhurt(),
+    line(Set, "zone").held(60, 3).resting(8).unaffected(),
     line(Bank, "zone")
         .nodes(5, "5-nodes")
         .held(60, 3)
         .resting(8)
-        .unhurt(),
+        .unaffected(),
     line(CounterRetry, "zone-loss,reset").keyspaces(),
     line(Stale, "zone,kill,partition")
         .nodes(5, "5-nodes")
@@ -368,7 +368,7 @@ const FULL_MORE: &[Line] = &[
     line(Register, "zone-loss")
         .held(100, 6)
         .resting(18)
-        .unhurt(),
+        .unaffected(),
     line(Watch, "kill,partition,pause").coordinated(),
     line(Watch, "move-home,change-voters")
         .nodes(6, "6-nodes")

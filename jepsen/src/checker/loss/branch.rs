@@ -6,18 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{Acknowledged, Proof, evidence::Evidence};
-
-/// A write that is in the store in the end.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Anchor {
-    /// Its operation.
-    pub at: usize,
-    pub revision: i64,
-    pub invoked: u64,
-    /// `u64::MAX` if its outcome was never told.
-    pub completed: u64,
-}
+use super::{
+    Acknowledged, Proof,
+    evidence::{Anchor, Evidence},
+};
 
 /// Marks the writes that cannot be beside those that are there in the end. False if those that are
 /// there exclude each other: the nodes hold different histories, and nothing follows.

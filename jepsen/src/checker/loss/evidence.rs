@@ -11,13 +11,24 @@ use std::{
     ops::Range,
 };
 
-use super::{Acknowledged, Proof, branch::Anchor};
+use super::{Acknowledged, Proof};
 use crate::{
     checker::model::{
         ChainReading, Effect, Fate, Normal, RangeReading, Reading, Seen, Space, StoreKey,
     },
     history::{Op, Value, Version},
 };
+
+/// A write that is in the store in the end.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Anchor {
+    /// Its operation.
+    pub at: usize,
+    pub revision: i64,
+    pub invoked: u64,
+    /// `u64::MAX` if its outcome was never told.
+    pub completed: u64,
+}
 
 /// A part of an acknowledged write: what it did to one key.
 #[derive(Clone, Debug)]

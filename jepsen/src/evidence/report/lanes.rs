@@ -2,28 +2,13 @@
 
 use maud::{Markup, html};
 
-use super::plots::{BOTTOM, LETTER, ROW, TimeAxis, WIDTH, shortened};
+use super::plots::{BOTTOM, LETTER, ROW, TimeAxis, WIDTH, fault_words, shortened};
 use crate::evidence::{
     availability::FaultReport,
     leadership::Leadership,
     page::{at, px},
     span::node_words,
 };
-
-/// A fault, where and when.
-pub(super) fn fault_words(fault: &FaultReport) -> String {
-    let healed = fault.healed_ns.map_or_else(
-        || "never healed".to_owned(),
-        |ns| format!("healed at {}", at(ns)),
-    );
-    format!(
-        "{} {} {}: begun at {}, {healed}",
-        fault.fault,
-        fault.nemesis,
-        node_words(&fault.nodes),
-        at(fault.begin_ns)
-    )
-}
 
 /// An anomaly on the time axis.
 pub struct Mark {

@@ -8,11 +8,10 @@ use std::{collections::HashSet, fmt::Write as _};
 
 use maud::{Markup, html};
 
-use super::lanes::fault_words;
 use crate::evidence::{
     availability::{FaultReport, quantile},
-    page::{clock, count, duration, px},
-    span::Span,
+    page::{at, clock, count, duration, px},
+    span::{Span, node_words},
 };
 
 /// Width of the drawing area, in units of the drawing.
@@ -38,6 +37,21 @@ const BUCKETS_MAX: u64 = 200;
 
 /// How operations end; see [`Span::outcome`].
 const OUTCOMES: [&str; 4] = ["ok", "refused", "fail", "info"];
+
+/// A fault, where and when.
+pub(super) fn fault_words(fault: &FaultReport) -> String {
+    let healed = fault.healed_ns.map_or_else(
+        || "never healed".to_owned(),
+        |ns| format!("healed at {}", at(ns)),
+    );
+    format!(
+        "{} {} {}: begun at {}, {healed}",
+        fault.fault,
+        fault.nemesis,
+        node_words(&fault.nodes),
+        at(fault.begin_ns)
+    )
+}
 
 /// The time axis that all plots share.
 pub struct TimeAxis {

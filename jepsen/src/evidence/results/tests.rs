@@ -3,6 +3,8 @@
 use super::*;
 use crate::{
     checker::Anomaly,
+    cluster::Description,
+    evidence::expected::Expected,
     history::{ClientEvent, Event, FaultEvent, Kind, Op, Phase, Reply, What},
 };
 

@@ -139,7 +139,7 @@ fn lost() -> Story {
 }
 
 #[test]
-fn who_is_at_home_elsewhere_and_goes_on_is_unhurt() {
+fn a_keyspace_of_another_zone_that_keeps_serving_is_unaffected() {
     let (verdict, names, summary) = lost().judged();
     assert_eq!((verdict, names.len()), (Verdict::Valid, 0), "{summary}");
     // From two zones, two keyspaces, 8 s of the fault and of its window, ten times a second.

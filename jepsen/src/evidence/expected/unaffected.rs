@@ -1,18 +1,17 @@
-//! Whether anybody felt a loss that was not his: a zone is gone, and the keyspaces that are at home elsewhere go on as if
-//! nothing had happened, for all clients that are elsewhere too.
+//! Checks that the loss of a zone does not affect keyspaces and clients in other zones (`unhurt-within`).
 //!
 //! ```text
-//!   zone-a lost ────────── healed ── 5 s ──┤        judged while it lasts: who is at home in b or c, from b and c
-//!                                          ├──────▶ judged when all is whole: everybody, on the way home too
+//!   zone-a lost ────────── healed ── 5 s ──┤        judged meanwhile: keyspaces of b and c, through nodes of b and c
+//!                                          ├──────▶ judged afterwards: all keyspaces, also while leaders move home
 //! ```
 //!
-//! - A fault touches the zones of the nodes that it hits, until five seconds after it was healed ([`GRACE_NS`]), whatever
-//!   begins meanwhile. Faults whose times overlap touch their zones together.
-//! - A keyspace is touched with its home, with whoever led it when the first of those faults began, or with so many
-//!   voters that the others are no quorum. One that nobody led then was hurt before, and is not judged.
-//! - Every request of the load counts that a client made through a node of a zone that is not touched, of a keyspace that
-//!   is not. A client that may ask any node may have asked a lost one, and says nothing.
-//! - *Before* is the median of what a keyspace answered through the same node until the first fault of the run began.
+//! - A fault touches the zones of the nodes that it hits, until five seconds after it was healed ([`GRACE_NS`]). A later
+//!   fault does not shorten that time. Faults that overlap in time touch their zones together.
+//! - A keyspace is touched if its home is touched, or its leader at the start of the first of those faults, or so many
+//!   voters that the others are no quorum. A keyspace that had no leader at that start is not judged.
+//! - A request of the load is judged if neither its keyspace nor the zone of its node is touched. Requests of a client
+//!   that may use any node are not judged, because they may have gone to a lost node.
+//! - The baseline is the median latency of the same keyspace through the same node before the first fault of the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +21,7 @@ use crate::{
     evidence::{
         availability::{FaultReport, GRACE_NS, quantile},
         keyspaces::Keyspace,
-        results::Run,
+        run::Run,
     },
     history::{KeyspaceId, Kind, NodeId},
 };
