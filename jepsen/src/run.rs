@@ -10,6 +10,7 @@
 //!   that does not come back then, or takes no write, is a finding, not an error of the harness.
 //! - Whatever happens, the cluster is shut down by the caller and the history is on disk.
 
+mod clients;
 pub mod conclusion;
 mod coordination;
 #[cfg(test)]
@@ -22,7 +23,6 @@ pub mod leaders;
 pub mod scenario;
 pub mod session;
 mod snapshots;
-mod team;
 pub mod worker;
 
 use std::{
@@ -38,7 +38,7 @@ use tokio::{
 };
 
 use self::{
-    conclusion::Aftermath, footprint::Footprint, judge::judge, leaders::Leaders, team::Team,
+    clients::Clients, conclusion::Aftermath, footprint::Footprint, judge::judge, leaders::Leaders,
     worker::Processes,
 };
 use crate::{
@@ -204,7 +204,7 @@ pub async fn run(
         queue: Default::default(),
     });
     let processes = Arc::new(Processes::after(options.settings.concurrency));
-    let team = Team {
+    let clients = Clients {
         options,
         nodes: &nodes,
         recorder: &recorder,
@@ -212,7 +212,7 @@ pub async fn run(
         knows_retry_ids: is_holdfast,
     };
     keyspaces::make(&options.keyspaces, &nodes, shared.active.observer()).await?;
-    if team.knows_retry_ids {
+    if clients.knows_retry_ids {
         let led = leaders::until_all_are_led(shared.active.observer()).await;
         led.map_err(RunError::Setup)?;
     }
@@ -220,7 +220,7 @@ pub async fn run(
     if !options.settings.workload.retries() {
         keyspaces::are_named_by_host(&options.keyspaces, &nodes).await?;
     }
-    team.set_up().await?;
+    clients.set_up().await?;
     let keyspaces_at_first = keyspaces::with_voters(&options.keyspaces, &nodes).await;
 
     let (stop_load, load_stopped) = watch::channel(false);
@@ -231,14 +231,14 @@ pub async fn run(
         _ => Duration::ZERO,
     };
     for number in 0..options.settings.concurrency {
-        let (worker, generator) = team.worker(number)?;
+        let (worker, generator) = clients.worker(number)?;
         load.spawn(worker.work(generator, every, load_stopped.clone()));
     }
-    let mut coordinators = coordination::start(&team, &load_stopped)?;
+    let mut coordinators = coordination::start(&clients, &load_stopped)?;
     let leaders = tokio::spawn(leaders::watch_leaders(
         shared.active.observer().clone(),
         recorder.clone(),
-        team.knows_retry_ids,
+        clients.knows_retry_ids,
         load_stopped.clone(),
     ));
     let mut torment = JoinSet::new();
@@ -304,19 +304,19 @@ pub async fn run(
         .collect();
     let last_looks = async {
         options.stage.enter("waiting until all nodes serve");
-        let absent = team.recovered(&shared.active, &taking_part).await;
+        let absent = clients.recovered(&shared.active, &taking_part).await;
         options.stage.enter("writing once more through every node");
-        let refusals = team.write_finally(&taking_part, &absent, RECOVERY_PATIENCE);
+        let refusals = clients.write_finally(&taking_part, &absent, RECOVERY_PATIENCE);
         let refusals = refusals.await?;
         options.stage.enter("reading everything once more");
-        let unread = team.read_finally(&taking_part, &absent).await?;
+        let unread = clients.read_finally(&taking_part, &absent).await?;
         options.stage.enter("waiting until all nodes hold the same");
         let keyspaces = keyspaces::with_voters(&keyspaces_at_first, &taking_part).await;
         let states = match healed {
             Ok(()) => {
-                let states = team.states(&shared.active, &taking_part, &absent, &keyspaces);
+                let states = clients.states(&shared.active, &taking_part, &absent, &keyspaces);
                 let mut states = states.await;
-                team::note(&mut states, refusals);
+                clients::note(&mut states, refusals);
                 states
             }
             // What is still broken by our hand says nothing against a node.

@@ -19,7 +19,7 @@ use tokio::{
 
 use super::{
     RunError,
-    team::Team,
+    clients::Clients,
     worker::{Asks, UNAVAILABLE_PAUSE, Worker, client},
 };
 use crate::{
@@ -42,8 +42,8 @@ const FINISH_WITHIN: Duration = Duration::from_secs(45);
 /// The numbers that one client draws are this far apart. A keyspace has fewer clients.
 const NUMBER_STEP: u64 = 1_000;
 
-/// The running clients. One that could not finish says why.
-pub(super) type Clients = JoinSet<Result<(), String>>;
+/// The tasks of the running clients. One that could not finish says why.
+pub(super) type Tasks = JoinSet<Result<(), String>>;
 
 /// One client. It asks one node at a time.
 struct Caller {
@@ -60,10 +60,10 @@ struct Caller {
 }
 
 /// Starts the clients of those workloads of a run that have their own.
-pub(super) fn start(team: &Team<'_>, stop: &Receiver<bool>) -> Result<Clients, RunError> {
-    let settings = &team.options.settings;
+pub(super) fn start(clients: &Clients<'_>, stop: &Receiver<bool>) -> Result<Tasks, RunError> {
+    let settings = &clients.options.settings;
     let wanted =
-        |workload| settings.workload == workload || team.options.beside.contains(&workload);
+        |workload| settings.workload == workload || clients.options.beside.contains(&workload);
     let keys = |workload: Workload| {
         if settings.workload == workload {
             settings.keys
@@ -72,17 +72,17 @@ pub(super) fn start(team: &Team<'_>, stop: &Receiver<bool>) -> Result<Clients, R
         }
     };
     // With more keyspaces, each client writes less often. So the load of a run stays the same.
-    let slowdown = team.asked().len() as u32;
-    let nodes = team.nodes.len();
-    let mut clients = Clients::new();
-    for keyspace in team.asked() {
-        let connections = connect(team, keyspace)?;
+    let slowdown = clients.asked().len() as u32;
+    let nodes = clients.nodes.len();
+    let mut tasks = Tasks::new();
+    for keyspace in clients.asked() {
+        let connections = connect(clients, keyspace)?;
         let id = keyspace.map_or(0, |keyspace| keyspace.id);
         let mut number = 0;
         let mut caller = |services: &[(NodeId, Service)], at: usize| {
             number += 1;
             Caller::new(
-                team,
+                clients,
                 id,
                 services,
                 at % services.len(),
@@ -93,17 +93,17 @@ pub(super) fn start(team: &Team<'_>, stop: &Receiver<bool>) -> Result<Clients, R
         for rank in 0..CLIENTS {
             let at = rank * nodes.max(CLIENTS) / CLIENTS + id as usize;
             if wanted(Workload::Watch) {
-                clients.spawn(watch::write(
+                tasks.spawn(watch::write(
                     caller(&connections, at),
                     keys(Workload::Watch),
                     slowdown,
                 ));
             }
             if wanted(Workload::Lease) {
-                clients.spawn(lease::run(caller(&connections, at)));
+                tasks.spawn(lease::run(caller(&connections, at)));
             }
             if wanted(Workload::Lock) {
-                clients.spawn(lock::run(
+                tasks.spawn(lock::run(
                     caller(&connections, at),
                     keys(Workload::Lock),
                     slowdown,
@@ -112,12 +112,12 @@ pub(super) fn start(team: &Team<'_>, stop: &Receiver<bool>) -> Result<Clients, R
         }
         if wanted(Workload::Watch) {
             for at in 0..nodes {
-                clients.spawn(watch::follow(
+                tasks.spawn(watch::follow(
                     caller(&connections, at),
                     watch::Style::Resident,
                 ));
             }
-            clients.spawn(watch::follow(
+            tasks.spawn(watch::follow(
                 caller(&connections, 0),
                 watch::Style::Roaming,
             ));
@@ -127,22 +127,22 @@ pub(super) fn start(team: &Team<'_>, stop: &Receiver<bool>) -> Result<Clients, R
                 stock: false,
             };
             let mut resuming = connections[0].1.share();
-            resuming.watch_with(client(team.nodes, asks, settings)?);
-            clients.spawn(watch::follow(
+            resuming.watch_with(client(clients.nodes, asks, settings)?);
+            tasks.spawn(watch::follow(
                 caller(&[(0, resuming)], 0),
                 watch::Style::Resident,
             ));
         }
     }
-    Ok(clients)
+    Ok(tasks)
 }
 
 /// The connections of a keyspace to each node. Its clients share them, because a node may accept only a few.
 fn connect(
-    team: &Team<'_>,
+    clients: &Clients<'_>,
     keyspace: Option<&Keyspace>,
 ) -> Result<Vec<(NodeId, Service)>, RunError> {
-    let settings = &team.options.settings;
+    let settings = &clients.options.settings;
     let name = keyspace.map(|keyspace| keyspace.name.as_str());
     let connect = |node: &Node| {
         let asks = Asks {
@@ -151,27 +151,24 @@ fn connect(
             stock: node.id % 2 == 1 && keyspace.is_none(),
         };
         let store = Store {
-            client: client(team.nodes, asks, settings)?,
-            prefix: team.options.prefix.clone(),
+            client: client(clients.nodes, asks, settings)?,
+            prefix: clients.options.prefix.clone(),
             value_bytes: 0,
             repeater: None,
         };
         let service = Service::new(store, &node.endpoint, name, settings.timeout);
         Ok((node.id, service.map_err(RunError::Address)?))
     };
-    team.nodes.iter().map(connect).collect()
+    clients.nodes.iter().map(connect).collect()
 }
 
 /// Waits for the clients after the load has stopped. Returns why some could not finish.
-pub(super) async fn finish(
-    clients: &mut Clients,
-    stage: &Stage,
-) -> Result<BTreeSet<String>, RunError> {
-    if !clients.is_empty() {
+pub(super) async fn finish(tasks: &mut Tasks, stage: &Stage) -> Result<BTreeSet<String>, RunError> {
+    if !tasks.is_empty() {
         stage.enter("waiting until watches catch up and leases end");
     }
     let mut unfinished = BTreeSet::new();
-    while let Some(ended) = clients.join_next().await {
+    while let Some(ended) = tasks.join_next().await {
         unfinished.extend(ended?.err());
     }
     Ok(unfinished)
@@ -179,7 +176,7 @@ pub(super) async fn finish(
 
 impl Caller {
     fn new(
-        team: &Team<'_>,
+        clients: &Clients<'_>,
         keyspace: KeyspaceId,
         services: &[(NodeId, Service)],
         at: usize,
@@ -187,18 +184,18 @@ impl Caller {
         stop: Receiver<bool>,
     ) -> Self {
         let (node, service) = &services[at];
-        let seed = team.options.settings.seed ^ (keyspace << 48) ^ (number << 32);
+        let seed = clients.options.settings.seed ^ (keyspace << 48) ^ (number << 32);
         let shared = services
             .iter()
             .map(|(node, service)| (*node, service.share()));
         Self {
             worker: Worker {
-                process: team.processes.fresh(),
+                process: clients.processes.fresh(),
                 node: *node,
                 keyspace,
                 store: service.store().clone(),
-                recorder: team.recorder.clone(),
-                processes: team.processes.clone(),
+                recorder: clients.recorder.clone(),
+                processes: clients.processes.clone(),
             },
             services: shared.collect(),
             at,

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
-use super::Team;
+use super::Clients;
 use crate::{
     checker::convergence::NodeState,
     cluster::Node,
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Why a keyspace took no write through a node.
 pub(in crate::run) type Refusals = BTreeMap<(KeyspaceId, NodeId), String>;
 
-impl Team<'_> {
+impl Clients<'_> {
     /// Writes to each keyspace through each node that serves, again until it succeeds or `patience` is over.
     pub(in crate::run) async fn write_finally(
         &self,
@@ -140,7 +140,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let recorder = Recorder::create(&dir.path().join("history.jsonl")).unwrap();
             let options = options(workload);
-            let team = Team {
+            let clients = Clients {
                 options: &options,
                 nodes: &nodes,
                 recorder: &Arc::new(recorder),
@@ -148,7 +148,7 @@ mod tests {
                 knows_retry_ids: false,
             };
             let absent = BTreeMap::new();
-            let refusals = team.write_finally(&nodes, &absent, Duration::ZERO).await;
+            let refusals = clients.write_finally(&nodes, &absent, Duration::ZERO).await;
             let mut states = vec![NodeState {
                 node: 1,
                 keyspace: 0,
@@ -158,7 +158,7 @@ mod tests {
                 error: None,
             }];
             note(&mut states, refusals.unwrap());
-            let history = team.recorder.finish().unwrap();
+            let history = clients.recorder.finish().unwrap();
             assert!(!history.events.is_empty(), "{workload}");
             let finding = convergence::check(&history, &[1], &states);
             assert_eq!(finding.verdict, Verdict::Invalid, "{workload}: {finding:?}");

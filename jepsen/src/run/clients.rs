@@ -1,11 +1,12 @@
-//! Who asks in a run: its workers, and the patient clients that ask before and after the load.
+//! Creates the clients of a run: the workers that make the load, and the clients with long timeouts that send
+//! the requests before and after the load.
 //!
 //! ```text
 //!   one keyspace          worker n ─▶ node n, node after node
 //!   keyspaces of the run  worker n ─▶ keyspace n, keyspace after keyspace; of its workers the next ─▶ the next zone
 //! ```
 //!
-//! So every keyspace is asked from every zone, where there are workers enough, and by clients of every kind.
+//! With enough workers, every keyspace gets requests from every zone and from every kind of client.
 
 mod last_writes;
 
@@ -27,8 +28,8 @@ use crate::{
     workload::{self, Generator, Settings, repeat::Repeater, store::Store},
 };
 
-/// Who asks in a run.
-pub(super) struct Team<'a> {
+/// What all clients of a run share.
+pub(super) struct Clients<'a> {
     pub(super) options: &'a Options,
     pub(super) nodes: &'a [Node],
     pub(super) recorder: &'a Arc<Recorder>,
@@ -72,7 +73,7 @@ impl<'a> Post<'a> {
     }
 }
 
-impl Team<'_> {
+impl Clients<'_> {
     fn store(&self, client: holdfast_client::Client) -> Store {
         Store {
             client,
