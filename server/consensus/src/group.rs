@@ -348,7 +348,7 @@ impl Group {
     }
 
     /// Waits until superseded versions up to `revision` are gone from this node's storage.
-    pub async fn scrubbed_to(&self, revision: i64) {
+    pub async fn collected_to(&self, revision: i64) {
         let mut scrubbed = self.scrubbed.subscribe();
         // The sender lives in `self`, so the wait cannot fail.
         let _ = scrubbed.wait_for(|done| *done >= revision).await;

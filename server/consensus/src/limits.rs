@@ -87,7 +87,7 @@ pub const APPLY_SCAN_BYTES_MAX: usize = MIB as usize;
 /// Bytes of the records in one step of a large range deletion. At the bound: wait for room in the memory tables.
 pub const DELETE_STEP_BYTES_MAX: usize = 256 * KIB as usize;
 /// Records looked at in one step of removing superseded versions, between which entries are applied.
-pub const SCRUB_STEP_RECORDS_MAX: usize = 512;
+pub const GC_STEP_RECORDS_MAX: usize = 512;
 
 // ---- the log ------------------------------------------------------------------------------------
 

@@ -435,11 +435,11 @@ impl RaftGroup {
     }
 
     /// Removes superseded versions, `records_max` records at most. Returns whether more is left.
-    pub async fn scrub_step(&self, records_max: usize) -> Result<bool, ProposeError> {
+    pub async fn gc_step(&self, records_max: usize) -> Result<bool, ProposeError> {
         let step = self
             .raft
             .with_state_machine(move |machine| {
-                let step = machine.scrub_step(records_max);
+                let step = machine.gc_step(records_max);
                 Box::pin(async move { step })
             })
             .await
@@ -448,10 +448,10 @@ impl RaftGroup {
     }
 
     /// Compact revision up to which superseded versions have been removed.
-    pub async fn scrubbed_to(&self) -> Result<i64, ProposeError> {
+    pub async fn collected_to(&self) -> Result<i64, ProposeError> {
         self.raft
             .with_state_machine(|machine| {
-                let done = machine.scrubbed_to();
+                let done = machine.collected_to();
                 Box::pin(async move { done })
             })
             .await

@@ -17,7 +17,8 @@ pub(crate) const RETRIES: u8 = 0x40;
 pub(crate) const LEASES: u8 = 0x50;
 pub(crate) const ATTACHMENTS: u8 = 0x60;
 
-const REVISION_BYTES: usize = 16;
+/// Bytes of the revision at the end of a version's key.
+pub const REVISION_BYTES: usize = 16;
 
 /// A place in the history: revision, and operation within it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,6 +136,16 @@ pub fn versions_span() -> (&'static [u8], &'static [u8]) {
 /// What all versions of a key begin with, of the key of one of them.
 pub fn version_prefix(key: &[u8]) -> Option<&[u8]> {
     try_split_version(key).map(|(length, _)| &key[..length])
+}
+
+/// Splits the key of a version into its prefix and its revision. `None` for any other key.
+pub fn split_version_key(key: &[u8]) -> Option<(&[u8], Revision)> {
+    try_split_version(key).map(|(length, revision)| (&key[..length], revision))
+}
+
+/// The range of the versions of one key up to the revision `main`. The newest comes first.
+pub fn versions_at(prefix: &[u8], main: i64) -> (Vec<u8>, Vec<u8>) {
+    (visible_at(prefix, main), prefix_end(prefix))
 }
 
 pub(crate) fn try_split_version(key: &[u8]) -> Option<(usize, Revision)> {

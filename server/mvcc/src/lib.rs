@@ -11,7 +11,7 @@
 //!                      ▼                                     ▼     before the next apply
 //!                   Reader ◀───────────────────────────── store
 //!                      ▲ reads beside apply, at the published Revisions
-//!   range · read_txn · hash · snapshot_versions · scrub
+//!   range · read_txn · hash · snapshot_versions · collect_garbage
 //! ```
 //!
 //! The semantics are those of etcd v3: one revision for each transaction that changes something,
@@ -43,6 +43,7 @@ mod compare;
 mod deferred;
 mod error;
 mod execution;
+mod gc;
 mod hash;
 mod history;
 mod key;
@@ -59,7 +60,6 @@ mod reader;
 mod record;
 mod retained;
 mod retry;
-mod scrub;
 pub mod validate;
 mod version;
 mod write;
@@ -68,20 +68,22 @@ pub use attachment::{is_small_lease, lease_keys};
 pub use deferred::Deferred;
 pub use error::{Corrupt, ReadError, StateError};
 pub use execution::{TXN_LEVELS_MAX, is_read_only, read_txn};
+pub use gc::{GcCursor, GcStep, collect_garbage};
 pub use hash::hash;
 pub use history::{Change, History};
-pub use key::{Revision, version_prefix, versions_span};
+pub use key::{
+    REVISION_BYTES, Revision, split_version_key, version_prefix, versions_at, versions_span,
+};
 pub use lease::{
     LEASE_TTL_SECONDS_MAX, LEASE_TTL_SECONDS_MIN, Lease, lease, lease_written, leases, leases_span,
 };
 pub use machine::{Applied, StateMachine};
 pub use meta::{REVISIONS, Revisions};
 pub use range::{Listing, range};
-pub use reader::{Reader, gaps::Gaps};
+pub use reader::{Reader, gaps::Gaps, key_counts::KeyCounts};
 pub use record::{Counters, Newest, version_written};
 pub use retained::{snapshot_versions, unversioned};
 pub use retry::{ANSWER_BYTES_MAX, CLIENT_ID_BYTES_MAX, Limits, SLOTS_PER_CLIENT};
-pub use scrub::{ScrubCursor, ScrubStep, scrub};
 pub use version::{
     BATCHES, LEASES, REGISTRATION, Unknown, VERSION, decode, decode_entry, encode_entry, needed,
     should_share,

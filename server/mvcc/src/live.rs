@@ -30,6 +30,8 @@ use crate::{
 
 /// Versions that are stepped over before a new seek is cheaper.
 const STEPS_MAX: usize = 16;
+/// Bytes of a value that cost as much as one more step.
+const STEP_BYTES: usize = 4096;
 
 /// A key that lives. Nothing of it is decoded or shared until it is read, so counting is cheap.
 pub(crate) enum Live<'a> {
@@ -52,6 +54,14 @@ pub(crate) enum Live<'a> {
 }
 
 impl Live<'_> {
+    /// What all versions of the key begin with.
+    pub fn prefix(&self) -> &[u8] {
+        match *self {
+            Live::Stored { key, length, .. } => &key[..length],
+            Live::Pending { prefix, .. } => prefix,
+        }
+    }
+
     /// The prefix of the key, of which `key::user_key` makes the key itself, and the version.
     pub fn read(&self) -> Result<(Bytes, Version), Corrupt> {
         match *self {
@@ -91,7 +101,7 @@ pub(crate) fn get<R: Reader>(
             record.ok_or_else(|| Corrupt::new(&key, "a version that was written is gone"))?;
         return Ok(record::decode(&key, newest.revision, &record)?);
     }
-    let newest = reader.first(&key::visible_at(prefix, at), &key::prefix_end(prefix));
+    let newest = reader.version_at(prefix, at);
     let Some((key, value)) = newest.map_err(StateError::Read)? else {
         return Ok(None);
     };
@@ -216,7 +226,7 @@ fn walk_between<R: Reader>(
             let (length, revision) = key::split_version(&key)?;
             let same = key[..length] == decided[..];
             if same || revision.main > at {
-                steps += 1;
+                steps += 1 + record.len() / STEP_BYTES;
                 if steps > STEPS_MAX {
                     seek = Some(match same {
                         true => key::prefix_end(&decided),

@@ -1,5 +1,6 @@
 //! Range requests: which revision, which keys, in which order, how many.
 
+mod count;
 mod listing;
 
 use std::{cmp::Ordering, ops::ControlFlow};
@@ -78,14 +79,24 @@ pub(crate) fn select<R: Reader>(
         return Ok(response);
     };
     let mut selection = Selection::new(reader, request);
+    let counts = reader
+        .key_counts()
+        .filter(|_| pending.is_none() && !span.single);
+    let mut is_cut_short = false;
     live::walk(reader, &span, at, pending, |live| {
         response.count += 1;
         if selection.wants_more() {
             selection.take(&live)?;
+        } else if counts.is_some() {
+            is_cut_short = true;
+            return Ok(ControlFlow::Break(()));
         }
         Ok(ControlFlow::Continue(()))
     })
     .map_err(|error: StateError<R::Error>| Fail::State(error))?;
+    if let Some(counts) = counts.filter(|_| is_cut_short) {
+        response.count = count::count(counts, reader, &span, at).map_err(Fail::State)?;
+    }
     (response.kvs, response.more) = selection.finish();
     Ok(response)
 }

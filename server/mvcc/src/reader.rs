@@ -1,10 +1,11 @@
 //! What the state machine needs from a store: ordered bytes to read.
 
 pub(crate) mod gaps;
+pub(crate) mod key_counts;
 
 use bytes::Bytes;
 
-use self::gaps::Gaps;
+use self::{gaps::Gaps, key_counts::KeyCounts};
 use crate::Newest;
 
 /// Ordered byte keys; the newest state is readable at once.
@@ -33,6 +34,14 @@ pub trait Reader {
         self.scan(start, end).next().transpose()
     }
 
+    /// Key and record of the version of one key that is visible at the revision `at`. It may be a deletion.
+    ///
+    /// A reader may answer from a cache.
+    fn version_at(&self, prefix: &[u8], at: i64) -> Result<Option<(Bytes, Bytes)>, Self::Error> {
+        let (start, end) = crate::key::versions_at(prefix, at);
+        self.first(&start, &end)
+    }
+
     /// The newest of the versions whose keys begin with `prefix`, if the reader knows it without
     /// looking for it: a write needs what it counts, and mostly not its value.
     ///
@@ -46,6 +55,11 @@ pub trait Reader {
 
     /// The cache that lets range reads skip deleted keys, if this reader uses one.
     fn gaps(&self) -> Option<&Gaps> {
+        None
+    }
+
+    /// The cache that lets range reads count keys without walking them, if this reader uses one.
+    fn key_counts(&self) -> Option<&KeyCounts> {
         None
     }
 

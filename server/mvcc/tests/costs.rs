@@ -8,7 +8,9 @@
 use std::{cell::Cell, collections::BTreeMap, convert::Infallible};
 
 use bytes::Bytes;
-use holdfast_mvcc::{Gaps, Limits, Reader, ScrubCursor, StateMachine, Write, range, scrub};
+use holdfast_mvcc::{
+    Gaps, GcCursor, KeyCounts, Limits, Listing, Reader, StateMachine, Write, collect_garbage, range,
+};
 use holdfast_proto::{
     command::{Command, command::Op},
     etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest},
@@ -20,6 +22,7 @@ struct Store {
     records: BTreeMap<Bytes, Option<Bytes>>,
     scanned: Cell<usize>,
     gaps: Gaps,
+    counts: KeyCounts,
 }
 
 impl Reader for Store {
@@ -43,6 +46,10 @@ impl Reader for Store {
 
     fn gaps(&self) -> Option<&Gaps> {
         Some(&self.gaps)
+    }
+
+    fn key_counts(&self) -> Option<&KeyCounts> {
+        Some(&self.counts)
     }
 }
 
@@ -80,10 +87,10 @@ impl Store {
             physical: true,
         }));
         self.scanned.set(0);
-        let mut next = Some(ScrubCursor::default());
+        let mut next = Some(GcCursor::default());
         while let Some(cursor) = next {
             let writes;
-            (writes, next) = scrub(self, cursor, revision, 16).unwrap();
+            (writes, next) = collect_garbage(self, cursor, revision, 16).unwrap();
             self.write(writes);
         }
         self.scanned.get()
@@ -103,6 +110,35 @@ impl Store {
             range(self, revisions, &request).unwrap().count,
             self.scanned.get(),
         )
+    }
+
+    /// Reads a page of 100 keys of the prefix `q/`, from the key number `first`. Returns the number of keys from
+    /// there on, and the records scanned.
+    fn read_page(&self, first: usize, revision: i64) -> (i64, usize) {
+        let request = RangeRequest {
+            key: format!("q/{first:06}").into(),
+            range_end: "q0".into(),
+            limit: 100,
+            revision,
+            ..Default::default()
+        };
+        let revisions = self.machine().revisions();
+        self.scanned.set(0);
+        let mut listing = Listing::new::<Infallible>(revisions, &request).unwrap();
+        assert_eq!(listing.next_chunk(self, usize::MAX).unwrap().len(), 100);
+        let scanned = self.scanned.get();
+        assert_eq!(
+            range(self, revisions, &request).unwrap().count,
+            listing.count()
+        );
+        (listing.count(), scanned)
+    }
+
+    fn delete(&mut self, key: String) {
+        self.apply(Op::DeleteRange(DeleteRangeRequest {
+            key: key.into(),
+            ..Default::default()
+        }));
     }
 
     /// A store in which 1,000 keys under `q/` were put, deleted and read once.
@@ -149,5 +185,48 @@ fn a_key_put_among_deleted_keys_is_found() {
             store.compact();
         }
         assert_eq!(store.read_queue().0, 1);
+    }
+}
+
+#[test]
+fn a_page_costs_what_it_returns() {
+    let mut store = Store::default();
+    (0..5000).for_each(|n| store.put(format!("q/{n:06}")));
+    let listed_at = store.machine().revisions().current;
+    assert_eq!(store.read_page(0, listed_at).0, 5000);
+    for first in (100..4000).step_by(100) {
+        store.put(format!("q/{first:06}-new"));
+        store.put("q/004000");
+        store.put("other");
+        store.delete(format!("q/{:06}", 4000 + first / 100));
+        let (count, scanned) = store.read_page(first, listed_at);
+        assert_eq!(count, 5000 - first as i64);
+        assert!(scanned < 150, "{scanned} records for a page of the listing");
+        let (count, scanned) = store.read_page(0, 0);
+        assert_eq!(count, 5000);
+        assert!(scanned < 150, "{scanned} records for a current page");
+    }
+}
+
+#[test]
+fn keys_are_counted_again_if_the_history_since_the_last_count_is_gone() {
+    let mut store = Store::default();
+    (0..500).for_each(|n| store.put(format!("q/{n:06}")));
+    assert_eq!(store.read_page(0, 0).0, 500);
+    store.delete("q/000400".into());
+    store.put("other");
+    store.compact();
+    assert_eq!(store.read_page(0, 0).0, 499);
+}
+
+#[test]
+fn counts_stay_exact_when_buckets_are_joined() {
+    let mut store = Store {
+        counts: KeyCounts::in_buckets_of(1),
+        ..Store::default()
+    };
+    (0..9000).for_each(|n| store.put(format!("q/{n:06}")));
+    for first in [0, 1, 2, 4095, 4097, 8191, 8899] {
+        assert_eq!(store.read_page(first, 0).0, 9000 - first as i64);
     }
 }

@@ -10,8 +10,8 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use holdfast_mvcc::{
-    Counters, Limits, Newest, ReadError, Reader, Revision, ScrubCursor, StateError, StateMachine,
-    Unknown, VERSION, Write, hash, memory::MemoryState, range, scrub, snapshot_versions,
+    Counters, GcCursor, Limits, Newest, ReadError, Reader, Revision, StateError, StateMachine,
+    Unknown, VERSION, Write, collect_garbage, hash, memory::MemoryState, range, snapshot_versions,
     unversioned,
 };
 use holdfast_proto::{
@@ -195,7 +195,7 @@ fn reads_pass_a_failure_on() {
         );
         let error = StateMachine::load(&reader(left), LIMITS).unwrap_err();
         assert!(matches!(error, StateError::Read(OnFire)), "{error}");
-        let error = scrub(&reader(left), ScrubCursor::default(), 4, 9).unwrap_err();
+        let error = collect_garbage(&reader(left), GcCursor::default(), 4, 9).unwrap_err();
         assert!(matches!(error, StateError::Read(OnFire)), "{error}");
         assert!(unversioned(&reader(left)).is_err());
         assert!(snapshot_versions(&reader(left), revisions).any(|record| record.is_err()));

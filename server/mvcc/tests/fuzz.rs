@@ -8,8 +8,8 @@
 
 use bytes::Bytes;
 use holdfast_mvcc::{
-    Limits, ScrubCursor, StateMachine, decode, hash, leases, memory::MemoryState, range, scrub,
-    snapshot_versions,
+    GcCursor, Limits, StateMachine, collect_garbage, decode, hash, leases, memory::MemoryState,
+    range, snapshot_versions,
 };
 use holdfast_proto::{
     command::{Command, command::Op},
@@ -126,7 +126,7 @@ fn fuzz_states() {
         let _ = hash(&state, machine.revisions(), 0);
         leases(&state).for_each(drop);
         snapshot_versions(&state, machine.revisions()).for_each(drop);
-        let _ = scrub(&state, ScrubCursor::default(), 2, 100);
+        let _ = collect_garbage(&state, GcCursor::default(), 2, 100);
         for command in commands() {
             let _ = machine.apply(&state, 9, &command);
         }

@@ -31,6 +31,7 @@ pub enum Bug {
     SerializableGoesBack,
     SnapshotWithoutTombstones,
     StaleAfterRejoin,
+    StaleCachedValue,
     TornBatch,
     TruncateIgnored,
     TxnNotAtomic,
@@ -53,7 +54,7 @@ pub struct UnknownBug(String);
 
 impl Bug {
     /// All of them, by name.
-    const ALL: [Bug; 31] = [
+    const ALL: [Bug; 32] = [
         Bug::AckBeforeFsync,
         Bug::ApplySkippedOnRestart,
         Bug::AuthorityFallsBack,
@@ -77,6 +78,7 @@ impl Bug {
         Bug::SerializableGoesBack,
         Bug::SnapshotWithoutTombstones,
         Bug::StaleAfterRejoin,
+        Bug::StaleCachedValue,
         Bug::TornBatch,
         Bug::TruncateIgnored,
         Bug::TxnNotAtomic,
@@ -113,6 +115,7 @@ impl Bug {
             Bug::SerializableGoesBack => "serializable-goes-back",
             Bug::SnapshotWithoutTombstones => "snapshot-without-tombstones",
             Bug::StaleAfterRejoin => "stale-after-rejoin",
+            Bug::StaleCachedValue => "stale-cached-value",
             Bug::TornBatch => "torn-batch",
             Bug::TruncateIgnored => "truncate-ignored",
             Bug::TxnNotAtomic => "txn-not-atomic",
@@ -175,6 +178,9 @@ impl Bug {
             Bug::SnapshotWithoutTombstones => "snapshots leave deletions out",
             Bug::StaleAfterRejoin => {
                 "reads use the read index of an earlier round when the leader does not answer"
+            }
+            Bug::StaleCachedValue => {
+                "a deletion leaves the old value in the cache of latest values"
             }
             Bug::TornBatch => "the applied mark goes into the checkpoint before its data",
             Bug::TruncateIgnored => "a follower keeps entries that conflict with the leader's",

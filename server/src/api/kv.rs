@@ -88,11 +88,11 @@ impl KvService {
 
     /// Waits until a compaction has given its space back, for as long as the client does: it has taken
     /// effect already, and a snapshot or a slow disk may hold the removal back.
-    async fn until_scrubbed(&self, group: &Group, revision: i64) -> Result<(), Status> {
+    async fn until_collected(&self, group: &Group, revision: i64) -> Result<(), Status> {
         let mut leadership = group.leadership();
         let mut stopping = self.context.stopping.subscribe();
         tokio::select! {
-            () = group.scrubbed_to(revision) => return Ok(()),
+            () = group.collected_to(revision) => return Ok(()),
             _ = leadership.wait_for(|now| now.stopped.is_some()) => {}
             _ = stopping.wait_for(|stopping| *stopping) => {}
         }
@@ -324,7 +324,7 @@ impl KvService {
         match self.write(request, Op::Compact).await? {
             (Outcome::Compact(mut answer), term) => {
                 if physical {
-                    self.until_scrubbed(&group, revision).await?;
+                    self.until_collected(&group, revision).await?;
                 }
                 self.context.complete(&mut answer.header, term);
                 Ok(Response::new(answer))

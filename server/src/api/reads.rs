@@ -205,6 +205,10 @@ impl Reading {
         Ok(())
     }
 
+    fn is_small(&self) -> bool {
+        self.held.memory.is_none()
+    }
+
     /// Makes sure of the memory for `bytes` more.
     fn keep(&self, bytes: usize) -> Result<(), WalkError> {
         let Some(memory) = &self.held.memory else {
@@ -275,6 +279,20 @@ impl Reader for Walked<'_> {
     fn first(&self, start: &[u8], end: &[u8]) -> Result<Option<(Bytes, Bytes)>, WalkError> {
         self.reading.walk()?;
         Ok(self.view.first(start, end)?)
+    }
+
+    fn version_at(&self, prefix: &[u8], at: i64) -> Result<Option<(Bytes, Bytes)>, WalkError> {
+        self.reading.walk()?;
+        // A large read would displace the keys that gets use.
+        if self.reading.is_small() {
+            Ok(self.view.cached_version_at(prefix, at)?)
+        } else {
+            Ok(self.view.version_at(prefix, at)?)
+        }
+    }
+
+    fn key_counts(&self) -> Option<&mvcc::KeyCounts> {
+        Some(self.view.known_counts())
     }
 
     fn gaps(&self) -> Option<&mvcc::Gaps> {

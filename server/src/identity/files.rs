@@ -19,7 +19,8 @@ pub(super) const PEERS: &str = "peers.json";
 ///
 /// - 2 added the id of the log and sessions.
 /// - 3 stores long keys as single records, and the store may hold a part of an unfinished deletion.
-pub(super) const FORMAT: u32 = 3;
+/// - 4 compresses the tables of the store.
+pub(super) const FORMAT: u32 = 4;
 
 /// Why a data directory cannot be used. The text says what to do.
 #[derive(Debug, thiserror::Error)]

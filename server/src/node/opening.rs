@@ -137,16 +137,19 @@ impl Inner {
     fn open_database(&self) -> Result<Database, RunError> {
         let storage = &self.context.config.storage;
         let dir = self.context.data.path().join("state");
+        let value_cache_bytes = storage.cache_bytes / limits::VALUE_CACHE_FRACTION;
+        let engine_cache_bytes = storage.cache_bytes - value_cache_bytes;
         let engine: Arc<dyn OpenEngine> = match storage.engine {
             EngineName::Sled => Arc::new(Sled {
-                cache_bytes: storage.cache_bytes,
+                cache_bytes: engine_cache_bytes,
             }),
             EngineName::LsmTree => {
-                Arc::new(Lsm::new(storage.cache_bytes, limits::LSM_OPEN_TABLES_MAX))
+                Arc::new(Lsm::new(engine_cache_bytes, limits::LSM_OPEN_TABLES_MAX))
             }
         };
         let options = StateOptions {
             table_bytes_max: storage.table_bytes_max,
+            value_cache_bytes,
             flush_interval: storage.flush_interval(),
             engine,
             vitals: self.vitals.clone(),

@@ -39,6 +39,13 @@ pub trait Engine: Send + Sync {
     /// Records of `[start, end)`, ascending. Empty when `start >= end`.
     fn scan<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a>;
 
+    /// Like [`Engine::scan`], for a range in which every key is `stem` followed by a revision.
+    ///
+    /// An engine may skip the files that hold no key with this stem.
+    fn scan_stem<'a>(&'a self, _stem: &[u8], start: &[u8], end: &[u8]) -> Scan<'a> {
+        self.scan(start, end)
+    }
+
     /// Applies the whole batch, atomically across a crash. Called by one thread at a time.
     fn apply_batch(&self, batch: Batch) -> Result<(), EngineError>;
 

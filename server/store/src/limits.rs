@@ -109,3 +109,16 @@ pub const SLED_LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Time between two checks that the state disk makes progress, while applying waits for it.
 pub const STATE_PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+// ---- reads ------------------------------------------------------------------------------------
+
+/// The cache of latest values gets one part in so many of `storage.cache_bytes`. The engine gets the rest.
+pub const VALUE_CACHE_FRACTION: u64 = 4;
+/// Bytes of a key and its value in the cache of latest values. A larger one is read from the store.
+pub const CACHED_VALUE_BYTES_MAX: usize = 32 * KIB as usize;
+/// Records that a block of an LSM table should hold. Large records compress well only in a large block.
+pub const LSM_BLOCK_RECORDS: u64 = 8;
+/// Smallest block of an LSM table, before compression. A point read decompresses one block.
+pub const LSM_BLOCK_BYTES_MIN: u64 = 4 * KIB;
+/// Bytes at which a block ends, however large its records are.
+pub const LSM_BLOCK_BYTES_MAX: u64 = 64 * KIB;

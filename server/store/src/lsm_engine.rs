@@ -32,12 +32,15 @@ mod output;
 mod pace;
 mod plan;
 mod size;
+mod stem_filters;
 mod tree;
 
 #[cfg(test)]
 mod file_tests;
 #[cfg(test)]
 mod merge_tests;
+#[cfg(test)]
+mod read_tests;
 #[cfg(test)]
 mod tests;
 
@@ -48,7 +51,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use lsm_tree::{Cache, DescriptorTable, Slice};
+use lsm_tree::{Cache, DescriptorTable, Slice, Table};
 use parking_lot::Mutex;
 
 use self::{compaction::Compactor, levels::Levels, load::TreeLoad, tree::Tree};
@@ -145,12 +148,18 @@ impl LsmEngine {
         Ok(found.map(to_bytes))
     }
 
-    /// The tree's own records of `[start, end)`.
-    fn scan_short(&self, levels: &Levels, start: &[u8], end: &[u8]) -> Scan<'_> {
+    /// The tree's own records of `[start, end)`. Runs are skipped if no table in the range `may_hold` a record.
+    fn scan_short(
+        &self,
+        levels: &Levels,
+        start: &[u8],
+        end: &[u8],
+        may_hold: impl Fn(&Table) -> bool,
+    ) -> Scan<'_> {
         if start >= end {
             return Box::new(std::iter::empty());
         }
-        let mut records = match guarded(&self.dir, || Ok(levels.range(start, end))) {
+        let mut records = match guarded(&self.dir, || Ok(levels.range(start, end, &may_hold))) {
             Ok(records) => records,
             Err(error) => return Box::new(std::iter::once(Err(error))),
         };
@@ -173,8 +182,18 @@ impl Engine for LsmEngine {
 
     fn scan<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a> {
         let levels = self.tree.levels();
-        let open = move |start: &[u8], end: &[u8]| self.scan_short(&levels, start, end);
+        let open = move |start: &[u8], end: &[u8]| self.scan_short(&levels, start, end, |_| true);
         long_keys::scan(open, start, end, &self.dir)
+    }
+
+    fn scan_stem<'a>(&'a self, stem: &[u8], start: &[u8], end: &[u8]) -> Scan<'a> {
+        // A long key is stored under another key.
+        if stem.len() + holdfast_mvcc::REVISION_BYTES >= long_keys::HEAD_BYTES {
+            return self.scan(start, end);
+        }
+        let hash = stem_filters::hash(stem);
+        let may_hold = |table: &Table| self.tree.stem_filters.may_hold(table, hash);
+        self.scan_short(&self.tree.levels(), start, end, may_hold)
     }
 
     fn apply_batch(&self, batch: Batch) -> Result<(), EngineError> {

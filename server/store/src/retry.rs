@@ -4,7 +4,7 @@ use bytes::Bytes;
 use holdfast_host::read_retry::ReadError;
 pub(crate) use holdfast_host::read_retry::read;
 
-use crate::engine::{Engine, EngineError};
+use crate::engine::{EngineError, Scan};
 
 impl ReadError for EngineError {
     fn is_temporary(&self) -> bool {
@@ -12,20 +12,20 @@ impl ReadError for EngineError {
     }
 }
 
-/// [`Engine::scan`] that continues behind its last record after a temporary error.
-pub(super) fn scan(
-    engine: &dyn Engine,
+/// A scan that continues behind its last record after a temporary error.
+pub(super) fn scan<'a>(
+    open: impl Fn(&[u8], &[u8]) -> Scan<'a> + Send,
     start: Vec<u8>,
     end: Vec<u8>,
 ) -> impl Iterator<Item = Result<(Bytes, Bytes), EngineError>> + Send {
-    let mut records = engine.scan(&start, &end);
+    let mut records = open(&start, &end);
     let mut last: Option<Bytes> = None;
     std::iter::from_fn(move || {
         let mut is_retry = false;
         let record = read(|| {
             if std::mem::replace(&mut is_retry, true) {
                 let behind_last = last.as_ref().map(|key| [key, &[0][..]].concat());
-                records = engine.scan(behind_last.as_ref().unwrap_or(&start), &end);
+                records = open(behind_last.as_ref().unwrap_or(&start), &end);
             }
             records.next().transpose()
         });

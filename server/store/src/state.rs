@@ -37,6 +37,7 @@ mod import;
 mod loader;
 mod stall;
 mod table;
+mod value_cache;
 mod view;
 
 #[cfg(test)]
@@ -92,6 +93,8 @@ pub struct StateOptions {
     pub flush_interval: Duration,
     /// Bytes that [`StateStore::replace`] collects before it passes them to the engine.
     pub load_bytes_max: u64,
+    /// Bytes of the cache of latest values, for all groups together.
+    pub value_cache_bytes: u64,
     /// What opens the database.
     pub engine: Arc<dyn OpenEngine>,
     /// Where the database reports that applying waits for a stalled disk.
@@ -104,6 +107,7 @@ impl Default for StateOptions {
             table_bytes_max: 16 * 1024 * 1024,
             flush_interval: Duration::from_secs(5),
             load_bytes_max: limits::LOAD_BYTES_MAX,
+            value_cache_bytes: 16 * 1024 * 1024,
             engine: Arc::new(Lsm::default()),
             vitals: Arc::default(),
         }

@@ -149,6 +149,11 @@ pub(super) const BUGS: &[Bug] = &[
         "register-partition-one",
     ),
     bug(
+        "stale-cached-value",
+        "a deletion leaves the old value in the cache of latest values",
+        "register-partition-one",
+    ),
+    bug(
         "torn-batch",
         "the applied mark goes into the checkpoint before its data",
         "register-kill-all-flushing",

@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn spawn(group: &Arc<Group>, retention: Retention) {
     tokio::spawn(purge(Arc::downgrade(group), retention));
-    tokio::spawn(scrub(Arc::downgrade(group)));
+    tokio::spawn(collect_garbage(Arc::downgrade(group)));
     tokio::spawn(versions::raise(Arc::downgrade(group)));
 }
 
@@ -136,7 +136,7 @@ impl Group {
     }
 }
 
-async fn scrub(group: Weak<Group>) {
+async fn collect_garbage(group: Weak<Group>) {
     let Some(mut published) = group.upgrade().map(|g| g.raft.shared().watch()) else {
         return;
     };
@@ -152,13 +152,13 @@ async fn scrub(group: Weak<Group>) {
                     if group.raft.shared().store().wait_for_room().await.is_err() {
                         return;
                     }
-                    match group.raft.scrub_step(limits::SCRUB_STEP_RECORDS_MAX).await {
+                    match group.raft.gc_step(limits::GC_STEP_RECORDS_MAX).await {
                         Ok(true) => tokio::task::yield_now().await,
                         Ok(false) => break,
                         Err(_) => return,
                     }
                 }
-                let done = group.raft.scrubbed_to().await.unwrap_or(-1);
+                let done = group.raft.collected_to().await.unwrap_or(-1);
                 group.scrubbed.send_replace(done);
                 is_left = done < compact;
             }

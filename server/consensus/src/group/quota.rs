@@ -219,7 +219,7 @@ impl Group {
             let quota = self.quota.state.clone();
             tokio::task::spawn_blocking(move || {
                 let begun = Instant::now();
-                let bytes = count(&store, max);
+                let bytes = count(&store);
                 let now = Instant::now();
                 let pause = limits::KEYSPACE_COUNTED_EVERY.max(4 * (now - begun));
                 let count = bytes.map(|bytes| Count {
@@ -241,12 +241,8 @@ impl Group {
     }
 }
 
-/// Bytes of the data of a group. Half of the limit is far enough away for what files take, where much may be dead.
-fn count(store: &StateStore, max: u64) -> Option<u64> {
-    let files = store.size_bytes().ok()?;
-    if files <= max / 2 {
-        return Some(files);
-    }
+/// Bytes of the data of a group. The files are compressed, so their size does not bound it.
+fn count(store: &StateStore) -> Option<u64> {
     let view = store.view();
     let spans = [mvcc::versions_span(), mvcc::leases_span()].into_iter();
     let records = spans.flat_map(|(start, end)| view.scan(start, end));

@@ -64,8 +64,8 @@ pub struct GroupStateMachine {
     membership_bytes: Bytes,
     /// A scrub under way, and the compact revision it works towards. A pin that comes later pins a
     /// revision that is not lower.
-    scrub: Option<(mvcc::ScrubCursor, i64)>,
-    scrubbed_to: i64,
+    gc: Option<(mvcc::GcCursor, i64)>,
+    collected_to: i64,
     newest: GroupVersionCache,
     /// The counters as the last entry left them, until the next applied mark: all changes write them, and
     /// only the last of a chunk counts.
@@ -94,8 +94,8 @@ impl GroupStateMachine {
             machine: loaded.machine,
             applied: loaded.record.applied,
             membership: loaded.record.membership,
-            scrub: None,
-            scrubbed_to: -1,
+            gc: None,
+            collected_to: -1,
             newest: GroupVersionCache::within(versions),
             revisions: None,
             chunk_bytes: 0,
@@ -127,8 +127,8 @@ impl GroupStateMachine {
         self.machine = loaded.machine;
         self.applied = loaded.record.applied;
         self.membership = loaded.record.membership;
-        self.scrub = None;
-        self.scrubbed_to = -1;
+        self.gc = None;
+        self.collected_to = -1;
         self.newest.clear();
     }
 
@@ -189,7 +189,7 @@ impl GroupStateMachine {
 
     /// Removes superseded versions, looking at `records_max` records at most in this step. Returns
     /// whether there is more to remove now. The caller awaits room in the store between two steps.
-    pub fn scrub_step(&mut self, records_max: usize) -> io::Result<bool> {
+    pub fn gc_step(&mut self, records_max: usize) -> io::Result<bool> {
         let Some(applied) = self.applied else {
             return Ok(false);
         };
@@ -199,16 +199,16 @@ impl GroupStateMachine {
             .shared
             .lowest_pin()
             .map_or(compact, |pin| pin.min(compact));
-        if target <= self.scrubbed_to {
+        if target <= self.collected_to {
             return Ok(false);
         }
         let (cursor, goal) = self
-            .scrub
+            .gc
             .take()
-            .unwrap_or((mvcc::ScrubCursor::default(), target));
+            .unwrap_or((mvcc::GcCursor::default(), target));
         let view = self.shared.store.view();
         let (writes, next) =
-            mvcc::scrub(&view, cursor, goal, records_max).map_err(io::Error::other)?;
+            mvcc::collect_garbage(&view, cursor, goal, records_max).map_err(io::Error::other)?;
         if !writes.is_empty() {
             let store = &self.shared.store;
             store.write(writes).map_err(io::Error::other)?;
@@ -219,15 +219,15 @@ impl GroupStateMachine {
                 .map_err(io::Error::other)?;
         }
         match next {
-            Some(next) => self.scrub = Some((next, goal)),
-            None => self.scrubbed_to = goal,
+            Some(next) => self.gc = Some((next, goal)),
+            None => self.collected_to = goal,
         }
-        Ok(self.scrub.is_some() || self.scrubbed_to < target)
+        Ok(self.gc.is_some() || self.collected_to < target)
     }
 
     /// Compact revision up to which superseded versions have been removed since the start.
-    pub fn scrubbed_to(&self) -> i64 {
-        self.scrubbed_to
+    pub fn collected_to(&self) -> i64 {
+        self.collected_to
     }
 
     /// A consistent picture of the group at the applied entry. Called between entries: the records

@@ -133,6 +133,7 @@ impl Listing {
             return Ok(());
         };
         let filter = Filter::new(&self.request);
+        let (counts, counted_before) = (reader.key_counts(), self.count);
         let mut is_full = false;
         live::walk(reader, &span, self.revision, None, |live| {
             if self.more {
@@ -155,7 +156,11 @@ impl Listing {
             }
             if self.allowed == 0 {
                 self.more = true;
-                return Ok(ControlFlow::Continue(()));
+                return Ok(if counts.is_some() {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                });
             }
             self.allowed -= 1;
             let mut kv = version.into_key_value(key::user_key(&prefix));
@@ -166,6 +171,11 @@ impl Listing {
             is_full = take(kv).map_err(StateError::Read)?;
             Ok(ControlFlow::Continue(()))
         })
-        .map_err(|error| Fail::State(error).into())
+        .map_err(Fail::State)?;
+        if let Some(counts) = counts.filter(|_| self.more) {
+            let rest = super::count::count(counts, reader, &span, self.revision);
+            self.count = counted_before + rest.map_err(Fail::State)?;
+        }
+        Ok(())
     }
 }

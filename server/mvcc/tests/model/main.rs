@@ -22,9 +22,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use holdfast_mvcc::{
-    Applied, Gaps, Limits, Newest, ReadError, ScrubCursor, StateMachine, Write, hash, is_read_only,
-    lease_keys, leases, memory::MemoryState, range, read_txn, scrub, snapshot_versions,
-    unversioned, version_written,
+    Applied, Gaps, GcCursor, KeyCounts, Limits, Newest, ReadError, StateMachine, Write,
+    collect_garbage, hash, is_read_only, lease_keys, leases, memory::MemoryState, range, read_txn,
+    snapshot_versions, unversioned, version_written,
 };
 use holdfast_proto::{
     command::{Answer, Command, answer::Result as Outcome, command::Op, error::Kind},
@@ -103,7 +103,7 @@ fn step() -> impl Strategy<Value = Step> {
 struct Replica {
     state: MemoryState,
     machine: StateMachine,
-    cursor: Option<ScrubCursor>,
+    cursor: Option<GcCursor>,
     /// `None` for a replica that remembers nothing.
     remembered: Option<Remembered>,
 }
@@ -175,10 +175,10 @@ impl Replica {
         hash(&self.state, self.machine.revisions(), at).map_err(kind)
     }
 
-    fn scrub(&mut self, records_max: usize) {
+    fn collect_garbage(&mut self, records_max: usize) {
         let compact = self.machine.revisions().compact;
         let cursor = self.cursor.take().unwrap_or_default();
-        let (writes, next) = scrub(&self.state, cursor, compact, records_max).unwrap();
+        let (writes, next) = collect_garbage(&self.state, cursor, compact, records_max).unwrap();
         self.state.write(writes);
         self.cursor = next;
     }
@@ -250,6 +250,7 @@ fn run(steps: &[Step], limits: Limits) {
     let (mut plain, mut busy) = (Replica::new(limits), Replica::remembering(limits));
     let mut clients = Clients::default();
     let (gaps, nothing) = (Gaps::of_at_least(1), Remembered::default());
+    let counts = KeyCounts::in_buckets_of(1);
     let grants = [1, -1].map(|id| {
         let grant = Op::LeaseGrant(LeaseGrantRequest { id, ttl: 60 });
         Step::Apply(Sending::Untracked, Some(grant))
@@ -307,12 +308,12 @@ fn run(steps: &[Step], limits: Limits) {
                     let revisions = replica.machine.revisions();
                     let answer = range(&replica.state, revisions, request).map_err(kind);
                     assert_eq!(answer, expected);
-                    let cached = nothing.over(&replica.state).with_gaps(&gaps);
+                    let cached = nothing.over(&replica.state).with_caches(&gaps, &counts);
                     assert_eq!(range(&cached, revisions, request).map_err(kind), expected);
                 }
             }
             Step::Hash(at) => assert_eq!(plain.hash(*at), busy.hash(*at)),
-            Step::Scrub(records_max) => busy.scrub(*records_max),
+            Step::Scrub(records_max) => busy.collect_garbage(*records_max),
             Step::Forget(first) => {
                 if let Some(remembered) = &mut busy.remembered {
                     remembered.forget(*first);
@@ -348,7 +349,7 @@ fn run(steps: &[Step], limits: Limits) {
     // When everything is scrubbed, only the snapshot is left, and attachments of the versions in it.
     busy.cursor = None;
     loop {
-        busy.scrub(50);
+        busy.collect_garbage(50);
         if busy.cursor.is_none() {
             break;
         }

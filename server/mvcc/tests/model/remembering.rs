@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, convert::Infallible};
 
 use bytes::Bytes;
-use holdfast_mvcc::{Gaps, Newest, Reader, Write, memory::MemoryState, version_written};
+use holdfast_mvcc::{Gaps, KeyCounts, Newest, Reader, Write, memory::MemoryState, version_written};
 
 /// The newest versions of keys, by what all versions of a key begin with.
 #[derive(Default)]
@@ -29,7 +29,7 @@ impl Remembered {
         Remembering {
             remembered: self,
             state,
-            gaps: None,
+            caches: None,
         }
     }
 }
@@ -37,13 +37,13 @@ impl Remembered {
 pub struct Remembering<'a> {
     remembered: &'a Remembered,
     state: &'a MemoryState,
-    gaps: Option<&'a Gaps>,
+    caches: Option<(&'a Gaps, &'a KeyCounts)>,
 }
 
 impl<'a> Remembering<'a> {
-    pub fn with_gaps(self, gaps: &'a Gaps) -> Self {
+    pub fn with_caches(self, gaps: &'a Gaps, counts: &'a KeyCounts) -> Self {
         Remembering {
-            gaps: Some(gaps),
+            caches: Some((gaps, counts)),
             ..self
         }
     }
@@ -65,7 +65,11 @@ impl Reader for Remembering<'_> {
     }
 
     fn gaps(&self) -> Option<&Gaps> {
-        self.gaps
+        self.caches.map(|(gaps, _)| gaps)
+    }
+
+    fn key_counts(&self) -> Option<&KeyCounts> {
+        self.caches.map(|(_, counts)| counts)
     }
 
     fn remembered(&self, prefix: &[u8]) -> Option<Newest> {

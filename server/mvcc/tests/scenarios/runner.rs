@@ -24,8 +24,8 @@ use std::{collections::BTreeSet, error::Error, fmt::Write as _};
 
 use goldenscript::{ArgumentConsumer, Command, Context};
 use holdfast_mvcc::{
-    Limits, ScrubCursor, StateMachine, hash, lease_keys, leases, memory::MemoryState, range,
-    read_txn, scrub, snapshot_versions, unversioned, validate,
+    GcCursor, Limits, StateMachine, collect_garbage, hash, lease_keys, leases, memory::MemoryState,
+    range, read_txn, snapshot_versions, unversioned, validate,
 };
 use holdfast_proto::{
     command::{self, command::Op},
@@ -41,7 +41,7 @@ pub struct Runner {
     machine: StateMachine,
     limits: Limits,
     index: u64,
-    cursor: Option<ScrubCursor>,
+    cursor: Option<GcCursor>,
     /// Transactions under construction, outermost first, each with the branch it stands in.
     building: Vec<(TxnRequest, bool)>,
 }
@@ -169,12 +169,12 @@ impl Runner {
         Ok(out)
     }
 
-    fn scrub(&mut self, max: Option<usize>) -> Result<String> {
+    fn collect_garbage(&mut self, max: Option<usize>) -> Result<String> {
         let compact = self.machine.revisions().compact;
         let mut out = String::new();
         loop {
             let cursor = self.cursor.take().unwrap_or_default();
-            let (writes, next) = scrub(&self.state, cursor, compact, max.unwrap_or(3))?;
+            let (writes, next) = collect_garbage(&self.state, cursor, compact, max.unwrap_or(3))?;
             for write in &writes {
                 assert!(write.value.is_none(), "scrubbing only deletes");
                 writeln!(out, "delete {}", write.key.escape_ascii())?;
@@ -271,7 +271,7 @@ impl goldenscript::Runner for Runner {
                 }
             }
             "check" => self.check(args, context)?,
-            "scrub" => self.scrub(args.take_key("max").map(str::parse).transpose()?)?,
+            "scrub" => self.collect_garbage(args.take_key("max").map(str::parse).transpose()?)?,
             "reload" => {
                 let loaded = StateMachine::load(&self.state, self.limits)?;
                 assert_eq!(loaded, self.machine, "the machine follows from the records");

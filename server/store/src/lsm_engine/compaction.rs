@@ -239,7 +239,7 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// Runs the next merge. Returns false if nothing more can be done now.
+    /// Runs the next merge, or else builds a missing filter. Returns false if nothing more can be done now.
     fn merge_once(&mut self, tree: &Tree, pace: &Pace) -> Result<bool, EngineError> {
         let room = &tree.room;
         self.out_of_space.take_if(|(at, bytes)| {
@@ -267,7 +267,9 @@ impl Schedule {
         }
         // It would keep the files that the steps of the merge free.
         drop(levels);
-        let Some(job) = job else { return Ok(false) };
+        let Some(job) = job else {
+            return Ok(tree.stem_filters.build_one(&tree.levels()));
+        };
         match merge::run(tree, pace, job) {
             Ok(written) if is_cleanup => self.cleanup_bytes -= written as f64,
             Ok(_) => {}

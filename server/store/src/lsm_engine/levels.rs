@@ -98,9 +98,13 @@ impl Levels {
         &self,
         start: &[u8],
         end: &[u8],
+        may_hold: &dyn Fn(&Table) -> bool,
     ) -> impl Iterator<Item = lsm_tree::Result<(Slice, Slice)>> + Send + use<> {
         let bounds = (Bound::Included(start.into()), Bound::Excluded(end.into()));
-        newest(self.runs().map(|run| read_range(run, &bounds)).collect())
+        let runs = self
+            .runs()
+            .filter(|run| overlapping(run, start, end).iter().any(may_hold));
+        newest(runs.map(|run| read_range(run, &bounds)).collect())
             .filter(|record| !record.as_ref().is_ok_and(|record| record.is_tombstone()))
             .map(|record| record.map(|record| (record.key.user_key, record.value)))
     }

@@ -11,11 +11,7 @@
 use bytes::Bytes;
 use lsm_tree::{InternalValue, Slice, ValueType};
 
-use super::{
-    LsmEngine,
-    long_keys::Gathering,
-    output::{Index, Output},
-};
+use super::{LsmEngine, long_keys::Gathering, output::Output};
 use crate::{
     engine::{EngineError, Load},
     panic_guard::guarded,
@@ -35,7 +31,7 @@ impl<'a> TreeLoad<'a> {
         engine.compactor.wait_for_room()?;
         Ok(TreeLoad {
             engine,
-            output: Output::new(&engine.tree, Index::Cached),
+            output: Output::new(&engine.tree),
             long_keys: Gathering::default(),
             last: Bytes::new(),
         })

@@ -17,9 +17,9 @@ use lsm_tree::{InternalValue, Slice, Table};
 use super::{
     failed,
     levels::{self, Record, Run, covering, first_key, last_key, read_table},
-    output::{Index, Output, record_bytes},
+    output::{Output, record_bytes},
     pace::Pace,
-    plan::{self, Job},
+    plan::Job,
     tree::Tree,
 };
 use crate::{engine::EngineError, limits};
@@ -34,7 +34,7 @@ pub(super) fn run(tree: &Tree, pace: &Pace, job: Job) -> Result<u64, EngineError
 }
 
 fn gather(tree: &Tree, runs: &[Run]) -> Result<u64, EngineError> {
-    let mut output = Output::new(tree, Index::Cached);
+    let mut output = Output::new(tree);
     // The runs may be many. Reading through the cache bounds the open files.
     let sources = runs
         .iter()
@@ -77,11 +77,6 @@ struct Merge<'a> {
 impl<'a> Merge<'a> {
     fn new(tree: &'a Tree, pace: &'a Pace, level: usize) -> Self {
         let levels = tree.levels();
-        let index = match level.saturating_sub(plan::base_level(&levels, &tree.room)) {
-            0 => Index::Pinned,
-            1 => Index::Cached,
-            _ => Index::Partitioned,
-        };
         let deeper = levels.merged[level + 1..].to_vec();
         // A new table overlaps few tables of the next level. That bounds the merge that will take it there.
         let next = deeper.first().map_or(&[][..], |run| run);
@@ -94,7 +89,7 @@ impl<'a> Merge<'a> {
             tree,
             pace,
             level,
-            output: Output::new(tree, index),
+            output: Output::new(tree),
             replaced: Vec::new(),
             cuts: cuts.map(|table| first_key(table).into()).collect(),
             deeper,

@@ -1,75 +1,69 @@
 //! Writes sorted records into new tables of bounded size, for batches and merges.
+//!
+//! Blocks are compressed with LZ4, and their size follows the size of the records. Index and filter are written in
+//! small partitions: the block cache has a shard for each core, and refuses a block that is large for its shard.
 
-use std::fs;
+use std::{fs, mem};
 
-use lsm_tree::{InternalValue, Table, table::Writer};
+use lsm_tree::{CompressionType, InternalValue, Table, table::Writer};
 
 use super::{
     failed,
     list::{self, Entry},
+    stem_filters::{Filter, Stems},
     tree::Tree,
 };
-use crate::{clock, engine::EngineError};
+use crate::{clock, engine::EngineError, limits};
 
 /// The size of the write buffer of lsm-tree. A file lags behind its table by up to this much.
 const BUFFER_BYTES: u64 = 64 * 1024;
 
-/// How the index of a new table is held in memory.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Index {
-    /// As one block of the cache.
-    Cached,
-    /// Always, outside the cache. For the small level that most reads reach.
-    Pinned,
-    /// In small blocks of the cache, and so is the filter. For levels far larger than the cache.
-    Partitioned,
-}
-
 /// Tables that are in no list yet. Dropping this deletes their files.
 pub(super) struct Output<'a> {
     tree: &'a Tree,
-    index: Index,
-    /// The id of each file and, once it is finished, its checksum.
-    files: Vec<(u64, u128)>,
+    /// The id of each file and, once it is finished, its checksum and its filter.
+    files: Vec<(u64, u128, Filter)>,
     /// Writes the last of `files`.
     writer: Option<Writer>,
     /// An upper estimate of the size of that file.
     table_bytes: u64,
+    stems: Stems,
+    /// A moving average of the size of the records.
+    record_bytes: u64,
 }
 
 impl<'a> Output<'a> {
-    pub(super) fn new(tree: &'a Tree, index: Index) -> Self {
+    pub(super) fn new(tree: &'a Tree) -> Self {
         Output {
             tree,
-            index,
             files: Vec::new(),
             writer: None,
             table_bytes: 0,
+            stems: Stems::default(),
+            record_bytes: 0,
         }
     }
 
     /// Adds a record. Its key must be greater than all keys before it.
     pub(super) fn write(&mut self, record: InternalValue) -> Result<(), EngineError> {
         let dir = &self.tree.dir;
-        let writer = match &mut self.writer {
+        let writer = match self.writer.take() {
             Some(writer) => writer,
-            None => {
-                let id = self.tree.new_table_id();
-                let mut writer =
-                    Writer::new(list::table_path(dir, id), id, 0).map_err(failed(dir))?;
-                if self.index == Index::Partitioned {
-                    writer = writer.use_partitioned_index().use_partitioned_filter();
-                }
-                self.files.push((id, 0));
-                self.table_bytes = 0;
-                self.writer.insert(writer)
-            }
+            None => self.begin_table()?,
         };
-        self.table_bytes += record_bytes(&record);
+        let bytes = record_bytes(&record);
+        self.table_bytes += bytes;
+        self.record_bytes = (7 * self.record_bytes + bytes) / 8;
+        let block_bytes = (self.record_bytes * limits::LSM_BLOCK_RECORDS)
+            .clamp(limits::LSM_BLOCK_BYTES_MIN, limits::LSM_BLOCK_BYTES_MAX);
+        self.stems.add(&record.key.user_key);
+        let writer = self
+            .writer
+            .insert(writer.use_data_block_size(block_bytes as u32));
         writer.write(record).map_err(failed(dir))?;
         let full = self.tree.room.table_bytes;
         if self.table_bytes >= full {
-            // Keys share prefixes in the file, so it may be much smaller than the estimate.
+            // The file is compressed, so it may be much smaller than the estimate.
             let path = list::table_path(dir, self.last_file().0);
             self.table_bytes = fs::metadata(&path)
                 .map_err(|error| EngineError::io(&path, error))?
@@ -81,6 +75,17 @@ impl<'a> Output<'a> {
         Ok(())
     }
 
+    fn begin_table(&mut self) -> Result<Writer, EngineError> {
+        let (dir, id) = (&self.tree.dir, self.tree.new_table_id());
+        let writer = Writer::new(list::table_path(dir, id), id, 0).map_err(failed(dir))?;
+        self.files.push((id, 0, Filter::default()));
+        self.table_bytes = 0;
+        Ok(writer
+            .use_partitioned_index()
+            .use_partitioned_filter()
+            .use_data_block_compression(CompressionType::Lz4))
+    }
+
     /// Finishes and syncs the open table. The next record starts a new one.
     pub(super) fn end_table(&mut self) -> Result<(), EngineError> {
         if let Some(writer) = self.writer.take() {
@@ -88,6 +93,7 @@ impl<'a> Output<'a> {
             let finished = writer.finish().map_err(failed(&self.tree.dir))?;
             let (_, checksum) = finished.expect("a table starts with its first record");
             self.last_file().1 = checksum.into_u128();
+            self.last_file().2 = mem::take(&mut self.stems).into_filter();
         }
         Ok(())
     }
@@ -95,22 +101,24 @@ impl<'a> Output<'a> {
     /// Opens the tables written so far. `sequence` is added to the sequence numbers of their records.
     pub(super) fn take_tables(&mut self, sequence: u64) -> Result<Vec<Table>, EngineError> {
         self.end_table()?;
-        let tables = self.files.iter().map(|&(id, checksum)| {
+        let tables = self.files.iter().map(|&(id, checksum, _)| {
             self.tree.open_table(
                 Entry {
                     id,
                     checksum,
                     sequence,
                 },
-                self.index == Index::Pinned,
+                false,
             )
         });
         let tables = tables.collect::<Result<_, _>>()?;
-        self.files.clear();
+        for (id, _, filter) in self.files.drain(..) {
+            self.tree.stem_filters.insert(id, filter);
+        }
         Ok(tables)
     }
 
-    fn last_file(&mut self) -> &mut (u64, u128) {
+    fn last_file(&mut self) -> &mut (u64, u128, Filter) {
         self.files.last_mut().expect("a writer has a file")
     }
 }
@@ -118,7 +126,7 @@ impl<'a> Output<'a> {
 impl Drop for Output<'_> {
     fn drop(&mut self) {
         self.writer = None;
-        for &(id, _) in &self.files {
+        for &(id, ..) in &self.files {
             // If this fails, the next start removes the file.
             let _ = fs::remove_file(list::table_path(&self.tree.dir, id));
         }

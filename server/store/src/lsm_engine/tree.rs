@@ -25,6 +25,7 @@ use super::{
     list::{self, CURRENT, Entry, TABLES},
     merge_space::MergeSpace,
     output::Output,
+    stem_filters::StemFilters,
 };
 use crate::{engine::EngineError, limits};
 
@@ -40,6 +41,7 @@ pub(super) struct Tree {
     lists: Mutex<Vec<u64>>,
     /// Never held during I/O, so a stalled write does not stall readers.
     levels: RwLock<Arc<Levels>>,
+    pub(super) stem_filters: StemFilters,
     next_table: AtomicU64,
     /// Separates this tree from others in the shared caches.
     cache_id: u64,
@@ -64,6 +66,7 @@ impl Tree {
             sequence: Mutex::new(0),
             lists: Mutex::new(vec![number]),
             levels: RwLock::default(),
+            stem_filters: StemFilters::default(),
             next_table: AtomicU64::new(0),
             cache_id: options.trees.fetch_add(1, Ordering::Relaxed),
             options: options.clone(),
@@ -110,7 +113,7 @@ impl Tree {
         self.next_table.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// With `pin_index`, the index of the table stays in memory outside the cache.
+    /// With `pin_index`, an index that is not partitioned stays in memory. Only older versions wrote such indexes.
     pub(super) fn open_table(&self, entry: Entry, pin_index: bool) -> Result<Table, EngineError> {
         let path = list::table_path(&self.dir, entry.id);
         let pin_filter = false;
@@ -177,6 +180,11 @@ impl Tree {
         lists.push(number);
         list::write(&self.dir, number, &after.to_list())?;
         let listed: BTreeSet<u64> = after.tables().map(Table::id).collect();
+        let removed = before
+            .tables()
+            .map(Table::id)
+            .filter(|id| !listed.contains(id));
+        self.stem_filters.forget(removed, &after);
         *self.levels.write() = Arc::new(after);
         for table in before
             .tables()

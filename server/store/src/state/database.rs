@@ -38,6 +38,7 @@ use super::{
     generation::{FIRST, Generation, Prefix},
     group::{self, Frozen},
     health::Health,
+    value_cache::ValueCache,
 };
 use crate::{
     engine::{Batch, Engine, EngineError},
@@ -84,9 +85,16 @@ pub(super) struct Shared {
     /// Held by the one waiting caller that watches the disk for all groups.
     pub(super) stall_watch: tokio::sync::Mutex<()>,
     pub(super) flush_durations: Durations,
+    value_cache: Arc<ValueCache>,
 }
 
 impl Shared {
+    /// Opens a generation of a group.
+    pub(super) fn generation(&self, group: u64, number: u32) -> Generation {
+        let (engine, garbage) = (self.engine.clone(), self.garbage.clone());
+        Generation::new(engine, garbage, self.value_cache.clone(), group, number)
+    }
+
     /// Has the engine do something for all. A failure ends the database: what the engine holds after it is
     /// not known, so nobody may write to it again.
     pub(super) fn call<'a, T>(
@@ -205,6 +213,7 @@ impl Database {
         }
         let shared = Arc::new(Shared {
             dir: dir.to_path_buf(),
+            value_cache: Arc::new(ValueCache::new(options.value_cache_bytes)),
             options,
             engine: engine.into(),
             writing: Mutex::new(()),
@@ -255,8 +264,7 @@ impl Database {
         // Whoever closed an earlier store after a failure may have left something behind.
         shared.health.check()?;
         let number = shared.catalogue.lock().generation_or_first(group);
-        let generation =
-            Generation::new(shared.engine.clone(), shared.garbage.clone(), group, number);
+        let generation = shared.generation(group, number);
         let mark = read_mark(&shared.dir, &generation)?;
         let store = StateStore::new(self.inner.clone(), group, generation, mark);
         groups.insert(group, Arc::downgrade(store.shared()));

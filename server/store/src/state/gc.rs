@@ -67,7 +67,7 @@ fn remove(shared: &Shared, group: u64, generation: u32) -> Result<(), StateError
     let (start, end) = Prefix::new(group, generation).range();
     shared.call(|engine| engine.release(&start, &end))?;
     let mut batch = Batch::new();
-    for record in retry::scan(&*shared.engine, start, end) {
+    for record in retry::scan(|start, end| shared.engine.scan(start, end), start, end) {
         let (key, _) = shared.call(|_| record)?;
         batch.push((key, None));
         if batch.len() >= limits::SWEPT_RECORDS_MAX {

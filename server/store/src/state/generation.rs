@@ -13,9 +13,12 @@ use std::sync::{
 };
 
 use bytes::Bytes;
-use holdfast_mvcc::Gaps;
+use holdfast_mvcc::{Gaps, KeyCounts};
 
-use super::gc::Garbage;
+use super::{
+    gc::Garbage,
+    value_cache::{LatestValues, ValueCache},
+};
 use crate::{
     engine::{Engine, EngineError, Scan},
     retry,
@@ -73,12 +76,16 @@ pub(super) struct Generation {
     retired: AtomicBool,
     /// Runs of deleted keys that reads of this state have found.
     pub(super) gaps: Gaps,
+    /// Ranges that reads of this state have counted.
+    pub(super) counts: KeyCounts,
+    pub(super) latest: LatestValues,
 }
 
 impl Generation {
     pub(super) fn new(
         engine: Arc<dyn Engine>,
         garbage: Arc<Garbage>,
+        values: Arc<ValueCache>,
         group: u64,
         number: u32,
     ) -> Self {
@@ -90,6 +97,8 @@ impl Generation {
             garbage,
             retired: AtomicBool::new(false),
             gaps: Gaps::default(),
+            counts: KeyCounts::default(),
+            latest: LatestValues::new(values),
         }
     }
 
@@ -112,10 +121,27 @@ impl Generation {
 
     /// Records of `[start, end)`, ascending.
     pub(super) fn scan(&self, start: &[u8], end: &[u8]) -> Scan<'_> {
+        self.scan_with(start, end, |start, end| self.engine.scan(start, end))
+    }
+
+    /// Like [`Self::scan`], for a range that holds only versions of the key with this prefix.
+    pub(super) fn scan_versions(&self, prefix: &[u8], start: &[u8], end: &[u8]) -> Scan<'_> {
+        let stem = self.prefix.key(prefix);
+        self.scan_with(start, end, move |start, end| {
+            self.engine.scan_stem(&stem, start, end)
+        })
+    }
+
+    fn scan_with<'a>(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        open: impl Fn(&[u8], &[u8]) -> Scan<'a> + Send + 'a,
+    ) -> Scan<'a> {
         if start >= end {
             return Box::new(std::iter::empty());
         }
-        let records = retry::scan(&*self.engine, self.prefix.key(start), self.prefix.key(end));
+        let records = retry::scan(open, self.prefix.key(start), self.prefix.key(end));
         Box::new(records.map(|record| {
             let (key, value) = record?;
             Ok((key.slice(PREFIX_BYTES..), value))

@@ -130,6 +130,7 @@ impl Shared {
             writes.iter().all(|write| write.key != MARK_KEY),
             "the key of the applied mark belongs to the store"
         );
+        self.layers.read().base.latest.update(&writes);
         writer.active.put(writes);
         // Less than before when a value was replaced by a smaller one.
         let more = writer.active.bytes().wrapping_sub(before);

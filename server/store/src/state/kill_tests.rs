@@ -76,6 +76,7 @@ fn options(engine: &str) -> StateOptions {
         flush_interval: Duration::from_secs(3600),
         load_bytes_max: 128 * 1024,
         vitals: Arc::default(),
+        value_cache_bytes: 1 << 20,
         engine,
     }
 }

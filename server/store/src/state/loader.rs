@@ -337,12 +337,7 @@ impl StateStore {
         database.change(vec![catalogue::garbage(group, number)], |catalogue| {
             catalogue.add_garbage(group, number);
         })?;
-        let generation = Generation::new(
-            database.engine.clone(),
-            database.garbage.clone(),
-            group,
-            number,
-        );
+        let generation = database.generation(group, number);
         let loaded = {
             let mut loader = Loader::new(shared, &generation);
             build(&mut loader).and_then(|()| Ok(loader.finish()?))

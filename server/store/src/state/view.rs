@@ -9,9 +9,15 @@
 use std::{iter::Peekable, sync::Arc};
 
 use bytes::Bytes;
-use holdfast_mvcc::{Gaps, Reader};
+use holdfast_mvcc::{Gaps, KeyCounts, Reader, version_prefix, versions_at};
 
-use super::{StateError, generation::Generation, health::Health, table::Table};
+use super::{
+    StateError,
+    generation::Generation,
+    health::Health,
+    table::Table,
+    value_cache::{self, Version},
+};
 use crate::engine::{EngineError, Scan};
 
 /// The layers of one moment.
@@ -44,6 +50,30 @@ impl View {
     /// The cache of deleted ranges. Only reads of clients use it, so replicated state never depends on it.
     pub fn known_gaps(&self) -> &Gaps {
         &self.0.base.gaps
+    }
+
+    /// The cache of key counts. Only reads of clients use it.
+    pub fn known_counts(&self) -> &KeyCounts {
+        &self.0.base.counts
+    }
+
+    /// [`Reader::version_at`] through the cache of latest values.
+    ///
+    /// The revision `at` must have been published before this view was taken.
+    pub fn cached_version_at(&self, prefix: &[u8], at: i64) -> Result<Version, StateError> {
+        let latest = &self.0.base.latest;
+        let newest = match latest.get(prefix) {
+            Some(cached) => self.0.health.check_open().map(|()| cached)?,
+            None => {
+                let newest = self.version_at(prefix, i64::MAX)?;
+                latest.offer(prefix, &newest, at);
+                newest
+            }
+        };
+        if value_cache::revision(&newest) <= at {
+            return Ok(newest);
+        }
+        self.version_at(prefix, at)
     }
 
     fn tables(&self) -> impl Iterator<Item = &Table> {
@@ -85,7 +115,12 @@ impl View {
                 above.push(table);
             }
         }
-        for record in self.0.base.scan(start, end) {
+        let is_one_key = |prefix: &&[u8]| *end <= *versions_at(prefix, 0).1;
+        let records = match version_prefix(start).filter(is_one_key) {
+            Some(prefix) => self.0.base.scan_versions(prefix, start, end),
+            None => self.0.base.scan(start, end),
+        };
+        for record in records {
             let (key, value) = record.map_err(|error| self.failed(error))?;
             if !hidden(&above, &key) {
                 return Ok(Some((key, value)));

@@ -464,7 +464,7 @@ async fn what_a_scrub_writes_goes_down_though_no_entry_follows() {
     let store = shared.store();
     let applied = store.applied_index();
     assert_eq!(store.flush().await.unwrap(), applied);
-    while machine.scrub_step(10).unwrap() {}
+    while machine.gc_step(10).unwrap() {}
     let flushed = tokio::time::timeout(std::time::Duration::from_secs(60), store.flush());
     let durable = flushed.await.expect("a flush ends by itself").unwrap();
     assert_eq!(durable, applied, "a scrub moves nobody's position");
@@ -497,7 +497,7 @@ async fn a_long_scrub_keeps_to_the_bound_of_the_tables() {
         let room = store.wait_for_room();
         let room = tokio::time::timeout(std::time::Duration::from_secs(60), room);
         room.await.expect("the table is cut by itself").unwrap();
-        let more = machine.scrub_step(512).unwrap();
+        let more = machine.gc_step(512).unwrap();
         most = most.max(store.table_bytes());
         if !more {
             break;

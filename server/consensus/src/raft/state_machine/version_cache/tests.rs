@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use holdfast_mvcc::{Limits, Revision, ScrubCursor, StateMachine, scrub, versions_span};
+use holdfast_mvcc::{GcCursor, Limits, Revision, StateMachine, collect_garbage, versions_span};
 use holdfast_proto::{
     command::{Command, command::Op},
     etcdserverpb::{PutRequest, RangeRequest},
@@ -49,7 +49,7 @@ fn step() -> impl Strategy<Value = Step> {
 struct Replica {
     store: StateStore,
     machine: StateMachine,
-    cursor: Option<ScrubCursor>,
+    cursor: Option<GcCursor>,
 }
 
 impl Replica {
@@ -73,10 +73,10 @@ impl Replica {
         marked.expect("room");
     }
 
-    fn scrub(&mut self, index: u64, records_max: usize) {
+    fn collect_garbage(&mut self, index: u64, records_max: usize) {
         let compact = self.machine.revisions().compact;
         let cursor = self.cursor.take().unwrap_or_default();
-        let step = scrub(&self.store.view(), cursor, compact, records_max);
+        let step = collect_garbage(&self.store.view(), cursor, compact, records_max);
         let (writes, next) = step.expect("it reads");
         self.cursor = next;
         self.write(index, writes);
@@ -125,8 +125,8 @@ proptest! {
                     remembering.write(index, applied.writes);
                 }
                 Step::Scrub(records_max) => {
-                    plain.scrub(index, records_max);
-                    remembering.scrub(index, records_max);
+                    plain.collect_garbage(index, records_max);
+                    remembering.collect_garbage(index, records_max);
                 }
                 Step::Flush => {
                     let flushed = runtime.block_on(remembering.store.flush());

@@ -28,7 +28,7 @@ use crate::{
 
 /// Where the next step of a scrub begins. The default is the beginning.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ScrubCursor {
+pub struct GcCursor {
     /// Key of an index entry.
     next: Bytes,
     /// Set if the step ended among the versions of that entry's key: its compact revision, and the next
@@ -37,19 +37,19 @@ pub struct ScrubCursor {
 }
 
 /// The records to delete, in order, and where to go on; `None` when done.
-pub type ScrubStep = (Vec<Write>, Option<ScrubCursor>);
+pub type GcStep = (Vec<Write>, Option<GcCursor>);
 
 /// Takes one step of a scrub.
 ///
 /// `compact_revision` must be one that the keyspace has been compacted to, and no read or
 /// snapshot may still need an earlier one. `max_records` bounds the records looked at; fewer than
 /// 2 count as 2. The deletions must be made before the next step.
-pub fn scrub<R: Reader>(
+pub fn collect_garbage<R: Reader>(
     reader: &R,
-    cursor: ScrubCursor,
+    cursor: GcCursor,
     compact_revision: i64,
     max_records: usize,
-) -> Result<ScrubStep, StateError<R::Error>> {
+) -> Result<GcStep, StateError<R::Error>> {
     let mut writes = Vec::new();
     let mut budget = max_records.max(2);
     if compact_revision < 0 {
@@ -73,7 +73,7 @@ pub fn scrub<R: Reader>(
         if budget == 0 {
             return Ok((
                 writes,
-                Some(ScrubCursor {
+                Some(GcCursor {
                     next: entry,
                     version: None,
                 }),
@@ -103,7 +103,7 @@ pub fn scrub<R: Reader>(
                     let version = Some((compact_revision, older));
                     return Ok((
                         writes,
-                        Some(ScrubCursor {
+                        Some(GcCursor {
                             next: entry,
                             version,
                         }),

@@ -1,0 +1,151 @@
+//! A bounded cache of the latest versions of the keys that clients read.
+//!
+//! Without it, a get seeks the newest version through the memory tables and every level of the engine. With it, a get
+//! is one look-up. Reads fill the cache. Writes replace the entries that exist, before they are published.
+//!
+//! An entry is always the newest version that was written. A read must therefore not insert a version that a write
+//! has replaced meanwhile. Keys are spread over stripes, and each stripe records the last revision that wrote one of
+//! its keys. A read inserts only if that revision is not after its own. Both hold the stripe's lock.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use bytes::Bytes;
+use holdfast_mvcc::{Write, split_version_key};
+use holdfast_planted::planted;
+use parking_lot::Mutex;
+use quick_cache::{Equivalent, Weighter, sync::Cache};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::limits;
+
+/// More stripes let more reads fill the cache beside writes. Each takes 16 bytes in every group.
+const STRIPES: usize = 32;
+/// What an entry takes beside its bytes.
+const ENTRY_OVERHEAD_BYTES: usize = 192;
+/// The expected size of an entry, for the cache's bookkeeping.
+const TYPICAL_ENTRY_BYTES: u64 = 512;
+
+/// Key and record of a version. `None` if the key has no version.
+pub(super) type Version = Option<(Bytes, Bytes)>;
+
+/// The revision that wrote a version, or 0.
+pub(super) fn revision(version: &Version) -> i64 {
+    let key = version.as_ref().and_then(|(key, _)| split_version_key(key));
+    key.map_or(0, |(_, revision)| revision.main)
+}
+
+fn bytes(version: &Version) -> usize {
+    version
+        .as_ref()
+        .map_or(0, |(key, record)| key.len() + record.len())
+}
+
+/// An owner, and the prefix of one of its keys.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Key(u64, Box<[u8]>);
+
+/// A [`Key`] that borrows its prefix.
+#[derive(Hash)]
+struct Probe<'a>(u64, &'a [u8]);
+
+impl Equivalent<Key> for Probe<'_> {
+    fn equivalent(&self, key: &Key) -> bool {
+        self.0 == key.0 && *self.1 == *key.1
+    }
+}
+
+#[derive(Clone)]
+struct ByBytes;
+
+impl Weighter<Key, Version> for ByBytes {
+    fn weight(&self, key: &Key, version: &Version) -> u64 {
+        // A version from a write shares its memory with the index entry, which holds the key again.
+        (2 * key.1.len() + bytes(version) + ENTRY_OVERHEAD_BYTES) as u64
+    }
+}
+
+/// The cache of a node. All its groups share the memory.
+pub(super) struct ValueCache {
+    entries: Cache<Key, Version, ByBytes>,
+    owners: AtomicU64,
+}
+
+impl ValueCache {
+    pub(super) fn new(bytes_max: u64) -> Self {
+        let entries = (bytes_max / TYPICAL_ENTRY_BYTES) as usize;
+        ValueCache {
+            entries: Cache::with_weighter(entries, bytes_max, ByBytes),
+            owners: AtomicU64::new(0),
+        }
+    }
+}
+
+/// The part of the cache that belongs to one generation of one group. Entries that it leaves behind age out.
+pub(super) struct LatestValues {
+    cache: Arc<ValueCache>,
+    owner: u64,
+    last_written: [Mutex<i64>; STRIPES],
+}
+
+impl LatestValues {
+    pub(super) fn new(cache: Arc<ValueCache>) -> Self {
+        LatestValues {
+            owner: cache.owners.fetch_add(1, Ordering::Relaxed),
+            cache,
+            last_written: Default::default(),
+        }
+    }
+
+    /// The newest version of a key, if it is cached. It may not be published yet.
+    pub(super) fn get(&self, prefix: &[u8]) -> Option<Version> {
+        self.cache.entries.get(&Probe(self.owner, prefix))
+    }
+
+    /// Offers the newest version in a view that holds all writes up to the revision `seen`.
+    pub(super) fn offer(&self, prefix: &[u8], newest: &Version, seen: i64) {
+        if prefix.len() + bytes(newest) > limits::CACHED_VALUE_BYTES_MAX {
+            return;
+        }
+        // A slice would keep its whole block of the engine in memory.
+        let copy = newest.as_ref().map(|(key, record)| {
+            let mut record = Bytes::from([&key[..], record].concat());
+            (record.split_to(key.len()), record)
+        });
+        let last_written = self.stripe(prefix).lock();
+        if *last_written <= seen {
+            self.cache
+                .entries
+                .insert(Key(self.owner, prefix.into()), copy);
+        }
+    }
+
+    /// Keeps the cache current. Every write must pass here before its revision is published.
+    pub(super) fn update(&self, writes: &[Write]) {
+        for Write { key, value } in writes {
+            // Garbage collection removes only versions that no read can see.
+            let (Some((prefix, revision)), Some(record)) = (split_version_key(key), value) else {
+                continue;
+            };
+            // The record of a deletion has one byte.
+            planted!(StaleCachedValue => if record.len() == 1 { continue });
+            let mut last_written = self.stripe(prefix).lock();
+            *last_written = revision.main.max(*last_written);
+            if let Some((cached, _)) = self.cache.entries.remove(&Probe(self.owner, prefix))
+                && key.len() + record.len() <= limits::CACHED_VALUE_BYTES_MAX
+            {
+                let version = Some((key.clone(), record.clone()));
+                self.cache.entries.insert(cached, version);
+            }
+        }
+    }
+
+    fn stripe(&self, prefix: &[u8]) -> &Mutex<i64> {
+        &self.last_written[xxh3_64(prefix) as usize % STRIPES]
+    }
+}
+
+#[cfg(test)]
+mod tests;
