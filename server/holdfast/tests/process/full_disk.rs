@@ -17,6 +17,7 @@ use holdfast_proto::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, PutRequest, StatusRequest,
 };
 use holdfast_server::{config::Config, exit::EXIT_NO_SPACE};
+use rand::{SeedableRng, distr::{Alphanumeric, SampleString}, rngs::StdRng};
 use tonic::Code;
 
 use crate::harness::{Cluster, History, Node, PATIENCE, run, until, within};
@@ -99,10 +100,9 @@ fn disk_of<'a>(disks: &'a [Disk], node: &Node) -> &'a Disk {
     mine.expect("every node has a disk")
 }
 
+/// A value that does not compress.
 fn value(n: usize) -> String {
-    // Not the same byte over and over: nothing on the way may make it small.
-    let seed = format!("{n:08}");
-    seed.chars().cycle().take(VALUE_BYTES).collect()
+    Alphanumeric.sample_string(&mut StdRng::seed_from_u64(n as u64), VALUE_BYTES)
 }
 
 /// Puts through a node until it refuses for want of space.

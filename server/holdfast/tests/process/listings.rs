@@ -8,6 +8,7 @@ use holdfast_proto::{
     },
     framing::{PREFIX_BYTES, framed},
 };
+use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::json;
 use tonic::{Code, Request, Streaming, codec::CompressionEncoding};
 
@@ -33,9 +34,11 @@ async fn fill(node: &Node, mib: usize, request: fn(PutRequest) -> Request<PutReq
     let mut last = 0;
     for mib in 0..mib {
         let puts = (0..KEYS_PER_MIB).map(async |n| {
+            let mut value = vec![0; VALUE_BYTES];
+            StdRng::seed_from_u64(n as u64).fill_bytes(&mut value);
             let put = PutRequest {
                 key: format!("key-{mib:06}-{n:02}").into(),
-                value: vec![n as u8; VALUE_BYTES].into(),
+                value: value.into(),
                 ..Default::default()
             };
             let written = node.kv().put(request(put)).await.unwrap();

@@ -6,7 +6,7 @@ use holdfast_host::Cause;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
-    tests::{delete, put},
+    tests::{delete, noise, put},
     *,
 };
 
@@ -42,7 +42,7 @@ fn apply(engine: &LsmEngine, changes: impl Iterator<Item = Change>) {
 }
 
 fn puts(keys: impl Iterator<Item = u32>, value_bytes: usize) -> impl Iterator<Item = Change> {
-    keys.map(move |key| put(key.to_be_bytes(), vec![7; value_bytes]))
+    keys.map(move |key| put(key.to_be_bytes(), noise(key.into(), value_bytes)))
 }
 
 fn deletes(keys: impl Iterator<Item = u32>) -> impl Iterator<Item = Change> {

@@ -17,6 +17,18 @@ pub(super) fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> (Bytes,
     (Bytes::from(key.into()), Some(Bytes::from(value.into())))
 }
 
+/// A value that does not compress.
+pub(super) fn noise(seed: u64, bytes: usize) -> Vec<u8> {
+    let mut state = seed;
+    let next = || {
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        (state >> 56) as u8
+    };
+    std::iter::repeat_with(next).take(bytes).collect()
+}
+
 pub(super) fn delete(key: impl Into<Vec<u8>>) -> (Bytes, Option<Bytes>) {
     (Bytes::from(key.into()), None)
 }
@@ -142,7 +154,7 @@ fn what_was_deleted_gives_its_space_back() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     let all = 0u32..4_000;
-    let batch = all.clone().map(|n| put(n.to_be_bytes(), vec![7; 1_000]));
+    let batch = all.clone().map(|n| put(n.to_be_bytes(), noise(n.into(), 1_000)));
     engine.apply_batch(batch.collect()).unwrap();
     engine.compactor.wait_for_rest();
     let before = engine.disk_bytes().unwrap();
@@ -185,7 +197,7 @@ fn a_scan_keeps_what_it_began_with() {
 fn damage_is_told() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
-    let value = |n: u32| vec![n as u8; 300];
+    let value = |n: u32| noise(n.into(), 300);
     let batch = (0u32..500).map(|n| put(n.to_be_bytes(), value(n)));
     engine.apply_batch(batch.collect()).unwrap();
     drop(engine);
@@ -323,7 +335,7 @@ fn a_released_range_gives_its_files_back() {
         let batch = (0u32..2_000).map(move |n| {
             put(
                 [&[first][..], &n.to_be_bytes()].concat(),
-                vec![n as u8; 500],
+                noise(n.into(), 500),
             )
         });
         batch.collect::<Batch>()
@@ -343,16 +355,8 @@ fn a_released_range_gives_its_files_back() {
 }
 
 fn record(group: u8, n: u32, bytes: usize) -> (Bytes, Option<Bytes>) {
-    // Nothing that compresses.
-    let mut state = u64::from(n) << 8 | u64::from(group);
-    let value = std::iter::repeat_with(|| {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        (state >> 56) as u8
-    });
     let key = [&[group][..], &n.to_be_bytes()].concat();
-    put(key, value.take(bytes).collect::<Vec<u8>>())
+    put(key, noise(u64::from(n) << 8 | u64::from(group), bytes))
 }
 
 #[test]
