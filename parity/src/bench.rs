@@ -4,7 +4,6 @@
 //! `docs/performance.md` describes each load.
 
 mod leases;
-mod usage;
 mod watcher;
 mod watches;
 mod writer;
@@ -21,6 +20,7 @@ use futures_util::future::try_join;
 use crate::{
     Programs,
     cluster::{Cluster, Program, Purpose},
+    report::{median, rounded},
 };
 
 const NODES: usize = 3;
@@ -167,25 +167,4 @@ async fn measure(
         }
     }
     Ok(rounds)
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    (values[(values.len() - 1) / 2] + values[values.len() / 2]) / 2.0
-}
-
-fn rounded(value: f64) -> String {
-    let decimals = usize::from(value != 0.0 && value.abs() < 100.0);
-    format!("{value:.decimals$}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_median_is_the_middle_value() {
-        assert_eq!(median(vec![9.0, 1.0, 2.0]), 2.0);
-        assert_eq!(median(vec![9.0, 1.0, 2.0, 4.0]), 3.0);
-    }
 }

@@ -18,14 +18,24 @@ use tokio::time::{sleep, timeout};
 use crate::wire::{self, Connection};
 
 const START_TIMEOUT: Duration = Duration::from_secs(90);
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval limits the precision of a measured restart.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Free space that `/dev/shm` needs to hold the data. In containers it is often tiny.
 const SHARED_MEMORY_BYTES_MIN: u128 = 6 << 30;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Etcd,
+    Holdfast,
+    /// The server of `ceiling.rs`. Its nodes do not know each other.
+    Ceiling,
+}
 
 /// A server program.
 pub struct Program {
     path: PathBuf,
-    is_etcd: bool,
+    kind: Kind,
     /// The first line of `--version`.
     pub version: String,
 }
@@ -42,13 +52,28 @@ impl Program {
         }
         Ok(Program {
             path: path.to_owned(),
-            is_etcd,
+            kind: if is_etcd { Kind::Etcd } else { Kind::Holdfast },
             version: version.replace(" Version:", ""),
         })
     }
 
+    /// This program as a server that stores nothing.
+    pub fn ceiling() -> Result<Self> {
+        Ok(Program {
+            path: std::env::current_exe()?,
+            kind: Kind::Ceiling,
+            version: "ceiling".to_owned(),
+        })
+    }
+
     /// The command for one node. `addresses` holds the client and peer address of every node.
-    fn command(&self, node: usize, addresses: &[[SocketAddr; 2]], purpose: Purpose) -> Command {
+    fn command(
+        &self,
+        node: usize,
+        addresses: &[[SocketAddr; 2]],
+        data: &Path,
+        purpose: Purpose,
+    ) -> Command {
         let mut command = Command::new(&self.path);
         // Settings in the environment could point a node at other addresses or data.
         for (name, _) in std::env::vars_os() {
@@ -58,15 +83,20 @@ impl Program {
             }
         }
         let ([client, peer], id) = (addresses[node], node + 1);
+        if self.kind == Kind::Ceiling {
+            command.args(["ceiling", &client.to_string()]);
+            return command;
+        }
+        let is_etcd = self.kind == Kind::Etcd;
         let members = (1..).zip(addresses).map(|(id, [client, peer])| {
-            if self.is_etcd {
+            if is_etcd {
                 format!("node-{id}=http://{peer}")
             } else {
                 format!("{id}=zone-{id}=http://{peer}=http://{client}")
             }
         });
         let members = members.collect::<Vec<_>>().join(",");
-        let flags = if self.is_etcd {
+        let flags = if is_etcd {
             format!(
                 "--name node-{id} --log-level error --quota-backend-bytes 8589934592 \
                  --listen-client-urls http://{client} --advertise-client-urls http://{client} \
@@ -80,7 +110,8 @@ impl Program {
         };
         command.args(flags.split(' '));
         command.args(["--initial-cluster", &members]);
-        if self.is_etcd && purpose == Purpose::Answers {
+        command.arg("--data-dir").arg(data);
+        if is_etcd && purpose == Purpose::Answers {
             command.args(["--unsafe-no-fsync", "--snapshot-count=10000"]);
             command.env("GOMAXPROCS", "1").env("GOGC", "400");
         }
@@ -100,6 +131,8 @@ pub enum Purpose {
 /// One server process.
 pub struct Node {
     pub address: SocketAddr,
+    kind: Kind,
+    command: Command,
     process: Child,
     log: PathBuf,
 }
@@ -118,6 +151,29 @@ impl Node {
         lines[first..lines.len().min(first + 10)].join("\n")
     }
 
+    /// Asks the node to shut down.
+    fn terminate(&mut self) -> Result<()> {
+        if let Some(status) = self.process.try_wait()? {
+            bail!("a server has ended ({status}):\n{}", self.log_tail());
+        }
+        // SAFETY: The child has not been reaped, so the number still belongs to it.
+        if unsafe { libc::kill(self.pid().try_into()?, libc::SIGTERM) } != 0 {
+            return Err(std::io::Error::last_os_error().into());
+        }
+        Ok(())
+    }
+
+    async fn until_stopped(&mut self) -> Result<()> {
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        while self.process.try_wait()?.is_none() {
+            if Instant::now() > deadline {
+                bail!("a server does not stop:\n{}", self.log_tail());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     /// Waits for a linearizable read. Returns whether this node leads.
     async fn until_ready(&mut self) -> Result<bool> {
         let (deadline, address) = (Instant::now() + START_TIMEOUT, self.address);
@@ -129,6 +185,9 @@ impl Node {
                     ..Default::default()
                 };
                 let _: RangeResponse = connection.ask(wire::RANGE, &read).await?;
+                if self.kind == Kind::Ceiling {
+                    return Ok(false);
+                }
                 let status: StatusResponse =
                     connection.ask(wire::STATUS, &StatusRequest {}).await?;
                 anyhow::Ok(status.header.unwrap_or_default().member_id == status.leader)
@@ -177,29 +236,61 @@ impl Cluster {
         for (node, [address, _]) in addresses.iter().enumerate() {
             let log = directory.path().join(format!("{node}.log"));
             let output = File::create(&log)?;
-            let process = program
-                .command(node, &addresses, purpose)
-                .arg("--data-dir")
-                .arg(directory.path().join(node.to_string()))
+            let data = directory.path().join(node.to_string());
+            let mut command = program.command(node, &addresses, &data, purpose);
+            let process = command
                 .stdin(Stdio::null())
                 .stdout(output.try_clone()?)
                 .stderr(output)
                 .spawn()?;
             nodes.push(Node {
                 address: *address,
+                kind: program.kind,
+                command,
                 process,
                 log,
             });
         }
-        for node in 0..size {
-            if nodes[node].until_ready().await? {
-                nodes.swap(0, node);
-            }
-        }
-        Ok(Cluster {
+        let mut cluster = Cluster {
             nodes,
             _directory: directory,
-        })
+        };
+        cluster.until_ready().await?;
+        Ok(cluster)
+    }
+
+    /// Shuts all nodes down and starts them again. Returns the time from the start until all serve.
+    pub async fn restart(&mut self) -> Result<Duration> {
+        // The leader stops last. Otherwise it would wait for a successor that is stopping too.
+        for node in self.nodes.iter_mut().rev() {
+            node.terminate()?;
+            node.until_stopped().await?;
+        }
+        let began = Instant::now();
+        for node in &mut self.nodes {
+            node.process = node.command.spawn()?;
+        }
+        self.until_ready().await?;
+        Ok(began.elapsed())
+    }
+
+    async fn until_ready(&mut self) -> Result<()> {
+        for node in 0..self.nodes.len() {
+            if self.nodes[node].until_ready().await? {
+                self.nodes.swap(0, node);
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints the process ids, for a profiler.
+    pub fn print_pids(&self, name: &str) {
+        let pids: Vec<_> = self
+            .nodes
+            .iter()
+            .map(|node| node.pid().to_string())
+            .collect();
+        eprintln!("pids of {name}: {}", pids.join(","));
     }
 
     /// Connects to a node. Consecutive numbers spread over all nodes.

@@ -1,18 +1,25 @@
-//! Runs Holdfast beside etcd. `check` compares their answers, and `bench` compares their speed.
+//! Runs Holdfast beside etcd. `check` compares their answers, and the other commands measure.
 //!
 //! The program starts its own servers on loopback and removes them at the end, also after a signal.
 //! It shares no code with the server except the protocol.
 
 mod bench;
+mod ceiling;
 mod check;
 mod cluster;
+mod report;
+mod speed;
+mod usage;
 mod wire;
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
 
 use anyhow::{Result, bail};
 use clap::{Args, Parser};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::{
+    runtime::{Builder, Runtime},
+    signal::unix::{SignalKind, signal},
+};
 
 /// Runs Holdfast beside etcd and compares them.
 ///
@@ -24,6 +31,25 @@ enum Command {
     Check(check::Options),
     /// Measure watches and leases on both servers
     Bench(bench::Options),
+    /// Measure puts and gets on both servers through the `etcd-client` library
+    Speed(speed::Options),
+    /// Run one node of the server that stores nothing
+    #[command(hide = true)]
+    Ceiling { address: SocketAddr },
+}
+
+impl Command {
+    fn runtime(&self) -> Result<Runtime> {
+        let workers = match self {
+            Command::Speed(options) => options.client_threads.get(),
+            Command::Ceiling { .. } => 1,
+            _ => return Ok(Builder::new_current_thread().enable_all().build()?),
+        };
+        Ok(Builder::new_multi_thread()
+            .worker_threads(workers)
+            .enable_all()
+            .build()?)
+    }
 }
 
 #[derive(Args)]
@@ -53,6 +79,8 @@ async fn run(command: Command) -> Result<bool> {
         match command {
             Command::Check(options) => check::run(&options).await,
             Command::Bench(options) => bench::run(&options).await,
+            Command::Speed(options) => speed::run(&options).await.map(|()| true),
+            Command::Ceiling { address } => ceiling::serve(address).await.map(|()| true),
         }
     };
     // Dropping `work` stops the servers.
@@ -63,9 +91,12 @@ async fn run(command: Command) -> Result<bool> {
     }
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
-    match run(Command::parse()).await {
+fn main() -> ExitCode {
+    let command = Command::parse();
+    match command
+        .runtime()
+        .and_then(|runtime| runtime.block_on(run(command)))
+    {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {

@@ -10,8 +10,8 @@ use holdfast_proto::etcdserverpb::{
 use prost::Message;
 use tokio::time::timeout;
 
-use super::{Figures, Options, usage::CpuSample};
-use crate::{cluster::Cluster, wire};
+use super::{Figures, Options};
+use crate::{cluster::Cluster, usage::CpuSample, wire};
 
 /// Long enough that no lease expires during the run.
 const TTL_SECONDS: i64 = 3600;

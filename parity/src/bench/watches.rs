@@ -9,11 +9,13 @@ use tokio::time::sleep_until;
 
 use super::{
     Figures, LOST, Options,
-    usage::{CpuSample, memory_bytes},
     watcher::{Received, Stream, until_received},
     writer,
 };
-use crate::cluster::Cluster;
+use crate::{
+    cluster::Cluster,
+    usage::{CpuSample, memory_bytes},
+};
 
 const MEBIBYTE: f64 = 1024.0 * 1024.0;
 /// A node that does not lead. Node 2 is another one.

@@ -1,0 +1,63 @@
+//! One connection through the `etcd-client` library, with its default settings.
+//!
+//! Without the feature `stock-client`, a stand-in takes its place, so that the callers still compile.
+
+pub use library::Client;
+
+#[cfg(feature = "stock-client")]
+mod library {
+    use std::net::SocketAddr;
+
+    use anyhow::Result;
+    use etcd_client::{GetOptions, KvClient};
+
+    /// Clones share the connection.
+    #[derive(Clone)]
+    pub struct Client(KvClient);
+
+    impl Client {
+        pub async fn connect(address: SocketAddr) -> Result<Self> {
+            let client = etcd_client::Client::connect([address.to_string()], None).await?;
+            let mut client = client.kv_client();
+            // The library connects at the first request.
+            client.get("ready", None).await?;
+            Ok(Client(client))
+        }
+
+        pub async fn put(&mut self, key: String, value: &[u8]) -> Result<()> {
+            self.0.put(key, value, None).await?;
+            Ok(())
+        }
+
+        /// Returns the size of the value, if the key exists.
+        pub async fn get(&mut self, key: String, is_serializable: bool) -> Result<Option<usize>> {
+            let options = is_serializable.then(|| GetOptions::new().with_serializable());
+            let answer = self.0.get(key, options).await?;
+            Ok(answer.kvs().first().map(|pair| pair.value().len()))
+        }
+    }
+}
+
+#[cfg(not(feature = "stock-client"))]
+mod library {
+    use std::net::SocketAddr;
+
+    use anyhow::{Result, bail};
+
+    #[derive(Clone)]
+    pub enum Client {}
+
+    impl Client {
+        pub async fn connect(_: SocketAddr) -> Result<Self> {
+            bail!("the feature `stock-client` is off")
+        }
+
+        pub async fn put(&mut self, _: String, _: &[u8]) -> Result<()> {
+            match *self {}
+        }
+
+        pub async fn get(&mut self, _: String, _: bool) -> Result<Option<usize>> {
+            match *self {}
+        }
+    }
+}
