@@ -44,20 +44,22 @@ mod library {
 
     use anyhow::{Result, bail};
 
+    const MISSING: &str = "the feature `stock-client` is off";
+
     #[derive(Clone)]
-    pub enum Client {}
+    pub struct Client;
 
     impl Client {
         pub async fn connect(_: SocketAddr) -> Result<Self> {
-            bail!("the feature `stock-client` is off")
+            bail!(MISSING)
         }
 
         pub async fn put(&mut self, _: String, _: &[u8]) -> Result<()> {
-            match *self {}
+            bail!(MISSING)
         }
 
         pub async fn get(&mut self, _: String, _: bool) -> Result<Option<usize>> {
-            match *self {}
+            bail!(MISSING)
         }
     }
 }
