@@ -38,6 +38,8 @@ pub struct Program {
     kind: Kind,
     /// The first line of `--version`.
     pub version: String,
+    /// Further flags for every node.
+    pub flags: Vec<String>,
 }
 
 impl Program {
@@ -54,6 +56,7 @@ impl Program {
             path: path.to_owned(),
             kind: if is_etcd { Kind::Etcd } else { Kind::Holdfast },
             version: version.replace(" Version:", ""),
+            flags: Vec::new(),
         })
     }
 
@@ -63,6 +66,7 @@ impl Program {
             path: std::env::current_exe()?,
             kind: Kind::Ceiling,
             version: "ceiling".to_owned(),
+            flags: Vec::new(),
         })
     }
 
@@ -110,7 +114,7 @@ impl Program {
         };
         command.args(flags.split(' '));
         command.args(["--initial-cluster", &members]);
-        command.arg("--data-dir").arg(data);
+        command.arg("--data-dir").arg(data).args(&self.flags);
         if is_etcd && purpose == Purpose::Answers {
             command.args(["--unsafe-no-fsync", "--snapshot-count=10000"]);
             command.env("GOMAXPROCS", "1").env("GOGC", "400");
@@ -134,12 +138,23 @@ pub struct Node {
     kind: Kind,
     command: Command,
     process: Child,
+    data: PathBuf,
     log: PathBuf,
 }
 
 impl Node {
     pub fn pid(&self) -> u32 {
         self.process.id()
+    }
+
+    /// Where the node keeps its keys, and where it keeps its Raft log.
+    pub fn state_and_log_paths(&self) -> [PathBuf; 2] {
+        let paths = if self.kind == Kind::Etcd {
+            ["member/snap/db", "member/wal"]
+        } else {
+            ["state", "log"]
+        };
+        paths.map(|path| self.data.join(path))
     }
 
     /// The last lines that the node has logged, or the start of its panic.
@@ -248,6 +263,7 @@ impl Cluster {
                 kind: program.kind,
                 command,
                 process,
+                data,
                 log,
             });
         }

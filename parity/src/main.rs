@@ -7,7 +7,10 @@ mod bench;
 mod ceiling;
 mod check;
 mod cluster;
+mod comparison;
+mod kubernetes;
 mod report;
+mod scale;
 mod speed;
 mod usage;
 mod wire;
@@ -33,6 +36,10 @@ enum Command {
     Bench(bench::Options),
     /// Measure puts and gets on both servers through the `etcd-client` library
     Speed(speed::Options),
+    /// Measure the load of a Kubernetes API server on both servers
+    Kubernetes(kubernetes::Options),
+    /// Compare a Holdfast that has many keys with one that has few
+    Scale(scale::Options),
     /// Run one node of the server that stores nothing
     #[command(hide = true)]
     Ceiling { address: SocketAddr },
@@ -80,6 +87,8 @@ async fn run(command: Command) -> Result<bool> {
             Command::Check(options) => check::run(&options).await,
             Command::Bench(options) => bench::run(&options).await,
             Command::Speed(options) => speed::run(&options).await.map(|()| true),
+            Command::Kubernetes(options) => kubernetes::run(&options).await.map(|()| true),
+            Command::Scale(options) => scale::run(&options).await.map(|()| true),
             Command::Ceiling { address } => ceiling::serve(address).await.map(|()| true),
         }
     };

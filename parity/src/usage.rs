@@ -1,7 +1,9 @@
-//! Reads the CPU time and the memory of processes from `/proc`.
+//! Reads what nodes use: CPU time, memory and read calls from `/proc`, and disk space.
 
 use std::{
-    fs,
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::Path,
     time::{Duration, Instant},
 };
 
@@ -13,14 +15,69 @@ use crate::cluster::{Cluster, Node};
 /// The share of one core that an idle node may use. Heartbeats take about 1%.
 const IDLE_CORES_MAX: f64 = 0.04;
 
+/// Reads one figure of a node.
+pub type NodeFigure = fn(&Node) -> Result<f64>;
+
+/// The figure of the node where it is largest.
+pub fn largest(cluster: &Cluster, figure: NodeFigure) -> Result<f64> {
+    let mut nodes = cluster.nodes.iter();
+    nodes.try_fold(0.0, |largest, node| Ok(figure(node)?.max(largest)))
+}
+
 /// Resident memory without mapped files, in bytes. etcd maps its whole database.
 pub fn memory_bytes(node: &Node) -> Result<f64> {
-    let status = fs::read_to_string(format!("/proc/{}/status", node.pid()))?;
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("RssAnon:"));
-    let kibibytes = line.and_then(|line| line.split_whitespace().next());
-    Ok(kibibytes.context("no RssAnon")?.parse::<f64>()? * 1024.0)
+    Ok(proc_field(node, "status", "RssAnon:")? * 1024.0)
+}
+
+/// The most resident memory since the process started, with mapped files, in bytes.
+pub fn peak_memory_bytes(node: &Node) -> Result<f64> {
+    Ok(proc_field(node, "status", "VmHWM:")? * 1024.0)
+}
+
+/// The number of calls such as `read` and `pread`. The kernel does not count `recv`.
+pub fn read_calls(node: &Node) -> Result<f64> {
+    proc_field(node, "io", "syscr:")
+}
+
+fn proc_field(node: &Node, file: &str, name: &str) -> Result<f64> {
+    let path = format!("/proc/{}/{file}", node.pid());
+    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
+    let number = line.and_then(|line| line.split_whitespace().next());
+    Ok(number
+        .with_context(|| format!("no {name} in {path}"))?
+        .parse()?)
+}
+
+/// Disk space of the keys and their history.
+pub fn state_bytes(node: &Node) -> Result<f64> {
+    disk_bytes(&node.state_and_log_paths()[0])
+}
+
+/// Disk space of the Raft log.
+pub fn log_bytes(node: &Node) -> Result<f64> {
+    disk_bytes(&node.state_and_log_paths()[1])
+}
+
+fn disk_bytes(path: &Path) -> Result<f64> {
+    let bytes = allocated_bytes(path).with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(bytes as f64)
+}
+
+/// Counts allocated blocks, as `du` does.
+fn allocated_bytes(path: &Path) -> io::Result<u64> {
+    let metadata = fs::symlink_metadata(path)?;
+    let mut bytes = metadata.blocks() * 512;
+    if metadata.is_dir() {
+        for entry in fs::read_dir(path)? {
+            bytes += match allocated_bytes(&entry?.path()) {
+                // A running node deletes files.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+                other => other?,
+            };
+        }
+    }
+    Ok(bytes)
 }
 
 fn cpu_seconds(pid: u32) -> Result<f64> {
