@@ -34,6 +34,9 @@ use super::{
 /// Zeros are written and synced in steps of this size, so that the sync of a new segment never
 /// holds up a sync of the log for long.
 const ZEROS_STEP_BYTES: usize = 1 << 20;
+/// Zeros in one write. Linux caches a file in pieces of the size in which it was written, and a small append to a large
+/// piece costs time for all of its blocks.
+const ZEROS_WRITE_BYTES: usize = 32 * 1024;
 
 /// An open segment. Readers hold it while they read, so a file that is being read is never reused.
 pub(super) struct Segment {
@@ -136,13 +139,13 @@ impl Directory {
 
     /// Overwrites a part of a file with zeros, durably.
     pub fn write_zeros(&self, file: &dyn File, from: u64, to: u64) -> io::Result<()> {
-        let zeros = vec![0; ZEROS_STEP_BYTES.min((to - from) as usize)];
-        let mut at = from;
-        while at < to {
-            let step = zeros.len().min((to - at) as usize);
-            file.write_all_at(&zeros[..step], at)?;
+        let zeros = vec![0; ZEROS_WRITE_BYTES];
+        for step in (from..to).step_by(ZEROS_STEP_BYTES) {
+            let end = to.min(step + ZEROS_STEP_BYTES as u64);
+            for at in (step..end).step_by(ZEROS_WRITE_BYTES) {
+                file.write_all_at(&zeros[..ZEROS_WRITE_BYTES.min((end - at) as usize)], at)?;
+            }
             file.sync()?;
-            at += step as u64;
         }
         Ok(())
     }

@@ -17,7 +17,11 @@ use holdfast_proto::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, PutRequest, StatusRequest,
 };
 use holdfast_server::{config::Config, exit::EXIT_NO_SPACE};
-use rand::{SeedableRng, distr::{Alphanumeric, SampleString}, rngs::StdRng};
+use rand::{
+    SeedableRng,
+    distr::{Alphanumeric, SampleString},
+    rngs::StdRng,
+};
 use tonic::Code;
 
 use crate::harness::{Cluster, History, Node, PATIENCE, run, until, within};

@@ -30,6 +30,8 @@ pub(super) struct Output<'a> {
     stems: Stems,
     /// A moving average of the size of the records.
     record_bytes: u64,
+    /// The size of blocks that `writer` was told.
+    block_bytes: u64,
 }
 
 impl<'a> Output<'a> {
@@ -41,25 +43,29 @@ impl<'a> Output<'a> {
             table_bytes: 0,
             stems: Stems::default(),
             record_bytes: 0,
+            block_bytes: 0,
         }
     }
 
     /// Adds a record. Its key must be greater than all keys before it.
     pub(super) fn write(&mut self, record: InternalValue) -> Result<(), EngineError> {
         let dir = &self.tree.dir;
-        let writer = match self.writer.take() {
-            Some(writer) => writer,
-            None => self.begin_table()?,
-        };
         let bytes = record_bytes(&record);
         self.table_bytes += bytes;
         self.record_bytes = (7 * self.record_bytes + bytes) / 8;
         let block_bytes = (self.record_bytes * limits::LSM_BLOCK_RECORDS)
+            .next_power_of_two()
             .clamp(limits::LSM_BLOCK_BYTES_MIN, limits::LSM_BLOCK_BYTES_MAX);
         self.stems.add(&record.key.user_key);
-        let writer = self
-            .writer
-            .insert(writer.use_data_block_size(block_bytes as u32));
+        let writer = match &mut self.writer {
+            Some(writer) if block_bytes == self.block_bytes => writer,
+            _ => {
+                let writer = self.writer.take().map_or_else(|| self.begin_table(), Ok)?;
+                self.block_bytes = block_bytes;
+                self.writer
+                    .insert(writer.use_data_block_size(block_bytes as u32))
+            }
+        };
         writer.write(record).map_err(failed(dir))?;
         let full = self.tree.room.table_bytes;
         if self.table_bytes >= full {

@@ -154,7 +154,9 @@ fn what_was_deleted_gives_its_space_back() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     let all = 0u32..4_000;
-    let batch = all.clone().map(|n| put(n.to_be_bytes(), noise(n.into(), 1_000)));
+    let batch = all
+        .clone()
+        .map(|n| put(n.to_be_bytes(), noise(n.into(), 1_000)));
     engine.apply_batch(batch.collect()).unwrap();
     engine.compactor.wait_for_rest();
     let before = engine.disk_bytes().unwrap();
