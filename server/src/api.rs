@@ -1,10 +1,12 @@
-//! gRPC: what clients and peers see of a node. Nothing below knows the wire.
+//! The client API: etcd's services, Holdfast's own services, and HTTP.
 //!
 //! ```text
-//!   client port ─▶ Kv, Cluster, Maintenance, Admin, health, reflection ─▶ keyspace ─▶ group
+//!   client port ─▶ Kv, Watch, Lease, Lock, Election, Cluster, Admin, … ─▶ keyspace ─▶ group
 //!               ─▶ http_api: JSON gateway, probes, metrics
-//!   peer port   ─▶ peer::PeerServer ─────────────────────────────────────▶ group
+//!   peer port   ─▶ the same services, for requests that another node forwards
 //! ```
+//!
+//! This module uses no peer message. It reaches other nodes through [`crate::transport`].
 
 mod admin;
 mod auth;
@@ -16,8 +18,10 @@ mod contenders;
 mod context;
 mod deadline;
 mod election;
+mod elsewhere;
 mod fast_path;
 mod forward;
+mod forwarder;
 mod health;
 mod http_api;
 mod keyspaces;
@@ -31,6 +35,7 @@ mod placement;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 mod protocol;
+mod read_shape;
 mod reads;
 mod server;
 mod sessions;
@@ -39,10 +44,11 @@ mod staleness;
 mod status;
 mod version;
 mod watch;
+mod watch_budget;
 
 pub use self::{
     context::ServiceContext,
-    forward::Forwarder,
+    forwarder::Forwarder,
     server::{serve_clients, serve_forwarded},
-    watch::WatchBudget,
+    watch_budget::WatchBudget,
 };

@@ -1,8 +1,8 @@
-//! How many files and connections the process may open, and who gets how many of them.
+//! Divides the process's limit of open files between storage, the client port and the peer port.
 //!
-//! A file that cannot be opened ends the node: the log must be able to begin a segment, the state a
-//! generation. Connections come from outside, in any number. So each port has a bound that leaves
-//! enough for the files, and strangers at one port take nothing from the other.
+//! The node stops if it cannot open a file, such as a new log segment or a new generation of the state. Connections
+//! come from outside, in any number. So each port has its own bound, which leaves enough descriptors for files.
+//! Connections to one port never reduce the share of the other.
 
 use holdfast_config::Config;
 
@@ -13,7 +13,7 @@ use crate::limits;
 pub struct Shares {
     /// Of clients.
     pub clients_max: usize,
-    /// Of peers, and of strangers who take the port for something else.
+    /// Of peers, and of other programs that connect to the peer port by mistake.
     pub peers_max: usize,
     /// Descriptors that the node wants and does not have, before it is content.
     pub lacking: u64,

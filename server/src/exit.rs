@@ -1,4 +1,4 @@
-//! With which code the process of a node ends, and why: scripts and supervisors go by it.
+//! The exit codes of a node's process and their meanings. Scripts and supervisors depend on them.
 
 pub use holdfast_host::Cause;
 

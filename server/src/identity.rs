@@ -1,23 +1,22 @@
-//! The data directory of a node: whose it is, and whom it has met.
+//! The data directory of a node: which node owns it, and which peers that node has met.
 //!
 //! ```text
 //!   <data_dir>/
 //!     LOCK            held while the node runs
 //!     identity.json   cluster, node id, incarnation, whether the node has taken part, sessions
-//!     peers.json      what is remembered of every peer that was met
-//!     log/            the shared Raft log, and whose it is
+//!     peers.json      the record of every peer that the node has met
+//!     log/            the shared Raft log, and its owner
 //!     state/          the database with the states of all groups
-//!     groups.json     the groups that the node runs beside those that every node runs
+//!     groups.json     the groups that the node runs besides those that every node runs
 //!     incoming/       snapshots being received
 //! ```
 //!
-//! The incarnation is a random number drawn when the directory is made. A voter that comes back
-//! with another incarnation has lost its memory: it may have voted and acknowledged entries that
-//! it no longer knows of, so it must not vote again. Its peers have the old incarnation on record
-//! and tell it so.
+//! The incarnation is a random number that is chosen when the directory is created. A voter that returns with another
+//! incarnation has lost its data. It may have forgotten votes and acknowledged entries, so it must not vote again.
+//! Its peers have recorded the old incarnation and report it to the node.
 //!
-//! The same holds for a node whose log is not the one that its identity knows, and for an old copy
-//! of the whole directory: see [`log_owner`], [`session`] and [`peers`] for how each is noticed.
+//! The same rule applies to a node whose log does not match its identity, and to an old copy of the whole directory.
+//! [`log_owner`], [`session`] and [`peers`] explain how these cases are detected.
 
 mod checksum;
 #[cfg(test)]
@@ -342,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_is_kept_and_a_stranger_is_refused() {
+    fn an_identity_is_kept_and_another_node_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let data = open(dir.path(), "c", 1).unwrap();
         data.set_took_part().unwrap();

@@ -1,5 +1,4 @@
-//! What benchmarks measure, and tests prepare, without a node around it. No interface for anybody else: it
-//! changes with what it shows.
+//! Exposes the stores to tests that prepare a data directory without a node. This is not a stable interface.
 
 pub use holdfast_store::{
     engine::OpenEngine,

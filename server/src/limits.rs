@@ -1,17 +1,16 @@
-//! Every bound of the server.
+//! The bounds of the client API, the transport and the node. It also re-exports the bounds of the other server crates.
 //!
-//! A node never holds an unbounded queue, buffer, batch or cache. This module is where the bounds
-//! are, so that they can be read together and checked against each other: the compiler evaluates the
-//! assertions of `relations`. Names end with the unit and `_MAX` (or `_MIN`); the
-//! documentation says what happens at the bound, which is one of
+//! A node has no unbounded queue, buffer, batch or cache. Each crate defines its bounds in its own `limits.rs`.
+//! `relations` checks all of them against each other at compile time. A name ends with its unit and `_MAX` or `_MIN`.
+//! Its documentation says what happens at the bound:
 //!
-//! - **wait**: the producer is held back until there is room;
-//! - **refuse**: the request is answered with `ResourceExhausted` (or etcd's own status where it has
-//!   one) at once, with nothing half done;
-//! - **cut**: the work is split and goes on in the next batch.
+//! - **wait**: the producer is blocked until there is room.
+//! - **refuse**: the request fails at once with `ResourceExhausted`, or with etcd's status if etcd has one. It has no
+//!   partial effect.
+//! - **cut**: the work is split and continues in the next batch.
 //!
-//! Bounds that an operator may need to move are defaults of [`crate::config::Config`]; here they
-//! carry `_DEFAULT`, and the range within which the configuration accepts them stands beside them.
+//! A bound that operators can change is a setting of [`crate::config::Config`]. Its constant ends with `_DEFAULT`, and
+//! the accepted range is defined next to it.
 
 pub mod lease;
 mod relations;
@@ -30,7 +29,7 @@ pub use holdfast_wal::limits::*;
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
 
-// ---- requests of clients ------------------------------------------------------------------------
+// ---- client requests ----------------------------------------------------------------------------
 
 /// HTTP/2 streams (concurrent requests) of one client connection. At the bound the client's own
 /// HTTP/2 stack waits for a stream to end.
@@ -56,57 +55,28 @@ pub const METADATA_WIRE_BYTES_MAX: u32 = MIB as u32;
 /// How much before its deadline a request is answered, at most; of short times a twentieth. At the
 /// bound: what is not done is given up.
 pub const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(10);
-
-// ---- connections --------------------------------------------------------------------------------
-
-/// Connections of clients to one node, however many files it may open. At the bound: one that has not
-/// finished its handshake is closed, or else the new one.
-pub const CLIENT_CONNECTIONS_MAX: u64 = 16 * 1024;
-/// Connections of clients below which a node warns that the limit of its files is low.
-pub const CLIENT_CONNECTIONS_FEW: u64 = 512;
-/// Connections of clients that a node takes even where files could run out: it must stay within reach.
-pub const CLIENT_CONNECTIONS_MIN: u64 = 16;
-/// Connections with each other member, in each direction: four at work, and those that broke and whose
-/// end has not noticed yet.
-pub const CONNECTIONS_PER_PEER_MAX: u64 = 12;
-/// Connections to the port of peers that belong to no member, if all members have all of theirs. At
-/// the bound: as with clients, where a call that a member has signed counts as the handshake.
-pub const PEER_PORT_STRANGERS_MAX: u64 = 16;
-/// Connections that were told to go and are not closed yet. At the bound the new one is closed.
-pub const EVICTIONS_MAX: usize = 8;
-/// Longest time in which a connection must finish its handshake. At the bound: closed.
-pub const CONNECTION_SETTLES_MAX: Duration = Duration::from_secs(10);
-/// Files that a node keeps open for itself: standard streams, sockets it listens on, events of the
-/// runtime, the lock of its directory, and connections that were told to go.
-pub const DESCRIPTORS_RESERVED: u64 = 32;
-/// Time between two questions to a peer which groups it leads: so much later is known that a group has a leader.
-pub const LEADERS_ASKED_EVERY: Duration = Duration::from_millis(500);
-/// Groups of a node that start at the same time. At the bound: wait.
-pub const GROUPS_STARTING_MAX: usize = 16;
-/// Groups of a node that fetch a lost state from a peer at the same time. At the bound: wait.
-pub const GROUPS_RESTORING_MAX: usize = 4;
-/// A stop of a group is waited for so long, and a lost state by a start. Beyond: told; a stop goes on by itself.
-pub const GROUP_CHANGE_MAX: Duration = Duration::from_secs(30);
 /// A request for a keyspace that exists and does not run on the node yet waits so long. Beyond: refused.
 pub const KEYSPACE_START_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Names of zones and nodes whose loss is played through at once. Beyond: refused.
 pub const WHAT_IF_LOST_MAX: usize = 256;
-/// The state machine of a group that stops goes on so long with what it was given. Beyond: given up.
-pub const MACHINE_END_MAX: Duration = Duration::from_secs(5);
-/// Files of the database of a node: those that it keeps open, and those that a compaction reads and writes.
-pub const DESCRIPTORS_OF_STATE: u64 = LSM_OPEN_TABLES_MAX as u64 + 16;
-/// Files of one group beside its log and its state: a snapshot that comes and one that goes to each of
-/// some followers.
-pub const DESCRIPTORS_PER_GROUP: u64 = 8;
-/// Groups that have such files at the same time, and find some set aside. Others take from those of clients.
-pub const DESCRIPTORS_GROUPS_MAX: u64 = 64;
+/// Longest time that a leadership is handed over in on request. At the bound: the request fails.
+pub const HAND_OVER_REQUEST_MAX: Duration = Duration::from_secs(5);
 
-// ---- proposals and reads ------------------------------------------------------------------------
+// ---- HTTP and the JSON gateway ------------------------------------------------------------------
 
-/// Time in which reads find no leader with a quorum before it counts as lost, if nothing else shows it.
-pub const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
-/// Age up to which a read index proves that there is a leader, to requests that want one.
-pub const LEADER_PROOF_AGE_MAX: Duration = Duration::from_millis(160);
+/// Time that an HTTP/1 connection may wait for the head of its next request. It is longer than the 90 s after which
+/// Go's client closes an idle connection. At the bound: closed.
+pub const HTTP_IDLE_MAX: Duration = Duration::from_secs(120);
+/// Bytes of the head of an HTTP/1 request, and of a connection's buffers. At the bound: refused with 431.
+pub const HTTP_HEAD_BYTES_MAX: usize = 64 * KIB as usize;
+/// Time in which one JSON request must arrive. At the bound: refused with `DeadlineExceeded`.
+pub const JSON_ARRIVAL_MAX: Duration = Duration::from_secs(30);
+/// Bytes of a JSON request for each byte of the largest gRPC message. Base64 alone needs 4/3. At the bound: refused.
+pub const JSON_EXPANSION_MAX: usize = 2;
+/// Bytes of a response that is converted to JSON in one piece. At the bound: cut.
+pub const JSON_WHOLE_BYTES_MAX: usize = MIB as usize;
+
+// ---- reads --------------------------------------------------------------------------------------
 
 /// Reads of more than single keys, and hashes, that are worked on at a time: they take a thread and
 /// the processor. At the bound: wait for a place in turn, as long as the client does.
@@ -138,20 +108,79 @@ pub const LISTING_CHUNK_BYTES: usize = 256 * KIB as usize;
 /// compacted.
 pub const LISTING_PIN_MAX: Duration = Duration::from_secs(60);
 
-// ---- between nodes ------------------------------------------------------------------------------
+// ---- forwarded client requests ------------------------------------------------------------------
 
-/// Requests in one batch to a peer. At the bound: cut.
-pub const FORWARD_BATCH_REQUESTS_MAX: usize = 256;
-/// Bytes of the requests in one batch to a peer, unless a single request is larger. At the bound: cut.
-pub const FORWARD_BATCH_BYTES_MAX: u64 = 2 * MIB;
-
-/// Requests for keyspaces without a replica on this node that it has passed on and whose answers are not sent
+/// Requests for keyspaces without a replica on this node that it has forwarded and whose answers are not sent
 /// yet. At the bound: refused at once.
 pub const PASSED_REQUESTS_MAX: usize = 4096;
 /// Bytes of those that have no answer yet. At the bound: refused at once.
 pub const PASSED_BYTES_MAX: usize = 64 * MIB as usize;
 /// Time after which the nodes with a replica are asked again of which none could answer.
 pub const PASSED_AGAIN_AFTER: Duration = Duration::from_millis(50);
+/// Time that a node without a replica waits for the term and revision of a keyspace, if it can answer without them.
+pub const REMOTE_HEADER_WAIT_MAX: Duration = Duration::from_secs(1);
+
+// ---- leader checks ------------------------------------------------------------------------------
+
+/// Time in which reads find no leader with a quorum before it counts as lost, if nothing else shows it.
+pub const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
+/// Age up to which a read index proves that there is a leader, to requests that want one.
+pub const LEADER_PROOF_AGE_MAX: Duration = Duration::from_millis(160);
+/// Time between two questions to a peer which groups it leads: so much later is known that a group has a leader.
+pub const LEADERS_ASKED_EVERY: Duration = Duration::from_millis(500);
+/// Time after which a group without a leader is told of.
+pub const LEADERLESS_TOLD_AFTER: Duration = Duration::from_secs(5);
+
+// ---- connections and open files -----------------------------------------------------------------
+
+/// Connections of clients to one node, however many files it may open. At the bound: one that has not
+/// finished its handshake is closed, or else the new one.
+pub const CLIENT_CONNECTIONS_MAX: u64 = 16 * 1024;
+/// Connections of clients below which a node warns that the limit of its files is low.
+pub const CLIENT_CONNECTIONS_FEW: u64 = 512;
+/// Connections of clients that a node takes even where files could run out: it must stay within reach.
+pub const CLIENT_CONNECTIONS_MIN: u64 = 16;
+/// Connections with each other member, in each direction: five at work, and those that broke and whose
+/// end has not noticed yet.
+pub const CONNECTIONS_PER_PEER_MAX: u64 = 12;
+/// Connections to the port of peers that belong to no member, if all members have all of theirs. At
+/// the bound: as with clients, where a call that a member has signed counts as the handshake.
+pub const PEER_PORT_STRANGERS_MAX: u64 = 16;
+/// Connections that were told to go and are not closed yet. At the bound the new one is closed.
+pub const EVICTIONS_MAX: usize = 8;
+/// Longest time in which a connection must finish its handshake. At the bound: closed.
+pub const CONNECTION_SETTLES_MAX: Duration = Duration::from_secs(10);
+/// Interval between two HTTP/2 pings to a client that is silent.
+pub const CLIENT_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
+/// Time in which a client must answer a ping; then its connection is given up.
+pub const CLIENT_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time in which a client's socket accepts no byte. At the bound: closed.
+pub const CLIENT_WRITE_STALL_MAX: Duration = Duration::from_secs(60);
+
+/// Files that a node keeps open for itself: standard streams, sockets it listens on, events of the
+/// runtime, the lock of its directory, and connections that were told to go.
+pub const DESCRIPTORS_RESERVED: u64 = 32;
+/// Files of the database of a node: those that it keeps open, and those that a compaction reads and writes.
+pub const DESCRIPTORS_OF_STATE: u64 = LSM_OPEN_TABLES_MAX as u64 + 16;
+/// Files of one group beside its log and its state: a snapshot that comes and one that goes to each of
+/// some followers.
+pub const DESCRIPTORS_PER_GROUP: u64 = 8;
+/// Groups that have such files at the same time, and find some set aside. Others take from those of clients.
+pub const DESCRIPTORS_GROUPS_MAX: u64 = 64;
+
+// ---- transport between nodes --------------------------------------------------------------------
+
+/// Requests in one batch to a peer. At the bound: cut.
+pub const FORWARD_BATCH_REQUESTS_MAX: usize = 256;
+/// Bytes of the requests in one batch to a peer, unless a single request is larger. At the bound: cut.
+pub const FORWARD_BATCH_BYTES_MAX: u64 = 2 * MIB;
+/// Batches of a link that are on their way to the send buffer of its stream. At the bound the link waits,
+/// and its batches become larger.
+pub const PEER_BATCHES_QUEUED_MAX: usize = 4;
+/// Heartbeats waiting for one peer. At the bound the heartbeat fails, and the next one follows.
+pub const HEARTBEAT_QUEUE_MAX: usize = 4096;
+/// Forwarded requests of one stream that are being worked on. At the bound: wait.
+pub const FORWARDS_WORKING_MAX: usize = 16 * 1024;
 
 /// Longest time in which a peer confirms none of the entries that it was sent, before its stream is given
 /// up. While a stream is open the log is not purged past what its peer has confirmed, so the log of a
@@ -162,23 +191,20 @@ pub const APPEND_SILENCE_MAX: Duration = Duration::from_secs(10);
 pub const PEER_MESSAGE_BYTES_MAX: u64 = 32 * MIB;
 /// Answer to a forwarded write, in bytes. Beyond: whoever asked is told that the outcome is not known.
 pub const FORWARDED_ANSWER_BYTES_MAX: u64 = 1024 * MIB;
+/// Longest silence of the receiver of a snapshot. At the bound the transfer is resumed. A receiver that
+/// gets on with installing is not silent, however long it takes.
+pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
 
-/// Interval between two HTTP/2 pings to a peer, and to a client.
+/// Interval between two HTTP/2 pings to a peer.
 pub const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time in which a peer must answer a ping; then its connection is given up.
 pub const PEER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval between two HTTP/2 pings to a client that is silent.
-pub const CLIENT_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// Time in which a client must answer a ping; then its connection is given up.
-pub const CLIENT_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two looks at whether a peer can be reached.
 pub const PEER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest time in which a peer must answer such a look.
 pub const PEER_PROBE_MAX: Duration = Duration::from_secs(2);
 /// Time after which a peer that does not answer is told of.
 pub const PEER_LOST_AFTER: Duration = Duration::from_secs(3);
-/// Time after which a group without a leader is told of.
-pub const LEADERLESS_TOLD_AFTER: Duration = Duration::from_secs(5);
 /// Longest wait for a connection to a peer, and for the first answer on a stream of requests to it.
 pub const PEER_CONNECT_MAX: Duration = Duration::from_secs(1);
 /// How long groups of a node take an attempt to reach a peer that failed for their own. A peer that comes
@@ -191,20 +217,38 @@ pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 * MIB as u32;
 /// the others of a connection still pass; an append stream that hangs is given up besides. Memory is
 /// taken only by what has arrived and waits to be read.
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 64 * PEER_STREAM_WINDOW_BYTES;
-/// Heartbeats waiting for one peer. At the bound the heartbeat fails, and the next one follows.
-pub const HEARTBEAT_QUEUE_MAX: usize = 4096;
-/// Forwarded requests of one stream that are being worked on. At the bound: wait.
-pub const FORWARDS_WORKING_MAX: usize = 16 * 1024;
 
-/// Longest silence of the receiver of a snapshot. At the bound the transfer is resumed. A receiver that
-/// gets on with installing is not silent, however long it takes.
-pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
+// ---- identity and introductions -----------------------------------------------------------------
 
-/// Batches of a link that are on their way to the send buffer of its stream. At the bound the link waits,
-/// and its batches become larger.
-pub const PEER_BATCHES_QUEUED_MAX: usize = 4;
+/// Sessions that a node tells by name when it introduces itself. At the bound the oldest is left
+/// out; a peer that met the node longer ago cannot judge its chain.
+pub const SESSIONS_TOLD_MAX: usize = 256;
+/// Longest wait for the answer to an introduction. At the bound it is sent again.
+pub const HELLO_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Longest time that a node whose memory enough members know waits for the others to object.
+pub const HELLO_GRACE: Duration = Duration::from_millis(500);
+/// Interval at which what peers have promised is written down. A crash of all nodes forgets as much.
+pub const PROMISES_SAVED_EVERY: Duration = Duration::from_secs(2);
 
-// ---- output of the log --------------------------------------------------------------------------
+// ---- groups and the data directory --------------------------------------------------------------
+
+/// Groups of a node that start at the same time. At the bound: wait.
+pub const GROUPS_STARTING_MAX: usize = 16;
+/// Groups of a node that fetch a lost state from a peer at the same time. At the bound: wait.
+pub const GROUPS_RESTORING_MAX: usize = 4;
+/// A stop of a group is waited for so long, and a lost state by a start. Beyond: told; a stop goes on by itself.
+pub const GROUP_CHANGE_MAX: Duration = Duration::from_secs(30);
+/// The state machine of a group that stops goes on so long with what it was given. Beyond: given up.
+pub const MACHINE_END_MAX: Duration = Duration::from_secs(5);
+/// Entries in the log of the system keyspace. They stay in memory, and its snapshot is small.
+pub const SYSTEM_LOG_ENTRIES_MAX: u64 = 5_000;
+
+/// Time between two checks that the files of the data directory are still in place.
+pub const FILES_CHECKED_EVERY: Duration = Duration::from_secs(1);
+/// Time between two looks at the free space of the disk.
+pub const ROOM_LOOK_EVERY: Duration = Duration::from_millis(250);
+
+// ---- log output ---------------------------------------------------------------------------------
 
 /// Bytes of lines that wait to be written to standard error. At the bound: lost, and counted.
 pub const LOG_QUEUE_OUTPUT_BYTES_MAX: usize = MIB as usize;
@@ -226,18 +270,6 @@ pub const LOG_UNTRACKED_LINES_MAX: u32 = 60;
 /// Bytes of the line that a summary quotes. At the bound: cut.
 pub const LOG_SUMMARY_BYTES_MAX: usize = 512;
 
-// ---- memory of nodes ----------------------------------------------------------------------------
-
-/// Sessions that a node tells by name when it introduces itself. At the bound the oldest is left
-/// out; a peer that met the node longer ago cannot judge its chain.
-pub const SESSIONS_TOLD_MAX: usize = 256;
-/// Longest wait for the answer to an introduction. At the bound it is sent again.
-pub const HELLO_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Longest time that a node whose memory enough members know waits for the others to object.
-pub const HELLO_GRACE: Duration = Duration::from_millis(500);
-/// Interval at which what peers have promised is written down. A crash of all nodes forgets as much.
-pub const PROMISES_SAVED_EVERY: Duration = Duration::from_secs(2);
-
 // ---- shutdown -----------------------------------------------------------------------------------
 
 /// Longest time that a server which takes no more requests waits for those under way.
@@ -250,38 +282,3 @@ pub const STOP_MS_MAX: u64 = 10_000;
 /// Longest time that a supervisor waits for a node which was asked to stop, in milliseconds. At the
 /// bound it is killed.
 pub const NODE_STOP_MS_MAX: u64 = 12_000;
-
-// ---- the log ------------------------------------------------------------------------------------
-
-/// The same for the system keyspace, whose entries stay in memory and whose snapshot is small.
-pub const SYSTEM_LOG_ENTRIES_MAX: u64 = 5_000;
-
-// ---- state --------------------------------------------------------------------------------------
-
-/// Time between two checks that the files of the data directory are still in place.
-pub const FILES_CHECKED_EVERY: Duration = Duration::from_secs(1);
-/// Time between two looks at the free space of the disk.
-pub const ROOM_LOOK_EVERY: Duration = Duration::from_millis(250);
-
-// ---- failover -----------------------------------------------------------------------------------
-
-/// Longest time that a leadership is handed over in on request. At the bound: the request fails.
-pub const HAND_OVER_REQUEST_MAX: Duration = Duration::from_secs(5);
-
-// ---- http ---------------------------------------------------------------------------------------
-
-/// Time that an HTTP/1 connection may wait for the head of its next request. It is longer than the 90 s after which
-/// Go's client closes an idle connection. At the bound: closed.
-pub const HTTP_IDLE_MAX: Duration = Duration::from_secs(120);
-/// Bytes of the head of an HTTP/1 request, and of a connection's buffers. At the bound: refused with 431.
-pub const HTTP_HEAD_BYTES_MAX: usize = 64 * KIB as usize;
-/// Time in which one JSON request must arrive. At the bound: refused with `DeadlineExceeded`.
-pub const JSON_ARRIVAL_MAX: Duration = Duration::from_secs(30);
-/// Bytes of a JSON request for each byte of the largest gRPC message. Base64 alone needs 4/3. At the bound: refused.
-pub const JSON_EXPANSION_MAX: usize = 2;
-/// Bytes of a response that is converted to JSON in one piece. At the bound: cut.
-pub const JSON_WHOLE_BYTES_MAX: usize = MIB as usize;
-/// Time in which a client's socket accepts no byte. At the bound: closed.
-pub const CLIENT_WRITE_STALL_MAX: Duration = Duration::from_secs(60);
-/// Time that a node without a replica waits for the term and revision of a keyspace, if it can answer without them.
-pub const REMOTE_HEADER_WAIT_MAX: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! A node: the one place where its parts are put together, and taken apart.
+//! The node: creates and connects all parts at the start, and stops them at shutdown.
 //!
 //! ```text
 //!   start     data directory (lock) ─▶ detector ─▶ peer server ─▶ client server ─▶ log, state ─▶ groups
@@ -6,10 +6,9 @@
 //!   shutdown  hand over leaderships ─▶ client server ─▶ groups ─▶ detector ─▶ peer server ─▶ state ─▶ log
 //! ```
 //!
-//! The servers listen before the groups run: peers must get an answer to their introductions, and
-//! clients a clear refusal instead of a closed port. The order of shutdown is the reverse of what
-//! depends on what: clients are served until somebody else leads, groups stop before what they
-//! write to.
+//! The servers listen before the groups run. Peers need an answer to their introductions, and clients get a clear
+//! refusal instead of a closed port. At shutdown, each part stops before the parts that it depends on. Clients are
+//! served until another node leads, and groups stop before their storage does.
 
 use std::{
     collections::BTreeMap,
@@ -42,7 +41,7 @@ use crate::{
     net::Serving,
     stop::Step,
     transport::{
-        Gate, GrpcTransport, PeerPort, PeerServer, Standing, client, leader_poll,
+        Gate, GrpcTransport, Participation, PeerPort, PeerServer, Sender, client, leader_poll,
         reachability::{Heard, watch},
     },
 };
@@ -58,7 +57,9 @@ mod lost_files;
 mod opening;
 mod refusals;
 mod starting;
+mod stop_tasks;
 mod stopping;
+mod surroundings;
 
 pub use self::error::{NodeFailure, StartError};
 use self::{
@@ -146,7 +147,7 @@ impl Node {
         let gate = Arc::new(Gate::default());
         let stays_out = Arc::new(RwLock::new(None));
         let transport = Arc::new(GrpcTransport::new(
-            client::Sender {
+            Sender {
                 cluster_id: identity.cluster_id,
                 node_id: identity.node_id,
                 incarnation: identity.incarnation,
@@ -199,10 +200,10 @@ impl Node {
             started,
             reads: Arc::default(),
             metrics: Default::default(),
-            passing: Forwarder::new(transport.clone()),
+            forwarder: Forwarder::new(transport.clone()),
             watches: WatchBudget::default(),
         });
-        let standing = Standing {
+        let participation = Participation {
             gate: gate.clone(),
             stays_out,
         };
@@ -226,7 +227,7 @@ impl Node {
             members,
             heard.clone(),
             failover.clone(),
-            standing,
+            participation,
         );
         let peers = serve_forwarded(PeerPort::new(peer_server), &context)
             .serve(peer_addr, shares.peers_max, detector.doorway())

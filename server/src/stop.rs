@@ -1,4 +1,4 @@
-//! How far a node is that stops: whoever waits for it can say what it waits for.
+//! The steps of a node's shutdown. A caller that waits for the shutdown can report the current step.
 
 /// What a node that stops is doing. Every step but the first may hang with what it waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,16 +1,17 @@
-//! What nodes say to each other, over gRPC.
+//! The transport between nodes, over gRPC. It does not know the client API.
 //!
 //! ```text
 //!   GrpcTransport ── per peer ──▶ channel 1: votes, Link<heartbeats>, Link<forwards>
 //!                                 channel 2: append streams
 //!                                 channel 3: snapshots
-//!                                 channel 4: requests of clients for groups that are there and not here
-//!   PeerServer    ◀── checks who speaks, then hands the message to the group
+//!                                 channel 4: client requests for keyspaces without a local replica
+//!                                 channel 5: relayed watch streams
+//!   PeerServer    ◀── checks the sender, then gives the message to its group
 //! ```
 //!
-//! Every call carries who sends it and whom it is for; a message of another cluster, for another
-//! node, or from a node that has lost its memory is refused before it is looked at. While a node is
-//! not sure of its own memory its [`Gate`] is closed: it neither votes nor acknowledges.
+//! Every call names its sender and its receiver. A message is refused unread if it is from another cluster, for
+//! another node, or from a node that has lost data. Until a node knows that its own data is complete, its [`Gate`] is
+//! closed: it neither votes nor acknowledges.
 
 mod backoff;
 mod batches;
@@ -18,6 +19,7 @@ pub mod client;
 mod forward;
 #[cfg(test)]
 mod fuzz;
+mod gate;
 mod hello;
 pub mod leader_poll;
 mod link;
@@ -25,6 +27,7 @@ mod placement;
 mod port;
 pub mod reachability;
 pub mod server;
+mod signature;
 #[cfg(test)]
 mod tests;
 
@@ -36,10 +39,13 @@ pub use tonic::transport::Error as AddressError;
 
 pub use self::{
     client::GrpcTransport,
-    hello::{Gate, Introduction, LostMemory},
-    server::{PeerServer, Standing},
+    forward::Forwarded,
+    gate::Gate,
+    hello::{Introduction, LostMemory},
+    port::PeerPort,
+    server::{Participation, PeerServer},
+    signature::Sender,
 };
-pub use self::{forward::Forwarded, port::PeerPort};
 
 /// The messages of a stream up to its end or its first error: what follows could not be in order.
 fn until_error<T: Send + 'static>(stream: Streaming<T>) -> impl Stream<Item = T> + Send + 'static {

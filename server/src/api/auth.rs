@@ -10,7 +10,7 @@ use holdfast_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{context::ServiceContext, forward::Elsewhere};
+use super::{context::ServiceContext, elsewhere::Elsewhere};
 
 /// Says that authentication is off.
 pub(super) struct AuthService(pub(super) Arc<ServiceContext>);

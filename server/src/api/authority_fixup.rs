@@ -1,10 +1,9 @@
-//! Lets clients in whose `:authority` is not one.
+//! Accepts clients that send an invalid `:authority`.
 //!
-//! Several releases of etcd's own client put the endpoints as the user gave them where HTTP/2 wants
-//! a host and a port: `http://10.0.0.1:2379` (etcdctl 3.4, for everything it asks one endpoint in
-//! particular), `#initially=[http://a:2379;http://b:2379]` (3.5.0, for every request). etcd's server
-//! takes what it gets; the HTTP/2 library here resets such a stream (RFC 9113, 8.3.1). So the value
-//! is replaced before the library sees it.
+//! HTTP/2 requires a host and a port there. Several releases of etcd's client send the endpoints as the user typed
+//! them: `http://10.0.0.1:2379` (etcdctl 3.4, in every request to one specific endpoint), or
+//! `#initially=[http://a:2379;http://b:2379]` (3.5.0, in every request). etcd's server accepts any value, but our
+//! HTTP/2 library resets such a stream (RFC 9113, 8.3.1). This module replaces the value before the library sees it.
 //!
 //! ```text
 //!   socket ─▶ Seeking  forwards frames up to the first HEADERS ─▶ a host and port: Through, for good
@@ -13,14 +12,14 @@
 //!             Through  reads straight into the caller's buffer
 //! ```
 //!
-//! Promises:
+//! Guarantees:
 //!
-//! - a connection whose first request has a proper authority is not touched, and costs nothing more;
-//! - a replaced value is as long as the one it stands for, because both ends account the decoded
-//!   length in their tables of header fields (RFC 7541, 4.1) and must not drift apart;
-//! - it names the first endpoint of the list, so that a keyspace chosen by its host is found;
-//! - whatever is not understood is forwarded as it came, and the library judges it;
-//! - no more than one frame of [`FRAME_BYTES_MAX`] is held back.
+//! - A connection whose first request has a valid authority is not changed, and has no further cost.
+//! - The new value is as long as the old one. Both ends count the decoded length in their header tables
+//!   (RFC 7541, 4.1), and the tables must stay equal.
+//! - The new value names the first endpoint of the list, so the host name can still select a keyspace.
+//! - Bytes that this module does not understand reach the library unchanged.
+//! - At most one frame of [`FRAME_BYTES_MAX`] is buffered.
 
 use std::{
     io,

@@ -1,7 +1,7 @@
 //! Sends each request on the client port to gRPC or to HTTP, and counts the gRPC calls.
 //!
 //! ```text
-//!   request ─ gRPC? ─┬─ yes ───────────────────────────┬─▶ count ─▶ direct.rs
+//!   request ─ gRPC? ─┬─ yes ───────────────────────────┬─▶ count ─▶ fast_path.rs
 //!                    └─ no ─▶ http_api.rs ─▶ gateway ──┘
 //! ```
 
@@ -19,7 +19,10 @@ use super::{
     context::ServiceContext,
     fast_path::{Answer, FastPath},
     http_api::{self, Gateway, HttpApi},
-    metrics::{Call, Calls, Exporter},
+    metrics::{
+        calls::{Call, Calls},
+        exporter::Exporter,
+    },
     protocol::Served,
 };
 
@@ -30,7 +33,7 @@ pub(super) struct ClientPort<S> {
 }
 
 struct Grpc<S> {
-    direct: FastPath<S>,
+    fast_path: FastPath<S>,
     calls: Calls,
 }
 
@@ -51,20 +54,20 @@ where
 {
     pub(super) fn new(
         context: Arc<ServiceContext>,
-        direct: FastPath<S>,
+        fast_path: FastPath<S>,
         services: Served,
         message_bytes_max: usize,
     ) -> Self {
         let descriptors = DescriptorPool::decode(FILE_DESCRIPTOR_SET);
         let descriptors = descriptors.expect("the build has checked the descriptors");
         let calls = Calls::new(&context.metrics, &descriptors, services);
-        let grpc = Arc::new(Grpc { direct, calls });
+        let grpc = Arc::new(Grpc { fast_path, calls });
         let entry = grpc.clone();
         let entry = move |request: Request<Body>| {
             let grpc = entry.clone();
             let response = async move {
                 let call = grpc.calls.start(request.uri().path());
-                let Ok(response) = grpc.direct.answer(request).await;
+                let Ok(response) = grpc.fast_path.answer(request).await;
                 counted(call, response).map(Body::new)
             };
             response.boxed()
@@ -87,7 +90,7 @@ where
             return Ok(response.map(Answer::Library));
         }
         let call = self.grpc.calls.start(request.uri().path());
-        let Ok(response) = self.grpc.direct.answer(request).await;
+        let Ok(response) = self.grpc.fast_path.answer(request).await;
         Ok(counted(call, response))
     }
 }

@@ -1,4 +1,4 @@
-//! etcd's Cluster service: who the members are.
+//! etcd's Cluster service: lists the members.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     context::{self, ServiceContext},
-    forward::Elsewhere,
+    elsewhere::Elsewhere,
     status,
 };
 

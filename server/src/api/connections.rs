@@ -1,8 +1,8 @@
-//! The connections of clients: HTTP/1 and HTTP/2 with the bounds of this node, and one service behind all of them.
+//! Serves client connections, HTTP/1 and HTTP/2, within this node's bounds. All connections share one service.
 //!
 //! ```text
-//!   incoming ─▶ task of the connection ─ request ─▶ service ─▶ answer
-//!                   ▲ told to stop: takes no new requests, answers those under way, closes
+//!   incoming ─▶ task of the connection ─ request ─▶ service ─▶ response
+//!                   ▲ on stop: accepts no new requests, answers the running ones, closes
 //! ```
 
 use std::io;

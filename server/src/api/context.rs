@@ -1,4 +1,6 @@
-//! What every service of a node needs, and what every request is asked first.
+//! The state that all services of a node share, and the first steps of every request.
+//!
+//! These steps find the request's keyspace and group, its deadline and its retry id.
 
 #[cfg(test)]
 mod fuzz;
@@ -25,12 +27,8 @@ use tokio::sync::watch;
 use tonic::{Request, Status, metadata::MetadataMap};
 
 use super::{
-    deadline,
-    forward::{Elsewhere, Forwarder},
-    metrics::Metrics,
-    reads::LargeReads,
-    status,
-    watch::WatchBudget,
+    deadline, elsewhere::Elsewhere, forwarder::Forwarder, metrics::Metrics, reads::LargeReads,
+    status, watch_budget::WatchBudget,
 };
 use crate::{
     identity::DataDir,
@@ -94,7 +92,7 @@ pub struct ServiceContext {
     /// What the node counts for `/metrics`.
     pub metrics: Metrics,
     /// Has other nodes answer for keyspaces that have no replica here.
-    pub passing: Forwarder,
+    pub forwarder: Forwarder,
     /// Bounds watches, whichever port they come through.
     pub watches: WatchBudget,
 }

@@ -1,11 +1,11 @@
-//! The deadline of a client, kept for every request in one place.
+//! Enforces the client's deadline for every request.
 //!
 //! ```text
-//!   request ─ grpc-timeout ─▶ until ─▶ services
-//!   answer  ◀─ DEADLINE_EXCEEDED at the deadline, and the work behind is dropped
+//!   request  ─ grpc-timeout ─▶ until ─▶ services
+//!   response ◀─ DEADLINE_EXCEEDED at the deadline; the request's work is dropped
 //! ```
 //!
-//! It answers by a margin early, so that the answer arrives before the client has given up by itself.
+//! The response is sent slightly early, so that it arrives before the client's own timeout.
 
 use std::{
     task::Poll,

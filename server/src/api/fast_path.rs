@@ -1,19 +1,19 @@
-//! Calls of the KV service that need nothing of the gRPC library: answered beside it.
+//! Answers simple KV calls without the gRPC library.
 //!
-//! Most requests are alike: one message, not compressed, that has arrived whole. For those the layers of a
-//! general server (routing, streams of messages, boxes around each of them) cost more than the work itself.
+//! Most requests are one uncompressed message that has arrived completely. For these, the library's routing, message
+//! streams and boxing cost more than the work itself.
 //!
 //! ```text
 //!                       ┌ Put, Range, Txn, DeleteRange
 //!   request ─ plain? ───┤  one frame with one message ─▶ KvService ─▶ one frame, trailers
-//!                       └ anything else ─▶ the layers and services of the library, as if it came here first
+//!                       └ anything else ─▶ the library's layers and services, with the request unchanged
 //! ```
 //!
-//! Either way a request for a keyspace that has no replica here is passed on, as it came ([`super::forward`]).
+//! On both paths, a request for a keyspace without a local replica is forwarded unchanged ([`super::forward`]).
 //!
-//! - What a client sees does not depend on the way that its request took. Whatever is wrong with a request
-//!   is found by the library: it gets the bytes that were looked at again.
-//! - A read that may be large takes the way of the library, because its answer is bounded there.
+//! - A client sees the same result on both paths. The library reports every malformed request: it also receives the
+//!   bytes that the fast path has already read.
+//! - A read that may be large goes through the library, because its response is bounded there.
 
 use std::{
     convert::Infallible,
@@ -39,9 +39,12 @@ use tower::Service;
 use super::{
     context::{self, ServiceContext},
     deadline,
-    forward::{self, Elsewhere},
-    kv::{KvService, ReadShape},
-    protocol, status,
+    elsewhere::Elsewhere,
+    forward,
+    kv::KvService,
+    protocol,
+    read_shape::ReadShape,
+    status,
 };
 use crate::limits;
 
@@ -170,7 +173,7 @@ where
 
     /// Whether a request is for a group that runs here, or is for the library to judge in any case.
     fn runs_here<B>(&self, request: &Request<B>) -> bool {
-        !forward::is_passed(request.uri().path())
+        !forward::is_forwarded(request.uri().path())
             || protocol::check_metadata(request.headers()).is_err()
             || self
                 .context
@@ -215,7 +218,7 @@ where
             }
         };
         let path = parts.uri.path();
-        let answer = self.context.pass(path, elsewhere, frame, deadline).await;
+        let answer = self.context.forward(path, elsewhere, frame, deadline).await;
         Err(answer.map(Answer::Library))
     }
 
@@ -256,8 +259,10 @@ where
     ) -> Response<Body> {
         match (Elsewhere::of(&refusal), frame) {
             (Some(elsewhere), Some(frame)) => {
-                let passed = self.context.pass(call.path(), elsewhere, frame, deadline);
-                passed.await
+                let forwarded = self
+                    .context
+                    .forward(call.path(), elsewhere, frame, deadline);
+                forwarded.await
             }
             _ => refusal.into_http(),
         }

@@ -1,25 +1,24 @@
-//! Requests for keyspaces of which this node has no replica: a node that has one answers them.
+//! Forwards a request to a node with a replica when this node has no replica of the keyspace.
 //!
 //! ```text
-//!   no such group here ─▶ pass ─▶ the leader, or the nearest ─▶ its KvService (see `peer/passing.rs`)
-//!                          ▲                                      │
-//!                          └─ was never sent, or may be repeated ─┤
-//!   client ◀── status, metadata, header and body as they came ◀───┘
+//!   no replica here ─▶ forward ─▶ the leader, or the nearest ─▶ its KvService (see `transport/forward.rs`)
+//!                         ▲                                       │
+//!                         └─ was never sent, or may be repeated ──┤
+//!   client ◀── status, metadata, header and body, unchanged ◀─────┘
 //! ```
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - One hop: whoever is passed a request answers it from its own replica, or refuses it.
-//! - A write that may have arrived is sent again only under a retry id, and marked as a retry. What is refused
-//!   then is not refused to the client, for the earlier sending may have taken effect.
-//! - Who has a replica is known from this node's own copy of the registry. The cluster is asked what the registry
-//!   says now only after all those nodes were of no use.
-//! - The client's deadline goes along, less the time that has passed.
+//! - There is one hop. The receiving node answers from its own replica, or refuses the request.
+//! - A write that may have arrived is sent again only if it has a retry id, and it is marked as a retry. Unless the
+//!   state machine answers the retry, the outcome is reported as unknown: the earlier attempt may have taken effect.
+//! - The replicas come from this node's copy of the registry. The current registry is read from the cluster only after
+//!   all these replicas have failed.
+//! - The forwarded request carries the time that remains until the client's deadline.
 
 use std::{
     cmp::Reverse,
     pin::Pin,
-    sync::Arc,
     task::{Context, Poll},
     time::{Duration, Instant},
 };
@@ -34,21 +33,22 @@ use holdfast_mvcc as mvcc;
 use holdfast_proto::{
     etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, TxnRequest},
     framing::{PREFIX_BYTES, framed},
-    metadata::{CLIENT_ID, KEYSPACE, OUTCOME, RETRY, TIMEOUT, outcome},
+    metadata::{CLIENT_ID, OUTCOME, RETRY, TIMEOUT, outcome},
 };
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::{Frame, SizeHint};
 use http_body_util::{BodyExt, Full};
 use prost::Message;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status, body::Body};
 
 use super::{
     context::{ServiceContext, wants_leader},
-    kv::ReadShape,
-    protocol, status,
+    elsewhere::Elsewhere,
+    read_shape::ReadShape,
+    status,
 };
-use crate::{limits, transport::GrpcTransport};
+use crate::limits;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
@@ -58,84 +58,16 @@ const TXN: &str = "/etcdserverpb.KV/Txn";
 const REGISTER: &str = "/holdfast.v1.Sessions/Register";
 const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 const LEASE_LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
-/// This stream is passed on in batches, by the Lease service.
+/// This stream is forwarded in batches, by the Lease service.
 pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-/// Whether a request for a keyspace that is elsewhere is passed on. Other services tell of the node that is asked.
-pub(super) fn is_passed(path: &str) -> bool {
+/// Whether a request for a keyspace that is elsewhere is forwarded. Other services tell of the node that is asked.
+pub(super) fn is_forwarded(path: &str) -> bool {
     path.starts_with("/etcdserverpb.KV/")
         || path.starts_with("/v3lockpb.Lock/")
         || path.starts_with("/v3electionpb.Election/")
         || matches!(path, REGISTER | HASH | HASH_KV)
         || (path.starts_with("/etcdserverpb.Lease/") && path != KEEP_ALIVE)
-}
-
-/// Beside the refusal of a request: its keyspace has no replica on this node.
-#[derive(Debug, thiserror::Error)]
-#[error("keyspace {keyspace:?} has no replica on this node")]
-pub(super) struct Elsewhere {
-    keyspace: String,
-    /// All that stood beside the message.
-    headers: HeaderMap,
-}
-
-impl Elsewhere {
-    pub(super) fn new(keyspace: &str, headers: HeaderMap) -> Self {
-        Self {
-            keyspace: keyspace.to_owned(),
-            headers,
-        }
-    }
-
-    /// The keyspace.
-    pub(super) fn keyspace(&self) -> &str {
-        &self.keyspace
-    }
-
-    /// What stands beside a refusal, if that is why.
-    pub(super) fn of(status: &Status) -> Option<&Self> {
-        std::error::Error::source(status)?.downcast_ref()
-    }
-
-    /// The metadata that goes along: not what is between the client and this node only.
-    fn passed_headers(&self) -> HeaderMap {
-        let mut headers = self.headers.clone();
-        for name in [header::HOST, header::CONTENT_LENGTH] {
-            headers.remove(name);
-        }
-        headers.remove(TIMEOUT);
-        protocol::answer_alike(&mut headers);
-        let keyspace = HeaderValue::from_str(&self.keyspace);
-        headers.insert(KEYSPACE, keyspace.expect("the name of a keyspace is ASCII"));
-        headers
-    }
-}
-
-/// What passes requests on, and how much of that is under way.
-pub struct Forwarder {
-    pub(super) peers: Arc<GrpcTransport>,
-    requests: Arc<Semaphore>,
-    bytes: Arc<Semaphore>,
-}
-
-impl Forwarder {
-    /// Passes requests on over these connections.
-    pub fn new(peers: Arc<GrpcTransport>) -> Self {
-        Self {
-            peers,
-            requests: Arc::new(Semaphore::new(limits::PASSED_REQUESTS_MAX)),
-            bytes: Arc::new(Semaphore::new(limits::PASSED_BYTES_MAX)),
-        }
-    }
-
-    /// A place for a request until its answer is sent, and room for its bytes until there is one: at once or not
-    /// at all.
-    fn enter(&self, bytes: usize) -> Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)> {
-        let bytes = u32::try_from(bytes.min(limits::PASSED_BYTES_MAX)).ok()?;
-        let place = self.requests.clone().try_acquire_owned().ok()?;
-        let room = self.bytes.clone().try_acquire_many_owned(bytes).ok()?;
-        Some((place, room))
-    }
 }
 
 /// What a request asks of whoever answers it.
@@ -218,44 +150,44 @@ fn settles_doubt(answer: &Response<Body>) -> bool {
 impl ServiceContext {
     /// Has a node with a replica answer a call: `frame` is its message as it came. It ends with the client's
     /// patience; without a deadline the search for a node does, and the answer takes its time.
-    pub(super) async fn pass(
+    pub(super) async fn forward(
         &self,
         path: &str,
         elsewhere: &Elsewhere,
         frame: Bytes,
         deadline: Option<Instant>,
     ) -> Response<Body> {
-        let passed = self.passed(path, elsewhere, frame, deadline).await;
-        passed.unwrap_or_else(Status::into_http)
+        let forwarded = self.try_forward(path, elsewhere, frame, deadline).await;
+        forwarded.unwrap_or_else(Status::into_http)
     }
 
-    async fn passed(
+    async fn try_forward(
         &self,
         path: &str,
         elsewhere: &Elsewhere,
         frame: Bytes,
         deadline: Option<Instant>,
     ) -> Result<Response<Body>, Status> {
-        let Some((place, _room)) = self.passing.enter(frame.len()) else {
+        let Some((place, _room)) = self.forwarder.enter(frame.len()) else {
             return Err(status::group(&GroupError::Overloaded));
         };
         let kind = Kind::of(path, &frame);
         if kind == Kind::Write {
-            self.count_passed(&elsewhere.keyspace);
+            self.count_forwarded(elsewhere.keyspace());
         }
-        let mut headers = elsewhere.passed_headers();
+        let mut headers = elsewhere.forwarded_headers();
         let may_repeat = kind != Kind::Write || headers.contains_key(CLIENT_ID);
         let patience = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
         let patience = deadline.map_or(patience, |deadline| deadline.min(patience));
         let unknown = || status::group(&GroupError::LeaderLost);
         let mut in_doubt = false;
         loop {
-            for node in self.candidates(&elsewhere.keyspace, kind) {
+            for node in self.candidates(elsewhere.keyspace(), kind) {
                 let call = call(path, &headers, &frame, deadline);
                 let answered = tokio::select! {
                     // An answer that is there counts, however late it was looked for.
                     biased;
-                    answered = self.passing.peers.pass(node, call) => answered,
+                    answered = self.forwarder.peers.forward_call(node, call) => answered,
                     () = self.reporter.suspected(node) => Err(TransportError::Lost {
                         to: node,
                         why: "it is held for dead".into(),
@@ -266,7 +198,7 @@ impl ServiceContext {
                     Ok(answer) if in_doubt && !settles_doubt(&answer) => return Err(unknown()),
                     Ok(answer) => {
                         let body = |body| {
-                            Body::new(Passed {
+                            Body::new(ForwardedBody {
                                 body,
                                 _place: place,
                             })
@@ -292,18 +224,18 @@ impl ServiceContext {
             // Replicas may have moved. If that cannot be known now, those known are asked again.
             let known_by = patience.min(Instant::now() + limits::LEADER_SILENCE_MAX);
             if let Ok(contents) = self.registry.read(known_by).await
-                && !contents.keyspaces.contains_key(&elsewhere.keyspace)
+                && !contents.keyspaces.contains_key(elsewhere.keyspace())
             {
                 return Err(match in_doubt {
                     true => unknown(),
-                    false => status::unknown_keyspace(&elsewhere.keyspace),
+                    false => status::unknown_keyspace(elsewhere.keyspace()),
                 });
             }
         }
     }
 
     /// Counts a write of a client: where a keyspace is written from says where it should be at home.
-    fn count_passed(&self, keyspace: &str) {
+    fn count_forwarded(&self, keyspace: &str) {
         let contents = self.registry.known();
         let keyspace = contents.as_ref().and_then(|c| c.keyspaces.get(keyspace));
         if let Some(keyspace) = keyspace {
@@ -362,7 +294,7 @@ impl ServiceContext {
         headers.insert(header::CONTENT_TYPE, grpc);
         let elsewhere = Elsewhere::new(keyspace, headers);
         let frame = framed(&anything).expect("it is small");
-        let answer = self.passed(RANGE, &elsewhere, frame, Some(deadline));
+        let answer = self.try_forward(RANGE, &elsewhere, frame, Some(deadline));
         let (head, body) = answer.await?.into_parts();
         if let Some(status) = Status::from_header_map(&head.headers) {
             return Err(status);
@@ -422,13 +354,13 @@ fn timeout(left: Duration) -> HeaderValue {
 }
 
 /// The body of an answer that a peer gives. If the connection to it breaks, the client is told as gRPC has it.
-struct Passed {
+struct ForwardedBody {
     body: Body,
     /// It is under way until all of it is sent.
     _place: OwnedSemaphorePermit,
 }
 
-impl http_body::Body for Passed {
+impl http_body::Body for ForwardedBody {
     type Data = Bytes;
     type Error = Status;
 

@@ -1,20 +1,19 @@
 //! The standard gRPC health service, for each keyspace and for the node.
 //!
-//! | service | serving means |
+//! | service | `SERVING` means |
 //! | --- | --- |
 //! | `holdfast.keyspace.NAME` | this node answers linearizable reads of the keyspace NAME |
-//! | `etcdserverpb.KV` | the same of the keyspace `default`, which stock clients reach |
-//! | empty | the same of one keyspace of clients at least: the node is of use to somebody |
+//! | `etcdserverpb.KV` | the same for the keyspace `default`, which stock clients use |
+//! | empty | the same for at least one client keyspace |
 //!
-//! A keyspace without a replica here is answered for by nodes that have one, so it is served as long as it has
-//! a leader that a quorum follows.
+//! Requests for a keyspace without a local replica are forwarded. Such a keyspace counts as served while it has a
+//! leader that a quorum follows.
 //!
-//! One keyspace in trouble does not take a node away from the clients of the others. A node that
-//! stays out of its cluster serves nothing.
+//! One failing keyspace does not make the node unhealthy for the clients of other keyspaces. A node that stays out of
+//! its cluster serves nothing.
 //!
-//! Whether a group is served is known from what the leaders say of all their groups together
-//! ([`crate::transport::leader_poll`]): a look at a group asks nobody anything. Whoever looks at the leaders of all
-//! groups also tells the log when they change.
+//! A check sends no message. It uses what [`crate::transport::leader_poll`] has learned about all groups. The task
+//! that checks the leaders also logs their changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -22,7 +22,7 @@ use serde_json::json;
 use tonic::body::Body;
 
 pub(super) use self::gateway::Gateway;
-use super::{context::ServiceContext, metrics::Exporter, version};
+use super::{context::ServiceContext, metrics::exporter::Exporter, version};
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";

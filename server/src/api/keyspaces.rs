@@ -1,4 +1,4 @@
-//! The Keyspaces service: what operators ask of the registry.
+//! The Keyspaces service: lets operators read and change the registry.
 
 use std::{
     sync::Arc,

@@ -1,4 +1,4 @@
-//! Which group has which leader, for the log: once when it changes, once when there is none.
+//! Logs the leader of each group: once when it changes, and once when the group has none.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

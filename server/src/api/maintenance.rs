@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     context::{self, ServiceContext},
-    forward::Elsewhere,
+    elsewhere::Elsewhere,
     reads::{self, LargeReads},
     status, version,
 };

@@ -8,21 +8,16 @@
 //!
 //! A metric has etcd's name where it has etcd's meaning. A request costs a few atomic additions and takes no lock.
 
-mod calls;
+pub(super) mod calls;
+pub(super) mod exporter;
 mod process;
 mod state;
 
-use std::sync::Arc;
-
+use holdfast_detector::{Report, State};
 use prometheus::{
-    HistogramOpts, HistogramVec, IntCounter, IntGauge, Registry, TextEncoder, core::Collector,
+    HistogramOpts, HistogramVec, IntCounter, IntGauge, Registry, core::Collector,
     exponential_buckets,
 };
-
-pub(super) use self::calls::{Call, Calls};
-use holdfast_detector::{Report, State};
-
-use super::context::ServiceContext;
 
 /// Why creating or registering a metric cannot fail.
 const VALID: &str = "names, labels and buckets of metrics are constant, valid and distinct";
@@ -122,35 +117,5 @@ impl Metrics {
                 histogram.observe(time.as_secs_f64());
             }
         }
-    }
-}
-
-/// Answers scrapes.
-pub(super) struct Exporter {
-    context: Arc<ServiceContext>,
-    /// One scrape runs at a time, so that many scrapers take one thread.
-    turn: Arc<tokio::sync::Mutex<()>>,
-}
-
-impl Exporter {
-    pub(super) fn new(context: Arc<ServiceContext>) -> Self {
-        Self {
-            context,
-            turn: Arc::default(),
-        }
-    }
-
-    pub(super) async fn scrape(&self) -> Result<String, String> {
-        let turn = self.turn.clone().lock_owned().await;
-        let context = self.context.clone();
-        // Sizes and the figures of the process come from files.
-        let text = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            let mut families = context.metrics.registry.gather();
-            families.extend(state::collect(&context));
-            TextEncoder::new().encode_to_string(&families)
-        });
-        let text = text.await.map_err(|error| error.to_string())?;
-        text.map_err(|error| error.to_string())
     }
 }

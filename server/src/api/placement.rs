@@ -1,4 +1,4 @@
-//! The Placement service: what operators ask about where keyspaces are.
+//! The Placement service: tells operators where keyspaces are placed, and why.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Answers from states that are older than they may be.
+//! A planted bug: reads from a state that is older than allowed.
 
 use std::{
     cell::RefCell,

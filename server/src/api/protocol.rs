@@ -1,9 +1,9 @@
-//! What gRPC asks of every answer, whatever the service, where the library does otherwise.
+//! Applies rules to every gRPC call where the library's own behaviour does not fit.
 //!
-//! - Metadata beyond [`limits::METADATA_BYTES_MAX`] is refused with `RESOURCE_EXHAUSTED`. The library
-//!   would answer with HTTP's 431, which is no status of gRPC, so it is given a larger bound.
-//! - An answer is compressed as its request was, as etcd's is. The library compresses whenever a client
-//!   says that it could read it, which many say with every request and few have asked for.
+//! - Metadata over [`limits::METADATA_BYTES_MAX`] is refused with `RESOURCE_EXHAUSTED`. The library would respond with
+//!   HTTP 431, which is not a gRPC status, so the library gets a larger bound.
+//! - A response is compressed like its request, as in etcd. The library would compress whenever the client accepts
+//!   compression. Many clients announce that in every request, but few want it.
 //! - `UNIMPLEMENTED` names what is not served.
 
 use std::{

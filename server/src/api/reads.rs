@@ -1,19 +1,20 @@
-//! Large reads: bounded together, and given up with their callers.
+//! Runs large reads within shared bounds, and cancels a read when its caller is gone.
 //!
 //! ```text
-//!   request ─▶ place ─▶ thread that may block: walk, keep ─▶ answer ─▶ body in slices
+//!   request ─▶ place ─▶ thread that may block: walk, keep ─▶ response ─▶ body in slices
 //!      │         │                   ▲                          │           │
-//!      │         └ so many at a time │ looked at every so many  └── Held: its memory, until
-//!      └ dropped: nobody waits ──────┘ records                      the connection has it all
+//!      │         └ limited number    │ checked at intervals     └── Held: its memory, until
+//!      └ dropped: cancelled ─────────┘                              the connection has all of it
 //! ```
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - A read that nobody waits for ends within [`limits::WALK_RECORDS_MAX`] records.
-//! - All answers together keep at most [`limits::READ_MEMORY_BYTES_MAX`], and one of them more: so
-//!   the largest read still gets its answer, and never waits for another that waits for it.
-//! - A small answer never waits for memory, nor, before [`limits::READS_FOR_MEMORY_MAX`] reads do, for their places.
-//! - What large answers took up goes back to the system once there are none.
+//! - A cancelled read ends within [`limits::WALK_RECORDS_MAX`] records.
+//! - All responses together hold at most [`limits::READ_MEMORY_BYTES_MAX`], except that one response may exceed it.
+//!   So even the largest read completes, and two reads never wait for each other.
+//! - A small response never waits for memory. Reads that wait for memory give up their places, so they do not block
+//!   it either, until [`limits::READS_FOR_MEMORY_MAX`] of them wait.
+//! - The memory of large responses returns to the operating system when none is left.
 
 use std::{
     cell::Cell,
@@ -150,8 +151,8 @@ impl Drop for Caller {
 ///
 /// - `held.bytes` is what is reserved for the answer beyond [`limits::READ_FREE_BYTES_MAX`].
 pub(super) struct Reading {
-    /// Its place among those that are worked on, held for as long as the thread works, wanted or not. One that has waited
-    /// for memory has left it, and goes on without one: memory bounds how many do.
+    /// Its place among those that are worked on, held for as long as the thread works, wanted or not. One that has
+    /// waited for memory has left it, and goes on without one: memory bounds how many do.
     place: Cell<Option<OwnedSemaphorePermit>>,
     given_up: Option<Arc<AtomicBool>>,
     /// Records walked since the last look at `given_up`.
@@ -358,8 +359,8 @@ impl Memory {
         self.used.lock().take(bytes, self.bytes_max, beyond)
     }
 
-    /// Takes `bytes`. Blocks until there is room, nobody waits any more, or nothing has been given back for longer than
-    /// patience lasts: the answers that hold it go to clients that do not read them.
+    /// Takes `bytes`. Blocks until there is room, nobody waits any more, or nothing has been given back for longer
+    /// than patience lasts: the answers that hold it go to clients that do not read them.
     fn reserve(
         &self,
         bytes: usize,

@@ -185,10 +185,10 @@ pub async fn serve_clients(
     .prepare();
     let library = MapResponse::new(routes, reads::paced);
     let library = Protocol::new(library, CLIENT_SERVICES);
-    let direct = FastPath::new(context.clone(), kv, library, message_max);
+    let fast_path = FastPath::new(context.clone(), kv, library, message_max);
     let port = Arc::new(ClientPort::new(
         context,
-        direct,
+        fast_path,
         CLIENT_SERVICES,
         message_max,
     ));

@@ -1,4 +1,4 @@
-//! The Sessions service: makes clients known, so that their writes may be sent again.
+//! The Sessions service: registers clients, so that they can retry writes safely.
 
 use std::sync::Arc;
 

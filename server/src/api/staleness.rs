@@ -1,4 +1,4 @@
-//! Serializable reads in the words of their metadata: the bound that a client sets, the age that it is told.
+//! The metadata of serializable reads: parses the client's staleness bound, and reports the age of the response.
 
 use std::time::{Duration, Instant};
 

@@ -1,12 +1,13 @@
-//! Statuses: etcd's code and message where etcd has one, because stock clients match on both.
+//! Maps errors to gRPC statuses. It uses etcd's code and message where etcd has one, because stock clients match both.
 //!
-//! Where etcd has none the message begins with `holdfast:` and the code tells what a client may
-//! do: `Aborted` — the effect is unknown and stays so; `InvalidArgument`, `NotFound` — change the
-//! request; `Unavailable` — another node may answer.
+//! Other messages begin with `holdfast:`, and their code tells the client what to do:
 //!
-//! A refusal that vouches for something says so in the metadata [`OUTCOME`], which nobody between
-//! this node and the client makes up: the state machine's own answers, and refusals of what was not
-//! appended.
+//! - `Aborted`: the outcome is unknown and stays unknown.
+//! - `InvalidArgument`, `NotFound`: change the request.
+//! - `Unavailable`: another node may answer.
+//!
+//! A refusal whose outcome is certain has the metadata [`OUTCOME`]. These are the state machine's own answers, and
+//! refusals of writes that were not appended. A proxy between the node and the client never adds this metadata.
 
 use std::{fmt::Display, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The versions that clients are told.
+//! The versions that are reported to clients.
 //!
 //! Clients of etcd choose features by the server's version, and some accept only digits and dots. So etcd's fields
 //! hold the version of etcd whose API is served, and Holdfast's version has its own field.

@@ -17,41 +17,17 @@ use std::sync::Arc;
 
 use futures_util::stream;
 use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse, watch_server::Watch};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming, codegen::BoxStream};
 
 use self::{body::WatchBody, session::Session, source::Target};
 pub(super) use self::{body::with_own_body, source::replica_lost};
-use holdfast_consensus::watch::HistoryReads;
 
 use super::{
     context::{self, ServiceContext},
-    forward::Elsewhere,
+    elsewhere::Elsewhere,
 };
-use crate::{limits::watch as limits, transport::Forwarded};
-
-/// What the watches of a node share.
-pub struct WatchBudget {
-    /// One permit for each watch that may still be created.
-    watches: Arc<Semaphore>,
-    pub(super) history_reads: HistoryReads,
-}
-
-impl Default for WatchBudget {
-    fn default() -> Self {
-        WatchBudget {
-            watches: Arc::new(Semaphore::new(limits::WATCHES_PER_NODE_MAX)),
-            history_reads: HistoryReads::default(),
-        }
-    }
-}
-
-impl WatchBudget {
-    /// Permits that the watches of this node hold.
-    pub(super) fn in_use(&self) -> usize {
-        limits::WATCHES_PER_NODE_MAX - self.watches.available_permits()
-    }
-}
+use crate::transport::Forwarded;
 
 /// Serves etcd's Watch API. It must run behind [`with_own_body`].
 pub(super) struct WatchService {

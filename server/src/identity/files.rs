@@ -1,5 +1,4 @@
-//! The files of a data directory: how they are read and replaced, what the first of them says, and what can
-//! be wrong with them.
+//! Reads and replaces the files of a data directory. Defines the contents of `identity.json` and the errors.
 
 use std::{
     fs::{self, File},
@@ -149,7 +148,8 @@ pub struct Identity {
     /// Its starts, as far as they had a log.
     #[serde(default)]
     pub sessions: Sessions,
-    /// Ids of the nodes of its cluster, as of the last start before it took part. None in directories of earlier programs.
+    /// Ids of the nodes of its cluster, as of the last start before it took part. None in directories of earlier
+    /// programs.
     #[serde(default)]
     pub(super) members: Vec<NodeId>,
     /// What is left of an earlier founding is being removed.

@@ -1,5 +1,4 @@
-//! The files by which a node knows itself and its peers, whole and damaged: what is read is what was
-//! written, or an error that names the file.
+//! Fuzzes the identity and peer files. A read returns what was written, or an error that names the file.
 
 use holdfast_testing::fuzz;
 

@@ -1,11 +1,10 @@
-//! Whose log it is: a file in the log's directory that the identity can be held against.
+//! Checks that a log belongs to this node, with a file in the log's directory.
 //!
-//! The log may lie on a disk of its own, which may be missing, be another one, or be put back from
-//! a copy. Its segments carry an id, which the identity knows; this file beside them says which
-//! node writes to them, and in which of its sessions it last did.
+//! The log may be on its own disk. That disk may be missing, swapped, or restored from a copy. The segments carry an
+//! id that the identity records. This file adds which node writes them, and in which session it last did.
 //!
-//! A start writes the session here first and into the identity second, so a crash between the two
-//! leaves a session here whose predecessor is the identity's.
+//! A start writes the new session to this file first, and then to the identity. After a crash between the two writes,
+//! this file has the session that directly follows the identity's.
 
 use std::path::Path;
 
@@ -142,9 +141,9 @@ mod tests {
         let why = |identity: &Identity, stored| check(identity, dir.path(), stored).unwrap();
         assert!(why(&now, None).contains("its log is gone"));
         assert!(why(&now, Some(101)).contains("another log: its id"));
-        let mut stranger = now.clone();
-        stranger.incarnation ^= 1;
-        assert!(why(&stranger, Some(100)).contains("another log, of node 1"));
+        let mut other = now.clone();
+        other.incarnation ^= 1;
+        assert!(why(&other, Some(100)).contains("another log, of node 1"));
         let mut later = now.clone();
         later.sessions = later.sessions.next(4);
         assert!(

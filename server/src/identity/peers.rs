@@ -1,10 +1,12 @@
-//! What a node remembers of its peers, and how it tells that one has lost its memory.
+//! Records what a node knows about its peers, and detects that a peer has lost data.
 //!
-//! Three things speak against a node that introduces itself, each kept on disk by those it met:
-//! another incarnation (a new directory), a chain of sessions that does not hold the last one that
-//! was met (an old copy of the directory), and less memory than it had promised (an old copy taken
-//! while the node ran, or a log cut at its end). The node is told what is on record and judges
-//! itself by the same rule as the peer.
+//! Each node keeps these records on disk. They reveal three kinds of loss when a peer introduces itself:
+//!
+//! - The peer has another incarnation: its directory is new.
+//! - Its chain of sessions lacks the last session on record: its directory is an old copy.
+//! - It has less than it acknowledged: the copy was made while it ran, or the end of its log was cut off.
+//!
+//! The peer receives the record, and checks itself with the same rule.
 
 use std::{collections::BTreeMap, path::Path};
 

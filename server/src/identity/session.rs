@@ -1,14 +1,14 @@
-//! The starts of a node, told apart, so that an old copy of its directory is known for what it is.
+//! Gives each start of a node its own id, so that an old copy of its directory can be detected.
 //!
 //! ```text
 //!   directory    1a ── 2b ── 3c ── 4d ── 5e          each start adds a number and a random nonce
 //!   a copy              └── 3x                       what a peer last met, 5e, is not in this chain
 //! ```
 //!
-//! A peer keeps the last session that it met. The chain of a directory which went on from there
-//! holds that session; a chain that ends before it, or has another nonce at its number, belongs to
-//! a copy from before. A copy of the last session itself passes, which is why peers also keep how
-//! far the node's memory had come; see [`holdfast_consensus::raft::Reach`].
+//! A peer records the last session that it met. If the directory has continued from there, its chain contains that
+//! session. A chain that ends earlier, or has another nonce at that number, belongs to an older copy. This check does
+//! not detect a copy of the last session itself. For that case, peers also record how much the node has acknowledged;
+//! see [`holdfast_consensus::raft::Reach`].
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Bounds of lease streams, and those of the groups behind them.
+//! The bounds of lease streams. It also re-exports the lease bounds of `holdfast-consensus`.
 
 use std::time::Duration;
 

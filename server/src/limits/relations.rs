@@ -1,4 +1,4 @@
-//! What must hold between the bounds. The compiler evaluates it.
+//! The relations between the bounds of all server crates, checked at compile time.
 
 use super::*;
 
@@ -32,7 +32,7 @@ const _: () = {
     assert!(2 * REQUEST_BYTES_DEFAULT <= LOG_BATCH_BYTES_MAX as u64);
     assert!(REQUEST_BYTES_DEFAULT <= PROPOSALS_IN_FLIGHT_BYTES_DEFAULT);
 
-    // A request of the largest size can be passed on.
+    // A request of the largest size can be forwarded.
     assert!(request <= PASSED_BYTES_MAX as u64);
 
     // Merging begins before a batch waits for it.
@@ -75,7 +75,7 @@ const _: () = {
     assert!(2 * EVICTIONS_MAX as u64 <= DESCRIPTORS_RESERVED / 2);
     assert!(CLIENT_CONNECTIONS_MIN < CLIENT_CONNECTIONS_FEW);
     assert!(CLIENT_CONNECTIONS_FEW < CLIENT_CONNECTIONS_MAX);
-    // A client whose connection is given up by a ping is noticed after strangers are.
+    // A client whose connection is given up by a ping is noticed later than an unverified connection.
     assert!(CONNECTION_SETTLES_MAX.as_secs() < CLIENT_KEEPALIVE_INTERVAL.as_secs());
 
     // A peer that looks at this node, as all do, is heard of before it counts as silent.

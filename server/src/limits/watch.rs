@@ -1,4 +1,4 @@
-//! Bounds of watch streams, and those of the groups behind them.
+//! The bounds of watch streams. It also re-exports the watch bounds of `holdfast-consensus`.
 
 use std::time::Duration;
 

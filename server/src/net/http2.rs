@@ -1,4 +1,4 @@
-//! What those who look at the bytes of a connection know of HTTP/2 before the library sees them.
+//! The HTTP/2 framing that is needed to inspect a connection's bytes before the library reads them.
 
 /// What a client sends before its first frame (RFC 9113, 3.4).
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -1,26 +1,24 @@
-//! A port with a bound on its connections.
+//! Accepts connections on a port and bounds their number.
 //!
 //! ```text
-//!   accept ─▶ room?       ─▶ stranger ── shows that it belongs here ──▶ settled
-//!              no: the oldest stranger goes, or if there is none the newcomer
-//!                                    └─ not within limits::CONNECTION_SETTLES_MAX: closed
+//!   accept ─▶ room?       ─▶ unverified ── handshake or signed call ──▶ verified ("settled")
+//!              no: close the oldest unverified connection, or else the new one
+//!                                      └─ not within limits::CONNECTION_SETTLES_MAX: closed
 //! ```
 //!
-//! Anybody can open connections, in any number, and say nothing. So a connection is a stranger until
-//! it has shown that somebody is there who speaks the protocol: on the port of clients by finishing
-//! the handshake of HTTP ([`handshake`]), on the port of peers by a call that a member has signed
-//! ([`Admission::settle`]).
+//! Any program can open many connections and send nothing. So a connection is unverified until it has shown that it
+//! speaks the protocol. On the client port, it must finish the HTTP handshake ([`handshake`]). On the peer port, it
+//! must carry a call that a member has signed ([`Admission::settle`]).
 //!
-//! The port of peers is that of two protocols. The first byte of a connection tells which: those of failure
-//! detectors leave through their [`Doorway`], and give their places back.
+//! The peer port serves two protocols, and the first byte of a connection selects one. A failure detector's connection
+//! is handed to the detector's [`Doorway`] and no longer counts towards the bound.
 //!
-//! Promises:
+//! Guarantees:
 //!
-//! - no more than `connections_max` connections are open, and [`limits::EVICTIONS_MAX`] that were told
-//!   to go and are on their way;
-//! - strangers never keep somebody else out: a newcomer takes the place of the oldest of them;
-//! - a settled connection is never closed for a newcomer;
-//! - a port goes on accepting whatever `accept` says, and does not spin.
+//! - At most `connections_max` connections are open, plus at most [`limits::EVICTIONS_MAX`] that are being closed.
+//! - Unverified connections never keep a new one out: it replaces the oldest of them.
+//! - A verified connection is never closed to make room.
+//! - After an error of `accept`, the port pauses briefly and continues to accept.
 
 use std::{
     collections::BTreeMap,
@@ -60,7 +58,7 @@ mod handshake;
 /// Pause after `accept` has failed for want of something: it would fail again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// When a connection is no stranger any more.
+/// When a connection counts as verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Settles {
     /// Once it has finished the handshake of HTTP/2, or the head of a request of HTTP/1.
@@ -75,12 +73,12 @@ pub(crate) fn accept(
     name: &'static str,
     connections_max: usize,
     settles: Settles,
-    doorway: Option<Doorway>,
+    detector: Option<Doorway>,
 ) -> impl Stream<Item = io::Result<Connection<TcpStream>>> + Send {
     let entrance = Entrance {
         sockets: sockets.into_iter().map(TcpListenerStream::new).collect(),
-        door: Arc::new(ConnectionLimiter::new(name, connections_max, settles)),
-        doorway,
+        limiter: Arc::new(ConnectionLimiter::new(name, connections_max, settles)),
+        detector,
         silent: FuturesUnordered::new(),
     };
     futures_util::stream::unfold(entrance, async move |mut entrance| {
@@ -92,11 +90,11 @@ pub(crate) fn accept(
 /// Where connections come in.
 ///
 /// - `silent` are those that have not said their first byte, where that decides. They have their places
-///   already, so the bound of the door is theirs.
+///   already, so the bound of the limiter is theirs.
 struct Entrance {
     sockets: SelectAll<TcpListenerStream>,
-    door: Arc<ConnectionLimiter>,
-    doorway: Option<Doorway>,
+    limiter: Arc<ConnectionLimiter>,
+    detector: Option<Doorway>,
     silent: FuturesUnordered<BoxFuture<'static, Option<Connection<TcpStream>>>>,
 }
 
@@ -115,24 +113,24 @@ impl Entrance {
                 Ok(stream) => {
                     // One that is gone already fails at its first read.
                     let _ = stream.set_nodelay(true);
-                    if self.door.settles == Settles::ByHandshake {
+                    if self.limiter.settles == Settles::ByHandshake {
                         // HTTP/1 has no pings. A watch of a client whose machine is gone must end too.
                         let probes = TcpKeepalive::new()
                             .with_time(limits::CLIENT_KEEPALIVE_INTERVAL)
                             .with_interval(limits::CLIENT_KEEPALIVE_TIMEOUT);
                         let _ = SockRef::from(&stream).set_tcp_keepalive(&probes);
                     }
-                    match (self.door.enter(stream), &self.doorway) {
+                    match (self.limiter.enter(stream), &self.detector) {
                         (Some(connection), None) => return connection,
-                        (Some(connection), Some(doorway)) => {
+                        (Some(connection), Some(detector)) => {
                             self.silent
-                                .push(Box::pin(sort(connection, doorway.clone())));
+                                .push(Box::pin(sort(connection, detector.clone())));
                         }
                         (None, _) => {}
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(server = self.door.name, %error, "a connection was not accepted");
+                    tracing::warn!(server = self.limiter.name, %error, "a connection was not accepted");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
@@ -143,44 +141,44 @@ impl Entrance {
 /// Waits for the first byte of a connection, and hands it to the failure detector if it is for that.
 async fn sort(
     mut connection: Connection<TcpStream>,
-    doorway: Doorway,
+    detector: Doorway,
 ) -> Option<Connection<TcpStream>> {
     let mut first = [0];
     let socket = &connection.socket;
-    let stranger = connection.stranger.as_mut()?;
+    let unverified = connection.unverified.as_mut()?;
     let peeked = tokio::select! {
-        Ok(()) = &mut stranger.told_to_go => return None,
-        () = &mut stranger.patience => return None,
+        Ok(()) = &mut unverified.told_to_go => return None,
+        () = &mut unverified.patience => return None,
         peeked = socket.peek(&mut first) => peeked,
     };
     if !matches!(peeked, Ok(1)) || first[0] != holdfast_detector::FIRST_BYTE {
         return Some(connection);
     }
     match socket.as_fd().try_clone_to_owned() {
-        Ok(socket) => doorway.enter(socket.into()),
+        Ok(socket) => detector.enter(socket.into()),
         Err(error) => tracing::warn!(%error, "a connection of a detector was not taken"),
     }
     None
 }
 
-/// Who is in.
+/// Counts the connections of a port, and keeps them within the bound.
 struct ConnectionLimiter {
     name: &'static str,
     connections_max: usize,
     settles: Settles,
-    /// How long a connection may be a stranger.
+    /// How long a connection may stay unverified.
     patience: Duration,
     inside: Mutex<Inside>,
 }
 
 /// - `open` counts every connection that is not closed, `leaving` those of them that were told to go.
-/// - `strangers` are ordered by their arrival, and none of them is leaving.
+/// - `unverified` are ordered by their arrival, and none of them is leaving.
 #[derive(Default)]
 struct Inside {
     open: usize,
     leaving: usize,
     arrivals: u64,
-    strangers: BTreeMap<u64, oneshot::Sender<()>>,
+    unverified: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
 impl ConnectionLimiter {
@@ -200,7 +198,7 @@ impl ConnectionLimiter {
         let mut evicted = None;
         if inside.open - inside.leaving >= self.connections_max {
             if inside.leaving < limits::EVICTIONS_MAX {
-                evicted = inside.strangers.pop_first();
+                evicted = inside.unverified.pop_first();
             }
             if evicted.is_none() {
                 drop(inside);
@@ -217,7 +215,7 @@ impl ConnectionLimiter {
         inside.arrivals += 1;
         let number = inside.arrivals;
         let (evict, told_to_go) = oneshot::channel();
-        inside.strangers.insert(number, evict);
+        inside.unverified.insert(number, evict);
         drop(inside);
         if let Some((_, evict)) = evicted {
             // One that has closed in this moment makes room as well.
@@ -230,13 +228,13 @@ impl ConnectionLimiter {
         }
         Some(Connection {
             socket,
-            stranger: Some(Unverified {
+            unverified: Some(Unverified {
                 handshake: Handshake::default(),
                 told_to_go,
                 patience: Box::pin(tokio::time::sleep(self.patience)),
             }),
-            guest: Admission(Arc::new(Place {
-                door: self.clone(),
+            admission: Admission(Arc::new(Place {
+                limiter: self.clone(),
                 number,
                 settled: AtomicBool::new(false),
             })),
@@ -244,9 +242,9 @@ impl ConnectionLimiter {
     }
 }
 
-/// - `settled` is changed under the lock of the door, with the number among its strangers.
+/// - `settled` is changed under the lock of the limiter, together with removing the number from `unverified`.
 struct Place {
-    door: Arc<ConnectionLimiter>,
+    limiter: Arc<ConnectionLimiter>,
     number: u64,
     settled: AtomicBool,
 }
@@ -259,9 +257,9 @@ impl Admission {
     /// The connection is one that belongs here. It keeps its place.
     pub(crate) fn settle(&self) {
         if !self.is_settled() {
-            let mut inside = self.0.door.inside.lock();
+            let mut inside = self.0.limiter.inside.lock();
             // One that was told to go meanwhile goes.
-            if inside.strangers.remove(&self.0.number).is_some() {
+            if inside.unverified.remove(&self.0.number).is_some() {
                 self.0.settled.store(true, Ordering::Relaxed);
             }
         }
@@ -273,17 +271,17 @@ impl Admission {
 
     /// The connection is closed.
     fn leave(&self) {
-        let inside = &mut *self.0.door.inside.lock();
+        let inside = &mut *self.0.limiter.inside.lock();
         inside.open -= 1;
         let was_told_to_go =
-            inside.strangers.remove(&self.0.number).is_none() && !self.is_settled();
+            inside.unverified.remove(&self.0.number).is_none() && !self.is_settled();
         if was_told_to_go {
             inside.leaving -= 1;
         }
     }
 }
 
-/// What ends a stranger's visit.
+/// The state of a connection that is not verified yet.
 struct Unverified {
     handshake: Handshake,
     told_to_go: oneshot::Receiver<()>,
@@ -294,13 +292,13 @@ struct Unverified {
 pub(crate) struct Connection<S> {
     socket: S,
     /// There until the connection is settled.
-    stranger: Option<Unverified>,
-    guest: Admission,
+    unverified: Option<Unverified>,
+    admission: Admission,
 }
 
 impl<S> Drop for Connection<S> {
     fn drop(&mut self) {
-        self.guest.leave();
+        self.admission.leave();
     }
 }
 
@@ -311,30 +309,30 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.guest.is_settled() {
-            this.stranger = None;
+        if this.admission.is_settled() {
+            this.unverified = None;
         }
-        let Some(stranger) = &mut this.stranger else {
+        let Some(unverified) = &mut this.unverified else {
             return Pin::new(&mut this.socket).poll_read(cx, buf);
         };
         // A sender that is gone means that the connection is settled.
-        if let Poll::Ready(Ok(())) = Pin::new(&mut stranger.told_to_go).poll(cx) {
+        if let Poll::Ready(Ok(())) = Pin::new(&mut unverified.told_to_go).poll(cx) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        if stranger.patience.as_mut().poll(cx).is_ready() {
+        if unverified.patience.as_mut().poll(cx).is_ready() {
             tracing::debug!(
-                server = this.guest.0.door.name,
+                server = this.admission.0.limiter.name,
                 "a connection did not finish its handshake in time"
             );
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         let before = buf.filled().len();
         let polled = Pin::new(&mut this.socket).poll_read(cx, buf);
-        if this.guest.0.door.settles == Settles::ByHandshake
-            && stranger.handshake.is_done_after(&buf.filled()[before..])
+        if this.admission.0.limiter.settles == Settles::ByHandshake
+            && unverified.handshake.is_done_after(&buf.filled()[before..])
         {
-            this.guest.settle();
-            this.stranger = None;
+            this.admission.settle();
+            this.unverified = None;
         }
         polled
     }
@@ -374,7 +372,7 @@ impl<S> Connected for Connection<S> {
     type ConnectInfo = Admission;
 
     fn connect_info(&self) -> Admission {
-        self.guest.clone()
+        self.admission.clone()
     }
 }
 

@@ -1,19 +1,19 @@
-//! Which groups this node is to run beside those that every node runs.
+//! Records in `groups.json` which groups this node runs besides those that every node runs.
 //!
-//! A group is written down here before it starts and struck when nothing of it is left, so after a
-//! crash the node knows of every group that it may hold something of:
+//! A group is added before it starts, and removed after all its data is gone. So after a crash, the node knows every
+//! group of which it may have data:
 //!
 //! ```text
-//!   create:  groups.json ─▶ start                      a crash between: started at the next start
-//!   drop:    stop ─▶ record in the log ─▶ state, received snapshots, promises ─▶ groups.json
+//!   create:  groups.json ─▶ start                      after a crash between: started at the next start
+//!   drop:    stop ─▶ record in the log ─▶ state, received snapshots, acked state ─▶ groups.json
 //!                    from here on it is dropped; what a crash leaves is removed at the next start
-//!   leave:   stop ─▶ groups.json ─▶ state, entries     a crash between: done at the next start
+//!   leave:   stop ─▶ groups.json ─▶ state, entries     after a crash between: finished at the next start
 //! ```
 //!
-//! A group that the node has left goes on without it, and the node may be asked for again. So its vote stays in
-//! the log: who votes twice in a term, or forgets that it did, breaks what others rely on.
+//! A group continues after the node has left it, and may add the node again. So the node's vote stays in the log: Raft
+//! is unsafe if a node forgets a vote or votes twice in a term.
 //!
-//! Who decides which groups there are is not known here: whatever does writes it down in this file.
+//! This module does not decide which groups exist. It only stores the decision.
 
 #[cfg(test)]
 mod fuzz;

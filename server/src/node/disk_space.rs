@@ -1,8 +1,8 @@
-//! The thread that watches the room on the disk.
+//! The thread that monitors free disk space.
 //!
-//! It asks the file systems of the log and of the state how much is free, tells [`DiskSpace`], and tells the
-//! operator when that turns. It is a thread of its own, because a file system on the network may let
-//! it wait.
+//! It reads the free space of the file systems of the log and the state, and reports it to
+//! [`holdfast_host::disk_space::DiskSpace`]. It logs when space runs out or returns. It has its own thread, because
+//! a network file system may block it.
 
 use std::{
     path::PathBuf,

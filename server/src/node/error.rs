@@ -1,10 +1,11 @@
-//! Why a node did not start, or could not go on, and what kind of trouble that is.
+//! The errors that prevent a node from starting or continuing, and the cause of each.
 
 use std::path::PathBuf;
 
 use holdfast_consensus::raft::{DecodeError, StartError as RaftStartError};
 use holdfast_detector::DetectorError;
 use holdfast_host::Cause;
+use holdfast_keyspace::LifecycleError;
 use holdfast_store::state::StateError;
 
 use crate::{identity::IdentityError, net::ServeError, transport::AddressError};
@@ -116,4 +117,9 @@ impl RunError {
             }
         }
     }
+}
+
+/// Turns the error of a running node into the error of a change to its groups.
+pub(super) fn failed(e: impl Into<RunError>) -> LifecycleError {
+    LifecycleError::Failed(e.into().to_string())
 }

@@ -1,5 +1,7 @@
-//! The groups of a node: each starts by itself, a state that was lost is fetched from a peer first, and
-//! what stops or fails is watched. One that waits holds up no other.
+//! Starts the groups of a node, and watches for groups and stores that stop or fail.
+//!
+//! Each group starts in its own task, so a waiting group delays no other. A group whose state is lost first fetches it
+//! from a peer.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +28,10 @@ use tokio::{
     task::{AbortHandle, JoinSet},
 };
 
-use super::{Inner, assigned::Assigned, error::RunError, starting::Start, stopping::Stops};
+use super::{
+    Inner, assigned::Assigned, error::RunError, starting::Start, stop_tasks::Stops,
+    surroundings::Surroundings,
+};
 use crate::limits;
 
 /// Time between two rounds of asking peers for a state that was lost.
@@ -45,18 +50,6 @@ pub(super) struct OpenState {
     pub(super) store: Arc<StateStore>,
     /// Looks whether it fails.
     pub(super) watching: AbortHandle,
-}
-
-/// What all groups of the node are made with.
-pub(super) struct Surroundings {
-    pub(super) log: Log,
-    pub(super) database: Database,
-    pub(super) incoming_dir: PathBuf,
-    snapshot_rate: Arc<SnapshotRate>,
-    /// Groups that start now; it is work for the processor and the disk.
-    pub(super) starting: Semaphore,
-    /// Groups that fetch a state now.
-    restoring: Semaphore,
 }
 
 impl Inner {

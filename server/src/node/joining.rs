@@ -1,5 +1,7 @@
-//! Taking part in the cluster, or staying out of it: what a node tells its peers of its memory before
-//! it promises anything, and what becomes of it when one of them knows better.
+//! Decides whether the node takes part in its cluster or stays out.
+//!
+//! The node describes its data to its peers before it votes or acknowledges anything. It stays out if a peer's record
+//! shows that it has lost data.
 
 use std::{collections::BTreeSet, sync::Arc};
 

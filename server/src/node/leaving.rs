@@ -1,9 +1,10 @@
-//! Leaving a group that goes on with other members. Its data goes; its vote and the end of its log stay known,
-//! because the node may be asked for again, and a voter that has forgotten what it promised must not vote.
+//! Removes this node's replica of a group that continues on other nodes.
 //!
-//! What is written down in `groups.json` counts: from then on the group is left, and what a crash leaves of its
-//! data is removed at the next start. A node that comes back fetches the state from a peer before it takes part,
-//! as one does whose state was lost.
+//! The data is deleted, but the vote and the position of the log's end are kept. The group may add the node again, and
+//! a voter that has forgotten what it acknowledged must not vote.
+//!
+//! The node has left once `groups.json` says so. Data that remains after a crash is removed at the next start. A
+//! returning node fetches the state from a peer before it takes part, like a node whose state was lost.
 
 use std::{sync::Arc, time::Instant};
 
@@ -12,7 +13,11 @@ use holdfast_keyspace::LifecycleError;
 use holdfast_store::state::Database;
 use holdfast_wal::Log;
 
-use super::{Inner, error::RunError, groups::Surroundings, lifecycle::failed};
+use super::{
+    Inner,
+    error::{RunError, failed},
+    surroundings::Surroundings,
+};
 use crate::limits;
 
 impl Inner {

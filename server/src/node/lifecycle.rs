@@ -1,6 +1,8 @@
-//! Groups that are created and dropped while the node runs. One change at a time: what is written down and
-//! what runs are the same again when it ends, but for groups that were stopped, see [`super::stopping`], and for
-//! those that start, which others do not wait for, see [`super::starting`].
+//! Creates and drops groups while the node runs.
+//!
+//! One change runs at a time. After it, the running groups match `groups.json`, with two exceptions: groups that were
+//! stopped ([`super::stopping`]), and groups that are still starting ([`super::starting`]). Other changes do not wait
+//! for those starts.
 
 use std::{
     collections::BTreeSet,
@@ -17,7 +19,13 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::{Inner, assigned::Assigned, error::RunError, groups::Surroundings, stopping::Stops};
+use super::{
+    Inner,
+    assigned::Assigned,
+    error::{RunError, failed},
+    stop_tasks::Stops,
+    surroundings::Surroundings,
+};
 use crate::limits;
 
 /// What is needed to change which groups there are. Held while they are changed.
@@ -100,10 +108,6 @@ impl Lifecycle for Handle {
     fn next_id(&self) -> GroupId {
         self.0.upgrade().map_or(0, |inner| inner.next_group_id())
     }
-}
-
-pub(super) fn failed(e: impl Into<RunError>) -> LifecycleError {
-    LifecycleError::Failed(e.into().to_string())
 }
 
 impl Inner {

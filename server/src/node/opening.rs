@@ -1,5 +1,6 @@
-//! Opening what a node has on its disk: the log, if it is its own, the database, and the state of every
-//! group that the node is to run.
+//! Opens the node's storage: the log, the database, and the state of every assigned group.
+//!
+//! A log that belongs to another node is refused.
 
 use std::{sync::Arc, time::Instant};
 

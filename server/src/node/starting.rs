@@ -1,6 +1,7 @@
-//! Groups that are starting, known to whoever wants to stop, leave or drop one meanwhile. A start is never broken
-//! off, because what is half started can neither run nor stop: the change lets it end, and tells it not to wait for
-//! a state from a peer any more.
+//! Tracks the groups that are starting, for changes that stop, leave or drop one of them.
+//!
+//! A start is never aborted, because a half-started group can neither run nor stop. The change tells the start to stop
+//! waiting for a state from a peer, and then waits for it to end.
 
 use std::{collections::BTreeMap, sync::Arc};
 

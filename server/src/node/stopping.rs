@@ -1,5 +1,6 @@
-//! Stopping a group while the node runs, and starting it again: the process that it runs in has not ended, so
-//! nothing of the first start may be left when the second begins.
+//! Stops a group while the node runs, and starts it again.
+//!
+//! The process continues, so nothing of the first start may remain when the second begins.
 //!
 //! ```text
 //!   started ─▶ hand over ─▶ no requests ─▶ consensus ─▶ state machine ─▶ state ─▶ log
@@ -7,97 +8,29 @@
 //!                                                                         at rest  accepted is on disk
 //! ```
 //!
-//! No step of a stop is broken off, because what is half stopped can neither run nor start: a stop that takes
-//! longer than [`limits::GROUP_CHANGE_MAX`] goes on by itself, and whoever asked is told what it waits for.
+//! No step is aborted, because a half-stopped group can neither run nor start. A stop that takes longer than
+//! [`limits::GROUP_CHANGE_MAX`] continues in the background, and the caller is told what it waits for.
 //!
-//! A group is stopped for this process. Peers are told how far its memory goes, as of one that runs, and it
-//! starts again with the node.
+//! A stop lasts only as long as this process: the group starts again with the node. Peers are still told how much data
+//! the node has of a stopped group.
 
 use std::{
-    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use holdfast_consensus::raft::GroupId;
 use holdfast_keyspace::{Assignment, LifecycleError};
-use tokio::{
-    sync::watch,
-    task::{JoinHandle, JoinSet},
+use tokio::{sync::watch, task::JoinSet};
+
+use super::{
+    Inner,
+    error::{RunError, failed},
+    leave,
+    stop_tasks::{Step, Stop, Stops},
+    surroundings::Surroundings,
 };
-
-use super::{Inner, error::RunError, groups::Surroundings, leave, lifecycle::failed};
 use crate::limits;
-
-/// What a stop waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    /// It has started, if it was about to.
-    Start,
-    /// Another voter leads.
-    HandOver,
-    /// Its consensus has ended.
-    Consensus,
-    /// The state machine has done what it was given.
-    Machine,
-    /// The state is at rest.
-    State,
-    /// A snapshot that was being received is not any more.
-    Receiving,
-    /// What the log accepted is on disk.
-    Log,
-}
-
-impl std::fmt::Display for Step {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Start => "its start, which may wait for the disk or for the state from a peer",
-            Self::HandOver => "another voter to lead",
-            Self::Consensus => "its consensus, which may wait for the log on the disk",
-            Self::Machine => "its state machine, which may wait for the state on the disk",
-            Self::State => "its memory table to go down to the disk",
-            Self::Receiving => "a snapshot that is being received",
-            Self::Log => "the log on the disk",
-        })
-    }
-}
-
-/// Groups that are being stopped.
-#[derive(Default)]
-pub(super) struct Stops(BTreeMap<GroupId, Stop>);
-
-struct Stop {
-    step: watch::Receiver<Step>,
-    /// `None` if it ended in a panic: the group cannot be started any more.
-    task: Option<JoinHandle<Result<(), String>>>,
-}
-
-impl Stops {
-    /// Waits until a group is not being stopped any more.
-    async fn until_done(&mut self, id: GroupId, deadline: Instant) -> Result<(), LifecycleError> {
-        let Some(stop) = self.0.get_mut(&id) else {
-            return Ok(());
-        };
-        let Some(task) = &mut stop.task else {
-            let why = format!("stopping group {id} panicked; it starts with the node again");
-            return Err(LifecycleError::Failed(why));
-        };
-        match tokio::time::timeout_at(deadline.into(), &mut *task).await {
-            Err(_) => Err(LifecycleError::Stopping {
-                id,
-                waits_for: stop.step.borrow().to_string(),
-            }),
-            Ok(Err(e)) => {
-                stop.task = None;
-                Err(LifecycleError::Failed(format!("stopping group {id}: {e}")))
-            }
-            Ok(Ok(stopped)) => {
-                self.0.remove(&id);
-                stopped.map_err(|e| LifecycleError::Failed(format!("stopping group {id}: {e}")))
-            }
-        }
-    }
-}
 
 fn stopping() -> LifecycleError {
     LifecycleError::NotRunning("it stops".into())

@@ -1,5 +1,7 @@
-//! When a peer could not be reached last. Each group tries by itself; those that follow a vain attempt
-//! within a moment take it for theirs, so a peer that is gone costs a node with hundreds of groups little.
+//! Remembers the last failed attempt to reach a peer.
+//!
+//! Each group connects separately. A group that tries shortly after a failure gets that failure without a new attempt.
+//! So an unreachable peer costs little, even on a node with hundreds of groups.
 
 use std::time::Instant;
 

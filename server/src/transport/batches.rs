@@ -1,6 +1,6 @@
-//! Streams on which many requests share a message, and so do their answers.
+//! Serves streams of batched heartbeats and forwarded commands. The replies are batched too.
 
-use std::sync::Arc;
+use std::{pin::Pin, sync::Arc};
 
 use futures_util::{FutureExt, Stream, StreamExt, stream::FuturesUnordered};
 use holdfast_keyspace::Keyspaces;
@@ -8,9 +8,13 @@ use holdfast_proto::peer::{self, forward::Request as Forwarded, forward_error::K
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 
-use super::server::{Replies, UNSURE};
+use super::gate::UNSURE;
 use crate::limits;
+
+/// A stream of replies to a peer.
+pub(super) type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Hands a heartbeat to its group, if it `lets` the sender.
 pub(super) async fn answer_heartbeat(

@@ -1,4 +1,6 @@
-//! The connections of this node to its peers.
+//! The connections from this node to its peers.
+//!
+//! Each peer has several, so large messages never delay urgent ones. They are opened on demand, also after a failure.
 
 use std::{
     collections::BTreeMap,
@@ -15,21 +17,19 @@ use holdfast_consensus::raft::{
 };
 use holdfast_proto::{
     gathering::connect_lazy,
-    metadata,
     peer::{self, peer_client::PeerClient},
 };
 use tonic::{
-    Request, Status, Streaming,
-    metadata::{Ascii, MetadataValue},
-    service::{Interceptor, interceptor::InterceptedService},
+    Status, Streaming,
+    service::interceptor::InterceptedService,
     transport::{Channel, Endpoint, Error},
 };
 
 use super::{
     Gate,
     backoff::Unreached,
-    forward::Calls,
     link::{Carried, Link},
+    signature::{Calls, Sender, Signature},
     until_error,
 };
 use crate::limits;
@@ -43,46 +43,7 @@ pub struct PeerAddress {
     pub url: String,
 }
 
-/// Who this node is, in the metadata of every call.
-#[derive(Clone, Copy, Debug)]
-pub struct Sender {
-    /// Id of the cluster.
-    pub cluster_id: u64,
-    /// Id of this node.
-    pub node_id: NodeId,
-    /// Incarnation of its data directory.
-    pub incarnation: u64,
-}
-
 type Client = PeerClient<InterceptedService<Channel, Signature>>;
-
-/// Signs every call with who sends it and whom it is for.
-#[derive(Clone)]
-pub(crate) struct Signature {
-    fields: [(&'static str, MetadataValue<Ascii>); 4],
-}
-
-impl Signature {
-    fn new(sender: Sender, to: NodeId) -> Self {
-        Self {
-            fields: [
-                (metadata::CLUSTER_ID, sender.cluster_id.into()),
-                (metadata::NODE_ID, sender.node_id.into()),
-                (metadata::INCARNATION, sender.incarnation.into()),
-                (metadata::TO_NODE, to.into()),
-            ],
-        }
-    }
-}
-
-impl Interceptor for Signature {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        for (name, value) in &self.fields {
-            request.metadata_mut().insert(*name, value.clone());
-        }
-        Ok(request)
-    }
-}
 
 /// The gRPC connections to all peers. They are made on demand and again after they broke.
 pub struct GrpcTransport {
@@ -237,9 +198,17 @@ impl PeerConnection {
             unreached: Arc::default(),
             snapshots: connect(),
             calls: Calls::new(connect_lazy(&endpoint), Signature::new(sender, peer.id)),
-            watches: super::forward::for_watches(endpoint, Signature::new(sender, peer.id)),
+            watches: for_watches(endpoint, Signature::new(sender, peer.id)),
         })
     }
+}
+
+/// A connection for relayed watch streams. Their clients may stop reading, so each stream gets a small window.
+fn for_watches(endpoint: Endpoint, signature: Signature) -> Calls {
+    let endpoint = endpoint
+        .initial_stream_window_size(limits::watch::WATCH_RELAY_WINDOW_BYTES)
+        .initial_connection_window_size(limits::watch::WATCH_RELAY_CONNECTION_WINDOW_BYTES);
+    Calls::new(connect_lazy(&endpoint), signature)
 }
 
 /// What a status says of the fate of a message. Only a connection that could not be made, or an

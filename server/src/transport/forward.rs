@@ -1,41 +1,25 @@
-//! Requests of clients that nodes pass on to each other.
+//! Sends a client's request to a peer that has a replica of the keyspace.
 //!
 //! ```text
-//!   a node without a replica ── the client's call, signed ──▶ peer port of one that has a replica ─▶ its KvService
-//!                            ◀── status, metadata and body as they are ──┘
+//!   node without a replica ── the client's call, signed ──▶ peer port of a node with a replica ─▶ its KvService
+//!                          ◀── status, metadata and body, unchanged ──┘
 //! ```
 //!
-//! A forwarded command is of a group that both nodes run. A request for a keyspace that is elsewhere is more than
-//! its command: it has metadata, may be compressed, and its answer may be larger than any message between nodes.
-//! So it stays the call that it is, on a connection of its own, where it holds up nothing that is urgent.
+//! This differs from a forwarded command, which belongs to a group that both nodes run. A client's request has
+//! metadata and may be compressed, and its response may be larger than any peer message. So it stays a gRPC call. It
+//! uses a separate connection, where it delays no urgent message.
 //!
-//! What arrives here is answered by the services themselves, which pass nothing on: there is one hop.
+//! The receiving node never forwards the request again, so there is one hop.
 
 use std::error::Error;
 
 use holdfast_consensus::raft::{NodeId, TransportError};
-use holdfast_proto::{etcdserverpb::watch_client::WatchClient, gathering::connect_lazy};
+use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use http::{Request, Response};
-use tonic::{
-    body::Body,
-    service::interceptor::InterceptedService,
-    transport::{Channel, Endpoint},
-};
+use tonic::body::Body;
 use tower::Service;
 
-use super::client::Signature;
-use crate::{limits, transport::GrpcTransport};
-
-/// Calls of clients to one peer, each signed.
-pub(crate) type Calls = InterceptedService<Channel, Signature>;
-
-/// A connection for relayed watch streams. Their clients may stop reading, so each stream gets a small window.
-pub(super) fn for_watches(endpoint: Endpoint, signature: Signature) -> Calls {
-    let endpoint = endpoint
-        .initial_stream_window_size(limits::watch::WATCH_RELAY_WINDOW_BYTES)
-        .initial_connection_window_size(limits::watch::WATCH_RELAY_CONNECTION_WINDOW_BYTES);
-    Calls::new(connect_lazy(&endpoint), signature)
-}
+use super::{GrpcTransport, signature::Calls};
 
 impl GrpcTransport {
     /// The Watch service of a peer.
@@ -46,7 +30,7 @@ impl GrpcTransport {
     }
 
     /// Has a peer answer a call of a client. The answer is there once its head is; the body follows.
-    pub(crate) async fn pass(
+    pub(crate) async fn forward_call(
         &self,
         to: NodeId,
         request: Request<Body>,

@@ -1,4 +1,4 @@
-//! Introductions of peers, and of whoever finds their port.
+//! Fuzzes the introductions that arrive at the peer port.
 
 use holdfast_proto::peer;
 use holdfast_testing::fuzz;

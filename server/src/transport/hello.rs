@@ -1,23 +1,22 @@
-//! Whether a node may take part, before it does.
+//! Introduces a node to its peers, to learn whether it may take part.
 //!
-//! A node with a new data directory asks *every* other member, and waits until all have answered:
-//! only then can it be sure that no cluster exists in which it has voted before.
+//! A node with a new data directory waits until *every* other member has answered. Only then does it know that it has
+//! not voted in this cluster before.
 //!
-//! A node that has a log asks whether its memory is the one that the others know. It promises
-//! nothing to a member that has not vouched for it, and nothing to anybody until as many have as
-//! make a majority together with it; with fewer it could do nothing anyway. It gives the others a
-//! moment to object, and goes on to ask those that do not answer: whoever knows better takes it out
-//! however late the answer comes.
+//! A node with a log asks the members whether its data matches their records. It gives no vote or acknowledgement to a
+//! member that has not confirmed this. It gives none at all until it forms a majority with the members that have; with
+//! fewer it could not make progress anyway. It waits briefly for objections from the others, and keeps asking those
+//! that do not answer. An objection makes the node stay out, however late it arrives.
 //!
 //! ```text
-//!   opened ─▶ asks all ──┬─ enough vouch ─▶ takes part, and says so ──┬─ all vouch ─▶ done
-//!                        └──────────────── a contradiction ───────────┴─▶ stays out
+//!   opened ─▶ asks all ──┬─ enough confirm ─▶ takes part, and says so ──┬─ all confirm ─▶ done
+//!                        └──────────────── a contradiction ─────────────┴─▶ stays out
 //! ```
 //!
-//! Because a member hears of a session before anything is promised to it in that session, it can
-//! tell what was promised before, which the node must still know, from what came after. A member whose
-//! own directory was replaced meanwhile has not heard of the session though it vouched for it. So once
-//! the node takes part, what it knows by then counts: it includes all that was promised in the session.
+//! A member learns of a session before it gets any acknowledgement in that session. So it can separate earlier
+//! acknowledgements, whose data the node must still have, from later ones. There is one exception: a member whose own
+//! directory was replaced has forgotten the session that it confirmed. So a node that takes part reports its current
+//! data, which includes everything that it has acknowledged in this session.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,10 +31,10 @@ use holdfast_consensus::{
 };
 use holdfast_proto::peer;
 use holdfast_wal::DroppedGroups;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::GrpcTransport;
+use super::{Gate, GrpcTransport};
 use crate::{
     identity::{Contradiction, DataDir, IdentityError, Memory, Recorded, Session},
     limits,
@@ -47,55 +46,6 @@ const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
 const ASK_AGAIN_EVERY: Duration = Duration::from_secs(1);
 /// Time between two lines in the log about members that do not answer.
 const REMIND_EVERY: Duration = Duration::from_secs(30);
-
-/// Whether this node may promise anything, and to whom. Closed until it is sure of its memory.
-#[derive(Debug)]
-pub struct Gate {
-    open: watch::Sender<bool>,
-    /// Members that know the memory of this session.
-    vouching: RwLock<BTreeSet<NodeId>>,
-}
-
-impl Default for Gate {
-    fn default() -> Self {
-        Self {
-            open: watch::Sender::new(false),
-            vouching: RwLock::default(),
-        }
-    }
-}
-
-impl Gate {
-    /// A gate that is open to these.
-    #[cfg(test)]
-    pub(super) fn open_to(peers: impl IntoIterator<Item = NodeId>) -> Self {
-        Self {
-            open: watch::Sender::new(true),
-            vouching: RwLock::new(peers.into_iter().collect()),
-        }
-    }
-
-    /// The node takes part no longer.
-    pub fn close(&self) {
-        self.open.send_replace(false);
-    }
-
-    /// Whether the node takes part.
-    pub fn is_open(&self) -> bool {
-        *self.open.borrow()
-    }
-
-    /// Waits until the node takes part.
-    pub async fn opened(&self) {
-        // The sender lives in `self`.
-        let _ = self.open.subscribe().wait_for(|open| *open).await;
-    }
-
-    /// Whether this node may promise something to `peer`.
-    pub fn lets(&self, peer: NodeId) -> bool {
-        self.is_open() && self.vouching.read().contains(&peer)
-    }
-}
 
 /// A member knows this node with another memory: it must stay out.
 #[derive(Debug, PartialEq, Eq)]

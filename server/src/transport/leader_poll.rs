@@ -1,15 +1,16 @@
-//! Who leads which group, and whether a quorum follows: asked once for all groups of a peer, so that groups
-//! which nobody uses cost nothing of their own.
+//! Learns which node leads each group, and whether a quorum follows it.
+//!
+//! One request covers all groups of a peer, so idle groups cause no requests of their own.
 //!
 //! ```text
 //!   every peer ── which do you lead? ──▶ groups, with the age of their quorum's last answer
-//!   this node's own groups ─────────────▶ the same, without a question
+//!   this node's own groups ─────────────▶ the same, without a request
 //!                                          ├─▶ Group::led: health, `holdfastctl status`, the log
-//!                                          ├─▶ Group::learn_read_index: how old serializable reads may be
-//!                                          └─▶ LedGroups: whom requests for other nodes' groups go to
+//!                                          ├─▶ Group::learn_read_index: the age of serializable reads
+//!                                          └─▶ LeaderCache: where to forward requests
 //! ```
 //!
-//! The heartbeats of a leader are what keeps the proof fresh; nobody else has to ask its followers.
+//! A leader's heartbeats keep this proof fresh, so no other node needs to ask its followers.
 
 use std::{
     collections::HashMap,

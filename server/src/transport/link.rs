@@ -1,14 +1,14 @@
-//! Many requests over one stream: numbered, packed into batches, answered in any order.
+//! Sends many requests over one stream. They are numbered and batched, and may be answered in any order.
 //!
 //! ```text
 //!   request ─▶ queue ─▶ writer task ─ batch ─▶ ┐ bidirectional
 //!   answer  ◀─ pending[id] ◀─ reader task ◀────┘ stream
 //! ```
 //!
-//! The writer packs whatever has queued up while the last batch was on its way: one request alone
-//! goes at once, a crowd shares a message. Reader and writer are tasks of their own, so that a
-//! full send buffer never keeps answers from being read. When the stream breaks, requests that
-//! were sent fail as *lost* (they may have arrived) and those still queued as *unreachable*.
+//! The writer packs everything that was queued while it sent the last batch. A single request leaves at once, and
+//! concurrent requests share a message. The reader and the writer are separate tasks, so a full send buffer never
+//! blocks the reading of answers. When the stream breaks, sent requests fail as *lost*, because they may have arrived.
+//! Queued requests fail as *unreachable*.
 
 use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! What the controller of placement asks other nodes.
+//! Sends the queries of the placement controller to other nodes.
 
 use std::time::Duration;
 

@@ -63,12 +63,12 @@ impl PeerPort {
         self
     }
 
-    /// Listens for at most `connections_max` connections. Those of failure detectors go to `doorway`.
+    /// Listens for at most `connections_max` connections. Those of failure detectors go to `detector`.
     pub async fn serve(
         self,
         address: SocketAddr,
         connections_max: usize,
-        doorway: Doorway,
+        detector: Doorway,
     ) -> Result<Serving, ServeError> {
         let socket = bind("node.peer_addr", address).await?;
         let incoming = listener::accept(
@@ -76,7 +76,7 @@ impl PeerPort {
             "peers",
             connections_max,
             Settles::BySignature,
-            Some(doorway),
+            Some(detector),
         )
         .map(|connection| connection.map(Gathering::new));
         let router = peer_builder().add_routes(self.routes);

@@ -1,10 +1,10 @@
-//! Which peers can be reached, for the log: once when one is lost, once when it is back.
+//! Logs once when a peer becomes unreachable, and once when it is back.
 //!
-//! A follower of a quiet group sends nothing to most of its peers, and would notice the loss of one
-//! only when it needs it. So each peer is asked once a second for something that costs nothing.
+//! A follower of an idle group sends nothing to most peers, so it would notice a lost peer only when it needs it. This
+//! module therefore sends each peer a cheap probe every second.
 //!
-//! That a peer speaks to this node while it cannot be reached tells more: its process runs, so it
-//! listens somewhere else, or something between the two lets only one side through.
+//! An unreachable peer may still send messages to this node. Then its process runs, and either it listens on another
+//! address or the network works in only one direction.
 
 use std::{
     collections::BTreeMap,

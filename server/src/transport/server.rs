@@ -1,8 +1,8 @@
-//! The peer service: who speaks is checked first, then the message goes to its group.
+//! The peer service: checks the sender of each message, then gives the message to its group.
 
-use std::{pin::Pin, sync::Arc};
+use std::sync::Arc;
 
-use futures_util::{Stream, StreamExt};
+use futures_util::StreamExt;
 use holdfast_consensus::{
     group::{Failover, Group, MemberVersions},
     raft::{AckedStates, GroupId, MessageError, NodeId, Reach},
@@ -21,8 +21,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Gate,
-    batches::{answer_forward, answer_heartbeat, forwarded_bytes, serve_batches},
+    batches::{Replies, answer_forward, answer_heartbeat, forwarded_bytes, serve_batches},
+    gate::{Gate, UNSURE},
     hello::{dropped_from_wire, reaches_from_wire, reaches_to_wire},
     leader_poll,
     reachability::Heard,
@@ -34,11 +34,6 @@ use crate::{
     net::listener::Admission,
 };
 
-/// What a peer is told while this node asks whether its memory is whole.
-pub(super) const UNSURE: &str = "this node is not sure of its memory yet and takes no part";
-
-pub(super) type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
 /// Serves the messages of peers.
 pub struct PeerServer {
     data: Arc<DataDir>,
@@ -48,12 +43,12 @@ pub struct PeerServer {
     members: Vec<NodeId>,
     heard: Arc<Heard>,
     failover: Arc<Failover>,
-    standing: Standing,
+    participation: Participation,
 }
 
 /// Whether the node takes part in its cluster.
 #[derive(Clone)]
-pub struct Standing {
+pub struct Participation {
     /// Nothing is granted or acknowledged while it is closed.
     pub gate: Arc<Gate>,
     /// Why the node stays out, once it does.
@@ -70,7 +65,7 @@ impl PeerServer {
         members: Vec<NodeId>,
         heard: Arc<Heard>,
         failover: Arc<Failover>,
-        standing: Standing,
+        participation: Participation,
     ) -> Self {
         Self {
             data,
@@ -80,7 +75,7 @@ impl PeerServer {
             members,
             heard,
             failover,
-            standing,
+            participation,
         }
     }
 
@@ -124,8 +119,8 @@ impl PeerServer {
                 me.node_id
             )));
         }
-        if let Some(guest) = request.extensions().get::<Admission>() {
-            guest.settle();
+        if let Some(admission) = request.extensions().get::<Admission>() {
+            admission.settle();
         }
         self.heard.from(from);
         Ok(from)
@@ -149,7 +144,7 @@ impl PeerServer {
 
     /// The group, for a message that it may answer with a promise.
     fn voting_group(&self, from: NodeId, id: GroupId) -> Result<Arc<Group>, Status> {
-        if !self.standing.gate.lets(from) {
+        if !self.participation.gate.lets(from) {
             return Err(Status::unavailable(UNSURE));
         }
         self.group(id)
@@ -241,7 +236,7 @@ impl Peer for PeerServer {
             recorded_session: recorded.session.map_or(0, |session| session.number),
             recorded_session_nonce: recorded.session.map_or(0, |session| session.nonce),
             promised: reaches_to_wire(&recorded.promised),
-            stays_out: self.standing.stays_out.read().is_some(),
+            stays_out: self.participation.stays_out.read().is_some(),
         }))
     }
 
@@ -261,13 +256,13 @@ impl Peer for PeerServer {
         request: Request<peer::SurveyMessage>,
     ) -> Result<Response<peer::SurveyMessage>, Status> {
         let from = self.check_memory(&request)?;
-        if self.standing.stays_out.read().is_some() {
+        if self.participation.stays_out.read().is_some() {
             return Ok(Response::new(peer::SurveyMessage {
                 stays_out: true,
                 ..Default::default()
             }));
         }
-        if !self.standing.gate.lets(from) {
+        if !self.participation.gate.lets(from) {
             return Err(Status::unavailable(UNSURE));
         }
         Ok(Response::new(self.failover.answer(from, request.get_ref())))
@@ -303,7 +298,7 @@ impl Peer for PeerServer {
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         let from = self.check_memory(&request)?;
         let keyspaces = self.keyspaces.clone();
-        let gate = self.standing.gate.clone();
+        let gate = self.participation.gate.clone();
         let promises = self.data.promises().clone();
         let requests = until_error(request.into_inner()).map(|batch| batch.heartbeats);
         let replies = serve_batches(
@@ -396,7 +391,7 @@ impl Peer for PeerServer {
     ) -> Result<Response<peer::LeadingResponse>, Status> {
         let from = self.check_memory(&request)?;
         // Nobody is led by a node that may promise nothing.
-        let answer = match self.standing.gate.lets(from) {
+        let answer = match self.participation.gate.lets(from) {
             true => leader_poll::led_here(&self.keyspaces),
             false => peer::LeadingResponse::default(),
         };
@@ -408,7 +403,7 @@ impl Peer for PeerServer {
         request: Request<peer::PlacedRequest>,
     ) -> Result<Response<peer::PlacedResponse>, Status> {
         let from = self.check_memory(&request)?;
-        let answer = match self.standing.gate.lets(from) {
+        let answer = match self.participation.gate.lets(from) {
             true => self.here.placed(),
             false => peer::PlacedResponse::default(),
         };
@@ -466,7 +461,7 @@ impl Peer for PeerServer {
         request: Request<Streaming<peer::ForwardBatch>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
         let from = self.check_memory(&request)?;
-        let (gate, keyspaces) = (self.standing.gate.clone(), self.keyspaces.clone());
+        let (gate, keyspaces) = (self.participation.gate.clone(), self.keyspaces.clone());
         let requests = until_error(request.into_inner()).map(|batch| batch.requests);
         let replies = serve_batches(
             requests,

@@ -20,7 +20,8 @@ use tonic::{Request, Response, Status, Streaming, transport::server::TcpIncoming
 
 use super::{
     Gate,
-    client::{GrpcTransport, PeerAddress, Sender},
+    client::{GrpcTransport, PeerAddress},
+    signature::Sender,
 };
 use crate::{limits, transport::port::peer_builder};
 

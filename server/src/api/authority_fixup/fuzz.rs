@@ -1,4 +1,4 @@
-//! What arrives at the port of clients before anybody knows what it is.
+//! Fuzzes the first bytes of a client connection.
 
 use holdfast_testing::fuzz;
 

@@ -1,7 +1,7 @@
-//! As much of HPACK (RFC 7541) as it takes to find a literal `:authority` in a header block.
+//! The part of HPACK (RFC 7541) that is needed to find a literal `:authority` in a header block.
 //!
-//! No table of fields is kept: the name of the authority stands in the static table, from which
-//! encoders take it, and a value that is only referred to was let through or replaced before.
+//! It keeps no dynamic table. Encoders take the field's name from the static table. An indexed value was accepted or
+//! replaced when it first appeared.
 
 use std::ops::Range;
 

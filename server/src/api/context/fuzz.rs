@@ -1,4 +1,4 @@
-//! Metadata of requests: retry ids and deadlines, as anybody may send them.
+//! Fuzzes the retry ids and deadlines in request metadata.
 
 use holdfast_testing::fuzz;
 use tonic::metadata::{MetadataKey, MetadataValue};

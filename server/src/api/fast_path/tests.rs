@@ -136,6 +136,6 @@ fn what_a_call_takes_of_memory_is_bounded() {
     }
     type Library = FastPath<tonic::service::Routes>;
     let answer =
-        size(|(direct, request): (&'static Library, Request<Frames>)| direct.answer(request));
+        size(|(fast_path, request): (&'static Library, Request<Frames>)| fast_path.answer(request));
     assert!(answer <= 4096, "{answer} bytes");
 }

@@ -1,5 +1,8 @@
 use holdfast_detector::Evidence;
-use holdfast_proto::etcdserverpb::{PutRequest, RequestOp, request_op::Request as Operation};
+use holdfast_proto::{
+    etcdserverpb::{PutRequest, RequestOp, request_op::Request as Operation},
+    metadata::KEYSPACE,
+};
 
 use super::*;
 
@@ -112,11 +115,11 @@ fn what_stands_beside_a_request_goes_along_but_for_what_is_between_client_and_no
     ] {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    let passed = Elsewhere::new("orders", headers).passed_headers();
-    let mut names: Vec<_> = passed.keys().map(|name| name.as_str()).collect();
+    let forwarded = Elsewhere::new("orders", headers).forwarded_headers();
+    let mut names: Vec<_> = forwarded.keys().map(|name| name.as_str()).collect();
     names.sort_unstable();
     assert_eq!(names, ["hasleader", CLIENT_ID, KEYSPACE]);
-    assert_eq!(passed[KEYSPACE], "orders");
+    assert_eq!(forwarded[KEYSPACE], "orders");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use super::{JSON, TEXT, whole};
 use crate::{
     api::{
         context::{Authority, ServiceContext},
-        forward::Elsewhere,
+        elsewhere::Elsewhere,
         maintenance, status,
     },
     limits,

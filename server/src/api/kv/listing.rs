@@ -34,9 +34,10 @@ use prost::Message;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status, body::Body, codegen::BoxStream};
 
-use super::{KvService, ReadShape, answered};
+use super::{KvService, answered};
 use crate::{
     api::{
+        read_shape::ReadShape,
         reads::{self, LargeReads, WalkError, Walked},
         status,
     },

@@ -29,7 +29,8 @@ use tonic::{Code, Request, Status, Streaming, codegen::BoxStream};
 use crate::{
     api::{
         context::{self, ServiceContext},
-        forward::{Elsewhere, KEEP_ALIVE},
+        elsewhere::Elsewhere,
+        forward::KEEP_ALIVE,
         status,
     },
     limits::{
@@ -209,8 +210,8 @@ impl Keyspace {
             .filter_map(|&id| framed(&LeaseKeepAliveRequest { id }));
         let frames = Bytes::from(frames.collect::<Vec<_>>().concat());
         let call = async {
-            let passed = self.context.pass(KEEP_ALIVE, &elsewhere, frames, None);
-            let (head, body) = passed.await.into_parts();
+            let forwarded = self.context.forward(KEEP_ALIVE, &elsewhere, frames, None);
+            let (head, body) = forwarded.await.into_parts();
             let status = Status::from_header_map(&head.headers);
             if let Some(status) = status.filter(|status| status.code() != Code::Ok) {
                 return Err(status);

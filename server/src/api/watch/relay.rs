@@ -59,7 +59,7 @@ impl Relay {
     /// Opens a stream to the nearest node that serves the keyspace and has a leader.
     pub async fn open(context: &ServiceContext, keyspace: &str) -> Option<Relay> {
         for node in context.nearest_replicas(keyspace) {
-            let mut client = context.passing.peers.watch_client(node).ok()?;
+            let mut client = context.forwarder.peers.watch_client(node).ok()?;
             let (requests, unsent) = mpsc::channel::<Vec<WatchRequest>>(1);
             let mut request = Request::new(ReceiverStream::new(unsent).flat_map(stream::iter));
             let metadata = request.metadata_mut();

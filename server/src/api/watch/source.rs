@@ -1,4 +1,4 @@
-//! Where a stream gets its events: from the replica on this node, or through another node.
+//! The source of a stream's events: the replica on this node, or a relay to another node.
 
 use std::{
     collections::BTreeMap,

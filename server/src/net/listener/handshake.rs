@@ -1,7 +1,7 @@
-//! Whether a client has finished the handshake of HTTP/2: the preface, and the acknowledgement of the
-//! server's settings, which shows that it reads (RFC 9113, 3.4 and 6.5.3). A request shows it too.
+//! Detects that a client has finished the HTTP/2 handshake.
 //!
-//! HTTP/1 has no handshake. The complete head of the first request takes its place.
+//! The client must send the preface and acknowledge the server's settings, which shows that it reads (RFC 9113, 3.4
+//! and 6.5.3). A request also counts. HTTP/1 has no handshake, so the complete head of the first request counts.
 
 use crate::net::http2::{ACK, FRAME_HEADER, HEADERS, PREFACE, SETTINGS};
 

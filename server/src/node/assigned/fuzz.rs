@@ -1,4 +1,4 @@
-//! The file of the groups of a node, whole and damaged.
+//! Fuzzes `groups.json`.
 
 use holdfast_testing::fuzz;
 
