@@ -63,7 +63,7 @@ fn advice(name: &str) -> Option<String> {
 }
 
 /// Returns the variables that start with the name of a section but match no setting.
-pub fn unknown_variables(environment: &Environment) -> Vec<String> {
+pub(crate) fn unknown_variables(environment: &Environment) -> Vec<String> {
     let in_section = |name: &str| {
         SETTINGS.iter().any(|setting| {
             name.starts_with(&format!("HOLDFAST_{}_", setting.section.to_uppercase()))

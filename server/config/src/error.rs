@@ -1,4 +1,4 @@
-//! How a refused configuration is reported: with field, value, source and remedy.
+//! The errors of a refused configuration. Each problem names the field, the value, its source and a remedy.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 /// Where a value came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody gave it.
+    /// No source set the value.
     Default,
     /// The configuration file.
     File(PathBuf),
@@ -34,7 +34,7 @@ pub struct Problem {
     pub field: String,
     /// The value it has, as text; empty when it was not given.
     pub value: String,
-    /// What would be right, and how to get there.
+    /// What the value must be, and how to correct it.
     pub remedy: String,
     /// Where the value came from, when that is known.
     pub origin: Option<Origin>,
@@ -55,8 +55,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Why there is no configuration to run with. None of these is worth retrying: the operator must
-/// change something.
+/// Why the configuration cannot be used. A retry does not help: the operator must change something.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The configuration file cannot be read.

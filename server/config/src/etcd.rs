@@ -1,4 +1,4 @@
-//! etcd's flags: an alias where the meaning is the same, a tip where it is not.
+//! Handles etcd's flags. A flag with the same meaning here is an alias. Any other gets a tip.
 
 /// Pairs of etcd's flag and the flag of `holdfast start` with the same meaning.
 const ALIASES: &[(&str, &str)] = &[

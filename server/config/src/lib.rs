@@ -1,6 +1,6 @@
 //! The configuration of a node.
 //!
-//! A value comes from the last of these that gives it, and the error messages know which one did:
+//! A value comes from the last of these sources that sets it. Error messages name that source.
 //!
 //! ```text
 //! defaults ◀─ TOML file (--config) ◀─ environment (HOLDFAST_*) ◀─ flags of `holdfast start`
@@ -9,10 +9,11 @@
 //!                                                                    other values, and all rules
 //! ```
 //!
-//! Every value is documented once, in [`settings::SETTINGS`], which also makes the flags, the names
-//! of the environment variables and `--help`. Unknown fields are refused, and so is a value that
-//! breaks a rule: a node that starts with a configuration nobody meant is worse than one that does
-//! not start. All broken rules are reported together, each with field, value and remedy.
+//! [`settings::SETTINGS`] documents every value once. It also generates the flags, the names of the environment
+//! variables and `--help`.
+//!
+//! Unknown fields and values that break a rule are refused: an unintended configuration is worse than a node that
+//! does not start. All broken rules are reported together, each with its field, value and remedy.
 
 mod address;
 mod compaction;
@@ -30,12 +31,12 @@ pub mod settings;
 mod warnings;
 
 pub use compaction::{CompactionConfig, CompactionMode};
-pub use environment::unknown_variables;
 pub use error::{ConfigError, Origin, Problem};
 pub use load::{Given, load, load_with_warnings};
+pub use node_section::{NodeConfig, PeerRoute};
 pub use sections::{
-    ClusterConfig, Config, EngineName, LimitsConfig, LogConfig, LogFormat, Member, NodeConfig,
-    PeerRoute, RaftConfig, StorageConfig,
+    ClusterConfig, Config, EngineName, LimitsConfig, LogConfig, LogFormat, Member, RaftConfig,
+    StorageConfig,
 };
 
 #[cfg(test)]

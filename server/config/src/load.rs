@@ -1,7 +1,7 @@
-//! Puts the sources of the configuration together.
+//! Merges the sources of the configuration.
 //!
-//! File, environment and flags become one TOML table, and that becomes a [`Config`]: so there is one
-//! way in which a value is read, and an unknown field is refused wherever it came from.
+//! The file, the environment and the flags become one TOML table, which is parsed into a [`Config`]. So every value
+//! is parsed the same way, and an unknown field is refused from any source.
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +17,7 @@ use super::{
     settings::{SETTINGS, Setting},
 };
 
-/// What was given beside the defaults.
+/// The sources that override the defaults.
 #[derive(Debug, Clone, Default)]
 pub struct Given {
     /// The configuration file.
@@ -28,7 +28,7 @@ pub struct Given {
     pub flags: BTreeMap<String, String>,
 }
 
-/// Merges all sources, fills in what follows and checks every rule.
+/// Merges all sources, fills in derived values and checks every rule.
 pub fn load(given: &Given) -> Result<Config, ConfigError> {
     load_with_warnings(given, &mut Vec::new())
 }

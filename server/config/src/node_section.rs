@@ -1,19 +1,91 @@
-//! The section `[node]` as the file spells it: `client_addr` holds all client addresses.
+//! The section `[node]`: its values, and their form in the file.
+//!
+//! In the file, `client_addr` holds all client addresses. [`NodeConfig`] separates the first from the others.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+};
 
 use holdfast_settings::value;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    address::{self, Addresses},
-    sections::{NodeConfig, PeerRoute},
-};
+use super::address::{self, Addresses};
 
-/// See [`NodeConfig`] for the fields.
+/// The identity of this node and its addresses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "NodeSection", into = "NodeSection")]
+pub struct NodeConfig {
+    /// Number of the node, 1 or more, never used for another node again. 0 until it is given.
+    pub id: u64,
+    /// Failure domain of the node. Empty until it is given.
+    pub zone: String,
+    /// Directory of everything the node keeps. Empty until it is given.
+    pub data_dir: PathBuf,
+    /// The address on which the node listens for clients.
+    pub client_addr: SocketAddr,
+    /// The other addresses, if the setting `client_addr` has several.
+    pub extra_client_addrs: Vec<SocketAddr>,
+    /// How clients reach this node. Empty before `resolve` means `http://client_addr`.
+    pub advertise_client_url: String,
+    /// The address on which the node listens for other nodes.
+    pub peer_addr: SocketAddr,
+    /// How other nodes reach this node. Empty before `resolve` means `http://peer_addr`.
+    pub advertise_peer_url: String,
+    /// Where this node reaches others, if not at the URLs that they advertise.
+    pub peer_routes: Vec<PeerRoute>,
+    /// Threads that serve requests and replicate. 0 before `resolve` means one for each core.
+    pub worker_threads: usize,
+    /// Domains whose direct subdomains name keyspaces.
+    pub keyspace_domains: Vec<String>,
+}
+
+impl Default for NodeConfig {
+    fn default() -> Self {
+        NodeConfig {
+            id: 0,
+            zone: String::new(),
+            data_dir: PathBuf::new(),
+            client_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 2379)),
+            extra_client_addrs: Vec::new(),
+            advertise_client_url: String::new(),
+            peer_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 2380)),
+            advertise_peer_url: String::new(),
+            peer_routes: Vec::new(),
+            worker_threads: 0,
+            keyspace_domains: vec!["localhost".to_owned()],
+        }
+    }
+}
+
+/// The route from this node to another one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PeerRoute {
+    /// Number of the other node.
+    #[serde(deserialize_with = "value::number")]
+    pub id: u64,
+    /// Where this node connects to reach it.
+    pub url: String,
+}
+
+impl NodeConfig {
+    /// Returns every address on which the node listens for clients.
+    pub fn client_addrs(&self) -> Vec<SocketAddr> {
+        [&[self.client_addr], &self.extra_client_addrs[..]].concat()
+    }
+
+    /// Where this node connects to reach the node `id`, which advertises `url`.
+    pub fn route<'a>(&'a self, id: u64, url: &'a str) -> &'a str {
+        let route = self.peer_routes.iter().find(|route| route.id == id);
+        route.map_or(url, |route| &route.url)
+    }
+}
+
+/// The section as the file has it. See [`NodeConfig`] for the fields.
 #[derive(Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct NodeSection {
+struct NodeSection {
     #[serde(deserialize_with = "value::number")]
     id: u64,
     zone: String,

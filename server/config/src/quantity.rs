@@ -1,7 +1,6 @@
-//! Sizes and times as people write them: `16 MiB`, `50ms`.
+//! Parses and formats sizes and times such as `16 MiB` and `50ms`.
 //!
-//! Sizes are bytes, times are milliseconds; a bare integer is taken in that unit. Only binary
-//! units of size are known, because `MB` means two different things to two different people.
+//! A bare integer means bytes or milliseconds. Sizes accept only binary units, because `MB` is ambiguous.
 
 use std::fmt::Display;
 
@@ -15,16 +14,16 @@ const BYTE_UNITS: [(&str, u64); 5] = [
 const MS_UNITS: [(&str, u64); 4] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
 
 /// What a size may look like, for error messages.
-pub const BYTES_FORM: &str = "a size such as 1572864, 64KiB, 1.5MiB or \"1 GiB\"";
+pub(crate) const BYTES_FORM: &str = "a size such as 1572864, 64KiB, 1.5MiB or \"1 GiB\"";
 /// What a time may look like, for error messages.
 pub const MS_FORM: &str = "a time such as 50 (milliseconds), 50ms, 1.5s or 2m";
 
-/// Reads a size in bytes; `None` if it is none, or not a whole number of bytes.
-pub fn parse_bytes(text: &str) -> Option<u64> {
+/// Parses a size in bytes. `None` if the text is invalid or not a whole number of bytes.
+pub(crate) fn parse_bytes(text: &str) -> Option<u64> {
     parse(text, &BYTE_UNITS)
 }
 
-/// Reads a time in milliseconds; `None` if it is none, or not a whole number of milliseconds.
+/// Parses a time in milliseconds. `None` if the text is invalid or not a whole number of milliseconds.
 pub fn parse_ms(text: &str) -> Option<u64> {
     parse(text, &MS_UNITS)
 }
@@ -35,7 +34,7 @@ pub fn format_bytes(bytes: u64) -> String {
 }
 
 /// Writes a time in the largest unit that divides it (with halves): `50ms`.
-pub fn format_ms(ms: u64) -> String {
+pub(crate) fn format_ms(ms: u64) -> String {
     format(ms, &MS_UNITS, "")
 }
 

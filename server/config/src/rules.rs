@@ -1,7 +1,7 @@
-//! The rules a configuration must keep.
+//! The rules that a configuration must satisfy.
 //!
-//! A rule names the field, the value it has and what would be right, so that the operator can put
-//! it right without reading the source. Rules do not stop at the first problem.
+//! A broken rule reports the field, its value and what would be correct, so the operator need not read the source.
+//! Checking continues after the first problem.
 
 mod membership;
 
@@ -16,8 +16,7 @@ use super::{
 use crate::limits;
 
 impl Config {
-    /// Fills in what follows from other values, then checks every rule. All problems are reported
-    /// together.
+    /// Fills in derived values, then checks every rule. All problems are reported together.
     pub fn resolve(mut self) -> Result<Config, ConfigError> {
         complete(&mut self);
         let problems = problems(&self);

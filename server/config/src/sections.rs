@@ -1,15 +1,13 @@
-//! The sections of the configuration: every value with its type, its unit and its default.
+//! The sections of the configuration, with the type, unit and default of every value.
+//!
+//! The section `[node]` is in [`node_section`](super::node_section).
 
-use std::{
-    net::{Ipv4Addr, SocketAddr},
-    path::PathBuf,
-    time::Duration,
-};
+use std::time::Duration;
 
 use holdfast_settings::value;
 use serde::{Deserialize, Serialize};
 
-use super::{CompactionConfig, node_section::NodeSection, quantity};
+use super::{CompactionConfig, node_section::NodeConfig, quantity};
 use crate::limits;
 
 /// The configuration of a node. After [`Config::resolve`]:
@@ -20,7 +18,7 @@ use crate::limits;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Who this node is and where it listens.
+    /// The identity of this node and its addresses.
     pub node: NodeConfig,
     /// The cluster as it is first created.
     pub cluster: ClusterConfig,
@@ -30,7 +28,7 @@ pub struct Config {
     pub limits: LimitsConfig,
     /// Log segments, memory tables and the engine.
     pub storage: StorageConfig,
-    /// Where the replicas of keyspaces are.
+    /// The placement of the replicas of keyspaces.
     pub placement: PlacementConfig,
     /// How much history keyspaces keep by default.
     pub compaction: CompactionConfig,
@@ -38,83 +36,13 @@ pub struct Config {
     pub log: LogConfig,
 }
 
-/// Who this node is and where it listens.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "NodeSection", into = "NodeSection")]
-pub struct NodeConfig {
-    /// Number of the node, 1 or more, never used for another node again. 0 until it is given.
-    pub id: u64,
-    /// Failure domain of the node. Empty until it is given.
-    pub zone: String,
-    /// Directory of everything the node keeps. Empty until it is given.
-    pub data_dir: PathBuf,
-    /// Where clients are listened for.
-    pub client_addr: SocketAddr,
-    /// The other addresses, if the setting `client_addr` has several.
-    pub extra_client_addrs: Vec<SocketAddr>,
-    /// How clients reach this node. Empty before `resolve` means `http://client_addr`.
-    pub advertise_client_url: String,
-    /// Where other nodes are listened for.
-    pub peer_addr: SocketAddr,
-    /// How other nodes reach this node. Empty before `resolve` means `http://peer_addr`.
-    pub advertise_peer_url: String,
-    /// Where this node reaches others, if not at the URLs that they advertise.
-    pub peer_routes: Vec<PeerRoute>,
-    /// Threads that serve requests and replicate. 0 before `resolve` means one for each core.
-    pub worker_threads: usize,
-    /// Domains right below which the name of a host names a keyspace.
-    pub keyspace_domains: Vec<String>,
-}
-
-impl Default for NodeConfig {
-    fn default() -> Self {
-        NodeConfig {
-            id: 0,
-            zone: String::new(),
-            data_dir: PathBuf::new(),
-            client_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 2379)),
-            extra_client_addrs: Vec::new(),
-            advertise_client_url: String::new(),
-            peer_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 2380)),
-            advertise_peer_url: String::new(),
-            peer_routes: Vec::new(),
-            worker_threads: 0,
-            keyspace_domains: vec!["localhost".to_owned()],
-        }
-    }
-}
-
-/// The way from this node to another one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PeerRoute {
-    /// Number of the other node.
-    #[serde(deserialize_with = "value::number")]
-    pub id: u64,
-    /// Where this node connects to reach it.
-    pub url: String,
-}
-
-impl NodeConfig {
-    /// Returns every address on which the node listens for clients.
-    pub fn client_addrs(&self) -> Vec<SocketAddr> {
-        [&[self.client_addr], &self.extra_client_addrs[..]].concat()
-    }
-
-    /// Where this node connects to reach the node `id`, which advertises `url`.
-    pub fn route<'a>(&'a self, id: u64, url: &'a str) -> &'a str {
-        let route = self.peer_routes.iter().find(|route| route.id == id);
-        route.map_or(url, |route| &route.url)
-    }
-}
-
-/// The cluster as it is first created. All its first nodes must be given the same.
+/// The initial cluster. All initial members must have the same values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterConfig {
-    /// Name of the cluster; with the members it makes the cluster id.
+    /// The name of the cluster. The cluster id is derived from it and the members.
     pub name: String,
-    /// The first nodes. Empty before `resolve` means this node alone.
+    /// The initial members. Empty before `resolve` means this node alone.
     pub members: Vec<Member>,
 }
 
@@ -127,7 +55,7 @@ impl Default for ClusterConfig {
     }
 }
 
-/// One of the first nodes of a cluster.
+/// An initial member of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Member {
@@ -144,8 +72,8 @@ pub struct Member {
 
 /// Timing and retention of the Raft groups.
 ///
-/// The times are a backstop: a leader that is dead, silent or sick is replaced by what the detector sees,
-/// long before they run out.
+/// The timeouts are a fallback. The failure detector has a dead, silent or stalled leader replaced long before they
+/// expire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RaftConfig {
@@ -216,7 +144,7 @@ impl RaftConfig {
     }
 }
 
-/// Bounds that an operator may move; the rest are constants in [`crate::limits`].
+/// Bounds that an operator may change. The other bounds are constants in each crate's `limits` module.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsConfig {
@@ -269,7 +197,7 @@ impl Default for LimitsConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StorageConfig {
-    /// What keeps the state on disk.
+    /// The engine that stores the state on disk.
     #[serde(deserialize_with = "value::word")]
     pub engine: EngineName,
     /// Size of a segment of the log, in bytes.
@@ -285,7 +213,8 @@ pub struct StorageConfig {
     /// Memory for pages of the database of the node, in bytes.
     #[serde(with = "quantity::bytes")]
     pub cache_bytes: u64,
-    /// Bytes that stay free on the disk, at most a quarter of it: below, what grows the data is refused.
+    /// Bytes that stay free on the disk, and at most a quarter of it. With less free space, writes that grow the data
+    /// are refused.
     #[serde(with = "quantity::bytes")]
     pub reserve_bytes: u64,
     /// Longest time before applied entries are made durable in the checkpoint, in milliseconds.
@@ -324,11 +253,11 @@ impl StorageConfig {
     }
 }
 
-/// Where the replicas of keyspaces are. What the node that leads the group `system` has counts.
+/// The placement of the replicas of keyspaces. The values on the leader of the group `system` apply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PlacementConfig {
-    /// Time without a sign of life after which others take the place of a node as voters, in milliseconds.
+    /// Time without a sign of life after which other nodes replace a node as voter, in milliseconds.
     #[serde(with = "quantity::ms")]
     pub dead_after_ms: u64,
 }
@@ -352,9 +281,9 @@ impl PlacementConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogConfig {
-    /// Which events: a level, or directives such as `info,holdfast_consensus::raft=debug`.
+    /// The events to log: a level, or directives such as `info,holdfast_consensus::raft=debug`.
     pub level: String,
-    /// In which form.
+    /// The format of the lines.
     #[serde(deserialize_with = "value::word")]
     pub format: LogFormat,
 }

@@ -1,8 +1,8 @@
-//! The one list of what can be configured.
+//! The list of all settings.
 //!
-//! From it come the flags of `holdfast start`, their help with default and unit, the names of the
-//! environment variables, and the places of the values in the TOML file. A test holds the list and
-//! [`Config`](super::Config) against each other, so neither can have a value the other lacks.
+//! The list generates the flags of `holdfast start`, their help with default and unit, the names of the environment
+//! variables, and the paths in the TOML file. A test checks that the list and [`Config`](super::Config) have the same
+//! values.
 
 pub use super::kind::Kind;
 

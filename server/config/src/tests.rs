@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::settings::{Kind, SETTINGS};
-use super::*;
+use super::{environment::unknown_variables, *};
 
 fn member(id: u64, zone: &str) -> Member {
     Member {

@@ -1,18 +1,17 @@
-//! The failure detector: which nodes are gone, which are silent, which say themselves that they are
-//! sick.
+//! The failure detector. It finds nodes that are gone, that are silent, or that report a stall of their own.
 //!
 //! ```text
-//!   Vitals ◀── log writer, applying, event loop        what this node's own parts do
+//!   StallMonitor ◀── log writer, applying, event loop
 //!     │
 //!     ▼
 //!   detector ◀── one connection per pair and direction ──▶ detectors of the peers
-//!     │            beats: "I live, this I heard of you, this I see of the others"
+//!     │            heartbeats: an echo, the sender's stall, its suspicions
 //!     ▼
-//!   Views ──▶ whoever acts on them: campaigns, hand-overs
+//!   Suspicions ──▶ failover: elections, leadership transfers
 //! ```
 //!
-//! There is one detector per pair of nodes and none per group. [`Suspicions`] is what is known at a moment;
-//! it is published whenever something in it changes that matters.
+//! Detection is per pair of nodes, not per group. [`Suspicions`] holds what is known at one moment. A new value is
+//! published after every relevant change.
 
 pub mod limits;
 mod machine;

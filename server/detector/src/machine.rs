@@ -1,17 +1,18 @@
-//! The detector without its sockets: from messages and time to suspicions.
+//! The detector's state machine. It turns messages and time into suspicions.
 //!
 //! ```text
 //!   connections made, closed, refused ─┐              ┌─▶ Action: dial, send, close, tell the log
 //!   messages ──────────────────────────┼─▶ Machine ───┤
-//!   the time ── tick ──────────────────┘              └─▶ Views
+//!   the time ── tick ──────────────────┘              └─▶ Suspicions
 //! ```
 //!
-//! Whoever runs it says that it woke, then gives it all that has come, and then a tick, which judges: a
-//! detector that was late reads first what came meanwhile. It notices that it is late because it asked for
-//! the tick at a certain time; what came meanwhile tells nothing of the time that it took.
+//! In each turn, the caller first reports that it woke. It then passes in all events, and finally calls a tick, which
+//! judges the peers. So a detector that ran late reads the waiting messages before it judges. It detects its lateness
+//! by comparing with the time that it requested for the tick. Messages that waited meanwhile say nothing about the
+//! round trip.
 //!
-//! - No clock, no sockets and no randomness here.
-//! - A peer is suspected and cleared in [`Machine::tick`] only.
+//! - This module uses no clock, no sockets and no randomness.
+//! - Only [`Machine::tick`] suspects or clears a peer.
 
 use std::{
     collections::BTreeMap,
@@ -60,7 +61,7 @@ pub(super) enum News {
     /// It is suspected after a silence of so long, where so long is borne.
     Silent {
         silence: Duration,
-        patience: Duration,
+        timeout: Duration,
     },
     /// It is not any more.
     Back { after: Duration },
@@ -214,18 +215,18 @@ impl Machine {
             if !accepts {
                 peer.excuse_incoming(now);
             }
-            let patience = peer.patience(own_lateness);
+            let timeout = peer.timeout(own_lateness);
             let before = peer.suspicion;
-            if peer.judge(patience, now) {
+            if peer.judge(timeout, now) {
                 changed = true;
-                let news = news(before, peer, patience, now);
+                let news = news(before, peer, timeout, now);
                 self.actions.extend(news.map(|news| Action::Report {
                     peer: peer.id,
                     news,
                 }));
             }
-            overdue.extend(peer.overdue(patience, now));
-            if peer.wants_to_dial(patience, now) {
+            overdue.extend(peer.overdue(timeout, now));
+            if peer.wants_to_dial(timeout, now) {
                 to_dial.push(peer.id);
             }
         }
@@ -350,7 +351,7 @@ impl Machine {
         let mut next = self.next_beat;
         for peer in self.peers.values() {
             if peer.suspicion.is_none() {
-                let verdict = peer.silent_at(peer.patience(own_lateness));
+                let verdict = peer.silent_at(peer.timeout(own_lateness));
                 next = next.min(verdict + Duration::from_micros(1));
             }
             if peer.attempt.is_none() && peer.outgoing.is_none() {
@@ -363,30 +364,30 @@ impl Machine {
     // ---- what is known ----------------------------------------------------------------------------
 
     /// What this node knows, for a detector that started at `start`.
-    pub fn views(&self, start: Instant) -> Suspicions {
-        let mut views = Suspicions::new(self.me).with_word(self.me, self.session);
+    pub fn suspicions(&self, start: Instant) -> Suspicions {
+        let mut suspicions = Suspicions::new(self.me).with_word(self.me, self.session);
         let mine = self.peers.values().filter_map(|peer| peer.suspicion);
         for suspected in mine {
             let suspicion = suspicion(&suspected, start);
-            views = views.with_suspicion(self.me, suspected.subject, suspicion);
+            suspicions = suspicions.with_suspicion(self.me, suspected.subject, suspicion);
         }
         if let Some(stall) = self.stall {
-            views = views.with_stall(self.me, on_clock(stall, start));
+            suspicions = suspicions.with_stall(self.me, on_clock(stall, start));
         }
         for peer in self.peers.values() {
             let (Some(session), Some(word)) = (peer.session(), &peer.word) else {
                 continue;
             };
-            views = views.with_word(peer.id, session);
+            suspicions = suspicions.with_word(peer.id, session);
             for suspected in &word.suspicions {
                 let suspicion = suspicion(suspected, start);
-                views = views.with_suspicion(peer.id, suspected.subject, suspicion);
+                suspicions = suspicions.with_suspicion(peer.id, suspected.subject, suspicion);
             }
             if let Some(stall) = word.stall {
-                views = views.with_stall(peer.id, on_clock(stall, start));
+                suspicions = suspicions.with_stall(peer.id, on_clock(stall, start));
             }
         }
-        views
+        suspicions
     }
 
     /// What was measured of the peers, for a detector that started at `start`.
@@ -395,7 +396,7 @@ impl Machine {
         self.peers.values().map(move |peer| {
             let measured = Measured {
                 round_trip: peer.round_trip.mean(),
-                patience: peer.patience(own_lateness),
+                timeout: peer.timeout(own_lateness),
                 heard: peer.proved_at().map(|at| at.on(start)),
                 alive_since: peer.alive_since().map(|at| at.on(start)),
             };
@@ -421,14 +422,14 @@ fn on_clock((part, since): (Part, Time), start: Instant) -> Stall {
 
 /// What is new for an operator. A peer that was never met is none: it has not been started yet. Nor is it
 /// that one who is suspected for its silence turns out to be gone.
-fn news(before: Option<Suspected>, peer: &Peer, patience: Duration, now: Time) -> Option<News> {
+fn news(before: Option<Suspected>, peer: &Peer, timeout: Duration, now: Time) -> Option<News> {
     match (before, peer.suspicion) {
         (None, Some(suspected)) => {
             let silence = peer.silence(now)?;
             Some(match suspected.evidence {
                 Evidence::Gone if peer.has_left() => News::Left,
                 Evidence::Gone => News::Gone,
-                Evidence::Silent => News::Silent { silence, patience },
+                Evidence::Silent => News::Silent { silence, timeout },
             })
         }
         (Some(suspected), None) => (suspected.session != 0).then(|| News::Back {

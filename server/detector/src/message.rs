@@ -1,15 +1,14 @@
-//! What detectors say to each other, as bytes.
+//! The wire format of the messages between detectors.
 //!
 //! ```text
-//!   greeting   magic 8 │ cluster 8 │ from 8 │ to 8 │ session 8 │ crc 4           once, by who dialed
+//!   greeting   magic 8 │ cluster 8 │ from 8 │ to 8 │ session 8 │ crc 4           once, by the dialer
 //!   message    kind 1 │ count 1 │ part 1 │ 0 │ stall ms 4 │ session 8 │ sent at 8 │ echo 8 │ held 4 │ late 4
 //!              │ count × (subject 8 │ session 8 │ age ms 4 │ evidence 1 │ 0 0 0) │ crc 4
 //! ```
 //!
-//! All numbers are little-endian; the checksums are CRC32C of everything before them. Times are
-//! microseconds of the sender's own clock; nobody compares them with another's. Those that may be missing
-//! are one more than they are, and 0 if missing.
-//! Bytes that are none of this end the connection.
+//! All numbers are little-endian. Each checksum is the CRC32C of all bytes before it. Times are microseconds on the
+//! sender's own clock, and are never compared with another node's clock. An optional time is stored plus one, and 0
+//! means none. Any other bytes close the connection.
 
 use std::time::Duration;
 
@@ -356,7 +355,7 @@ mod tests {
                     machine.received(id, &message, now);
                     machine.tick(None, now);
                 }
-                machine.views(Instant::now());
+                machine.suspicions(Instant::now());
             }
         });
     }

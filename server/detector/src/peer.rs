@@ -1,17 +1,16 @@
-//! What a detector knows of one peer, and its connections with it.
+//! The detector's state for one peer, and its connections with that peer.
 //!
 //! ```text
 //!   this node ── outgoing (and an attempt at a better one) ──▶ peer      beats, answered at once
 //!   this node ◀── incoming, dialed by the peer ──────────────── peer     beats, answered at once
 //! ```
 //!
-//! A sign of life is a message that echoes one of this node's, and it is as old as that one: bytes that
-//! were held up on the way, or a process that died meanwhile, prove nothing of now. That also tells
-//! starts of a node apart, without numbers that must grow: what a dead one sent cannot echo what came
-//! after it.
+//! A sign of life is a message that echoes a message of this node. It is as old as the echoed message. So delayed
+//! bytes, or bytes from a process that has since died, do not prove that the peer is alive now. Echoes also separate
+//! the sessions of a node without a growing counter: a dead process cannot echo a later message.
 //!
-//! On a connection of its own a peer proves besides that it reaches this node, as a leader must. So a peer
-//! that only answers is suspected too, though later.
+//! On the connection that it dialed, a peer also proves that it can reach this node, as a leader must. So a peer that
+//! only answers is suspected too, but later.
 
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ use super::{
     message::{Kind, Message, Told},
     suspicions::Evidence,
     time::Time,
-    timeout::{RoundTrip, patience},
+    timeout::{RoundTrip, timeout},
 };
 use crate::{NodeId, limits};
 
@@ -320,12 +319,12 @@ impl Peer {
     // ---- judgement --------------------------------------------------------------------------------
 
     /// How long the peer may be silent.
-    pub fn patience(&self, own_lateness: Duration) -> Duration {
+    pub fn timeout(&self, own_lateness: Duration) -> Duration {
         let theirs = self
             .word
             .as_ref()
             .map_or(Duration::ZERO, |word| word.lateness);
-        patience(&self.round_trip, own_lateness, theirs)
+        timeout(&self.round_trip, own_lateness, theirs)
     }
 
     /// This detector was not scheduled: what it did not hear meanwhile speaks against nobody.
@@ -361,16 +360,16 @@ impl Peer {
     }
 
     /// When the peer will be silent for too long, if nothing comes.
-    pub fn silent_at(&self, patience: Duration) -> Time {
+    pub fn silent_at(&self, timeout: Duration) -> Time {
         let Some(proved_at) = self.proved_at else {
-            return self.counts_from + patience;
+            return self.counts_from + timeout;
         };
-        let any = proved_at.max(self.counts_from) + patience;
+        let any = proved_at.max(self.counts_from) + timeout;
         let incoming = self
             .proved_incoming_at
             .max(self.counts_from)
             .max(self.incoming_counts_from);
-        any.min(incoming + one_way(patience))
+        any.min(incoming + one_way(timeout))
     }
 
     /// Whether the start that was heard last has said goodbye.
@@ -383,13 +382,13 @@ impl Peer {
     }
 
     /// Looks at the evidence. Returns whether the suspicion has changed.
-    pub fn judge(&mut self, patience: Duration, now: Time) -> bool {
+    pub fn judge(&mut self, timeout: Duration, now: Time) -> bool {
         let before = self.suspicion;
         let session = self.session.unwrap_or(0);
         let evidence = if self.is_gone() {
             Some(Evidence::Gone)
         } else {
-            (now > self.silent_at(patience)).then_some(Evidence::Silent)
+            (now > self.silent_at(timeout)).then_some(Evidence::Silent)
         };
         self.suspicion = match before {
             None => evidence.map(|evidence| Suspected {
@@ -398,7 +397,7 @@ impl Peer {
                 session,
                 since: now,
             }),
-            Some(_) if self.is_back(patience, now) => None,
+            Some(_) if self.is_back(timeout, now) => None,
             Some(suspected) => Some(Suspected {
                 evidence: suspected.evidence.max(evidence.unwrap_or(Evidence::Silent)),
                 session,
@@ -420,15 +419,15 @@ impl Peer {
 
     /// Whether a peer that is suspected has given signs of life since, of the kinds that it lacked. To be
     /// excused is none.
-    fn is_back(&self, patience: Duration, now: Time) -> bool {
+    fn is_back(&self, timeout: Duration, now: Time) -> bool {
         let (Some(suspected), Some(proved_at)) = (&self.suspicion, self.proved_at) else {
             return false;
         };
         let since_then = suspected.evidence != Evidence::Gone
             || self.session != Some(suspected.session)
             || proved_at >= suspected.since;
-        let fresh = now.since(proved_at) <= patience;
-        let reaches = now.since(self.proved_incoming_at) <= one_way(patience);
+        let fresh = now.since(proved_at) <= timeout;
+        let reaches = now.since(self.proved_incoming_at) <= one_way(timeout);
         !self.is_gone() && since_then && fresh && reaches
     }
 }
@@ -442,6 +441,6 @@ pub(super) fn same_stall(known: Option<(Part, Time)>, told: (Part, Time)) -> (Pa
     known.filter(is_same).unwrap_or(told)
 }
 
-fn one_way(patience: Duration) -> Duration {
-    (4 * patience).max(limits::ONE_WAY_SILENCE_MIN)
+fn one_way(timeout: Duration) -> Duration {
+    (4 * timeout).max(limits::ONE_WAY_SILENCE_MIN)
 }

@@ -1,7 +1,7 @@
-//! What this node sees of the others, for whoever operates it.
+//! Reports this node's view of its peers to the operator.
 //!
-//! [`Suspicions`] is made to be acted on and says only what matters for that; this adds what was measured.
-//! Measurements change with every beat, so nobody is told of them: who wants to know looks.
+//! [`Suspicions`] holds only what decisions need. A report adds the measurements. They change with every heartbeat,
+//! so they are read on demand and not published.
 
 use std::{
     collections::BTreeMap,
@@ -19,10 +19,10 @@ use crate::NodeId;
 /// What was measured of one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Measured {
-    /// The mean of the round trip of late.
+    /// The recent mean round trip.
     pub round_trip: Option<Duration>,
-    /// How long it may be silent.
-    pub patience: Duration,
+    /// How long the peer may be silent.
+    pub timeout: Duration,
     /// When it gave its newest sign of life.
     pub heard: Option<Instant>,
     /// Since when it has been alive without a break.
@@ -40,60 +40,60 @@ pub(super) fn note(all: &Measurements, measured: impl Iterator<Item = (NodeId, M
     }
 }
 
-/// In which state a node is.
+/// The state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It was never heard of, and is not suspected yet.
+    /// The node was never heard, and is not yet suspected.
     NotMet,
-    /// It lives, and complains of nothing.
+    /// The node is alive and reports no stall.
     Alive,
-    /// This part of it does not get on, by its own word.
+    /// The node reports that this part is stalled.
     Sick(Part),
-    /// It is held for dead.
+    /// The node is suspected of having failed.
     Suspected(Evidence),
 }
 
-/// What this node sees of one node.
+/// This node's view of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report {
     /// The node.
     pub node: NodeId,
-    /// In which state it is.
+    /// Its state.
     pub state: State,
-    /// For how long; nothing of one that was never met.
+    /// How long it has been in that state. `None` for a node that was never heard.
     pub since: Option<Duration>,
-    /// The mean of the round trip of late.
+    /// The recent mean round trip.
     pub round_trip: Option<Duration>,
-    /// How long it may be silent; nothing of this node.
+    /// How long it may be silent before it is suspected. `None` for this node.
     pub patience: Option<Duration>,
-    /// Age of its newest sign of life; nothing of this node.
+    /// The age of its latest sign of life. `None` for this node.
     pub heard: Option<Duration>,
 }
 
-/// Tells what a detector sees. Clones look at the same one.
+/// Reads the state of a detector. Clones read the same detector.
 #[derive(Clone)]
 pub struct Reporter {
     pub(super) start: Instant,
-    pub(super) views: watch::Receiver<Arc<Suspicions>>,
+    pub(super) suspicions: watch::Receiver<Arc<Suspicions>>,
     pub(super) measured: Measurements,
 }
 
 impl Reporter {
-    /// Each node, by id, this one among them.
+    /// A report for each node, including this one, ordered by id.
     pub fn report(&self) -> Vec<Report> {
-        let views = self.views.borrow().clone();
+        let suspicions = self.suspicions.borrow().clone();
         let measured = self.measured.lock().clone();
         let now = Instant::now();
         let mut reports: Vec<Report> = measured
             .iter()
-            .map(|(node, measured)| of_peer(&views, *node, measured, now))
+            .map(|(node, measured)| of_peer(&suspicions, *node, measured, now))
             .collect();
-        reports.push(self.of_this_node(&views, now));
+        reports.push(self.of_this_node(&suspicions, now));
         reports.sort_by_key(|report| report.node);
         reports
     }
 
-    /// The mean round trip of late to each peer that was heard.
+    /// The recent mean round trip to each peer that was heard.
     pub fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         let measured = self.measured.lock();
         let known = measured.iter();
@@ -102,22 +102,23 @@ impl Reporter {
             .collect()
     }
 
-    /// Waits until this node holds another for dead.
+    /// Waits until this node suspects `node`.
     pub async fn suspected(&self, node: NodeId) {
-        let suspects = |views: &Arc<Suspicions>| views.suspicion(views.me(), node).is_some();
-        if self.views.clone().wait_for(suspects).await.is_err() {
+        let suspects =
+            |suspicions: &Arc<Suspicions>| suspicions.suspicion(suspicions.me(), node).is_some();
+        if self.suspicions.clone().wait_for(suspects).await.is_err() {
             // The detector has stopped, and the node is about to.
             std::future::pending::<()>().await;
         }
     }
 
-    fn of_this_node(&self, views: &Suspicions, now: Instant) -> Report {
-        let (state, since) = match views.stalled(views.me()) {
+    fn of_this_node(&self, suspicions: &Suspicions, now: Instant) -> Report {
+        let (state, since) = match suspicions.stalled(suspicions.me()) {
             Some(stall) => (State::Sick(stall.part), stall.since),
             None => (State::Alive, self.start),
         };
         Report {
-            node: views.me(),
+            node: suspicions.me(),
             state,
             since: Some(now.saturating_duration_since(since)),
             round_trip: None,
@@ -127,9 +128,9 @@ impl Reporter {
     }
 }
 
-fn of_peer(views: &Suspicions, node: NodeId, measured: &Measured, now: Instant) -> Report {
-    let suspicion = views.suspicion(views.me(), node);
-    let (state, since) = match (suspicion, views.stalled(node), measured.heard) {
+fn of_peer(suspicions: &Suspicions, node: NodeId, measured: &Measured, now: Instant) -> Report {
+    let suspicion = suspicions.suspicion(suspicions.me(), node);
+    let (state, since) = match (suspicion, suspicions.stalled(node), measured.heard) {
         (Some(suspicion), _, _) => (State::Suspected(suspicion.evidence), Some(suspicion.since)),
         (None, Some(stall), _) => (State::Sick(stall.part), Some(stall.since)),
         (None, None, Some(_)) => (State::Alive, measured.alive_since),
@@ -141,7 +142,7 @@ fn of_peer(views: &Suspicions, node: NodeId, measured: &Measured, now: Instant) 
         state,
         since: since.map(age),
         round_trip: measured.round_trip,
-        patience: Some(measured.patience),
+        patience: Some(measured.timeout),
         heard: measured.heard.map(age),
     }
 }
@@ -153,10 +154,10 @@ mod tests {
         *,
     };
 
-    fn reporter(views: Suspicions, measured: Measured) -> Reporter {
+    fn reporter(suspicions: Suspicions, measured: Measured) -> Reporter {
         Reporter {
             start: Instant::now() - Duration::from_secs(60),
-            views: watch::channel(Arc::new(views)).1,
+            suspicions: watch::channel(Arc::new(suspicions)).1,
             measured: Arc::new(Mutex::new(BTreeMap::from([(2, measured)]))),
         }
     }
@@ -168,18 +169,18 @@ mod tests {
     fn measured() -> Measured {
         Measured {
             round_trip: Some(Duration::from_micros(300)),
-            patience: Duration::from_millis(200),
+            timeout: Duration::from_millis(200),
             heard: Some(ago(4)),
             alive_since: Some(ago(30)),
         }
     }
 
     /// State of node 2, and for how many seconds.
-    fn seen(views: Suspicions, measured: Measured) -> (State, Option<u64>) {
-        let reports = reporter(views, measured).report();
+    fn seen(suspicions: Suspicions, measured: Measured) -> (State, Option<u64>) {
+        let reports = reporter(suspicions, measured).report();
         assert_eq!(reports.len(), 2);
         let report = reports[1];
-        assert_eq!((report.node, report.patience), (2, Some(measured.patience)));
+        assert_eq!((report.node, report.patience), (2, Some(measured.timeout)));
         (report.state, report.since.map(|since| since.as_secs()))
     }
 

@@ -1,14 +1,14 @@
-//! The thread that runs a [`Machine`]: sockets, the clock, and nothing of a runtime.
+//! The thread that runs a [`Machine`]. It owns the sockets and the clock, and uses no async runtime.
 //!
 //! ```text
-//!   peer listener ── first byte is the detector's ──▶ Doorway ─┐
-//!   sockets ── ready ──▶ poll ── woke, events, tick ──▶ Machine ├─▶ actions ──▶ sockets
-//!   Vitals ───────────────────────────────────────────▶        ┘─▶ Views ──▶ watch
+//!   peer listener ── the detector's first byte ──▶ Doorway ─┐
+//!   sockets ── ready ──▶ poll ── woke, events, tick ────────┼─▶ Machine ─┬─▶ actions ──▶ sockets
+//!   StallMonitor ───────────────────────────────────────────┘            └─▶ Suspicions ──▶ watch
 //! ```
 //!
-//! It shares neither thread nor socket with what serves requests, so a node that is busy still answers. It
-//! asks for a better priority than the others, and does without where it is refused. It never waits but in
-//! `poll`: names are resolved elsewhere, and a socket that takes no more loses messages.
+//! The detector shares no thread or socket with request handling, so a busy node still answers. The thread asks for a
+//! higher priority, and runs without it if that is refused. It blocks only in `poll`: another thread resolves names,
+//! and a full socket drops messages.
 
 use std::{
     collections::BTreeMap,
@@ -51,26 +51,26 @@ mod tests;
 
 const WAKER: Token = Token(0);
 
-/// The first byte of a connection that is for the detector. No other protocol of the port begins so.
+/// The first byte of a connection for the detector. No other protocol on the port starts with it.
 pub const FIRST_BYTE: u8 = MAGIC[0];
 
-/// Whose detector it is, and whom it watches.
+/// The node that runs a detector, and the peers that it watches.
 #[derive(Clone, Debug)]
 pub struct Watched {
-    /// The cluster. Nobody of another one is let in.
+    /// The id of the cluster. Nodes of another cluster are refused.
     pub cluster_id: u64,
     /// This node.
     pub me: NodeId,
-    /// The start of this node; not 0.
+    /// The session of this node, which identifies this start of its process. It must not be 0.
     pub session: u64,
-    /// The peers, with the URLs where they listen to each other.
+    /// The peers, with their peer URLs.
     pub peers: Vec<(NodeId, String)>,
 }
 
-/// Why a detector does not run.
+/// Why a detector did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum DetectorError {
-    /// The system gives no thread, or nothing to wait for sockets with.
+    /// The operating system refused to create the thread or the poller.
     #[error("failure detector: {0}")]
     System(#[from] io::Error),
     /// The URL of a peer does not parse.
@@ -83,14 +83,14 @@ pub enum DetectorError {
     },
 }
 
-/// The detector of this node, running.
+/// The running detector of this node.
 pub struct Detector {
     reporter: Reporter,
     doorway: Doorway,
     thread: Option<JoinHandle<()>>,
 }
 
-/// Where connections of other detectors are handed in.
+/// Passes accepted connections of other detectors to this detector.
 #[derive(Clone)]
 pub struct Doorway {
     accepted: SyncSender<TcpStream>,
@@ -113,8 +113,7 @@ impl Bell {
 }
 
 impl Doorway {
-    /// Hands in a connection that began with [`FIRST_BYTE`], which has not been read. It is closed if
-    /// too many wait.
+    /// Passes in a connection whose first byte is [`FIRST_BYTE`] and is unread. It is closed if too many wait.
     pub fn enter(&self, stream: TcpStream) {
         match self.accepted.try_send(stream) {
             Ok(()) => self.bell.ring(),
@@ -125,7 +124,7 @@ impl Doorway {
 
 impl Detector {
     /// Starts the thread.
-    pub fn start(watched: Watched, vitals: Arc<StallMonitor>) -> Result<Self, DetectorError> {
+    pub fn start(watched: Watched, monitor: Arc<StallMonitor>) -> Result<Self, DetectorError> {
         let start = Instant::now();
         let poll = Poll::new()?;
         let bell = Arc::new(Bell {
@@ -144,15 +143,15 @@ impl Detector {
         let (accepted, handed_in) = sync_channel(limits::DETECTOR_STRANGERS_MAX);
         let peers = watched.peers.iter().map(|(peer, _)| *peer);
         let machine = Machine::new(watched.me, watched.session, peers, Time::default());
-        let (publish, views) = watch::channel(Arc::new(machine.views(start)));
+        let (publish, suspicions) = watch::channel(Arc::new(machine.suspicions(start)));
         let reporter = Reporter {
             start,
-            views,
+            suspicions,
             measured: Arc::new(Mutex::new(machine.measured(start).collect())),
         };
         let shell = Shell {
             watched,
-            vitals,
+            stall_monitor: monitor,
             start,
             poll,
             bell: bell.clone(),
@@ -176,22 +175,22 @@ impl Detector {
         })
     }
 
-    /// What is known, and every change of it.
+    /// Subscribes to the current suspicions and their changes.
     pub fn views(&self) -> watch::Receiver<Arc<Suspicions>> {
-        self.reporter.views.clone()
+        self.reporter.suspicions.clone()
     }
 
-    /// Tells what is seen of the peers, for whoever operates this node.
+    /// Returns a handle that reports the state of the peers to the operator.
     pub fn reporter(&self) -> Reporter {
         self.reporter.clone()
     }
 
-    /// Where connections of other detectors go.
+    /// Returns a handle that takes the connections of other detectors.
     pub fn doorway(&self) -> Doorway {
         self.doorway.clone()
     }
 
-    /// Says goodbye to all peers, which hold this node for gone from then on, and ends the thread.
+    /// Sends a goodbye to all peers and ends the thread. The peers then count this node as gone.
     pub fn stop(mut self) {
         let bell = &self.doorway.bell;
         bell.says_goodbye.store(true, Ordering::Release);
@@ -218,7 +217,7 @@ impl Drop for Detector {
 /// - `tokens` has exactly the sockets of connections that the machine knows.
 struct Shell {
     watched: Watched,
-    vitals: Arc<StallMonitor>,
+    stall_monitor: Arc<StallMonitor>,
     start: Instant,
     poll: Poll,
     bell: Arc<Bell>,
@@ -264,11 +263,11 @@ impl Shell {
                 }
             }
             self.close_strangers(now);
-            self.machine.stays_out(self.vitals.stays_out(), now);
-            let stall = self.vitals.worst(Instant::now());
+            self.machine.stays_out(self.stall_monitor.stays_out(), now);
+            let stall = self.stall_monitor.worst(Instant::now());
             self.machine.tick(stall, now);
             self.perform(now);
-            self.publish_views();
+            self.publish_suspicions();
         }
         if self.bell.says_goodbye.load(Ordering::Acquire) {
             self.machine.goodbye(self.now());
@@ -280,12 +279,12 @@ impl Shell {
         Time::of(Instant::now(), self.start)
     }
 
-    fn publish_views(&self) {
-        let views = self.machine.views(self.start);
+    fn publish_suspicions(&self) {
+        let suspicions = self.machine.suspicions(self.start);
         self.publish.send_if_modified(|published| {
-            let changed = **published != views;
+            let changed = **published != suspicions;
             if changed {
-                *published = Arc::new(views);
+                *published = Arc::new(suspicions);
             }
             changed
         });

@@ -1,11 +1,11 @@
-//! Machines of several nodes on links and schedulers made of a seed and a queue of events.
+//! Simulates the detectors of several nodes. A seed and an event queue drive the links and the schedulers.
 //!
 //! ```text
 //!   node ── actions ──▶ link (latency, jitter, cuts) ──▶ inbox ── when scheduled ──▶ node: events, then a tick
 //! ```
 //!
-//! Links behave as TCP does: what is sent on a connection arrives in order; a cut direction holds it back
-//! until it is healed; a kernel answers for a process that is stopped, and refuses for one that is dead.
+//! Links behave like TCP. Data on a connection arrives in order. A cut direction holds data back until it is healed.
+//! The kernel accepts connections for a stopped process, and refuses them for a dead one.
 
 use std::{
     cmp::Reverse,
@@ -458,32 +458,34 @@ impl World {
     }
 
     /// What a node knows that runs.
-    pub fn views(&self, id: NodeId) -> Option<Suspicions> {
+    pub fn suspicions(&self, id: NodeId) -> Option<Suspicions> {
         let machine = self.nodes[&id].machine.as_ref()?;
-        Some(machine.views(self.start))
+        Some(machine.suspicions(self.start))
     }
 
     /// Whether `observer` holds that a majority suspects `subject`.
     pub fn suspects(&self, observer: NodeId, subject: NodeId) -> bool {
-        let views = self.views(observer);
-        views.is_some_and(|views| {
-            views.is_suspected(subject, &Voters::new(self.nodes.keys().copied()))
+        let suspicions = self.suspicions(observer);
+        suspicions.is_some_and(|suspicions| {
+            suspicions.is_suspected(subject, &Voters::new(self.nodes.keys().copied()))
         })
     }
 
     /// Nobody suspects anybody, and each is heard by all in the start that it is in.
     pub fn is_calm(&self) -> Result<(), String> {
         for node in self.nodes.values() {
-            let views = self.views(node.id).ok_or(format!("{} is down", node.id))?;
+            let suspicions = self
+                .suspicions(node.id)
+                .ok_or(format!("{} is down", node.id))?;
             for other in self.nodes.values() {
                 let session = other.machine.as_ref().map(Machine::session);
-                if views.session(other.id) != session {
+                if suspicions.session(other.id) != session {
                     return Err(format!("{} does not hear {}", node.id, other.id));
                 }
                 if let Some(subject) = self
                     .ids()
                     .into_iter()
-                    .find(|subject| views.suspicion(other.id, *subject).is_some())
+                    .find(|subject| suspicions.suspicion(other.id, *subject).is_some())
                 {
                     return Err(format!(
                         "{} holds that {} suspects {subject}",

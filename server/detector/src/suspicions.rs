@@ -1,12 +1,12 @@
-//! What the nodes see of each other, as far as this node knows it at a moment.
+//! Which nodes suspect which, as far as this node knows at one moment.
 //!
-//! A suspicion of one node proves little: its own link may be cut. So every node tells its peers whom
-//! it suspects, and [`Suspicions::is_suspected`] asks for a majority of the voters.
+//! One node's suspicion proves little, because its own link may be cut. So nodes exchange their suspicions, and
+//! [`Suspicions::is_suspected`] requires a majority of the voters.
 //!
 //! Invariants of a published [`Suspicions`]:
 //!
-//! - It holds the word of this node, and of those that this node hears now: who falls silent has no say.
-//! - Two that are equal say the same to whoever acts on them; only ages grow in between.
+//! - It holds the reports of this node and of the nodes that it hears now. A silent node's report does not count.
+//! - Two equal values lead to the same decisions. Only the ages grow between them.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +15,7 @@ use std::{
 
 use crate::{NodeId, Voters, limits};
 
-/// What speaks against a node.
+/// The reason for a suspicion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Evidence {
     /// No sign of life for longer than the round trip, its variance and the delays of both ends explain.
@@ -25,12 +25,12 @@ pub enum Evidence {
     Gone,
 }
 
-/// That a node holds another for dead.
+/// One node's suspicion that another node has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Suspicion {
-    /// What speaks against it.
+    /// The reason for the suspicion.
     pub evidence: Evidence,
-    /// The start of the node that is meant; 0 if whoever suspects it has never met it.
+    /// The suspected session of the node. 0 if the observer has never heard the node.
     pub session: u64,
     /// Since when, by the clock of this node.
     pub since: Instant,
@@ -46,10 +46,10 @@ impl Suspicion {
     }
 }
 
-/// A part of a node that does not get on, by its own word.
+/// A stalled part of a node, as that node reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stall {
-    /// Which one.
+    /// The stalled part.
     pub part: holdfast_host::Part,
     /// Since when, by the clock of this node.
     pub since: Instant,
@@ -64,7 +64,7 @@ struct Word {
     stall: Option<Stall>,
 }
 
-/// Who suspects whom, and who is sick.
+/// The suspicions and stalls that the nodes report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Suspicions {
     me: NodeId,
@@ -72,7 +72,7 @@ pub struct Suspicions {
 }
 
 impl Suspicions {
-    /// What `me` knows who suspects nobody and has heard of nobody.
+    /// The knowledge of node `me` when it suspects no node and has heard no node.
     pub fn new(me: NodeId) -> Self {
         Self {
             me,
@@ -80,15 +80,14 @@ impl Suspicions {
         }
     }
 
-    /// With the word of `observer`, that this node hears, in its start `session`: no suspicions and no
-    /// stall yet.
+    /// Adds an empty report of `observer`, which this node hears in `session`.
     #[must_use]
     pub fn with_word(mut self, observer: NodeId, session: u64) -> Self {
         self.words.entry(observer).or_default().session = session;
         self
     }
 
-    /// With the word of `observer` that it suspects `subject`.
+    /// Adds the report of `observer` that it suspects `subject`.
     #[must_use]
     pub fn with_suspicion(
         mut self,
@@ -101,7 +100,7 @@ impl Suspicions {
         self
     }
 
-    /// With the word of `node` that a part of it does not get on.
+    /// Adds the report of `node` that one of its parts is stalled.
     #[must_use]
     pub fn with_stall(mut self, node: NodeId, stall: Stall) -> Self {
         self.words.entry(node).or_default().stall = Some(stall);
@@ -113,10 +112,10 @@ impl Suspicions {
         self.me
     }
 
-    /// Whether a quorum of `voters`, this node among them, holds `subject` for gone or silent.
+    /// Whether a quorum of `voters`, including this node, suspects that `subject` is gone or silent.
     ///
-    /// A voter that holds another start of the subject for dead than this node does not count for a while: one
-    /// of the two may not have heard yet that the subject restarted.
+    /// A voter that suspects a different session than this node does is not counted for a while. One of the two may
+    /// not know yet that the subject restarted.
     pub fn is_suspected(&self, subject: NodeId, voters: &Voters) -> bool {
         let Some(mine) = self.suspicion(self.me, subject) else {
             return false;
@@ -128,25 +127,25 @@ impl Suspicions {
         voters.contains(&self.me) && voters.is_quorum(agrees)
     }
 
-    /// Whether and why `observer` suspects `subject`. Nothing if `observer` is not heard.
+    /// Whether and why `observer` suspects `subject`. `None` if `observer` is not heard.
     pub fn suspicion(&self, observer: NodeId, subject: NodeId) -> Option<&Suspicion> {
         self.words.get(&observer)?.suspicions.get(&subject)
     }
 
-    /// Whom this node suspects itself, and why.
+    /// The nodes that this node suspects, and why.
     pub fn suspicions(&self) -> impl Iterator<Item = (NodeId, &Suspicion)> {
         let mine = self.words.get(&self.me);
         mine.into_iter()
             .flat_map(|word| word.suspicions.iter().map(|(id, s)| (*id, s)))
     }
 
-    /// How long a part of `node` has not got on, by the node's own word; the part that is worst off.
-    /// Nothing below [`STALL_TOLD_MIN`](crate::limits::STALL_TOLD_MIN), or if the node is not heard.
+    /// The duration of the longest stall that `node` reports. `None` below
+    /// [`STALL_TOLD_MIN`](crate::limits::STALL_TOLD_MIN), or if the node is not heard.
     pub fn stall(&self, node: NodeId) -> Option<Duration> {
         Some(self.stalled(node)?.since.elapsed())
     }
 
-    /// The same with the part, and since when.
+    /// Like [`Self::stall`], but returns the part and the start of its stall.
     pub fn stalled(&self, node: NodeId) -> Option<Stall> {
         self.words.get(&node)?.stall
     }
@@ -157,13 +156,13 @@ impl Suspicions {
         self.words.contains_key(&node)
     }
 
-    /// The nodes that this node hears now, itself among them.
+    /// The nodes that this node hears now, including itself.
     pub fn heard(&self) -> impl Iterator<Item = NodeId> {
         self.words.keys().copied()
     }
 
-    /// The start in which `node` is heard: a random number that differs from one start of a process to
-    /// the next. A node that is heard in another start than before leads nothing of what it led.
+    /// The session in which `node` is heard: a random number that changes with each start of its process. A node in a
+    /// new session no longer leads any group that it led before.
     pub fn session(&self, node: NodeId) -> Option<u64> {
         Some(self.words.get(&node)?.session)
     }
@@ -210,11 +209,11 @@ mod tests {
 
     #[test]
     fn the_subject_itself_has_no_say_and_counts_as_a_voter() {
-        let views = Suspicions::new(1)
+        let suspicions = Suspicions::new(1)
             .with_suspicion(1, 2, gone(7))
             .with_suspicion(2, 2, gone(7));
-        assert!(!views.is_suspected(2, &Voters::new([1, 2])));
-        assert!(!views.is_suspected(2, &Voters::new([1, 2, 3])));
+        assert!(!suspicions.is_suspected(2, &Voters::new([1, 2])));
+        assert!(!suspicions.is_suspected(2, &Voters::new([1, 2, 3])));
     }
 
     #[test]
@@ -254,10 +253,13 @@ mod tests {
             part: holdfast_host::Part::LogSync,
             since,
         };
-        let views = Suspicions::new(1).with_word(2, 9).with_stall(2, stall);
-        assert!(views.stall(2).unwrap() >= Duration::from_secs(3));
-        assert_eq!((views.session(2), views.hears(2)), (Some(9), true));
-        assert_eq!((views.stall(1), views.stall(3)), (None, None));
-        assert!(!views.hears(3));
+        let suspicions = Suspicions::new(1).with_word(2, 9).with_stall(2, stall);
+        assert!(suspicions.stall(2).unwrap() >= Duration::from_secs(3));
+        assert_eq!(
+            (suspicions.session(2), suspicions.hears(2)),
+            (Some(9), true)
+        );
+        assert_eq!((suspicions.stall(1), suspicions.stall(3)), (None, None));
+        assert!(!suspicions.hears(3));
     }
 }

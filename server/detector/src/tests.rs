@@ -53,8 +53,8 @@ fn suspected_after(
 }
 
 fn evidence(world: &World, observer: NodeId, subject: NodeId) -> Option<Evidence> {
-    let views = world.views(observer)?;
-    Some(views.suspicion(observer, subject)?.evidence)
+    let suspicions = world.suspicions(observer)?;
+    Some(suspicions.suspicion(observer, subject)?.evidence)
 }
 
 #[test]
@@ -172,13 +172,13 @@ fn who_is_heard_and_hears_nobody_is_suspected_and_so_is_who_hears_and_is_not_hea
 fn a_restart_is_a_new_session_and_clears_the_suspicion() {
     for away in [1, 10, 50, 400, 5_000] {
         let mut world = quiet(3, RACK);
-        let before = world.views(2).unwrap().session(1);
+        let before = world.suspicions(2).unwrap().session(1);
         world.kill(1);
         run(&mut world, ms(away));
         world.start(1);
         run(&mut world, ms(400));
         world.is_calm().unwrap_or_else(|e| panic!("{away} ms: {e}"));
-        let after = world.views(2).unwrap().session(1);
+        let after = world.suspicions(2).unwrap().session(1);
         assert!(after.is_some() && after != before, "{away} ms");
     }
 }
@@ -224,7 +224,7 @@ fn a_goodbye_is_as_good_as_a_death() {
 #[test]
 fn a_stall_is_told_to_all_and_its_end_too() {
     let mut world = quiet(3, RACK);
-    let stall = |world: &World, at: NodeId| world.views(at).unwrap().stalled(1);
+    let stall = |world: &World, at: NodeId| world.suspicions(at).unwrap().stalled(1);
     world.nodes.get_mut(&1).unwrap().stall = Some((Part::LogSync, ms(100)));
     run(&mut world, ms(100));
     assert_eq!(stall(&world, 1), None, "too short to tell");
@@ -242,7 +242,7 @@ fn a_stall_is_told_to_all_and_its_end_too() {
 }
 
 #[test]
-fn a_machine_with_too_much_to_do_learns_patience_and_still_finds_the_dead() {
+fn a_machine_with_too_much_to_do_learns_a_longer_timeout_and_still_finds_the_dead() {
     let mut world = quiet(3, RACK);
     let starve = |world: &mut World, time: u64, ids: &[NodeId]| {
         let until = world.now + ms(time);
@@ -333,11 +333,11 @@ fn with_any_seed_the_dead_are_found_in_time() {
         }
         for _ in 0..100 {
             run(&mut world, ms(30));
-            for views in others.iter().filter_map(|id| world.views(*id)) {
+            for suspicions in others.iter().filter_map(|id| world.suspicions(*id)) {
                 for subject in &others {
                     assert!(
-                        !views.is_suspected(*subject, &Voters::new(1..=nodes)),
-                        "{views:?}"
+                        !suspicions.is_suspected(*subject, &Voters::new(1..=nodes)),
+                        "{suspicions:?}"
                     );
                 }
             }
@@ -423,16 +423,16 @@ mod slow {
                     run(&mut world, ms(20));
                     note_trouble(&mut world);
                     let ids = world.ids();
-                    for views in ids.iter().filter_map(|id| world.views(*id)) {
+                    for suspicions in ids.iter().filter_map(|id| world.suspicions(*id)) {
                         for subject in &ids {
                             let trouble = world.now.since(world.nodes[subject].troubled_at);
                             let well = trouble > TROUBLE_LASTS;
                             assert!(
                                 !(well
-                                    && views
+                                    && suspicions
                                         .is_suspected(*subject, &Voters::new(ids.iter().copied()))),
-                                "{views:#?}\n{} holds that a majority suspects {subject} at {:?}\n{:#?}",
-                                views.me(),
+                                "{suspicions:#?}\n{} holds that a majority suspects {subject} at {:?}\n{:#?}",
+                                suspicions.me(),
                                 world.now,
                                 world.told
                             );

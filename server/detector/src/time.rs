@@ -1,4 +1,4 @@
-//! Time as the detector counts it: monotonic, since its own start, so that no clock of a wall matters.
+//! The detector's time. It is monotonic and counts from the detector's start, so the wall clock has no effect.
 
 use std::{
     ops::Add,

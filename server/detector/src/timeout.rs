@@ -1,18 +1,17 @@
-//! How long a peer may be silent before it is suspected.
+//! Computes how long a peer may be silent before it is suspected.
 //!
 //! ```text
-//!   patience = round trip (its mean and four times its deviation, and no less than the longest of late)
+//!   timeout  = round trip (its mean plus four deviations, and at least the longest recent one)
 //!            + two beats + SILENCE_SLACK
 //!            + LATENESS_FACTOR × (how late this detector gets to run + how late the peer's does)
 //! ```
 //!
-//! On an idle machine in one rack that is the floor, 200 ms; a long or unsteady link adds what it was
-//! measured to take, a machine with too much to do what its threads were measured to wait.
+//! On an idle machine in one rack, the timeout is at its minimum of 200 ms. A long or unsteady link adds its measured
+//! delay. An overloaded machine adds the measured wait of its threads.
 //!
-//! Lateness is a condition when it comes again and again, and an event when it comes once: a process
-//! that was stopped by a signal or moved with its virtual machine was late once, and its next silence
-//! means what it meant before. So the worst second of late does not count, nor does a delay that is
-//! longer than any queue of a scheduler.
+//! Only repeated lateness raises the timeout. A process that was stopped by a signal, or migrated with its virtual
+//! machine, was late once. That says nothing about its next silence. So the worst recent second is ignored, and so is
+//! any delay too long to come from a scheduler's queue.
 
 use std::time::Duration;
 
@@ -128,7 +127,7 @@ fn place(second: u64) -> usize {
 }
 
 /// How long a peer may be silent: see the module.
-pub(super) fn patience(round_trip: &RoundTrip, own: Duration, theirs: Duration) -> Duration {
+pub(super) fn timeout(round_trip: &RoundTrip, own: Duration, theirs: Duration) -> Duration {
     let theirs = theirs.min(limits::LATENESS_COUNTED_MAX);
     round_trip.bound()
         + 2 * limits::BEAT_INTERVAL
@@ -152,7 +151,7 @@ mod tests {
     fn a_quiet_machine_has_the_floor() {
         let floor = 2 * limits::BEAT_INTERVAL + limits::SILENCE_SLACK;
         let nothing = RoundTrip::default();
-        assert_eq!(patience(&nothing, ms(0), ms(0)), floor);
+        assert_eq!(timeout(&nothing, ms(0), ms(0)), floor);
         assert!(floor <= ms(200), "{floor:?}");
     }
 
@@ -206,10 +205,10 @@ mod tests {
     }
 
     #[test]
-    fn nothing_makes_patience_endless() {
+    fn nothing_makes_the_timeout_endless() {
         let mut link = RoundTrip::default();
         link.measured(Duration::MAX, false, at(1));
-        let longest = patience(&link, limits::LATENESS_COUNTED_MAX, Duration::MAX);
+        let longest = timeout(&link, limits::LATENESS_COUNTED_MAX, Duration::MAX);
         assert!(longest < ms(4_000), "{longest:?}");
     }
 }

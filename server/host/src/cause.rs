@@ -1,21 +1,20 @@
-//! What kind of trouble an error of the disk is: it decides what an operator has to do, and with
-//! which code the process ends.
+//! Classifies disk errors. The class decides what the operator must do, and the exit code of the process.
 
 use std::{error::Error, io};
 
-/// The kind of trouble behind an error.
+/// The class of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// No room: the file system, a quota, or a limit of the size of files. What was written is whole.
+    /// The file system is full, or a quota or a file size limit is reached. Written data is intact.
     NoSpace,
-    /// The medium failed, or does not hold what was written to it.
+    /// The disk failed, or does not hold what was written to it.
     Disk,
     /// Anything else: permissions, limits of the process, a lock, a peer.
     Other,
 }
 
 impl Cause {
-    /// What an operator does about a process that has ended for this cause; empty where the error says it.
+    /// Advice for the operator after the process has exited for this cause. Empty if the error itself is enough.
     pub fn remedy(self) -> &'static str {
         match self {
             Self::NoSpace => {

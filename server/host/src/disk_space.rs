@@ -1,5 +1,4 @@
-//! Room on the disk: how much is left, how much is already spoken for, and when to refuse what grows
-//! the data.
+//! Tracks free disk space, and decides when to refuse writes that grow the data.
 //!
 //! ```text
 //!   free space of a file system
@@ -8,10 +7,11 @@
 //!               └ below 0: short; at a quarter of the reserve again: not short any more
 //! ```
 //!
-//! A node that is short refuses what grows the data while deletions, compactions, votes and the
-//! flush of what it has acknowledged still find room. It goes on by itself when there is room again.
-//! A follower cannot refuse what its leader has accepted, so every node tells its leaders whether it is
-//! short, and a leader accepts growth as long as the voters with room are a quorum.
+//! A node that is short of space refuses such writes. The reserve leaves space for deletions, compactions, votes and
+//! the flush of acknowledged data. The node accepts writes again by itself when space is free.
+//!
+//! A follower cannot refuse what its leader has accepted. So every node tells its leaders whether it is short. A
+//! leader accepts growth while the voters with enough space form a quorum.
 
 use std::{
     collections::BTreeSet,
@@ -28,7 +28,7 @@ use tokio::sync::watch;
 /// Bytes that the disk takes for one byte of a memory table: the engine writes a batch beside its
 /// records, and pages anew, before it frees what they replace.
 const BYTES_ON_DISK_PER_TABLE_BYTE: u64 = 4;
-/// Bytes of room that a proposed byte takes until it is seen in the free space: in the log, and then in
+/// Bytes of disk space that a proposed byte takes until it is seen in the free space: in the log, and then in
 /// the engine.
 const BYTES_ON_DISK_PER_PROPOSED_BYTE: u64 = 1 + BYTES_ON_DISK_PER_TABLE_BYTE;
 /// The reserve is at most this fraction of a file system, so that a small one is of use too.
@@ -36,17 +36,17 @@ const RESERVE_FRACTION: u64 = 4;
 /// Part of the reserve by which the slack must have come back before growth is accepted again.
 const HYSTERESIS_FRACTION: u64 = 4;
 
-/// A file system as it is now, in bytes.
+/// The current size and free space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// What this process may still write.
     pub free: u64,
-    /// Size of the whole.
+    /// The total size.
     pub total: u64,
 }
 
 impl Space {
-    /// Of the file system that holds `path`. It asks the system's memory, not the disk.
+    /// Measures the file system that holds `path`. The kernel answers from memory, without disk I/O.
     pub fn of(path: &Path) -> io::Result<Self> {
         let path = CString::new(path.as_os_str().as_bytes()).map_err(io::Error::other)?;
         // SAFETY: all zeros are a valid `statvfs`, which is a struct of numbers.
@@ -62,16 +62,16 @@ impl Space {
     }
 }
 
-/// A look after which growth is refused, or accepted again.
+/// A change between refusing and accepting growth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// The node has become short of room.
+    /// The node has become short of space.
     Short,
-    /// It has room again.
+    /// The node has enough space again.
     Ample,
 }
 
-/// The room of a node, and what its peers said of theirs. Shared by all its groups.
+/// The disk space of a node, and what its peers reported about theirs. All groups of the node share it.
 #[derive(Debug)]
 pub struct DiskSpace {
     reserve_bytes: u64,
@@ -84,7 +84,7 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Room with nothing known yet: ample until the first look.
+    /// Creates a tracker. It assumes enough space until the first [`Self::look`].
     pub fn new(reserve_bytes: u64) -> Self {
         Self {
             reserve_bytes,
@@ -95,12 +95,12 @@ impl DiskSpace {
         }
     }
 
-    /// What stays free on a file system of this size, in bytes.
+    /// The bytes that stay free on a file system of this size.
     pub fn reserve(&self, total: u64) -> u64 {
         self.reserve_bytes.min(total / RESERVE_FRACTION)
     }
 
-    /// Takes note of the file systems that the node writes to, and of the bytes in memory tables.
+    /// Records a measurement of the file systems that the node writes to, and of the bytes in memory tables.
     pub fn look(&self, spaces: &[Space], table_bytes: u64) -> Option<Turn> {
         let promised = table_bytes.saturating_mul(BYTES_ON_DISK_PER_TABLE_BYTE);
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
@@ -127,7 +127,7 @@ impl DiskSpace {
         }
     }
 
-    /// Counts a proposal that is about to be written: many may come between two looks.
+    /// Counts a proposal that is about to be written. Many proposals may arrive between two measurements.
     pub fn take(&self, bytes: usize) {
         let bytes = (bytes as u64).saturating_mul(BYTES_ON_DISK_PER_PROPOSED_BYTE);
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
@@ -139,30 +139,30 @@ impl DiskSpace {
         debug_assert!(before.is_ok(), "the update always gives a value");
     }
 
-    /// Whether this node must not grow, for all it knows.
+    /// Whether this node must refuse growth, by its latest estimate.
     pub fn is_short(&self) -> bool {
         *self.short.borrow() || self.slack.load(Ordering::Relaxed) < 0
     }
 
-    /// Whether so many bytes fit in without taking from the reserve, for all it knows.
+    /// Whether this many bytes fit without using the reserve, by the latest estimate.
     pub fn fits(&self, bytes: u64) -> bool {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         !self.is_short() && self.slack.load(Ordering::Relaxed) >= bytes
     }
 
-    /// Follows whether the node is short, from one look to the next.
+    /// Subscribes to whether the node is short. Each measurement updates the value.
     pub fn watch(&self) -> watch::Receiver<bool> {
         self.short.subscribe()
     }
 
-    /// Whether the slack is less than what memory tables may promise: they should go down early, while
-    /// that takes little.
+    /// Whether the slack is less than memory tables may need. They should then be flushed early, while they are
+    /// small.
     pub fn is_tight(&self, table_bytes: u64) -> bool {
         let promised = table_bytes.saturating_mul(BYTES_ON_DISK_PER_TABLE_BYTE);
         self.slack.load(Ordering::Relaxed) < i64::try_from(promised).unwrap_or(i64::MAX)
     }
 
-    /// Takes note of what a peer said of its room.
+    /// Records whether a peer reported that it is short of space.
     pub fn peer_is_short(&self, peer: u64, short: bool) {
         if !short && !self.any_short_peer.load(Ordering::Relaxed) {
             return;
@@ -177,7 +177,7 @@ impl DiskSpace {
             .store(!peers.is_empty(), Ordering::Relaxed);
     }
 
-    /// The peers that said they are short, ascending.
+    /// The peers that reported being short of space, ascending.
     pub fn short_peers(&self) -> BTreeSet<u64> {
         if !self.any_short_peer.load(Ordering::Relaxed) {
             return BTreeSet::new();
@@ -201,56 +201,56 @@ mod tests {
 
     #[test]
     fn growth_is_refused_below_the_reserve_and_accepted_well_above_it() {
-        let room = DiskSpace::new(256 * MIB);
-        assert_eq!(room.look(&[space(10_000, 20_000)], 0), None);
-        assert!(!room.is_short());
-        assert_eq!(room.look(&[space(255, 20_000)], 0), Some(Turn::Short));
-        assert!(room.is_short());
-        assert_eq!(room.look(&[space(300, 20_000)], 0), None, "not for a crumb");
-        assert!(room.is_short());
-        assert_eq!(room.look(&[space(320, 20_000)], 0), Some(Turn::Ample));
-        assert!(!room.is_short());
+        let disk = DiskSpace::new(256 * MIB);
+        assert_eq!(disk.look(&[space(10_000, 20_000)], 0), None);
+        assert!(!disk.is_short());
+        assert_eq!(disk.look(&[space(255, 20_000)], 0), Some(Turn::Short));
+        assert!(disk.is_short());
+        assert_eq!(disk.look(&[space(300, 20_000)], 0), None, "not for a crumb");
+        assert!(disk.is_short());
+        assert_eq!(disk.look(&[space(320, 20_000)], 0), Some(Turn::Ample));
+        assert!(!disk.is_short());
     }
 
     #[test]
     fn a_small_file_system_has_a_small_reserve() {
-        let room = DiskSpace::new(256 * MIB);
-        assert_eq!(room.reserve(160 * MIB), 40 * MIB);
-        assert_eq!(room.look(&[space(60, 160)], 0), None);
-        assert_eq!(room.look(&[space(39, 160)], 0), Some(Turn::Short));
+        let disk = DiskSpace::new(256 * MIB);
+        assert_eq!(disk.reserve(160 * MIB), 40 * MIB);
+        assert_eq!(disk.look(&[space(60, 160)], 0), None);
+        assert_eq!(disk.look(&[space(39, 160)], 0), Some(Turn::Short));
     }
 
     #[test]
-    fn what_is_in_memory_is_promised_room_and_the_worst_file_system_counts() {
-        let room = DiskSpace::new(100 * MIB);
-        assert_eq!(room.look(&[space(200, 1000)], 20 * MIB), None);
-        assert_eq!(room.look(&[space(200, 1000)], 30 * MIB), Some(Turn::Short));
-        let room = DiskSpace::new(100 * MIB);
+    fn what_is_in_memory_is_promised_space_and_the_worst_file_system_counts() {
+        let disk = DiskSpace::new(100 * MIB);
+        assert_eq!(disk.look(&[space(200, 1000)], 20 * MIB), None);
+        assert_eq!(disk.look(&[space(200, 1000)], 30 * MIB), Some(Turn::Short));
+        let disk = DiskSpace::new(100 * MIB);
         let spaces = [space(10_000, 20_000), space(50, 1000)];
-        assert_eq!(room.look(&spaces, 0), Some(Turn::Short));
+        assert_eq!(disk.look(&spaces, 0), Some(Turn::Short));
     }
 
     #[test]
     fn a_burst_between_two_looks_is_counted() {
-        let room = DiskSpace::new(100 * MIB);
-        room.look(&[space(110, 1000)], 0);
-        room.take(2 * MIB as usize);
-        assert!(!room.is_short());
-        room.take(MIB as usize);
-        assert!(room.is_short(), "15 MiB of 10 are taken");
-        assert_eq!(room.look(&[space(109, 1000)], 0), None);
-        assert!(!room.is_short(), "the disk took less than was feared");
+        let disk = DiskSpace::new(100 * MIB);
+        disk.look(&[space(110, 1000)], 0);
+        disk.take(2 * MIB as usize);
+        assert!(!disk.is_short());
+        disk.take(MIB as usize);
+        assert!(disk.is_short(), "15 MiB of 10 are taken");
+        assert_eq!(disk.look(&[space(109, 1000)], 0), None);
+        assert!(!disk.is_short(), "the disk took less than was feared");
     }
 
     #[test]
     fn peers_are_short_for_as_long_as_they_say_so() {
-        let room = DiskSpace::new(0);
-        assert!(room.short_peers().is_empty());
-        room.peer_is_short(2, true);
-        room.peer_is_short(3, true);
-        room.peer_is_short(2, false);
-        assert_eq!(room.short_peers(), [3].into());
-        assert!(!room.is_short(), "a reserve of nothing is never touched");
+        let disk = DiskSpace::new(0);
+        assert!(disk.short_peers().is_empty());
+        disk.peer_is_short(2, true);
+        disk.peer_is_short(3, true);
+        disk.peer_is_short(2, false);
+        assert_eq!(disk.short_peers(), [3].into());
+        assert!(!disk.is_short(), "a reserve of nothing is never touched");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! How long an operation of the disk takes, for `/metrics`.
+//! A histogram of the durations of a disk operation, for `/metrics`.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! The machine under a node: what the log, the state store and the failure detector all need to know about it.
+//! Checks of the machine under a node, shared by the log, the state store and the failure detector.
 //!
-//! It classifies disk errors, repeats reads, and watches free space, lost files and stalled work.
+//! This crate classifies disk errors and repeats reads. It also watches free space, lost files and stalled work.
 
 mod cause;
 pub mod disk_space;

@@ -1,23 +1,20 @@
 //! Bounds of the checks of the machine.
 //!
-//! Each says what happens at it: the producer waits, the request is refused, or the work is cut into batches.
+//! The comment of each bound says what happens when it is reached.
 
 use std::time::Duration;
 
-// ---- connections --------------------------------------------------------------------------------
+// ---- repeated reads -----------------------------------------------------------------------------
 
 /// Longest time that a read from the disk is repeated while descriptors or memory are short. At the bound: the
 /// read fails, and its group stops on this node.
 pub const READ_RETRY_MAX: Duration = Duration::from_secs(10);
 /// Time between two attempts of a read that failed because descriptors or memory were short.
-pub const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-// ---- failure detection --------------------------------------------------------------------------
+// ---- stalls -------------------------------------------------------------------------------------
 
-/// State machines at work at a time whose progress is watched. At the bound: not watched.
-pub const APPLIES_WATCHED_MAX: usize = 64;
-
-// ---- failover -----------------------------------------------------------------------------------
-
-/// A leader of which a part has not got on for so long hands over.
+/// State machines whose progress is monitored at the same time. At the bound: further ones are not monitored.
+pub(crate) const APPLIES_WATCHED_MAX: usize = 64;
+/// A leader transfers its leadership when a part of its node has been stalled for this long.
 pub const SICK_AFTER: Duration = Duration::from_millis(800);

@@ -1,7 +1,7 @@
-//! What this node's own parts tell the detector: a node knows better than its peers that its disk hangs.
+//! Detects stalls of this node's own parts. A node knows better than its peers that its disk hangs.
 //!
-//! A part says when it begins something that may hang and when that is done; the detector looks from
-//! its own thread, and counts how long it has been going on. Nothing here waits or allocates.
+//! A part reports when it starts and ends work that may hang. The failure detector reads from its own thread how long
+//! that work has lasted. No call blocks or allocates.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -22,13 +22,13 @@ pub enum Part {
 }
 
 impl Part {
-    /// All of them.
+    /// All parts.
     pub const ALL: [Self; 3] = [Self::LogSync, Self::Apply, Self::EventLoop];
 }
 
-/// What the parts of a node are doing.
+/// Records since when each part of a node has been working.
 ///
-/// - A time is in nanoseconds since `epoch`, plus one; 0 is none.
+/// - A time is in nanoseconds since `epoch`, plus one. 0 means no time.
 #[derive(Debug)]
 pub struct StallMonitor {
     epoch: Instant,
@@ -55,39 +55,39 @@ impl Default for StallMonitor {
 }
 
 impl StallMonitor {
-    /// The log writes or syncs as long as `work` takes.
+    /// Runs `work`, and counts its duration as a write or sync of the log.
     pub fn while_the_log_works<T>(&self, work: impl FnOnce() -> T) -> T {
         let _working = self.syncs.take(self.time(Instant::now()));
         work()
     }
 
-    /// A state machine begins to apply; it is done when the answer is dropped.
+    /// Reports that a state machine starts to apply. Dropping the result reports the end.
     pub fn applies(&self) -> Working<'_> {
         self.applies.take(self.time(Instant::now()))
     }
 
-    /// The event loop runs. It is watched from the first time on.
+    /// Reports that the event loop runs. The first call starts the monitoring of the loop.
     pub fn beats(&self) {
         let now = self.time(Instant::now());
         self.beat.store(now, Ordering::Relaxed);
     }
 
-    /// The event loop is watched no longer: the node stops.
+    /// Ends the monitoring of the event loop, because the node stops.
     pub fn beats_no_more(&self) {
         self.beat.store(0, Ordering::Relaxed);
     }
 
-    /// From now on the node takes no part in its cluster: peers are to count it as gone until it starts anew.
+    /// Withdraws the node from its cluster. Peers must count it as gone until it restarts.
     pub fn stay_out(&self) {
         self.stays_out.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the node takes no part any more.
+    /// Whether the node has withdrawn from its cluster.
     pub fn stays_out(&self) -> bool {
         self.stays_out.load(Ordering::Relaxed)
     }
 
-    /// The part that has not got on for longest, and for how long.
+    /// The part that has made no progress for the longest time, and that time.
     pub fn worst(&self, now: Instant) -> Option<(Part, Duration)> {
         let ages = Part::ALL.into_iter().filter_map(|part| {
             let since = match part {
@@ -154,42 +154,42 @@ mod tests {
 
     #[test]
     fn the_part_that_hangs_longest_is_told_until_it_is_done() {
-        let vitals = StallMonitor::default();
-        let start = vitals.epoch;
-        assert_eq!(vitals.worst(start), None);
-        vitals.beats();
+        let monitor = StallMonitor::default();
+        let start = monitor.epoch;
+        assert_eq!(monitor.worst(start), None);
+        monitor.beats();
         let later = start + Duration::from_secs(9);
-        vitals.while_the_log_works(|| {
-            let (part, age) = vitals.worst(later).unwrap();
+        monitor.while_the_log_works(|| {
+            let (part, age) = monitor.worst(later).unwrap();
             assert_eq!(part, Part::EventLoop, "it began first");
             assert!(age > Duration::from_secs(8));
-            vitals.beats_no_more();
-            assert_eq!(vitals.worst(later).unwrap().0, Part::LogSync);
+            monitor.beats_no_more();
+            assert_eq!(monitor.worst(later).unwrap().0, Part::LogSync);
         });
-        assert_eq!(vitals.worst(later), None);
+        assert_eq!(monitor.worst(later), None);
     }
 
     #[test]
     fn work_that_finds_no_place_is_not_watched() {
-        let vitals = StallMonitor::default();
+        let monitor = StallMonitor::default();
         let all: Vec<_> = (0..limits::APPLIES_WATCHED_MAX)
-            .map(|_| vitals.applies())
+            .map(|_| monitor.applies())
             .collect();
-        let beyond = vitals.applies();
+        let beyond = monitor.applies();
         drop(all);
-        let later = vitals.epoch + Duration::from_secs(9);
-        assert_eq!(vitals.worst(later), None);
+        let later = monitor.epoch + Duration::from_secs(9);
+        assert_eq!(monitor.worst(later), None);
         drop(beyond);
-        drop(vitals.applies());
-        assert_eq!(vitals.worst(later), None, "every place is free again");
+        drop(monitor.applies());
+        assert_eq!(monitor.worst(later), None, "every place is free again");
     }
 
     #[test]
     fn what_begins_after_the_look_has_no_age() {
-        let vitals = StallMonitor::default();
-        let before = vitals.epoch;
-        let _applying = vitals.applies();
-        let (_, age) = vitals.worst(before).unwrap();
+        let monitor = StallMonitor::default();
+        let before = monitor.epoch;
+        let _applying = monitor.applies();
+        let (_, age) = monitor.worst(before).unwrap();
         assert_eq!(age, Duration::ZERO);
     }
 }

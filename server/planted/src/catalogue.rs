@@ -1,4 +1,4 @@
-//! The names of the mistakes, what each breaks, and which one is active.
+//! The list of planted bugs: their names, what each one breaks, and which one is active.
 
 use std::{collections::BTreeMap, sync::OnceLock};
 

@@ -1,11 +1,10 @@
-//! Engines of the state beside each other, behind the store that the server uses: load rate, CPU, stalls of
-//! applying, reads with a cold and a warm cache, memory, disk after everything was overwritten, and the time
-//! to open again after SIGKILL.
+//! Compares the engines behind the server's state store. It measures load rate, CPU, stalls of applying, reads with a
+//! cold and a warm cache, memory, disk use after overwriting everything, and the time to reopen after SIGKILL.
 //!
 //! `cargo bench -p holdfast-store --features testing --bench engines -- [--records N] [--rounds N] [--engines A,B] [--dir DIR]`
 //!
-//! Rounds are interleaved and each measurement is a process of its own; the table has medians. Nothing is
-//! said of what an engine keeps when the power goes: that is what the tests of the state store are for.
+//! Rounds are interleaved, and each measurement runs in its own process. The table shows medians. The tests of the
+//! state store, not this benchmark, check what survives a power cut.
 
 use std::{
     collections::BTreeMap,

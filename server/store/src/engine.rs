@@ -1,18 +1,18 @@
-//! The engine trait: what the state store asks of the thing that keeps a checkpoint on disk.
+//! The interface between the state store and an engine, which keeps the state on disk.
 //!
-//! The Raft log is the only write-ahead log, so an engine is never written for one request. It takes
-//! large sorted batches, each the difference between two applied positions, and is told when to make
-//! them durable. That is why the trait is small, and why one engine can be exchanged for another.
+//! The Raft log is the only write-ahead log, so an engine is never written for a single request. It takes large
+//! sorted batches, each the difference between two applied positions. The store tells it when to make them durable.
+//! This keeps the trait small and the engines interchangeable.
 //!
-//! What an engine promises:
-//! - [`Engine::apply_batch`] is all or nothing across a crash, whatever the size of the batch;
-//! - when [`Engine::sync`] has returned `Ok`, every earlier batch survives the loss of power;
-//! - a batch that was not synced may be lost, but only as a suffix: a later batch never outlives an
-//!   earlier one.
+//! An engine guarantees:
 //!
-//! What it does not promise: a scan is not a snapshot. While a batch is going in, a reader may see
-//! some of its records. Records that matter to readers are versioned, and a store keeps the batch's
-//! table in front of the engine until the batch is durable.
+//! - [`Engine::apply_batch`] is atomic across a crash, for a batch of any size.
+//! - After [`Engine::sync`] returns `Ok`, every earlier batch survives a power cut.
+//! - Batches that were not synced may be lost, but only as a suffix: a batch never survives without the earlier ones.
+//!
+//! A scan is not a snapshot. While a batch is applied, a reader may see some of its records. This is safe for two
+//! reasons. The records that matter to readers are versioned, and the store keeps the batch's table in front of the
+//! engine until the batch is durable.
 
 use std::{
     io,
@@ -49,26 +49,27 @@ pub trait Engine: Send + Sync {
     /// Applies the whole batch, atomically across a crash. Called by one thread at a time.
     fn apply_batch(&self, batch: Batch) -> Result<(), EngineError>;
 
-    /// [`Engine::apply_batch`] for changes that come one by one, for an engine that needs no list of them.
+    /// Like [`Engine::apply_batch`], for a stream of changes. An engine may apply them without collecting them.
     fn apply_sorted(&self, changes: &mut dyn Iterator<Item = Change>) -> Result<(), EngineError> {
         self.apply_batch(changes.collect())
     }
 
-    /// Adds records without the promise of atomicity: what nobody reads before it is complete, and what
-    /// is thrown away after a crash. May be called beside [`Engine::apply_batch`].
+    /// Adds records without atomicity. It is for data that is not read before it is complete, and is discarded after
+    /// a crash. It may run concurrently with [`Engine::apply_batch`].
     fn load(&self, batch: Batch) -> Result<(), EngineError> {
         self.apply_batch(batch)
     }
 
-    /// Begins to add records in ascending order, however many, as one thing: they are there when it is finished.
-    /// Otherwise as [`Engine::load`]. `None` from an engine that takes batches only.
+    /// Starts a load of any number of ascending records, which appear when the load is finished. Otherwise like
+    /// [`Engine::load`]. `None` if the engine takes only batches.
     fn begin_load(&self) -> Result<Option<Box<dyn Load + '_>>, EngineError> {
         Ok(None)
     }
 
-    /// Gives back at once the files that hold nothing but records of `[start, end)`, which nobody reads or
-    /// writes any more. What other files hold of them is left for batches to delete. Nothing, where files
-    /// hold records of any range.
+    /// Frees the files that hold only records of `[start, end)`. The range must no longer be read or written.
+    ///
+    /// Records of the range in other files must be deleted by batches. An engine whose files are not divided by range
+    /// does nothing.
     fn release(&self, _start: &[u8], _end: &[u8]) -> Result<(), EngineError> {
         Ok(())
     }
@@ -84,36 +85,37 @@ pub trait Engine: Send + Sync {
     /// Bytes the database takes on its medium.
     fn disk_bytes(&self) -> Result<u64, EngineError>;
 
-    /// About how many of these are for records of `[start, end)`. All of them, from an engine that cannot tell.
+    /// Estimates the bytes on disk of the records in `[start, end)`. An engine that cannot tell returns its whole
+    /// size.
     fn range_bytes(&self, _start: &[u8], _end: &[u8]) -> Result<u64, EngineError> {
         self.disk_bytes()
     }
 }
 
-/// Records on their way into an engine. Dropped without being finished, none of them is there, and what was
-/// written of them may take up room until the next opening.
+/// A load in progress. If it is dropped unfinished, none of its records appears. Its files may take space until the
+/// next opening.
 pub trait Load {
-    /// Adds a record, behind all that came before.
+    /// Adds a record. Its key must be greater than all earlier keys.
     fn write(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), EngineError>;
 
-    /// Puts everything in; durable as a batch is.
+    /// Makes all records appear. They are as durable as a batch.
     fn finish(self: Box<Self>) -> Result<(), EngineError>;
 }
 
 /// Opens or creates the database of one directory.
 pub trait OpenEngine: Send + Sync {
-    /// What the engine is called in the configuration, and in the directory of what it made.
+    /// The name of the engine in the configuration and in the state directory.
     fn name(&self) -> &'static str;
 
-    /// Opens the database in `dir`, which exists, creating it when the directory holds none.
+    /// Opens the database in `dir`, which must exist. Creates the database if the directory holds none.
     ///
-    /// [`EngineError::Corrupt`] and [`EngineError::Panicked`] mean that the contents are of no use
-    /// and another attempt will not help; [`EngineError::Io`] is a failure of the surroundings
-    /// (permission, space, a lock held by another process) that says nothing about the contents.
+    /// [`EngineError::Corrupt`] and [`EngineError::Panicked`] mean that the contents are unusable, and a retry does
+    /// not help. [`EngineError::Io`] is a failure of the environment (permission, space, a lock held by another
+    /// process). It says nothing about the contents.
     fn open(&self, dir: &Path) -> Result<Box<dyn Engine>, EngineError>;
 }
 
-/// A failure of an engine. All are fatal for the store above: none is cured by trying again.
+/// A failure of an engine. Each is fatal for the store, and a retry does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// The operating system refused.
@@ -152,7 +154,7 @@ pub enum EngineError {
         /// Message of the panic.
         reason: String,
     },
-    /// A fault put there by a test.
+    /// A fault that a test injected.
     #[error("injected fault: {0}")]
     Injected(&'static str),
 }
@@ -166,8 +168,8 @@ impl EngineError {
         }
     }
 
-    /// True if the database itself is of no use, false if only this attempt failed.
-    pub fn is_damage(&self) -> bool {
+    /// True if the database itself is unusable, false if only this attempt failed.
+    pub(crate) fn is_damage(&self) -> bool {
         matches!(
             self,
             EngineError::Corrupt { .. } | EngineError::Panicked { .. }

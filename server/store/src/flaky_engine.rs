@@ -1,4 +1,4 @@
-//! A memory engine with passing faults, for tests: writes that hang, and reads that lack a file descriptor.
+//! A memory engine with temporary faults, for tests: writes that hang, and reads that lack a file descriptor.
 
 use std::{io, path::Path, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! The state store of a node: the applied state of all its groups, and snapshots on their way in.
+//! The state store of a node: the applied state of all its groups, and incoming snapshots.
 //!
 //! [`state`] is the interface. It keeps recent writes in memory and flushes them to an [`engine`]: [`lsm_engine`] by
 //! default, or [`sled_engine`]. This crate knows neither Raft nor the network.
@@ -7,8 +7,8 @@ mod clock;
 pub mod engine;
 #[cfg(test)]
 mod fault_engine;
-#[cfg(any(test, feature = "testing"))]
-pub mod flaky_engine;
+#[cfg(test)]
+mod flaky_engine;
 pub mod limits;
 pub mod lsm_engine;
 #[cfg(any(test, feature = "testing"))]

@@ -6,7 +6,7 @@
 //! ```text
 //!   apply_batch   sorted tables, fsync ─▶ new list of tables, fsync ─▶ current, renamed, fsync
 //!   sync          nothing: all of it was durable before
-//!   merging       one thread: [`plan`] chooses tables, [`merge`] rewrites them in bounded steps
+//!   merging       one thread: `plan` chooses tables, `merge` rewrites them in bounded steps
 //! ```
 //!
 //! The crate provides tables, filters, caches and the file formats. Its own `Tree` is not used, because it
@@ -16,7 +16,7 @@
 //! - blocks readers while it syncs the list.
 //!
 //! The table API is public but undocumented, so the version is pinned. Every call is guarded against panics.
-//! A table cannot hold keys over 64 KiB: see [`long_keys`].
+//! A table cannot hold keys over 64 KiB: see `long_keys`.
 //!
 //! Every block carries a checksum that is verified when it is read, so damage is an error of the read
 //! that meets it.
@@ -62,7 +62,7 @@ use super::{
 };
 use crate::limits;
 
-/// How to open trees. What is opened through one of these, or its clones, shares its caches.
+/// Opens LSM trees. All trees opened through one value or its clones share its caches.
 #[derive(Clone)]
 pub struct Lsm {
     cache: Arc<Cache>,
@@ -105,7 +105,7 @@ impl OpenEngine for Lsm {
 ///
 /// - Merging starts with the first batch or sync, so a caller can check the contents first.
 /// - Dropped, it has stopped its compaction: nobody writes to the directory any more.
-pub struct LsmEngine {
+pub(crate) struct LsmEngine {
     // Dropped first: it works on the tree.
     compactor: Compactor,
     dir: PathBuf,

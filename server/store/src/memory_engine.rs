@@ -1,8 +1,8 @@
-//! An engine in memory, for tests: ordered, atomic, and as durable as the process.
+//! An engine in memory, for tests. It is ordered and atomic, and its data lasts as long as the process.
 //!
-//! A [`MemoryDisk`] plays the part of the medium. It keeps the contents of every directory opened
-//! through it, so a store can be closed and opened again within one test. A file in the directory
-//! stands for the contents: a directory that was removed and made again is empty.
+//! A [`MemoryDisk`] simulates the disk. It keeps the contents of every directory opened through it, so a test can
+//! close a store and open it again. A file in the directory identifies the contents, so a directory that was removed
+//! and created again is empty.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -56,7 +56,7 @@ pub(super) fn is_new(dir: &Path) -> Result<bool, EngineError> {
 
 /// One database in memory; clones share the contents.
 #[derive(Clone, Default)]
-pub struct MemoryEngine {
+pub(crate) struct MemoryEngine {
     records: Arc<RwLock<Records>>,
 }
 

@@ -1,4 +1,4 @@
-//! Calls into an engine of others: a panic within becomes an error like any other.
+//! Turns a panic in a third-party engine into an ordinary error.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};

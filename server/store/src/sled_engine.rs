@@ -1,18 +1,16 @@
-//! sled as the checkpoint engine.
+//! An engine on top of sled.
 //!
-//! sled 0.34 is used for what it does well (ordered records larger than memory, written by large
-//! sorted batches, quick to open) and kept away from what it does badly:
+//! sled 0.34 is good at ordered records larger than memory, at large sorted batches, and at opening quickly. This
+//! module works around its weaknesses:
 //!
-//! - **Its atomic batch is not used.** `Tree::apply_batch` takes a lock that is one for the whole
-//!   process: every read of every database waits, seconds for a table's worth of records, and all
-//!   garbage of the batch is kept until its end (measured: 5 GiB for 50,000 records of 300 bytes).
-//!   A batch is made atomic here instead, by a redo file that is durable before the first record goes
-//!   in; the records are then inserted one by one, beside readers.
-//! - **Its flush is not enough.** It ends in `sync_file_range`, which does not survive the loss of
-//!   power; [`SledEngine::sync`] adds `fdatasync` on the database file, and `fsync` on the files it
-//!   keeps large pages in, with their directory.
-//! - **It can panic**, on opening a damaged database above all. Every call is guarded; a panic is an
-//!   error like any other.
+//! - **Its atomic batch is not used.** `Tree::apply_batch` takes a process-wide lock. Every read of every database
+//!   then waits, for seconds if the batch is a whole table. sled also keeps all garbage of the batch until its end
+//!   (measured: 5 GiB for 50,000 records of 300 bytes). Instead, a redo file makes a batch atomic. It is durable
+//!   before the first record is inserted. The records are then inserted one by one, concurrently with readers.
+//! - **Its flush is not enough.** It ends in `sync_file_range`, which does not survive a power cut. [`Engine::sync`]
+//!   adds `fdatasync` on the database file, and `fsync` on the files of large pages and their directory.
+//! - **It can panic**, especially when it opens a damaged database. Every call is guarded, and a panic becomes an
+//!   error.
 //!
 //! ```text
 //!   apply_batch   redo file: batch n, fdatasync ─▶ sled: begun = n ─▶ records ─▶ done = n
@@ -21,10 +19,10 @@
 //!                 single records, so what went in before does no harm
 //! ```
 //!
-//! sled recovers a prefix of its log, so a batch of which any record survived has `begun` set; and the
-//! redo file of that batch was durable before. So a begun batch that the redo file does not hold whole
-//! is damage, never passed over. And so is a redo file that is more than one batch ahead: sled cuts its
-//! log at whatever it cannot read, and would present an old state as if it were the last.
+//! sled recovers a prefix of its log. So if any record of a batch survived, `begun` is set, and the redo file of that
+//! batch was durable earlier. A begun batch that is not complete in the redo file is therefore damage, and is never
+//! skipped. A redo file that is more than one batch ahead is damage too: sled truncates its log where it cannot read,
+//! and would present an old state as the latest.
 
 mod redo;
 
@@ -88,7 +86,7 @@ impl OpenEngine for Sled {
 ///
 /// - At most one batch is in the database without being durable, and the redo file holds it.
 /// - `done` in the database is the number of the last batch whose records are all in.
-pub struct SledEngine {
+pub(crate) struct SledEngine {
     dir: PathBuf,
     db: sled::Db,
     batches: sled::Tree,

@@ -1,8 +1,7 @@
-//! The spool of a snapshot on its way in: chunks kept on disk until all are there.
+//! The spool file of an incoming snapshot. It keeps the chunks on disk until all have arrived.
 //!
-//! A snapshot can be large and the connection can break, or the process can die; what has arrived is
-//! kept, so that the sender goes on where it stopped. A group has one spool; a snapshot of another id
-//! starts it over.
+//! A snapshot can be large, and the connection or the process can fail. The chunks that have arrived are kept, so the
+//! sender continues where it stopped. A group has one spool. A snapshot with another id restarts it.
 //!
 //! ```text
 //!   header   magic "HFSNAP01" · id length u32 le · crc32c of both and the id u32 le · id
@@ -10,9 +9,8 @@
 //!   chunk    ...numbered 0, 1, 2 without a gap
 //! ```
 //!
-//! On resuming, the file is cut at the first chunk that is not whole: what follows is sent again, so
-//! nothing is lost by it. On reading back there is no such excuse: a chunk that does not match its
-//! checksum is an error that names file and offset.
+//! On resuming, the file is truncated at the first damaged or incomplete chunk. Nothing is lost, because the rest is
+//! sent again. On reading back, a chunk that does not match its checksum is an error that names the file and offset.
 
 #[cfg(test)]
 mod fuzz;
@@ -42,7 +40,7 @@ pub enum SnapshotFileError {
         /// What the system said.
         source: io::Error,
     },
-    /// What was read is not what was written. Remove the file and fetch the snapshot again.
+    /// The file differs from what was written. Remove it and fetch the snapshot again.
     #[error("{path}: damaged at offset {offset}: {reason}", path = path.display())]
     Corrupt {
         /// The spool.
@@ -52,7 +50,7 @@ pub enum SnapshotFileError {
         /// What is wrong with it.
         reason: String,
     },
-    /// A chunk out of turn. Nothing was written; send the expected one.
+    /// A chunk arrived out of order. Nothing was written. Send the expected chunk.
     #[error("chunk {found} where chunk {expected} is due")]
     OutOfTurn {
         /// Number due.
@@ -85,8 +83,8 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Opens the spool at `path` for the snapshot `id`: goes on with what is there if it is of that id,
-    /// begins it anew otherwise. [`SnapshotFile::next_seq`] says which chunk is due.
+    /// Opens the spool at `path` for the snapshot `id`. It resumes a file with that id, and otherwise starts an empty
+    /// one. [`SnapshotFile::next_seq`] returns the next expected chunk.
     pub fn open_or_resume(path: &Path, id: &str) -> Result<Self, SnapshotFileError> {
         if id.len() > limits::SNAPSHOT_ID_BYTES_MAX {
             let (what, bytes, max) = ("id", id.len(), limits::SNAPSHOT_ID_BYTES_MAX);
@@ -164,12 +162,12 @@ impl SnapshotFile {
         self.len
     }
 
-    /// Number of the chunk that is due.
+    /// The number of the next expected chunk.
     pub fn next_seq(&self) -> u64 {
         self.next_seq
     }
 
-    /// Appends chunk `seq`, which must be the one due. Not durable before [`SnapshotFile::sync`].
+    /// Appends chunk `seq`, which must be the expected one. It is not durable before [`SnapshotFile::sync`].
     pub fn append(&mut self, seq: u64, bytes: &[u8]) -> Result<(), SnapshotFileError> {
         if seq != self.next_seq {
             return Err(SnapshotFileError::OutOfTurn {
@@ -220,7 +218,7 @@ impl SnapshotFile {
         })
     }
 
-    /// Removes the file: the snapshot is installed, or given up.
+    /// Removes the file, after the snapshot is installed or abandoned.
     pub fn remove(self) -> Result<(), SnapshotFileError> {
         fs::remove_file(&self.path).map_err(|e| self.io(e))
     }

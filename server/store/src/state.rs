@@ -1,9 +1,9 @@
-//! The state of a node: a memory table for each group in front of one checkpoint engine for all.
+//! The state of a node: a memory table for each group, in front of one engine for all groups.
 //!
-//! The Raft log already holds every committed write durably, so applying never waits for a database.
-//! Writes go into a table in memory, readable at once. Now and then, always at an applied index, the
-//! table is cut off, and a thread takes it down to the engine as part of one sorted, atomic batch together
-//! with the record of that index. What a crash takes from memory is applied again from the log.
+//! The Raft log already holds every committed write durably, so applying never waits for a database. Writes go into a
+//! memory table and are readable at once. From time to time the table is cut (frozen), always at a mark: an applied
+//! index. A thread then flushes the table and its mark to the engine in one sorted, atomic batch. After a crash, the
+//! writes that were only in memory are applied again from the log.
 //!
 //! ```text
 //!   write ──▶ active table ──cut at a mark──▶ frozen table ──one batch + mark, sync──▶ engine
@@ -12,29 +12,30 @@
 //!                                              then: durable_applied = mark, frozen table dropped
 //! ```
 //!
-//! What it promises, for each group:
-//! - after a crash the contents are exactly the state at one mark, not older than the last published
-//!   [`StateStore::durable_applied`];
-//! - [`StateStore::write`] and [`StateStore::mark_applied`] do no I/O;
-//! - memory is bounded by twice the budget of tables, for all groups together, if the callers await
-//!   [`StateStore::wait_for_room`] between entries: they pass the bound by what one entry each writes;
-//! - the first failure of a write of the engine ends the stores of all groups, and one of a read that of
-//!   its group: from then on every call says so, nothing more of it reaches the disk, and
-//!   `durable_applied` stands still;
-//! - a store that was closed with [`StateStore::close`] can be opened again, and the new one holds all that
-//!   was marked in the old one and is durable: the old one has nothing on its way down, and neither reads
-//!   nor writes any more.
+//! Guarantees for each group:
+//!
+//! - After a crash, the contents are exactly the state at one mark. That mark is not older than the last published
+//!   [`StateStore::durable_applied`].
+//! - [`StateStore::write`] and [`StateStore::mark_applied`] do no I/O.
+//! - All groups together use at most twice the table budget, plus one entry per caller. For this, callers must await
+//!   [`StateStore::wait_for_room`] between entries.
+//! - The first failed write of the engine stops the stores of all groups. A failed read stops the store of its group.
+//!   Every later call reports the failure, nothing more reaches the disk, and `durable_applied` no longer advances.
+//! - A store can be opened again after [`StateStore::close`]. The new store durably holds everything that was marked
+//!   in the old one. The old store has no pending flush, and no longer reads or writes.
 
 mod catalogue;
 mod database;
 mod directory;
+mod file_ops;
 mod flusher;
+mod garbage;
 mod gc;
 mod generation;
-mod group;
 mod health;
 mod import;
 mod loader;
+mod shared;
 mod stall;
 mod table;
 mod value_cache;
@@ -65,7 +66,7 @@ use holdfast_host::{Cause, Durations, StallMonitor};
 use holdfast_mvcc::Write;
 use tokio::sync::watch;
 
-use self::generation::Generation;
+use self::{generation::Generation, shared::group};
 use super::{
     engine::{EngineError, OpenEngine},
     lsm_engine::Lsm,
@@ -83,19 +84,18 @@ pub use self::view::View;
 /// Key of the applied mark: index as u64 be, then the caller's record. Nobody else may write it.
 const MARK_KEY: &[u8] = &[0x00];
 
-/// How a database is opened.
+/// The options of a database.
 #[derive(Clone)]
 pub struct StateOptions {
-    /// Bytes of the tables of all groups together at which they are cut. Twice this is what a database
-    /// holds in memory.
+    /// The total size of all groups' tables at which they are cut. A database holds up to twice this in memory.
     pub table_bytes_max: u64,
-    /// Age at which a table is cut though it is small: bounds how much log a restart applies again.
+    /// The age at which even a small table is cut. It bounds how much of the log a restart applies again.
     pub flush_interval: Duration,
-    /// Bytes that [`StateStore::replace`] collects before it passes them to the engine.
+    /// Bytes that [`StateStore::load`] collects before it passes them to the engine.
     pub load_bytes_max: u64,
     /// Bytes of the cache of latest values, for all groups together.
     pub value_cache_bytes: u64,
-    /// What opens the database.
+    /// Opens the engine.
     pub engine: Arc<dyn OpenEngine>,
     /// Where the database reports that applying waits for a stalled disk.
     pub vitals: Arc<StallMonitor>,
@@ -114,14 +114,14 @@ impl Default for StateOptions {
     }
 }
 
-/// A failure of the state. All are fatal for the group on this node; only those of [`Database::open`] may
-/// pass when the surroundings change.
+/// A failure of the state store. Each is fatal for the group on this node. Only errors of [`Database::open`] may go
+/// away when the environment changes.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
     /// The engine failed just now.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// The engine failed before; the store takes no more part.
+    /// The engine failed earlier, and the store has stopped.
     #[error("state store stopped by an earlier failure: {reason}")]
     Poisoned {
         /// The first failure.
@@ -147,24 +147,23 @@ pub enum StateError {
         /// Name of the engine.
         engine: String,
     },
-    /// The store was closed, and may have been opened again: this is not the one to use any more.
+    /// This store was closed. The state may have been opened again as another store.
     #[error("the state store is closed")]
     Closed,
-    /// Writes follow the last mark and nobody will mark them: they are of an entry that was not applied
-    /// to its end.
+    /// There are writes after the last mark that will never be marked. Their entry was not applied completely.
     #[error("the last entry was not applied to its end")]
     Unfinished,
-    /// A replacement was loaded without saying which applied index it is the state of.
+    /// A replacement was loaded without an applied index.
     #[error("the loaded state carries no applied index")]
     Unmarked,
 }
 
 #[cfg(any(test, feature = "testing"))]
-/// An opened store and what was noticed on the way.
+/// An opened store, and what opening it found.
 pub struct Opened {
     /// The store.
     pub store: StateStore,
-    /// Set if the database was unusable: it lies there now, and the store is empty.
+    /// Set if the database was unusable and was moved aside. The store is then empty.
     pub moved_aside: Option<MovedAside>,
 }
 
@@ -197,9 +196,9 @@ impl Mark {
 
 /// The state of one group. Clones share it.
 ///
-/// There is one writer: `write`, `mark_applied`, `replace` and a commit are called by one task, in the order of
-/// the log. Everything else may be called from anywhere. It is open until it is closed or the last clone is
-/// dropped; dropped without being closed, it leaves a table on its way down.
+/// There is one writer: one task calls `write`, `mark_applied`, `replace` and commits, in the order of the log. Any
+/// task may call the other methods. The store is open until it is closed or its last clone is dropped. If it is
+/// dropped without being closed, a flush may still be pending.
 #[derive(Clone)]
 pub struct StateStore {
     group: Arc<group::Shared>,
@@ -209,7 +208,7 @@ pub struct StateStore {
 
 impl StateStore {
     #[cfg(any(test, feature = "testing"))]
-    /// Opens a database of its own for one group: what tests and measurements of one group need.
+    /// Opens a separate database with one group, for tests and benchmarks.
     pub fn open(dir: &Path, options: StateOptions) -> Result<Opened, StateError> {
         let (database, moved_aside) = Database::open(dir, options)?;
         let store = database.group(1)?;
@@ -233,19 +232,19 @@ impl StateStore {
         &self.group
     }
 
-    /// A look at the present state.
+    /// A view of the current state.
     pub fn view(&self) -> View {
         View(self.group.layers.read().clone())
     }
 
-    /// Writes records in their order; readable on return by views taken from now on. No I/O.
+    /// Writes records in order. Views taken afterwards see them. No I/O.
     pub fn write(&self, writes: Vec<Write>) -> Result<(), StateError> {
         self.group.write(writes)
     }
 
-    /// Declares everything written so far to be the state at `index`. `record` is the caller's
-    /// description of that position, given back by [`StateStore::applied_record`]. No I/O; a table is
-    /// cut here if it is due.
+    /// Marks everything written so far as the state at `index`. No I/O. A table that is due is cut here.
+    ///
+    /// `record` is the caller's description of that position. [`StateStore::applied_record`] returns it.
     pub fn mark_applied(&self, index: u64, record: Bytes) -> Result<(), StateError> {
         self.group.mark_applied(index, record)
     }
@@ -262,7 +261,7 @@ impl StateStore {
         writer.mark.as_ref().map_or(0, |mark| mark.index)
     }
 
-    /// Waits while the tables of all groups are full and others are still going down.
+    /// Waits while the active tables are full and frozen tables are still being flushed.
     pub async fn wait_for_room(&self) -> Result<(), StateError> {
         let database = &*self.group.database;
         tokio::select! {
@@ -272,13 +271,13 @@ impl StateStore {
         }
     }
 
-    /// The index below which (inclusive) the log is not needed any more.
+    /// The index up to which (inclusive) the log is no longer needed.
     pub fn durable_applied(&self) -> watch::Receiver<u64> {
         self.group.durable.subscribe()
     }
 
-    /// Makes everything marked so far durable; gives the durable index, which is that mark's or a
-    /// later one's. If writes follow the last mark, it waits for theirs.
+    /// Makes everything marked so far durable. Returns the durable index, which is that of the last mark or a later
+    /// one. If there are writes after the last mark, this waits for their mark.
     pub async fn flush(&self) -> Result<u64, StateError> {
         let wanted = self.group.want_flushed();
         self.wait_until(|| self.group.writer.lock().flushed >= wanted)
@@ -286,9 +285,8 @@ impl StateStore {
         Ok(*self.group.durable.borrow())
     }
 
-    /// [`StateStore::flush`] for a store that nobody writes to any more, so that it never waits for a
-    /// mark that will not come: writes after the last mark make it fail at once, with
-    /// [`StateError::Unfinished`].
+    /// [`StateStore::flush`] for a store that is no longer written. It never waits for a mark: if there are writes
+    /// after the last one, it fails at once with [`StateError::Unfinished`].
     pub async fn flush_at_rest(&self) -> Result<u64, StateError> {
         if !self.group.writer.lock().clean {
             return Err(StateError::Unfinished);
@@ -296,12 +294,13 @@ impl StateStore {
         self.flush().await
     }
 
-    /// Ends the use of the store in good order, so that the state can be opened again: what is marked goes
-    /// down, what follows the last mark is given up, a replacement that is being loaded too. Waits for the
-    /// disk; when the future is dropped, the store takes no more writes, and closing it can be tried again.
+    /// Closes the store cleanly, so that the state can be opened again. Waits for the disk.
     ///
-    /// From the return of this on, whether it failed or not, every call and every view say
-    /// [`StateError::Closed`], but for what is known of the last mark.
+    /// Marked writes are flushed. Writes after the last mark are discarded, and so is a replacement that is being
+    /// loaded. If the future is dropped, the store accepts no more writes, and closing can be tried again.
+    ///
+    /// After this returns, even with an error, every call and view fails with [`StateError::Closed`]. Only the last
+    /// mark can still be read.
     pub async fn close(&self) -> Result<(), StateError> {
         self.group.begin_close();
         // One that has failed by itself may have a table on its way down still.
@@ -317,7 +316,7 @@ impl StateStore {
         self.group.health.is_closed()
     }
 
-    /// Ends the store: the disk failed while something else was written for it.
+    /// Stops the store, because the disk failed during another write for its group.
     pub fn give_up(&self, error: &StateError) {
         self.group.health.poison(error);
         self.group.database.tick();
@@ -335,9 +334,10 @@ impl StateStore {
         layers.active.bytes() + layers.frozen.as_ref().map_or(0, |table| table.bytes())
     }
 
-    /// About how many bytes the state of the group takes: its part of the files of the database, or all of
-    /// them where the engine cannot tell, and its records that are in memory still. What was overwritten or
-    /// deleted counts until it is merged away; a state that was replaced does not. Blocks on I/O.
+    /// Estimates the bytes of the group's state: its share of the database files, and its records in memory. If the
+    /// engine cannot tell the share, all files count. Blocks on I/O.
+    ///
+    /// Overwritten and deleted records count until a merge removes them. A replaced state does not count.
     pub fn size_bytes(&self) -> Result<u64, StateError> {
         let layers = self.view().0;
         let (start, end) = layers.base.prefix().range();

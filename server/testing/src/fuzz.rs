@@ -1,14 +1,14 @@
-//! Decoders meet bytes that nobody meant to write: what comes from a socket or a disk may be cut, torn,
-//! old, or made by somebody else. A decoder must tell what is wrong with it, and never panic.
+//! A small fuzzer for decoders. Bytes from a socket or a disk may be truncated, torn, old or foreign. A decoder must
+//! report what is wrong with them, and must never panic.
 //!
 //! ```text
 //!   what the encoder writes ─┐
 //!   corpus/TARGET/*  ────────┴─▶ as it is, then changed in up to six places ─▶ decoder
 //! ```
 //!
-//! It runs with the other tests on stable Rust, with the same inputs every time; more of them with
-//! `HOLDFAST_FUZZ_CASES=100000 cargo test --workspace --lib fuzz`. An input that fails is reduced and
-//! printed; it belongs into the corpus, where it is tried first from then on.
+//! The fuzzer runs with the other tests on stable Rust, with the same inputs every time. For more inputs, run
+//! `HOLDFAST_FUZZ_CASES=100000 cargo test --workspace --lib fuzz`. A failing input is reduced and printed. Add it to
+//! the corpus, which is tried first.
 
 #![allow(
     clippy::unwrap_used,
@@ -78,7 +78,7 @@ fn edit(bytes: &mut Vec<u8>, (kind, at, value): Edit) {
     }
 }
 
-/// Runs a decoder on what its encoder wrote, on the corpus, and on much that is near both.
+/// Runs a decoder on the output of its encoder, on the corpus, and on many mutations of both.
 #[track_caller]
 pub fn check(
     target: &str,

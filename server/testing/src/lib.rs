@@ -1,4 +1,4 @@
-//! What the tests of the server's crates share: a small fuzzer, and waiting for conditions.
+//! Shared code for the tests of the server's crates: a small fuzzer, and waiting for conditions.
 
 pub mod fuzz;
 

@@ -1,12 +1,12 @@
-//! How fast the log appends, beside a plain append and `fdatasync` of the same bytes.
+//! Measures how fast the log appends, compared with a plain append and `fdatasync` of the same bytes.
 //!
 //! `cargo bench -p holdfast-wal --bench log`
 //!
-//! - `batches`: one caller, who waits for each batch; criterion's throughput counts entries.
-//! - `groups`: one entry of each of many groups at once, which share a write and a sync.
+//! - `batches`: one caller waits for each batch. Criterion's throughput counts entries.
+//! - `groups`: many groups append one entry each at once. They share a write and a sync.
 //!
-//! Criterion keeps what it measured below the target directory and says what has changed since. A disk is
-//! noisy: compare the log with the plain file of the same run.
+//! Criterion stores its results in the target directory and reports changes. Disks are noisy, so compare the log with
+//! the plain file of the same run.
 
 use std::{
     fs::File,

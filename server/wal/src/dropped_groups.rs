@@ -1,12 +1,13 @@
-//! Ids of groups that were dropped. They are remembered for the life of the log: an id that could come
-//! back could be taken for the group that had it before, by peers that hold promises of it.
+//! The ids of dropped groups, which the log keeps for its whole life.
 //!
-//! Ids are given in ascending order, so those that are gone lie side by side, and a few ranges hold
-//! them all: never more than one beyond the number of ids between them that are not dropped.
+//! An id must never be reused. Peers that hold acknowledgements of the old group could confuse the new group with it.
+//!
+//! Ids are assigned in ascending order, so dropped ids are mostly adjacent and a few ranges hold them all. The number
+//! of ranges is at most one more than the number of ids between them that are not dropped.
 
 use std::collections::BTreeMap;
 
-/// A set of group ids, as ranges that neither meet nor overlap.
+/// A set of group ids, stored as ranges that neither touch nor overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DroppedGroups {
     /// First id of a range, and its last.

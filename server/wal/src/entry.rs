@@ -1,14 +1,14 @@
-//! What a group keeps in the log, and where.
+//! The values that a group stores in the log: entries, positions and its state.
 
 use std::fmt;
 use std::io;
 
 use bytes::Bytes;
 
-/// Called once, from the writer's thread, when the change is durable or will never be. Must be quick.
+/// A callback that the writer's thread calls once, when the change is durable or has failed. It must be quick.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// A place in a group's log.
+/// A position in a group's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogPos {
     /// Term of the entry.
@@ -23,7 +23,7 @@ impl fmt::Display for LogPos {
     }
 }
 
-/// One log entry. What `kind` and `payload` mean is the caller's business.
+/// One log entry. The log does not interpret `kind` and `payload`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// Term of the leader that proposed it.
@@ -46,7 +46,7 @@ impl Entry {
     }
 }
 
-/// What a group remembers besides its entries.
+/// The state of a group, apart from its entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
     /// The last entry dropped from the front.
@@ -55,6 +55,6 @@ pub struct GroupState {
     pub last: Option<LogPos>,
     /// The last vote given to `save_vote`.
     pub vote: Option<Bytes>,
-    /// The last mark given to `save_committed`; after a crash perhaps an earlier one.
+    /// The last mark given to `save_committed`. After a crash it may be an earlier one.
     pub committed: Option<Bytes>,
 }

@@ -22,7 +22,7 @@ pub enum OpenError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// Bytes that were synced are not what was written.
+    /// Synced bytes differ from what was written.
     #[error(transparent)]
     Corrupt(#[from] Corruption),
     /// A value of the options is out of its range.
@@ -49,7 +49,7 @@ impl OpenError {
     }
 }
 
-/// A group that was dropped was asked for: its id never comes back.
+/// The requested group was dropped. Its id cannot be used again.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[error("group {group} was dropped on this node; its id is never used again")]
 pub struct GroupDropped {
@@ -63,7 +63,7 @@ impl From<GroupDropped> for io::Error {
     }
 }
 
-/// Damage in the log: where, what should be there, and what is.
+/// Damage in the log: its location, and the expected and actual content.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub struct Corruption {
     /// The damaged file.
@@ -98,7 +98,7 @@ impl From<Corruption> for io::Error {
     }
 }
 
-/// Why a running log stopped for good: the first write or sync that failed. The same for every caller.
+/// The first failed write or sync, which stopped the log permanently. Every caller gets the same failure.
 #[derive(Clone, Debug)]
 pub struct Failure {
     kind: io::ErrorKind,
@@ -136,13 +136,13 @@ impl Failure {
         }
     }
 
-    /// What kind of trouble it was.
+    /// The class of the error.
     pub fn cause(&self) -> Cause {
         self.cause
     }
 
     /// The failure as an error of one operation.
-    pub fn to_io(&self) -> io::Error {
+    pub(crate) fn to_io(&self) -> io::Error {
         io::Error::new(self.kind, self.clone())
     }
 }

@@ -1,7 +1,6 @@
-//! The file layer: every byte the log reads or writes goes through [`Files`].
+//! The file layer. Every byte that the log reads or writes goes through [`Files`].
 //!
-//! The log's promises are about crashes, so its tests must be able to crash at any operation. A trait
-//! of a dozen calls is what that costs.
+//! The log's guarantees are about crashes. This trait lets tests inject a crash at any operation.
 //!
 //! ```text
 //!   log ──▶ Files ──┬─▶ DiskFiles      the operating system
@@ -41,15 +40,16 @@ pub trait File: Send + Sync {
     /// Reads up to `buffer.len()` bytes at `offset`; 0 means the end of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Writes up to `bytes.len()` bytes at `offset`, growing the file if need be, and says how many.
+    /// Writes up to `bytes.len()` bytes at `offset`, and returns how many. The file grows if needed.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize>;
 
     /// Reserves `len` bytes, so that later writes below it do not run out of space.
     fn allocate(&self, len: u64) -> io::Result<()>;
 
-    /// Returns when every byte written before, and the length, would survive a power cut.
-    /// After an error nothing is known of the bytes written since the last success, and calling
-    /// again proves nothing.
+    /// Makes the length and all earlier writes durable.
+    ///
+    /// After an error, the state of the bytes written since the last success is unknown, even if a later call
+    /// succeeds.
     fn sync(&self) -> io::Result<()>;
 
     /// Whether `path` no longer leads to this file.
@@ -103,7 +103,7 @@ pub trait Files: Send + Sync {
     /// Opens a file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
-    /// Renames a file, replacing what bears the new name.
+    /// Renames a file, and replaces any file that has the new name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file.

@@ -23,10 +23,11 @@ use super::{
 
 /// The log of one group. Clones share it.
 ///
-/// Changes take effect for readers when the call returns, and for good when `Done` says so. The calls
-/// wait, without blocking the thread, while the queue is full; a call whose future is dropped while it
-/// waits has no effect. Every `Done` is called exactly once: an error that a call returns is given to its
-/// `Done` as well, and a dropped call gives it `NotConnected`.
+/// Readers see a change when the call returns. The change is durable when its `Done` receives `Ok`. Calls wait while
+/// the queue is full, without blocking the thread. A call whose future is dropped while it waits has no effect.
+///
+/// Every `Done` is called exactly once. If a call returns an error, its `Done` gets that error too. If a call is
+/// dropped, its `Done` gets `NotConnected`.
 #[derive(Clone)]
 pub struct GroupLog {
     pub(super) group: Arc<Group>,
@@ -54,9 +55,10 @@ impl GroupLog {
         self.group.view.lock().term_starts()
     }
 
-    /// Appends entries, which must follow the last one without a gap and with terms that do not fall;
-    /// an empty log without a purge mark may begin anywhere. `InvalidInput` otherwise.
-    /// They are readable when this returns.
+    /// Appends entries. They are readable when this returns.
+    ///
+    /// They must follow the last entry without a gap, and their terms must not decrease. Otherwise the error is
+    /// `InvalidInput`. An empty log without a purge mark may start at any index.
     pub async fn append(&self, entries: Vec<Entry>, done: Done) -> io::Result<()> {
         let bytes = entries
             .iter()
@@ -101,8 +103,8 @@ impl GroupLog {
         .await
     }
 
-    /// Replaces the committed mark. It is written with the next batch, or alone after
-    /// [`LogOptions::lazy_delay`](super::LogOptions::lazy_delay), and never synced for its own sake. Does not wait.
+    /// Replaces the committed mark, without waiting. The mark is written with the next batch, or alone after
+    /// [`LogOptions::lazy_delay`](super::LogOptions::lazy_delay). It never causes a sync.
     pub fn save_committed(&self, committed: Bytes) -> io::Result<()> {
         if committed.len() + ENTRY_OVERHEAD_BYTES > RECORD_BYTES_MAX {
             return Err(invalid_input(format!(
@@ -136,8 +138,9 @@ impl GroupLog {
         .await
     }
 
-    /// Drops every entry up to `pos`, and all of them when `pos` is past the last: the log then goes on
-    /// after `pos`. A mark behind the present one changes nothing. Disk space comes back by segments.
+    /// Drops every entry up to `pos`. If `pos` is past the last entry, the log continues after `pos`.
+    ///
+    /// A position before the current purge mark changes nothing. Disk space is freed in whole segments.
     pub async fn purge(&self, pos: LogPos, done: Done) -> io::Result<()> {
         self.submit(0, done, move |shared, view| {
             shared
@@ -148,8 +151,8 @@ impl GroupLog {
         .await
     }
 
-    /// Waits until all that was accepted is on disk: whoever opens the group anew takes what it finds here
-    /// for promised.
+    /// Waits until all accepted changes are on disk. A caller that opens the group again treats what it finds as
+    /// durable.
     pub async fn settle(&self) -> io::Result<()> {
         let (tx, settled) = oneshot::channel();
         // Whoever waits may be gone.
@@ -208,9 +211,10 @@ impl GroupLog {
         }
     }
 
-    /// The live entries of `range`, from its first live index on, without a gap: as many as have at most
-    /// `max_bytes` of payload together, but at least one if there is one. Entries that have left memory
-    /// are read from disk, which blocks. `InvalidData` means that the disk lost what was synced.
+    /// Reads the live entries of `range`, from its first live index and without a gap.
+    ///
+    /// Their payloads total at most `max_bytes`, but one entry is returned if there is any. Entries that are no
+    /// longer cached are read from disk, which blocks. `InvalidData` means that the disk lost synced data.
     pub fn read(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
         read::read(&self.log.shared, &self.group, range, max_bytes)
     }

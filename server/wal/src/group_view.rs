@@ -1,7 +1,7 @@
-//! What readers see of one group: its state, and where each live entry is.
+//! The readers' view of one group: its state, and the location of each live entry.
 //!
-//! This view runs ahead of the disk: a command changes it when it is accepted, before it is written.
-//! The writer's own view, in record order, is [`WrittenState`](super::written_state::WrittenState).
+//! The view is ahead of the disk: a command changes it when the command is accepted, before it is written. The writer
+//! has its own view, in record order: [`WrittenState`](super::written_state::WrittenState).
 //!
 //! ```text
 //!     purged │ first                                          last

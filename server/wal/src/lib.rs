@@ -1,7 +1,7 @@
-//! The Raft log of a node: one for all its groups, and the only write-ahead log there is.
+//! The Raft log of a node. All its groups share the log, and it is the node's only write-ahead log.
 //!
-//! A node may carry many Raft groups, and each of them must sync its entries and votes before it
-//! answers. Sharing one log lets one `fdatasync` serve all of them.
+//! A node may host many Raft groups. Each must sync its entries and votes before it answers. With a shared log, one
+//! `fdatasync` serves all of them.
 //!
 //! ```text
 //!   group 1 ─ append, vote ─┐                         ┌─ segment 7 ─┬─ segment 8 ─┬─ segment 9 ─┐
@@ -12,58 +12,59 @@
 //!      └────────────────── Done, in order ───┘                 free files
 //! ```
 //!
-//! # Promises
+//! # Guarantees
 //!
-//! - What a `Done` answered with `Ok` survives a crash of the process and a power cut.
-//! - After a crash the log is a prefix of what was accepted, in the order in which each group gave it;
-//!   nothing is invented, and nothing from an earlier use of a file comes back.
-//! - Damage to what was synced is an error that names file and offset; it is never skipped. A torn
-//!   tail, which a crash leaves and nobody was told of, is cut off and reported.
-//! - The first write or sync that fails is the last: the log answers everything with that error from
-//!   then on, retries nothing, and [`Log::failed`] resolves. After a failed `fdatasync` the kernel may
-//!   drop the bytes and report the next one as a success, so only a restart, which writes them again
-//!   from what it can verify, makes them safe.
-//! - Space comes back by whole segments. A few live entries in one that is otherwise dead can be moved
-//!   ([`Log::vacate`]), which changes nothing but their place.
-//! - A group that was dropped is gone at once, for good, and as a whole: none of its records is ever
-//!   read again, and its id is refused for the life of the log.
-//! - Memory is bounded: the queue and the entries kept for readers by [`LogOptions`]; besides, each
-//!   live entry takes 16 bytes. Callers bound the live entries by purging.
+//! - A change whose [`Done`] received `Ok` survives a crash of the process and a power cut.
+//! - After a crash, the log is a prefix of the accepted changes, in each group's order. Nothing is invented, and no
+//!   data from an earlier use of a file comes back.
+//! - Damage to synced data is an error that names the file and offset. It is never skipped. A torn tail, which a
+//!   crash leaves and which was never acknowledged, is cut off and reported.
+//! - The first failed write or sync stops the log. Every later call gets that error, nothing is retried, and
+//!   [`Log::failed`] resolves. After a failed `fdatasync`, the kernel may drop the bytes and report the next sync as
+//!   a success. Only a restart makes them safe: it writes again what it can verify.
+//! - Space is freed in whole segments. [`Log::vacate`] relocates the few live entries of an otherwise dead segment.
+//!   This changes only their location.
+//! - Dropping a group is immediate, atomic and permanent. None of its records is read again, and its id is refused
+//!   for the life of the log.
+//! - Memory is bounded. [`LogOptions`] bounds the queue and the entries cached for readers. Each live entry takes
+//!   another 16 bytes. Callers bound the live entries by purging.
 //!
-//! # The medium
+//! # Assumptions about the disk
 //!
-//! Assumed: writes that `fdatasync` covered stay as written; until then each 512-byte sector of a write
-//! may be old or new, in any order, but never a mixture, and sectors outside the write keep their
-//! content; a file name is durable once its directory is synced. Not assumed: that writes reach the disk
-//! in order, or that file sizes and names do so before a sync.
+//! - Writes that an `fdatasync` covered stay as written.
+//! - Before that, each 512-byte sector of a write is either old or new, in any order, but never a mixture.
+//! - Sectors outside a write keep their content.
+//! - A file name is durable once its directory is synced.
 //!
-//! # Torn or corrupt?
+//! The log does not assume that writes reach the disk in order, or that file sizes and names reach it before a sync.
 //!
-//! Records travel in numbered batches, one write each. A batch may be torn only while no sync covered
-//! it, so every batch says which batch was the last synced one when it was written. On opening, let
-//! batch *b* be the first that is missing or invalid:
+//! # Torn writes and corruption
 //!
-//! - if any later batch header in the log is valid and says that *b* or a later one was synced, then
-//!   *b* was whole once: **corruption**;
-//! - otherwise no acknowledged write was given a number above *b*, for acknowledging takes a sync, and
-//!   the next write after a sync attests it. The log ends before *b*: a **torn tail**, or the end.
-//!   Valid batches behind a torn one are cut off too, as the same sync was to cover them all.
+//! Records are written in numbered batches, with one write each. Only a batch that no sync has covered can be torn.
+//! So every batch names the last batch that was synced when it was written. On opening, let *b* be the first batch
+//! that is missing or invalid:
 //!
-//! One case cannot be told from a torn write: damage to the last synced batch before any later one is
-//! written. So when the log is idle after a sync for [`LogOptions::lazy_delay`], and when it is closed,
-//! an empty batch follows that attests it.
+//! - If a later valid batch header says that *b* or a later batch was synced, then *b* was once intact. This is
+//!   **corruption**.
+//! - Otherwise no acknowledged write has a number above *b*: an acknowledgement needs a sync, and the next write
+//!   attests that sync. The log ends before *b*, cleanly or with a **torn tail**. Valid batches after a torn one are
+//!   cut off too, because the same sync would have covered them all.
 //!
-//! All segments but the last are wholly synced before the next one begins, and the head of the next one
-//! says where they end. Damage there is always corruption, and so is a missing segment: its live
-//! entries are missed at the end of recovery. A missing last segment is noticed too: the next segment is
-//! prepared after the first sync of the last one, and its header names it.
+//! One case looks exactly like a torn write: damage to the last synced batch before a later one is written. So the
+//! log writes an empty batch that attests the sync. It does so after being idle for [`LogOptions::lazy_delay`], and
+//! when it is closed.
 //!
-//! After a torn tail, the rest of the segment is overwritten with zeros and synced before anything is
-//! appended, so that what was cut off cannot become valid behind a new batch. A body checksum in the
-//! batch header keeps old and new sectors from mixing. Opening also writes the used part of the last
-//! segment again and syncs it: the previous process may have died before, or because of, its last sync.
+//! Each segment is fully synced before the next one begins, and the head of the next one says where it ends. Damage
+//! in any segment but the last is therefore always corruption. So is a missing segment: the end of recovery finds its
+//! live entries missing. A missing last segment is detected too. The next segment is prepared after the first sync of
+//! the last one, and its header names the last one.
 //!
-//! The layout in bytes is in `format.rs`.
+//! After a torn tail, the rest of the segment is overwritten with zeros and synced before any append. So data that
+//! was cut off cannot become valid after a new batch. A body checksum in the batch header detects a mix of old and
+//! new sectors. Opening also rewrites and syncs the used part of the last segment, because the previous process may
+//! have died before or during its last sync.
+//!
+//! `format.rs` describes the byte layout.
 
 mod dropped_groups;
 mod entry;
@@ -152,8 +153,9 @@ pub struct Log {
 }
 
 impl Log {
-    /// Opens the log in `dir`, or creates it, and says what was found. Blocks for as long as reading
-    /// all segments takes. The caller sees to it that nobody else opens the same directory.
+    /// Opens or creates the log in `dir`, and reports what recovery found. Blocks while it reads all segments.
+    ///
+    /// The caller must ensure that the directory is not opened twice.
     pub fn open(
         dir: &Path,
         options: LogOptions,
@@ -163,7 +165,7 @@ impl Log {
         let recovered = recovery::recover(dir, &options, files)?;
         let shared = Arc::new(Shared {
             queue: Queue::new(options.queue_items, options.queue_bytes),
-            spares: recovered.spares,
+            segment_pool: recovered.segment_pool,
             segments: RwLock::new(recovered.segments),
             groups: RwLock::new(Groups {
                 known: recovered.groups,
@@ -176,7 +178,7 @@ impl Log {
             options,
         });
         if recovered.tail.next_batch > 1 {
-            shared.spares.want(
+            shared.segment_pool.want(
                 recovered.tail.next_segment,
                 recovered.tail.active.sequence(),
             );
@@ -197,18 +199,17 @@ impl Log {
         )?);
         threads.handles.lock().push(spawn(
             "log-segments",
-            Box::new(move || prepare.spares.run()),
+            Box::new(move || prepare.segment_pool.run()),
         )?);
         Ok((Log { shared, threads }, recovered.report))
     }
 
-    /// Id of the log in `dir`, if there is one: random, drawn when it was created. Changes nothing.
+    /// The id of the log in `dir`, if there is one. It is chosen at random when the log is created. Changes nothing.
     pub fn stored_id(dir: &Path, files: &dyn files::Files) -> Result<Option<u64>, OpenError> {
         recovery::stored_id(dir, files)
     }
 
-    /// The log of one group; a group comes into being when it is first named, once. Id 0 is not a
-    /// group.
+    /// The log of one group. The first call with an id creates the group. The id must not be 0.
     pub fn group(&self, id: u64) -> Result<GroupLog, GroupDropped> {
         assert_ne!(id, 0, "group 0 stands for the log itself");
         let known = self.shared.groups.read().known.get(&id).cloned();
@@ -234,7 +235,7 @@ impl Log {
         })
     }
 
-    /// Ids of the groups that the log knows, ascending; not those that were dropped.
+    /// The ids of the groups in the log, ascending, without dropped groups.
     pub fn groups(&self) -> Vec<u64> {
         let groups = self.shared.groups.read();
         let mut ids: Vec<u64> = groups.known.keys().copied().collect();
@@ -242,15 +243,15 @@ impl Log {
         ids
     }
 
-    /// The groups that were dropped, ever.
+    /// All groups that were ever dropped.
     pub fn dropped(&self) -> DroppedGroups {
         self.shared.groups.read().dropped.clone()
     }
 
-    /// Drops a group: all that the log holds of it is dead from now on, and gone for good when this
-    /// returns. Its id is refused for ever, by this log and by one that is opened again; a group that
-    /// nobody named yet can be dropped too, and one that was dropped before is an error. Handles of
-    /// the group that are still about refuse everything.
+    /// Drops a group. Its records are dead at once, and the drop is durable when this returns.
+    ///
+    /// The id is refused from then on, also after a restart. Remaining handles of the group refuse every call. An id
+    /// that was never used can be dropped too. Dropping an id twice is an error.
     pub async fn drop_group(&self, id: u64) -> io::Result<()> {
         let group = self.group(id)?;
         let (tx, dropped) = oneshot::channel();
@@ -264,7 +265,7 @@ impl Log {
     pub fn disk_bytes(&self) -> u64 {
         let segments = self.shared.segments.read();
         let used = segments.values().map(|s| s.bytes.load(Ordering::Relaxed));
-        used.sum::<u64>() + self.shared.spares.bytes()
+        used.sum::<u64>() + self.shared.segment_pool.bytes()
     }
 
     /// A segment in use that was deleted, replaced or truncated. Blocks on I/O.
@@ -281,14 +282,13 @@ impl Log {
         lost.map(|segment| segment.path.clone())
     }
 
-    /// Keeps at most so many files of purged segments to be used again; more are deleted, which gives
-    /// their room back.
+    /// Sets how many files of purged segments are kept for reuse. Further files are deleted, which frees their space.
     pub fn keep_free_segments(&self, free_max: usize) {
-        self.shared.spares.keep_free(free_max);
+        self.shared.segment_pool.keep_free(free_max);
     }
 
-    /// Resolves when a write or sync has failed; the node must stop then. Pending for ever otherwise,
-    /// also after a close.
+    /// Resolves when a write or sync has failed. The node must then stop. Otherwise it never resolves, even after a
+    /// close.
     pub async fn failed(&self) -> Failure {
         let mut failure = self.shared.failure.subscribe();
         let failed = match failure.wait_for(Option::is_some).await {
@@ -306,8 +306,9 @@ impl Log {
         self.shared.failure.borrow().clone()
     }
 
-    /// Finishes what is queued, leaves the log in a state that shows any later damage, and stops its
-    /// threads. Blocks. Later calls of any handle fail. Dropping the last handle does the same.
+    /// Writes what is queued, attests the last sync so that later damage is detected, and stops the threads. Blocks.
+    ///
+    /// Later calls of any handle fail. Dropping the last handle also closes the log.
     pub fn close(&self) {
         self.threads.close();
     }
@@ -372,5 +373,5 @@ fn run_writer(shared: &Arc<Shared>, tail: writer::Tail) {
     for command in shared.queue.drain() {
         command.done.finish(Err(failure.to_io()));
     }
-    shared.spares.close();
+    shared.segment_pool.close();
 }

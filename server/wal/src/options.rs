@@ -1,4 +1,4 @@
-//! Sizes and bounds that a log is given, and those that it reports.
+//! The options of a log, and its statistics.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,17 +16,17 @@ pub struct LogOptions {
     pub queue_bytes: u32,
     /// Commands that may wait for the writer; at the bound callers wait.
     pub queue_items: usize,
-    /// Bytes of one batch, that is of one write and its sync; more takes several.
+    /// Bytes of one batch, which is one write and its sync. More data takes several batches.
     pub batch_bytes: u32,
-    /// Bytes of recent entries kept in memory for readers, all groups together; at the bound the
-    /// oldest leave and are read from disk. Entries that are not written yet come on top.
+    /// Bytes of recent entries cached for readers, for all groups together. At the bound, the oldest are evicted and
+    /// later read from disk. Entries that are not yet written are not counted.
     pub cache_bytes: u64,
-    /// Files of purged segments kept to be used again; more are deleted.
+    /// Files of purged segments that are kept for reuse. Further files are deleted.
     pub free_segments: usize,
-    /// How long a committed mark may wait for another write to ride with, and how long after a sync an
-    /// idle log attests it.
+    /// How long a committed mark may wait to share another write. Also the time after which an idle log attests its
+    /// last sync.
     pub lazy_delay: Duration,
-    /// Where the writer says what it is doing.
+    /// Where the writer reports its writes and syncs, so that stalls are detected.
     pub vitals: Arc<StallMonitor>,
 }
 

@@ -1,8 +1,8 @@
 //! The bounded queue from the groups to the writer.
 //!
-//! Two semaphores bound it, in commands and in bytes. A caller waits for both without blocking its
-//! thread; whoever has them enqueues at once, under the lock of its group, so that the order of a
-//! group's commands is the order in which its view changed.
+//! Two semaphores bound it, one in commands and one in bytes. A caller waits for both without blocking its thread. It
+//! then enqueues at once, under the lock of its group. So a group's commands are queued in the order in which they
+//! changed its view.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,4 +1,4 @@
-//! Reading entries: from memory when they are recent, else from their segments, in few reads.
+//! Reads entries: recent ones from memory, and older ones from their segments with few disk reads.
 
 use std::{io, mem, ops::Range, sync::Arc};
 
@@ -114,7 +114,7 @@ pub(super) fn read(
     range: Range<u64>,
     max_bytes: usize,
 ) -> io::Result<Vec<Entry>> {
-    // Segments are taken under the lock: an entry that is live now pins its segment until then, and
+    // Segments are taken under the lock: an entry that is live now keeps its segment until then, and
     // whoever holds a segment can read it whatever becomes of the entry.
     let mut entries = Vec::new();
     let mut spans: Vec<Span> = Vec::new();

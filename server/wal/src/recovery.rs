@@ -1,4 +1,4 @@
-//! Opening a log: find its end, tell a torn tail from damage, rebuild the state of every group.
+//! Opens a log. Recovery finds the end, distinguishes a torn tail from damage, and rebuilds every group.
 //!
 //! ```text
 //!   newest file with a valid first batch = last segment ── its head lists the segments before it
@@ -36,7 +36,7 @@ use super::written_state::ReferenceCounts;
 pub struct Recovery {
     /// Random id of the log, in the head of every segment.
     pub log_id: u64,
-    /// There was no log before.
+    /// Whether the log was newly created.
     pub created: bool,
     /// Segments read.
     pub segments: usize,
@@ -52,7 +52,7 @@ pub struct Recovery {
     pub elapsed: Duration,
 }
 
-/// A write that a crash cut short. Nobody was told that it was done.
+/// A write that a crash interrupted. It was never acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornTail {
     /// The file.
@@ -67,7 +67,7 @@ pub struct TornTail {
 pub(super) struct Recovered {
     pub report: Recovery,
     pub tail: Tail,
-    pub spares: SegmentPool,
+    pub segment_pool: SegmentPool,
     pub segments: BTreeMap<u64, Arc<Segment>>,
     pub groups: HashMap<u64, Arc<Group>>,
 }
@@ -174,7 +174,7 @@ pub(super) fn recover(
         replay.segment(last, bytes, walk)?;
     }
     report.records = replay.records;
-    let mut pins = ReferenceCounts::default();
+    let mut ref_counts = ReferenceCounts::default();
     let mut groups = HashMap::new();
     let mut tracked = BTreeMap::new();
     // If entries are missing, the error names the newest listed segment that has no file.
@@ -182,7 +182,7 @@ pub(super) fn recover(
     let missing = listed.rfind(|end| !older.contains_key(&end.sequence));
     let missing = missing.map_or(dir.to_owned(), |end| directory.path(end.sequence, "log"));
     for (id, view) in replay.views {
-        tracked.insert(id, retrack(&missing, id, &view, &mut pins)?);
+        tracked.insert(id, retrack(&missing, id, &view, &mut ref_counts)?);
         groups.insert(
             id,
             Arc::new(Group {
@@ -243,26 +243,26 @@ pub(super) fn recover(
         .collect();
     segments.insert(active.sequence(), active.clone());
     report.segments = segments.len();
-    let spares = SegmentPool::new(directory, free, options.free_segments);
+    let segment_pool = SegmentPool::new(directory, free, options.free_segments);
     for found in unneeded {
-        spares.discard(found.into_segment());
+        segment_pool.discard(found.into_segment());
     }
     report.elapsed = started.elapsed();
-    pins.released = true;
+    ref_counts.released = true;
     let tail = Tail {
         active,
         position,
         next_batch,
         next_segment,
         groups: tracked,
-        pins,
+        ref_counts,
         dropped: replay.dropped,
         older,
     };
     Ok(Recovered {
         report,
         tail,
-        spares,
+        segment_pool,
         segments,
         groups,
     })

@@ -1,16 +1,15 @@
-//! Making room: which segments hold little, and how they are emptied.
+//! Frees mostly dead segments by relocating their live entries.
 //!
-//! Groups share the segments, so a group that writes little leaves a few live entries in each of many
-//! segments that are otherwise dead. Such entries are written again at the end of the log; nothing but
-//! their place changes, and the segment that they leave is freed once the new records are synced.
+//! Groups share the segments. A group that writes little leaves a few live entries in many segments that are
+//! otherwise dead. Relocation writes such entries again at the end of the log. Only their location changes.
 //!
 //! ```text
 //!   segment 7      ░░░░█░░░░░░░░░░░  ─ read ─▶ moved ─▶ end of the log, synced ─▶ segment 7 is free
 //!                      one live entry
 //! ```
 //!
-//! After a crash either both places are valid, and the later one counts, or only the old one: a
-//! segment is freed behind the sync that made the new place durable.
+//! The old segment is freed only after the new records are synced. After a crash, either only the old copy is valid,
+//! or both are valid and the later one counts.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -25,18 +24,18 @@ use super::{
 };
 use crate::limits;
 
-/// What is live in one segment before the active one.
+/// The live entries of one segment before the active one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentUse {
-    /// Number of the segment; they ascend with age.
+    /// The number of the segment. Newer segments have higher numbers.
     pub segment: u64,
     /// Bytes of its live entries.
     pub live_bytes: u64,
-    /// What each group has there.
+    /// The live entries of each group in the segment.
     pub held: BTreeMap<u64, Held>,
 }
 
-/// What is live of one group in one segment.
+/// The live entries of one group in one segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Held {
     /// Bytes of the entries.
@@ -46,7 +45,7 @@ pub struct Held {
 }
 
 impl Log {
-    /// What is live in each segment before the active one, the oldest first. Looks at every live entry.
+    /// The live entries of each segment before the active one, oldest segment first. Visits every live entry.
     pub fn segment_uses(&self) -> Vec<SegmentUse> {
         let mut uses: BTreeMap<u64, SegmentUse> = {
             let segments = self.shared.segments.read();
@@ -71,9 +70,10 @@ impl Log {
         uses.into_values().collect()
     }
 
-    /// Writes the live entries of a segment again at the end of the log, so that the segment goes. Reads
-    /// from disk, which blocks, and waits until the entries are durable at their new place. Entries that
-    /// die or are replaced meanwhile stay behind.
+    /// Relocates the live entries of a segment to the end of the log, so that the segment can be freed.
+    ///
+    /// Reads from disk, which blocks, and waits until the new copies are durable. Entries that are removed or
+    /// replaced meanwhile are skipped.
     pub async fn vacate(&self, segment: u64) -> io::Result<()> {
         for group in self.known_groups() {
             let mut slots = group.view.lock().lying_in(segment);

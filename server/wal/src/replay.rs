@@ -1,4 +1,4 @@
-//! Rebuilding the groups from the batches of the segments, in order.
+//! Rebuilds the groups by replaying the batches of the segments in order.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -173,13 +173,13 @@ pub(super) fn retrack(
     missing: &Path,
     id: u64,
     view: &GroupView,
-    pins: &mut ReferenceCounts,
+    ref_counts: &mut ReferenceCounts,
 ) -> Result<WrittenState, OpenError> {
     let state = view.state();
     let mut tracked = WrittenState::default();
     (tracked.vote, tracked.committed) = (state.vote, state.committed);
     if let Some(purged) = state.purged {
-        tracked.purge(purged, pins);
+        tracked.purge(purged, ref_counts);
     }
     for (index, slot) in view.located() {
         if slot.segment == 0 {
@@ -193,7 +193,7 @@ pub(super) fn retrack(
             return Err(corrupt(missing, 0, Invalid { expected, found }));
         }
         let term = view.term_of(index).unwrap_or_default();
-        tracked.append(LogPos { term, index }, slot.segment, pins);
+        tracked.append(LogPos { term, index }, slot.segment, ref_counts);
     }
     Ok(tracked)
 }

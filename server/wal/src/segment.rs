@@ -1,8 +1,8 @@
-//! Segment files, and the thread that keeps the next one ready.
+//! Segment files, and the pool whose thread keeps the next one ready.
 //!
-//! Rolling over must not stall the writer, and overwriting blocks that were written before is cheaper
-//! to sync than extending a file. So the next segment is prepared while the current one fills: its
-//! blocks written, its header synced, its name durable. Files of purged segments are used again.
+//! A switch to the next segment must not stall the writer. Also, overwriting blocks is cheaper to sync than extending
+//! a file. So the next segment is prepared while the current one fills: its blocks are written, its header is synced,
+//! and its name is durable. Files of purged segments are reused.
 //!
 //! ```text
 //!   writer ── purged segment ──▶ N.log ─rename▶ N.free ─ header of M, sync ─rename▶ M.log ──▶ writer
@@ -10,8 +10,8 @@
 //!                                               M.new ─ zeros, header, sync ─rename▶ M.log
 //! ```
 //!
-//! The directory is synced after each rename, before the next step relies on it. Opening deletes
-//! `.new` files and keeps `.free` files of the right length.
+//! The directory is synced after each rename, before the next step relies on it. Opening deletes `.new` files and
+//! keeps `.free` files of the right length.
 
 use std::{
     collections::VecDeque,
@@ -113,7 +113,7 @@ impl Directory {
                     .and_then(|()| self.write_zeros(&*file, 0, bytes));
                 if let Err(error) = filled {
                     drop(file);
-                    // The room that it took is wanted by what is written already. A file that stays
+                    // The space that it took is needed by what is written already. A file that stays
                     // behind all the same is removed by the next opening.
                     let _ = files.remove(&path);
                     return Err(error);
@@ -219,7 +219,7 @@ impl SegmentPool {
     }
 
     /// The prepared segment, which is `sequence`; waits while it is being made. One that could not be
-    /// prepared for want of room may have found some since, so it is tried once more.
+    /// prepared because space was missing may fit now, so it is tried once more.
     pub fn take(&self, sequence: u64) -> io::Result<Segment> {
         let mut state = self.state.lock();
         let mut last_try = false;
@@ -276,9 +276,9 @@ impl SegmentPool {
                 self.remove(&path);
                 state = self.state.lock();
             } else if let Some(segment) = state.discarded.pop_front() {
-                let room = state.free.len() < state.free_max;
+                let keep = state.free.len() < state.free_max;
                 drop(state);
-                let free = self.free(segment, room);
+                let free = self.free(segment, keep);
                 state = self.state.lock();
                 state.free.extend(free);
             } else if state.closing {
@@ -314,12 +314,12 @@ impl SegmentPool {
     }
 
     /// Frees the file of a segment; a failure leaves it behind for the next opening.
-    fn free(&self, segment: Arc<Segment>, room: bool) -> Option<PathBuf> {
+    fn free(&self, segment: Arc<Segment>, keep: bool) -> Option<PathBuf> {
         let path = segment.path.clone();
         let standard =
             segment.bytes.load(Ordering::Relaxed) == u64::from(self.directory.segment_bytes);
         let freed = match Arc::try_unwrap(segment) {
-            Ok(segment) => self.directory.discard(segment, room && standard),
+            Ok(segment) => self.directory.discard(segment, keep && standard),
             // A reader still has the file: without a name it goes when the reader is done.
             Err(_) => self.directory.files.remove(&path).map(|()| None),
         };

@@ -1,6 +1,7 @@
-//! A segment file as it was found: its head, and the valid batches behind it.
+//! Scans one segment file during recovery: its head, and the valid batches after it.
 //!
-//! What follows from them, for the end of the log and for the groups, is for others to say.
+//! [`recovery`](crate::recovery) and [`replay`](crate::replay) decide what they mean for the end of the log and for
+//! the groups.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What the handles of a log, its writer and the thread that prepares segments share.
+//! The state shared by the handles of a log, its writer and the thread that prepares segments.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -22,7 +22,7 @@ use super::{
 pub(super) struct Shared {
     pub options: LogOptions,
     pub queue: Queue,
-    pub spares: SegmentPool,
+    pub segment_pool: SegmentPool,
     /// Segments with live entries. Taken after the lock of a group.
     pub segments: RwLock<BTreeMap<u64, Arc<Segment>>>,
     /// Taken before the lock of a group.

@@ -1,4 +1,4 @@
-//! The one thread that writes.
+//! The writer: the only thread that appends to the log.
 //!
 //! ```text
 //!   queue ─ take all ─▶ encode into the batch ─▶ one write ─▶ fdatasync ─▶ callbacks, in order ─▶ free segments
@@ -6,8 +6,8 @@
 //!                        ▼ start the next batch with a checkpoint of every group
 //! ```
 //!
-//! While one batch is being synced the next one gathers in the queue: that is the group commit, and
-//! it needs no timer. Only committed marks wait for company, and are written without a sync.
+//! While one batch is synced, the next one collects in the queue. This is group commit, and it needs no timer. Only
+//! committed marks wait for another write to share. They are written without a sync.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -43,7 +43,7 @@ pub(super) struct Tail {
     pub next_batch: u64,
     pub next_segment: u64,
     pub groups: BTreeMap<u64, WrittenState>,
-    pub pins: ReferenceCounts,
+    pub ref_counts: ReferenceCounts,
     pub dropped: DroppedGroups,
     /// The segments before the active one.
     pub older: BTreeMap<u64, SegmentEnd>,
@@ -67,7 +67,7 @@ enum Came {
 /// The writer.
 ///
 /// - Everything before the active segment is synced.
-/// - `tail.groups` and `tail.dropped` are the state after the last record in the batch, so a checkpoint is always exact.
+/// - `tail.groups` and `tail.dropped` are the state after the last record in the batch, so a checkpoint is exact.
 /// - Callbacks wait in `answers` until the sync that covers the last record of their command.
 /// - A segment is freed only after a sync, when no group has a live entry in it.
 pub(super) struct Writer {
@@ -202,14 +202,14 @@ impl Writer {
             Op::Truncate { keep, last } => {
                 self.make_room(16)?;
                 self.batch.truncate(group.id, keep);
-                let (tracked, pins) = self.tracked(group.id);
-                tracked.truncate(last, pins);
+                let (tracked, ref_counts) = self.tracked(group.id);
+                tracked.truncate(last, ref_counts);
             }
             Op::Purge(pos) => {
                 self.make_room(16)?;
                 self.batch.purge(group.id, pos);
-                let (tracked, pins) = self.tracked(group.id);
-                tracked.purge(pos, pins);
+                let (tracked, ref_counts) = self.tracked(group.id);
+                tracked.purge(pos, ref_counts);
             }
             Op::Move(entries) => {
                 // A batch is written for it though none of its entries lives any more.
@@ -223,7 +223,7 @@ impl Writer {
                 self.batch.drop_group(group.id);
                 let tail = &mut self.tail;
                 if let Some(mut tracked) = tail.groups.remove(&group.id) {
-                    tracked.truncate(None, &mut tail.pins);
+                    tracked.truncate(None, &mut tail.ref_counts);
                 }
                 tail.dropped.insert(group.id);
             }
@@ -247,8 +247,8 @@ impl Writer {
             len,
         });
         let segment = self.tail.active.sequence();
-        let (tracked, pins) = self.tracked(group.id);
-        tracked.append(entry.pos(), segment, pins);
+        let (tracked, ref_counts) = self.tracked(group.id);
+        tracked.append(entry.pos(), segment, ref_counts);
         Ok(())
     }
 
@@ -269,8 +269,8 @@ impl Writer {
             len,
         });
         let segment = self.tail.active.sequence();
-        let (tracked, pins) = self.tracked(group.id);
-        tracked.moved(entry.index, segment, pins);
+        let (tracked, ref_counts) = self.tracked(group.id);
+        tracked.moved(entry.index, segment, ref_counts);
         Ok(())
     }
 
@@ -291,7 +291,7 @@ impl Writer {
     fn tracked(&mut self, group: u64) -> (&mut WrittenState, &mut ReferenceCounts) {
         (
             self.tail.groups.entry(group).or_default(),
-            &mut self.tail.pins,
+            &mut self.tail.ref_counts,
         )
     }
 
@@ -357,8 +357,8 @@ impl Writer {
         let len = self.batch.len() as u64;
         let bytes = self.batch.seal(number, self.synced_through);
         let end = position + bytes.len() as u64;
-        let (file, vitals) = (&self.tail.active.file, &self.shared.options.vitals);
-        let written = vitals.while_the_log_works(|| file.write_all_at(bytes, position));
+        let (file, monitor) = (&self.tail.active.file, &self.shared.options.vitals);
+        let written = monitor.while_the_log_works(|| file.write_all_at(bytes, position));
         written.map_err(failed("write a batch"))?;
         self.tail.active.bytes.fetch_max(end, Ordering::Relaxed);
         let counters = &self.shared.counters;
@@ -383,9 +383,9 @@ impl Writer {
 
     /// Syncs what was written, answers, frees segments.
     fn sync(&mut self) -> Result<(), Failure> {
-        let (file, vitals) = (&self.tail.active.file, &self.shared.options.vitals);
+        let (file, monitor) = (&self.tail.active.file, &self.shared.options.vitals);
         let began = Instant::now();
-        let synced = vitals.while_the_log_works(|| file.sync());
+        let synced = monitor.while_the_log_works(|| file.sync());
         self.shared.counters.sync_durations.record(began.elapsed());
         synced.map_err(|error| Failure::of_sync("sync a batch", &error))?;
         self.shared.counters.syncs.fetch_add(1, Ordering::Relaxed);
@@ -395,9 +395,9 @@ impl Writer {
         self.answer();
         let tail = &self.tail;
         self.shared
-            .spares
+            .segment_pool
             .want(tail.next_segment, tail.active.sequence());
-        if mem::take(&mut self.tail.pins.released) {
+        if mem::take(&mut self.tail.ref_counts.released) {
             self.free_segments();
         }
         Ok(())
@@ -451,7 +451,7 @@ impl Writer {
         );
         let segment = Arc::new(
             self.shared
-                .spares
+                .segment_pool
                 .take(self.tail.next_segment)
                 .map_err(failed("prepare a segment"))?,
         );
@@ -471,25 +471,25 @@ impl Writer {
         tail.position = SEGMENT_HEADER_BYTES as u64;
         self.batch.restart(tail.active.place, tail.position);
         // The segment left behind may hold nothing live already.
-        tail.pins.released = true;
+        tail.ref_counts.released = true;
         Ok(())
     }
 
     /// Frees every segment before the active one in which no entry is live. The checkpoint at the
     /// head of the active segment is synced, so nothing else in them is needed.
     fn free_segments(&mut self) {
-        let pins = &self.tail.pins;
+        let ref_counts = &self.tail.ref_counts;
         let free: Vec<u64> = self
             .tail
             .older
             .keys()
             .copied()
-            .filter(|&sequence| !pins.holds(sequence))
+            .filter(|&sequence| !ref_counts.holds(sequence))
             .collect();
         for sequence in free {
             self.tail.older.remove(&sequence);
             if let Some(segment) = self.shared.segments.write().remove(&sequence) {
-                self.shared.spares.discard(segment);
+                self.shared.segment_pool.discard(segment);
             }
         }
     }

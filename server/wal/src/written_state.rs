@@ -1,5 +1,6 @@
-//! A group as the writer sees it: the state after the last record written, which is what a checkpoint
-//! says and what decides when a segment is free.
+//! The writer's view of a group: its state after the last record written.
+//!
+//! A checkpoint records this state. Its reference counts decide when a segment is free.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -12,7 +13,7 @@ use super::format::Checkpoint;
 #[derive(Debug, Default)]
 pub(super) struct ReferenceCounts {
     runs: HashMap<u64, u32>,
-    /// A segment lost its last pin since this was last cleared.
+    /// A segment lost its last reference since this was last cleared.
     pub released: bool,
 }
 
@@ -45,7 +46,7 @@ struct Run {
 
 /// The state of one group in record order.
 ///
-/// - `runs` cover the live entries without a gap; each holds at least one, and pins its segment once.
+/// - `runs` cover the live entries without a gap; each holds at least one, and counts as one reference to its segment.
 /// - `last` is the last live entry; it is `None` exactly when there are no runs.
 #[derive(Debug, Default)]
 pub(super) struct WrittenState {
@@ -73,21 +74,21 @@ impl WrittenState {
     }
 
     /// An entry was written to `segment`; it replaces what was at its index and after.
-    pub fn append(&mut self, pos: LogPos, segment: u64, pins: &mut ReferenceCounts) {
-        self.drop_from(pos.index, pins);
+    pub fn append(&mut self, pos: LogPos, segment: u64, ref_counts: &mut ReferenceCounts) {
+        self.drop_from(pos.index, ref_counts);
         self.last = Some(pos);
         if self.runs.back().is_none_or(|run| run.segment != segment) {
             self.runs.push_back(Run {
                 segment,
                 first: pos.index,
             });
-            pins.add(segment);
+            ref_counts.add(segment);
         }
     }
 
     /// Entries after `last` are dead; `None` leaves no entry.
-    pub fn truncate(&mut self, last: Option<LogPos>, pins: &mut ReferenceCounts) {
-        self.drop_from(last.map_or(0, |last| last.index + 1), pins);
+    pub fn truncate(&mut self, last: Option<LogPos>, ref_counts: &mut ReferenceCounts) {
+        self.drop_from(last.map_or(0, |last| last.index + 1), ref_counts);
         self.last = last;
         assert_eq!(
             self.runs.is_empty(),
@@ -97,13 +98,13 @@ impl WrittenState {
     }
 
     /// Entries up to `pos` are dead.
-    pub fn purge(&mut self, pos: LogPos, pins: &mut ReferenceCounts) {
+    pub fn purge(&mut self, pos: LogPos, ref_counts: &mut ReferenceCounts) {
         if self.purged.is_some_and(|purged| purged.index >= pos.index) {
             return;
         }
         self.purged = Some(pos);
         if self.last.is_none_or(|last| last.index <= pos.index) {
-            self.drop_from(0, pins);
+            self.drop_from(0, ref_counts);
             self.last = None;
             return;
         }
@@ -114,7 +115,7 @@ impl WrittenState {
             .is_some_and(|next| next.first <= pos.index + 1)
         {
             if let Some(run) = self.runs.pop_front() {
-                pins.remove(run.segment);
+                ref_counts.remove(run.segment);
             }
         }
         if let Some(front) = self.runs.front_mut() {
@@ -123,7 +124,7 @@ impl WrittenState {
     }
 
     /// The live entry at `index` was written again, to `segment`.
-    pub fn moved(&mut self, index: u64, segment: u64, pins: &mut ReferenceCounts) {
+    pub fn moved(&mut self, index: u64, segment: u64, ref_counts: &mut ReferenceCounts) {
         let live = self.runs.front().map(|run| run.first).zip(self.last);
         assert!(
             live.is_some_and(|(first, last)| (first..=last.index).contains(&index)),
@@ -146,35 +147,35 @@ impl WrittenState {
             first: index + 1,
         });
         let parts = [before, Some(entry), behind].into_iter().flatten();
-        // New pins first: a segment that stays pinned is never released in between.
-        let parts: Vec<Run> = parts.inspect(|run| pins.add(run.segment)).collect();
-        pins.remove(old.segment);
+        // Add the new references first, so a segment that stays in use is never released in between.
+        let parts: Vec<Run> = parts.inspect(|run| ref_counts.add(run.segment)).collect();
+        ref_counts.remove(old.segment);
         let (from, to) = (at, at + parts.len());
         self.runs.remove(at);
         for (place, run) in (at..).zip(parts) {
             self.runs.insert(place, run);
         }
-        self.join(from.saturating_sub(1), to, pins);
+        self.join(from.saturating_sub(1), to, ref_counts);
     }
 
     /// Joins neighbours of one segment among the runs from `from` to the one at `to`.
-    fn join(&mut self, from: usize, to: usize, pins: &mut ReferenceCounts) {
+    fn join(&mut self, from: usize, to: usize, ref_counts: &mut ReferenceCounts) {
         for at in (from + 1..=to).rev() {
             let same = |run: &Run| run.segment == self.runs[at - 1].segment;
             if self.runs.get(at).is_some_and(same)
                 && let Some(run) = self.runs.remove(at)
             {
-                pins.remove(run.segment);
+                ref_counts.remove(run.segment);
             }
         }
     }
 
     /// Drops runs at and after `index`. Leaves `last` to the caller.
-    fn drop_from(&mut self, index: u64, pins: &mut ReferenceCounts) {
+    fn drop_from(&mut self, index: u64, ref_counts: &mut ReferenceCounts) {
         while let Some(run) = self.runs.back()
             && run.first >= index
         {
-            pins.remove(run.segment);
+            ref_counts.remove(run.segment);
             self.runs.pop_back();
         }
     }

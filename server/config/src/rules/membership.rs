@@ -1,4 +1,4 @@
-//! Rules about who this node is, how it is reached, and who its first peers are.
+//! Rules for the identity of this node, its addresses and the initial members of its cluster.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
-//! The connections with a peer: which are there, and when this node makes another one.
+//! Tracks the connections with a peer, and decides when this node dials another one.
 //!
-//! - While nothing is open, a closed port is asked again and again: that it refuses is evidence.
-//! - What does not answer is asked seldom: each attempt stays in the queue of a process that is stopped. But
-//!   if the peer is known to live, the connection is at fault, and another one is made soon.
-//! - A connection that is doubted goes only when another one is answered.
+//! - While no connection is open, a closed port is dialed repeatedly. A refusal is evidence that the process is gone.
+//! - A peer that does not answer is dialed rarely, because each attempt stays in the queue of a stopped process. But
+//!   if the peer is known to be alive, the connection is at fault, and a new one is dialed soon.
+//! - A doubtful connection is closed only after a new one is answered.
 
 use std::time::Duration;
 
@@ -76,12 +76,12 @@ impl Peer {
     }
 
     /// The attempt that has taken too long, and what is wrong with it.
-    pub fn overdue(&self, patience: Duration, now: Time) -> Option<(ConnectionId, Failure)> {
+    pub fn overdue(&self, timeout: Duration, now: Time) -> Option<(ConnectionId, Failure)> {
         let attempt = self.attempt.as_ref()?;
         let (longest, failure) = if !attempt.connected {
             (limits::DIAL_MAX, Failure::Other)
-        } else if self.lives(patience, now) {
-            let longest = limits::DIAL_ANSWER_MAX.min(2 * patience);
+        } else if self.lives(timeout, now) {
+            let longest = limits::DIAL_ANSWER_MAX.min(2 * timeout);
             (longest, Failure::Other)
         } else {
             (limits::DIAL_ANSWER_MAX, Failure::Unanswered)
@@ -91,25 +91,25 @@ impl Peer {
     }
 
     /// Whether another connection is to be made now.
-    pub fn wants_to_dial(&mut self, patience: Duration, now: Time) -> bool {
-        if self.lives(patience, now) {
+    pub fn wants_to_dial(&mut self, timeout: Duration, now: Time) -> bool {
+        if self.lives(timeout, now) {
             self.dial_at = self.dial_at.min(now + limits::DIAL_PAUSE_REFUSED_MAX);
         }
-        self.attempt.is_none() && now >= self.dial_at && self.doubts_outgoing(patience, now)
+        self.attempt.is_none() && now >= self.dial_at && self.doubts_outgoing(timeout, now)
     }
 
     /// Whether the outgoing connection does not answer though the peer may live: another one could.
-    fn doubts_outgoing(&self, patience: Duration, now: Time) -> bool {
+    fn doubts_outgoing(&self, timeout: Duration, now: Time) -> bool {
         self.outgoing.as_ref().is_none_or(|outgoing| {
             let answered = outgoing
                 .echoed
                 .unwrap_or(outgoing.since)
                 .max(outgoing.since);
-            now.since(answered.max(self.counts_from)) > 2 * patience
+            now.since(answered.max(self.counts_from)) > 2 * timeout
         })
     }
 
-    fn lives(&self, patience: Duration, now: Time) -> bool {
-        self.silence(now).is_some_and(|silence| silence <= patience)
+    fn lives(&self, timeout: Duration, now: Time) -> bool {
+        self.silence(now).is_some_and(|silence| silence <= timeout)
     }
 }

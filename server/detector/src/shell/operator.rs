@@ -1,4 +1,4 @@
-//! What the detector tells the operator, and what it asks of the system.
+//! The detector's log messages, and the priority of its thread.
 
 use crate::{NodeId, limits, machine::News};
 
@@ -23,10 +23,10 @@ pub(super) fn report(peer: NodeId, news: News) {
             "the process of a peer is gone: its connections were closed, and its port refuses"
         ),
         News::Left => tracing::info!(peer, "a peer has stopped"),
-        News::Silent { silence, patience } => tracing::warn!(
+        News::Silent { silence, timeout } => tracing::warn!(
             peer,
             ?silence,
-            ?patience,
+            patience = ?timeout,
             "a peer is silent for longer than its link and the load of both machines explain"
         ),
         News::Back { after } => tracing::info!(peer, ?after, "a peer gives signs of life again"),

@@ -1,4 +1,4 @@
-//! Addresses of a peer. A name is looked up on a thread of its own, as that may take its time.
+//! Resolves the addresses of a peer. A name is looked up on a separate thread, because a look-up may be slow.
 
 use std::{
     io,

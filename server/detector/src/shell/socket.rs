@@ -1,8 +1,8 @@
-//! A connection of the detector: what was read and is no whole message yet, what does not go out yet.
+//! One connection of the detector, with its bounded read and write buffers.
 //!
-//! - What waits to go out is a greeting and a message at most; a message that finds another waiting is
-//!   dropped, as the next one says more.
-//! - What waits to be understood is less than a message.
+//! - The write buffer holds at most a greeting and one message. A message is dropped if another one is still waiting,
+//!   because the next message is more recent.
+//! - After parsing, the read buffer holds less than one message.
 
 use std::{
     io::{self, Read as _, Write as _},

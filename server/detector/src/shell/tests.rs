@@ -11,12 +11,12 @@ use holdfast_host::Part;
 use super::*;
 use crate::{Evidence, Report, State, Voters, message::LONGEST_MESSAGE_BYTES};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A detector with the port of its node.
 struct Running {
     detector: Detector,
-    vitals: Arc<StallMonitor>,
+    stall_monitor: Arc<StallMonitor>,
     address: SocketAddr,
     closes: Arc<AtomicBool>,
     accepting: JoinHandle<()>,
@@ -24,14 +24,14 @@ struct Running {
 
 impl Running {
     fn start(me: NodeId, session: u64, listener: TcpListener, peers: &[(NodeId, String)]) -> Self {
-        let vitals = Arc::new(StallMonitor::default());
+        let stall_monitor = Arc::new(StallMonitor::default());
         let watched = Watched {
             cluster_id: 77,
             me,
             session,
             peers: peers.iter().filter(|peer| peer.0 != me).cloned().collect(),
         };
-        let detector = Detector::start(watched, vitals.clone()).unwrap();
+        let detector = Detector::start(watched, stall_monitor.clone()).unwrap();
         let (address, doorway) = (listener.local_addr().unwrap(), detector.doorway());
         let closes = Arc::new(AtomicBool::new(false));
         let accepting = std::thread::spawn({
@@ -47,7 +47,7 @@ impl Running {
         });
         Self {
             detector,
-            vitals,
+            stall_monitor,
             address,
             closes,
             accepting,
@@ -70,10 +70,10 @@ impl Running {
 
     /// Waits until what is known is as it should be.
     fn until(&self, what: &str, is: impl Fn(&Suspicions) -> bool) -> Duration {
-        let (begun, views) = (Instant::now(), self.detector.views());
-        while !is(&views.borrow()) {
+        let (begun, suspicions) = (Instant::now(), self.detector.views());
+        while !is(&suspicions.borrow()) {
             let waited = begun.elapsed();
-            assert!(waited < PATIENCE, "{what}: {:#?}", views.borrow());
+            assert!(waited < WAIT_MAX, "{what}: {:#?}", suspicions.borrow());
             std::thread::sleep(Duration::from_millis(1));
         }
         begun.elapsed()
@@ -84,7 +84,7 @@ impl Running {
         let (begun, reporter) = (Instant::now(), self.detector.reporter());
         while !is(&reporter.report()) {
             let waited = begun.elapsed();
-            assert!(waited < PATIENCE, "{what}: {:#?}", reporter.report());
+            assert!(waited < WAIT_MAX, "{what}: {:#?}", reporter.report());
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -119,8 +119,8 @@ fn proxy(to: SocketAddr) -> SocketAddr {
     address
 }
 
-fn evidence(views: &Suspicions, subject: NodeId) -> Option<Evidence> {
-    Some(views.suspicion(views.me(), subject)?.evidence)
+fn evidence(suspicions: &Suspicions, subject: NodeId) -> Option<Evidence> {
+    Some(suspicions.suspicion(suspicions.me(), subject)?.evidence)
 }
 
 fn ports(count: u64) -> (Vec<TcpListener>, Vec<(NodeId, String)>) {
@@ -144,8 +144,8 @@ fn detectors_meet_see_one_go_and_come_back() {
         .map(|(listener, id)| Running::start(id, 10 + id, listener, &urls))
         .collect();
     for node in &running {
-        node.until("all hear all", |views| {
-            (1..=3).all(|id| views.session(id) == Some(10 + id))
+        node.until("all hear all", |suspicions| {
+            (1..=3).all(|id| suspicions.session(id) == Some(10 + id))
         });
         node.until_reported("all are alive, and it is known how far away", |reports| {
             reports.iter().all(|report| report.state == State::Alive)
@@ -159,8 +159,8 @@ fn detectors_meet_see_one_go_and_come_back() {
     let address = running[2].address;
     running.pop().unwrap().stop();
     for node in &running {
-        let after = node.until("3 is gone", |views| {
-            views.is_suspected(3, &Voters::new(1..=3))
+        let after = node.until("3 is gone", |suspicions| {
+            suspicions.is_suspected(3, &Voters::new(1..=3))
         });
         println!("a majority holds 3 for gone after {after:?}");
         node.until_reported("3 is told to be gone", |reports| {
@@ -176,14 +176,16 @@ fn detectors_meet_see_one_go_and_come_back() {
     }
     let again = Running::start(3, 99, TcpListener::bind(address).unwrap(), &urls);
     for node in &running {
-        node.until("3 is back", |views| {
-            views.session(3) == Some(99) && views.suspicions().count() == 0
+        node.until("3 is back", |suspicions| {
+            suspicions.session(3) == Some(99) && suspicions.suspicions().count() == 0
         });
     }
-    again.until("it hears all", |views| (1..=3).all(|id| views.hears(id)));
-    again.vitals.while_the_log_works(|| {
-        running[0].until("3 is sick", |views| {
-            views
+    again.until("it hears all", |suspicions| {
+        (1..=3).all(|id| suspicions.hears(id))
+    });
+    again.stall_monitor.while_the_log_works(|| {
+        running[0].until("3 is sick", |suspicions| {
+            suspicions
                 .stalled(3)
                 .is_some_and(|stall| stall.part == Part::LogSync)
         });
@@ -194,7 +196,7 @@ fn detectors_meet_see_one_go_and_come_back() {
             reports[2].state == State::Sick(Part::LogSync) && reports[2].heard.is_none()
         });
     });
-    running[0].until("3 is well", |views| views.stalled(3).is_none());
+    running[0].until("3 is well", |suspicions| suspicions.stalled(3).is_none());
     again.stop();
     running.into_iter().for_each(Running::stop);
 }
@@ -208,21 +210,23 @@ fn who_stays_out_is_gone_also_for_those_who_meet_it_later() {
         .map(|(listener, id)| Running::start(id, 10 + id, listener, &urls))
         .collect();
     for node in &running {
-        node.until("all hear all", |views| (1..=3).all(|id| views.hears(id)));
+        node.until("all hear all", |suspicions| {
+            (1..=3).all(|id| suspicions.hears(id))
+        });
     }
-    running[2].vitals.stay_out();
-    running[0].until("3 is gone", |views| {
-        views.is_suspected(3, &Voters::new(1..=3))
+    running[2].stall_monitor.stay_out();
+    running[0].until("3 is gone", |suspicions| {
+        suspicions.is_suspected(3, &Voters::new(1..=3))
     });
     let address = running[0].address;
     running.remove(0).kill();
     let listener = TcpListener::bind(address).unwrap();
     running.insert(0, Running::start(1, 99, listener, &urls));
-    running[0].until("3 is gone for whoever meets it now", |views| {
-        evidence(views, 3) == Some(Evidence::Gone)
+    running[0].until("3 is gone for whoever meets it now", |suspicions| {
+        evidence(suspicions, 3) == Some(Evidence::Gone)
     });
-    running[2].until("it knows who lives", |views| {
-        views.session(1) == Some(99) && (1..=3).all(|id| views.hears(id))
+    running[2].until("it knows who lives", |suspicions| {
+        suspicions.session(1) == Some(99) && (1..=3).all(|id| suspicions.hears(id))
     });
     running.into_iter().for_each(Running::stop);
 }
@@ -241,13 +245,15 @@ fn who_is_killed_is_gone_and_behind_a_proxy_that_accepts_for_it_silent() {
             .map(|(listener, id)| Running::start(id, 10 + id, listener, &urls))
             .collect();
         for node in &running {
-            node.until("all hear all", |views| (1..=3).all(|id| views.hears(id)));
+            node.until("all hear all", |suspicions| {
+                (1..=3).all(|id| suspicions.hears(id))
+            });
         }
         running.pop().unwrap().kill();
         let died = Instant::now();
         for node in &running {
-            node.until("3 is suspected", |views| {
-                views.is_suspected(3, &Voters::new(1..=3))
+            node.until("3 is suspected", |suspicions| {
+                suspicions.is_suspected(3, &Voters::new(1..=3))
             });
             println!("proxied: {proxied}, a majority after {:?}", died.elapsed());
             let expected = if proxied {
@@ -275,7 +281,9 @@ fn a_peer_whose_name_is_looked_up_is_met_too() {
         .map(|(listener, id)| Running::start(id, 10 + id, listener, &names))
         .collect();
     for node in &running {
-        node.until("both hear both", |views| views.hears(1) && views.hears(2));
+        node.until("both hear both", |suspicions| {
+            suspicions.hears(1) && suspicions.hears(2)
+        });
     }
     running.into_iter().for_each(Running::stop);
 }
@@ -284,14 +292,14 @@ fn a_peer_whose_name_is_looked_up_is_met_too() {
 fn knock(address: SocketAddr, bytes: &[u8]) -> Duration {
     let begun = Instant::now();
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
     // One that is closed meanwhile does not take everything.
     let _ = stream.write_all(bytes);
     let mut answer = [0; 2 * LONGEST_MESSAGE_BYTES];
     loop {
         match stream.read(&mut answer) {
             Ok(0) => return begun.elapsed(),
-            Ok(_) => assert!(begun.elapsed() < PATIENCE, "it is kept"),
+            Ok(_) => assert!(begun.elapsed() < WAIT_MAX, "it is kept"),
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
                 return begun.elapsed();
             }
@@ -344,13 +352,13 @@ fn strangers_are_shown_out() {
         .map(|_| TcpStream::connect(node.address).unwrap())
         .collect();
     // None of it counts as the peer, which has only a port that accepts.
-    node.until("2 is silent", |views| {
-        evidence(views, 2) == Some(Evidence::Silent)
+    node.until("2 is silent", |suspicions| {
+        evidence(suspicions, 2) == Some(Evidence::Silent)
     });
     drop(many);
     drop(silent);
-    node.until("2 is gone", |views| {
-        evidence(views, 2) == Some(Evidence::Gone)
+    node.until("2 is gone", |suspicions| {
+        evidence(suspicions, 2) == Some(Evidence::Gone)
     });
     node.stop();
 }

@@ -120,7 +120,7 @@ impl Compactor {
         loop {
             shared.check(&state)?;
             let rests = !state.wanted && !state.working;
-            // The thread rests if no merge fits on the disk. `Tree::add_run` then bounds the runs.
+            // The thread rests if no merge fits on the disk. `Output::add_as_run` then bounds the runs.
             if rests || shared.tree.unmerged_runs() < limits::LSM_RUNS_MAX {
                 return Ok(());
             }

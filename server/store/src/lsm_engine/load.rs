@@ -1,12 +1,12 @@
-//! Records on their way into a tree: tables are written while they come, and are there when all have come.
+//! Streams records into a tree. Tables are written as records arrive, and become visible together at the end.
 //!
 //! ```text
-//!   write ─▶ the table being written ─full─▶ table, fsync          nobody knows of them: a crash leaves files
+//!   write ─▶ the table being written ─full─▶ table, fsync          not yet listed: a crash leaves files
 //!   finish ─▶ last table, fsync ─▶ new list of tables, fsync       that the next opening removes
 //! ```
 //!
-//! Whatever their number, there is one list of tables more and one run to merge, and memory holds the blocks
-//! and the index of one table.
+//! A load of any size adds one list of tables and one run to merge. It holds only the blocks and the index of one
+//! table in memory.
 
 use bytes::Bytes;
 use lsm_tree::{InternalValue, Slice, ValueType};
@@ -80,7 +80,7 @@ impl Load for TreeLoad<'_> {
         } = *self;
         guarded(&engine.dir, || {
             long_keys.end(put(&mut output))?;
-            engine.tree.add_run(output)
+            output.add_as_run()
         })?;
         engine.compactor.batch();
         Ok(())

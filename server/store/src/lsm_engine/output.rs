@@ -3,7 +3,7 @@
 //! Blocks are compressed with LZ4, and their size follows the size of the records. Index and filter are written in
 //! small partitions: the block cache has a shard for each core, and refuses a block that is large for its shard.
 
-use std::{fs, mem};
+use std::{fs, io, mem};
 
 use lsm_tree::{CompressionType, InternalValue, Table, table::Writer};
 
@@ -122,6 +122,27 @@ impl<'a> Output<'a> {
             self.tree.stem_filters.insert(id, filter);
         }
         Ok(tables)
+    }
+
+    /// Adds the tables of a batch to the tree as the newest run.
+    pub(super) fn add_as_run(mut self) -> Result<(), EngineError> {
+        let tree = self.tree;
+        self.end_table()?;
+        let mut sequence = tree.sequence.lock();
+        let runs = tree.unmerged_runs();
+        if runs >= limits::LSM_RUNS_CEILING {
+            let why = format!("no space to merge {runs} runs of tables");
+            return Err(EngineError::io(
+                &tree.dir,
+                io::Error::new(io::ErrorKind::StorageFull, why),
+            ));
+        }
+        let run = self.take_tables(*sequence)?;
+        if run.is_empty() {
+            return Ok(());
+        }
+        *sequence += 1;
+        tree.commit(|levels| levels.unmerged.insert(0, run.into()))
     }
 
     fn last_file(&mut self) -> &mut (u64, u128, Filter) {

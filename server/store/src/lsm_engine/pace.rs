@@ -1,9 +1,9 @@
-//! How fast tables are merged: not at once, for whoever is served would wait, and never too late.
+//! Paces merges, so that they neither delay requests nor fall too far behind.
 //!
-//! A merge reads and writes some hundred MiB, which takes a processor and a disk for a second or more; with three
-//! nodes on two cores, whose tables fill up together, throughput halved whenever they merged. So a merge rests
-//! between some thousand records, for a multiple of the time that it has worked. The multiple falls as runs of
-//! tables gather, and is nothing before a batch would have to wait for room, or when no batch comes any more.
+//! A merge reads and writes some hundred MiB, which occupies a core and a disk for a second or more. With three nodes
+//! on two cores, whose tables fill at the same time, unpaced merges halve the throughput. So a merge rests every few
+//! thousand records, for a multiple of the time that it has worked. The multiple falls as unmerged runs accumulate.
+//! It is zero before a batch would have to wait, and when no batches arrive.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},

@@ -5,7 +5,7 @@
 //! 3. Tables with many tombstones merge into the next level, until the tombstones meet their records.
 //!    Otherwise deleted records would take space and slow scans down until enough new data arrives.
 //!
-//! If the disk has no room for these merges, [`gather`] keeps the number of runs low.
+//! If the disk has no space for these merges, [`gather`] keeps the number of runs low.
 
 use std::ops::Bound::Included;
 

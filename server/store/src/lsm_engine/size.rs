@@ -1,15 +1,15 @@
-//! About how many bytes of a tree's files are for the records of a range: figures for operators, who ask for
-//! one of several groups that share the files.
+//! Estimates how many bytes of a tree's files belong to a key range. Operators use this to see the size of one group,
+//! although groups share the files.
 //!
 //! ```text
 //!   table within the range            its whole file
-//!   table across an end of it         who holds few records in it: their bytes, counted
-//!                                     who holds the rest: the rest of the file
-//!                                     several who hold many: equal shares of the file
+//!   table across an end of it         a group with few records in it: their bytes, counted
+//!                                     the group with the rest: the rest of the file
+//!                                     several groups with many records: equal shares of the file
 //! ```
 //!
-//! Tables of a tree that was merged lie across few ends, so little is shared out. Overwritten and deleted records
-//! count until they are merged away, as they take up the files.
+//! In a merged tree, few tables cross the end of a range, so little is estimated. Overwritten and deleted records
+//! take space, so they count until a merge removes them.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 

@@ -8,7 +8,6 @@
 use std::{
     collections::BTreeSet,
     fs::{self, File},
-    io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -24,10 +23,9 @@ use super::{
     levels::{self, Levels, Run},
     list::{self, CURRENT, Entry, TABLES},
     merge_space::MergeSpace,
-    output::Output,
     stem_filters::StemFilters,
 };
-use crate::{engine::EngineError, limits};
+use crate::engine::EngineError;
 
 /// An open tree. Locks are taken in the order of the fields.
 pub(super) struct Tree {
@@ -36,7 +34,7 @@ pub(super) struct Tree {
     /// Held by a merge from its plan to its end, and by anything else that removes tables.
     pub(super) removing: Mutex<()>,
     /// The next sequence number. Held while a run is added, so runs are in the order of their numbers.
-    sequence: Mutex<u64>,
+    pub(super) sequence: Mutex<u64>,
     /// The numbers of the list files on disk, ascending. Held during a commit.
     lists: Mutex<Vec<u64>>,
     /// Never held during I/O, so a stalled write does not stall readers.
@@ -133,26 +131,6 @@ impl Tree {
             return Err(EngineError::Corrupt { path, reason });
         }
         Ok(table)
-    }
-
-    /// Adds the tables of a batch as the newest run.
-    pub(super) fn add_run(&self, mut output: Output<'_>) -> Result<(), EngineError> {
-        output.end_table()?;
-        let mut sequence = self.sequence.lock();
-        let runs = self.unmerged_runs();
-        if runs >= limits::LSM_RUNS_CEILING {
-            let why = format!("no space to merge {runs} runs of tables");
-            return Err(EngineError::io(
-                &self.dir,
-                io::Error::new(io::ErrorKind::StorageFull, why),
-            ));
-        }
-        let run = output.take_tables(*sequence)?;
-        if run.is_empty() {
-            return Ok(());
-        }
-        *sequence += 1;
-        self.commit(|levels| levels.unmerged.insert(0, run.into()))
     }
 
     /// Removes the tables that lie wholly in `start..end`.

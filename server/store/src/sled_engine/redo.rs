@@ -1,8 +1,8 @@
-//! The redo file: one batch, durable before its first record goes into the database.
+//! The redo file. It holds one batch, and is durable before the batch's first record enters the database.
 //!
-//! The file is written over from its start, batch after batch, so that syncing it moves no metadata
-//! once it has grown. The header goes in last; it names the batch and carries the checksum of the
-//! body, so a header beside a body of another batch (a crash in mid-write) is told apart.
+//! Each batch overwrites the file from its start, so a sync changes no metadata once the file has grown. The header
+//! is written last. It names the batch and holds the checksum of the body. So a header with the body of another
+//! batch, left by a crash during the write, is detected.
 //!
 //! ```text
 //!   0   magic "HFREDO01"

@@ -1,4 +1,4 @@
-//! The file of a snapshot on its way, whole and damaged.
+//! Fuzzes the decoder with intact and damaged snapshot files.
 
 use holdfast_testing::fuzz;
 

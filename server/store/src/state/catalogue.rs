@@ -1,5 +1,6 @@
-//! The catalogue: which generation of each group is in use, and which are garbage. It lives in the
-//! database itself, so that it changes with the data, in one batch.
+//! The catalogue records which generation of each group is in use, and which generations are garbage.
+//!
+//! It is stored in the database itself, so it changes in the same batch as the data.
 //!
 //! ```text
 //!   no group, 0x00, no group                           ─▶ format u32 be        1 if the record is missing

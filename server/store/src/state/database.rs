@@ -6,23 +6,19 @@
 //!   group 3: active table ─┘        flusher             └─▶ engine: group, generation, key
 //! ```
 //!
-//! Groups share one budget of memory, one flusher, one cache, and one sync for all that go down together.
-//! An idle group costs nothing: the flusher sleeps until the oldest table that holds something is due.
+//! Groups share one memory budget, one flusher and one cache. Tables that are flushed together share one sync. An
+//! idle group costs nothing: the flusher sleeps until the oldest non-empty table is due.
 //!
-//! Locks are taken in this order: a group's writer, its layers, the queue; and apart from these: writing,
-//! the catalogue.
+//! This module opens the database and owns its threads. [`shared`](super::shared) holds their state and the lock
+//! order.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::HashMap,
     fs::File,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, Weak, atomic::Ordering},
     thread::JoinHandle,
-    time::Instant,
 };
 
 use holdfast_host::{Durations, file_id};
@@ -32,119 +28,24 @@ use tokio::sync::watch;
 use super::{
     MARK_KEY, Mark, StateError, StateOptions, StateStore,
     catalogue::{self, Catalogue},
-    directory::{CURRENT, Directory, Found, MovedAside, at, mark_damaged},
+    directory::{CURRENT, Directory, Found, MovedAside, mark_damaged},
+    file_ops::at,
     flusher,
-    gc::{self, Garbage},
+    garbage::Garbage,
+    gc,
     generation::{FIRST, Generation, Prefix},
-    group::{self, Frozen},
-    health::Health,
+    shared::{Budget, Shared, group},
     value_cache::ValueCache,
 };
 use crate::{
-    engine::{Batch, Engine, EngineError},
+    engine::{Engine, EngineError},
     panic_guard::panic_message,
 };
 
-/// Tables that wait for the flusher, or will.
-#[derive(Default)]
-pub(super) struct Queue {
-    /// Tables that were cut, and the groups they are of.
-    pub(super) frozen: Vec<(Arc<group::Shared>, Frozen)>,
-    /// Tables that hold something, oldest first, with the time of their first record. One that was cut
-    /// meanwhile has another time. At [`limits::FILLING_TABLES_MAX`] all are cut.
-    pub(super) filling: VecDeque<(Instant, Weak<group::Shared>)>,
-    /// The tables together are over the budget: cut all that can be cut.
-    pub(super) pressed: bool,
-    pub(super) closing: bool,
-}
-
-/// Bytes of memory in tables, of all groups together.
-#[derive(Default)]
-pub(super) struct Budget {
-    pub(super) active: AtomicU64,
-    pub(super) frozen: AtomicU64,
-}
-
-/// What the groups, the flusher and the sweeper share.
-pub(super) struct Shared {
-    pub(super) dir: PathBuf,
-    pub(super) options: StateOptions,
-    pub(super) engine: Arc<dyn Engine>,
-    /// Batches go in one at a time.
-    pub(super) writing: Mutex<()>,
-    /// Changes with the database, while a batch is written.
-    pub(super) catalogue: Mutex<Catalogue>,
-    pub(super) garbage: Arc<Garbage>,
-    pub(super) queue: Mutex<Queue>,
-    /// Wakes the flusher; goes with `queue`.
-    pub(super) work: Condvar,
-    pub(super) budget: Budget,
-    pub(super) health: Arc<Health>,
-    /// Ticks when the flusher got on, or something failed.
-    pub(super) progress: watch::Sender<u64>,
-    /// Held by the one waiting caller that watches the disk for all groups.
-    pub(super) stall_watch: tokio::sync::Mutex<()>,
-    pub(super) flush_durations: Durations,
-    value_cache: Arc<ValueCache>,
-}
-
-impl Shared {
-    /// Opens a generation of a group.
-    pub(super) fn generation(&self, group: u64, number: u32) -> Generation {
-        let (engine, garbage) = (self.engine.clone(), self.garbage.clone());
-        Generation::new(engine, garbage, self.value_cache.clone(), group, number)
-    }
-
-    /// Has the engine do something for all. A failure ends the database: what the engine holds after it is
-    /// not known, so nobody may write to it again.
-    pub(super) fn call<'a, T>(
-        &'a self,
-        call: impl FnOnce(&'a dyn Engine) -> Result<T, EngineError>,
-    ) -> Result<T, StateError> {
-        self.health.check()?;
-        call(&*self.engine).map_err(|error| {
-            let error = StateError::Engine(error);
-            self.health.poison(&error);
-            self.tick();
-            error
-        })
-    }
-
-    /// Puts a few records in, durably, and changes the catalogue with them.
-    pub(super) fn change(
-        &self,
-        mut records: Batch,
-        change: impl FnOnce(&mut Catalogue),
-    ) -> Result<(), StateError> {
-        records.sort_by(|a, b| a.0.cmp(&b.0));
-        let _one_at_a_time = self.writing.lock();
-        self.call(|engine| {
-            engine.apply_batch(records)?;
-            engine.sync()
-        })?;
-        change(&mut self.catalogue.lock());
-        Ok(())
-    }
-
-    pub(super) fn tick(&self) {
-        self.progress.send_modify(|ticks| *ticks += 1);
-    }
-
-    /// No room until the flusher has caught up.
-    pub(super) fn is_full(&self) -> bool {
-        self.budget.frozen.load(Ordering::Relaxed) > 0 && self.is_pressed()
-    }
-
-    /// The tables that are written to hold what they may.
-    pub(super) fn is_pressed(&self) -> bool {
-        self.budget.active.load(Ordering::Relaxed) >= self.options.table_bytes_max
-    }
-}
-
 /// The states of a node's groups. Clones share it.
 ///
-/// When the last clone and the last [`StateStore`] of it are gone, the flusher is stopped after the batch
-/// under way; what is not flushed by then is in the log.
+/// When the last clone and its last [`StateStore`] are dropped, the flusher stops after its current batch. Anything
+/// not yet flushed is in the log.
 #[derive(Clone)]
 pub struct Database {
     inner: Arc<Inner>,
@@ -153,7 +54,7 @@ pub struct Database {
 pub(super) struct Inner {
     pub(super) shared: Arc<Shared>,
     flusher: Option<JoinHandle<()>>,
-    sweeper: Option<JoinHandle<()>>,
+    gc: Option<JoinHandle<()>>,
     /// The file that names the database. It stays open so that a replaced directory is noticed.
     current: File,
     /// Groups that are open.
@@ -166,7 +67,7 @@ impl Drop for Inner {
         shared.queue.lock().closing = true;
         shared.work.notify_all();
         shared.garbage.close();
-        for thread in [self.flusher.take(), self.sweeper.take()] {
+        for thread in [self.flusher.take(), self.gc.take()] {
             // A panic was told when it came.
             let _ = thread.map(JoinHandle::join);
         }
@@ -176,11 +77,11 @@ impl Drop for Inner {
 }
 
 impl Database {
-    /// Opens the database in `dir`, creating it if there is none. Blocks on I/O.
+    /// Opens or creates the database in `dir`. Blocks on I/O.
     ///
-    /// A database that cannot be used is moved aside and an empty one takes its place; the caller fetches
-    /// the states from peers. A failure of the surroundings (a lock held by another process, no
-    /// permission, no space) is an error instead, and nothing is moved.
+    /// An unusable database is moved aside and replaced by an empty one. The caller then fetches the states from
+    /// peers. A failure of the environment (a lock held by another process, no permission, no space) is an error
+    /// instead, and nothing is moved.
     pub fn open(
         dir: &Path,
         options: StateOptions,
@@ -238,22 +139,22 @@ impl Database {
             current: File::open(dir.join(CURRENT)).map_err(at(dir))?,
             flusher: Some(thread(spawn("state-flush", shared.clone(), flusher::run))?),
             shared: shared.clone(),
-            sweeper: None,
+            gc: None,
             groups: Mutex::default(),
         };
-        inner.sweeper = Some(thread(spawn("state-sweep", shared, gc::run))?);
+        inner.gc = Some(thread(spawn("state-sweep", shared, gc::run))?);
         let database = Database {
             inner: Arc::new(inner),
         };
         Ok((database, moved_aside))
     }
 
-    /// The state of a group; an empty one if the database knows none. Blocks on I/O.
+    /// Opens the state of a group. It is empty if the database has none. Blocks on I/O.
     ///
     /// # Panics
     ///
-    /// If the group is open already: a state has one writer. A store that was dropped without being closed
-    /// counts as open for as long as its table is on its way down.
+    /// If the group is already open, because a state has one writer. A store that was dropped without being closed
+    /// counts as open until its table is flushed.
     pub fn group(&self, group: u64) -> Result<StateStore, StateError> {
         assert!(group > 0, "groups are numbered from 1");
         let shared = &self.inner.shared;
@@ -271,14 +172,13 @@ impl Database {
         Ok(store)
     }
 
-    /// The groups that the database knows a state of.
+    /// The groups that have a state in the database.
     pub fn groups(&self) -> Vec<u64> {
         let catalogue = self.inner.shared.catalogue.lock();
         catalogue.groups().map(|(group, _)| group).collect()
     }
 
-    /// Forgets the state of a group that nobody writes to any more; its space comes back by and by.
-    /// Blocks on I/O.
+    /// Deletes the state of a group that is no longer written. Its space is freed in the background. Blocks on I/O.
     pub fn drop_group(&self, store: StateStore) -> Result<(), StateError> {
         let shared = &self.inner.shared;
         store.shared().close();
@@ -314,7 +214,7 @@ impl Database {
         budget.active.load(Ordering::Relaxed) + budget.frozen.load(Ordering::Relaxed)
     }
 
-    /// Has all tables cut as soon as they can be, though they are neither full nor old; does not wait.
+    /// Requests that all tables are cut as soon as possible, even if they are neither full nor old. Does not wait.
     pub fn flush_soon(&self) {
         self.inner.shared.queue.lock().pressed = true;
         self.inner.shared.work.notify_one();
@@ -329,7 +229,7 @@ impl Database {
         lost.or_else(|| shared.engine.lost_file())
     }
 
-    /// Has the next opening move the database aside: a read met damage. Blocks on I/O.
+    /// Marks the database as damaged, so that the next opening moves it aside. Blocks on I/O.
     pub fn start_over_next_time(&self, reason: &str) -> std::io::Result<()> {
         mark_damaged(&self.inner.shared.dir, reason)
     }

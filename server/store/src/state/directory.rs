@@ -1,4 +1,4 @@
-//! The directory of the state: which database in it counts, and how it is exchanged.
+//! The state directory: which database in it is current, and how that database is replaced.
 //!
 //! ```text
 //!   <dir>/CURRENT         "db-3 lsm-tree\n", replaced atomically: the only thing that makes a database valid
@@ -10,8 +10,8 @@
 //!   <dir>/group-7/        the older layout, see [`import`]
 //! ```
 //!
-//! The marker is what tells an unfinished database, which is worthless, from one whose CURRENT was
-//! lost, which somebody may want to look at.
+//! The marker distinguishes an unfinished database, which is worthless, from one whose CURRENT was lost. An operator
+//! may want to inspect the latter.
 
 use std::{
     collections::BTreeSet,
@@ -20,7 +20,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{StateError, catalogue, import};
+use super::{
+    StateError, catalogue,
+    file_ops::{at, remove_dir, sync_dir},
+    import,
+};
 use crate::engine::{Engine, OpenEngine};
 
 pub(super) const CURRENT: &str = "CURRENT";
@@ -323,26 +327,4 @@ fn parse_database(name: &str) -> Option<u64> {
         return None;
     }
     digits.parse().ok()
-}
-
-/// Removes a directory with its contents; one that is gone already, or goes meanwhile, is fine.
-pub(super) fn remove_dir(dir: &Path) -> Result<(), StateError> {
-    match fs::remove_dir_all(dir) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result.map_err(at(dir)),
-    }
-}
-
-/// Makes the names within `dir` durable.
-pub(super) fn sync_dir(dir: &Path) -> Result<(), StateError> {
-    File::open(dir)
-        .and_then(|dir| dir.sync_all())
-        .map_err(at(dir))
-}
-
-pub(super) fn at(path: &Path) -> impl FnOnce(io::Error) -> StateError + '_ {
-    move |source| StateError::Io {
-        path: path.to_path_buf(),
-        source,
-    }
 }

@@ -1,8 +1,8 @@
-//! The thread that takes frozen tables down to the engine: all that are ready in one batch.
+//! The thread that flushes frozen tables to the engine. All tables that are ready go into one batch.
 //!
-//! It also cuts tables that nobody marks any more: a group that falls silent still becomes durable
-//! after the flush interval. With a table that is due go all that are half as old, so that groups which
-//! are written now and then share their batches.
+//! It also cuts tables that get no more marks, so an idle group still becomes durable after the flush interval. When
+//! one table is due, all tables of at least half that age are cut too. So groups that are written rarely share their
+//! batches.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -14,8 +14,10 @@ use holdfast_planted::planted;
 
 use super::{
     MARK_KEY, StateError, catalogue,
-    database::{Queue, Shared},
-    group::{self, Frozen},
+    shared::{
+        Queue, Shared,
+        group::{self, Frozen},
+    },
     table,
 };
 use crate::engine::Change;

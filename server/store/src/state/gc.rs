@@ -1,56 +1,11 @@
-//! The thread that removes generations nobody uses any more: replaced ones, those of dropped groups, and
-//! what a crash left half loaded.
+//! The garbage collection thread. It removes unused generations: replaced ones, those of dropped groups, and those
+//! that a crash left partly loaded.
 //!
-//! Slowly and in slices, because the database serves meanwhile; what is not removed when the node stops
-//! is garbage still when it starts again.
+//! It works in bounded batches, because the database serves requests meanwhile. Garbage that remains when the node
+//! stops is removed after the next start.
 
-use parking_lot::{Condvar, Mutex};
-
-use super::{StateError, catalogue, database::Shared, generation::Prefix};
+use super::{StateError, catalogue, generation::Prefix, shared::Shared};
 use crate::{engine::Batch, limits, retry};
-
-/// Generations to remove.
-#[derive(Default)]
-pub(super) struct Garbage {
-    state: Mutex<State>,
-    /// Wakes the sweeper; goes with `state`.
-    work: Condvar,
-}
-
-#[derive(Default)]
-struct State {
-    pending: Vec<(u64, u32)>,
-    closing: bool,
-}
-
-impl Garbage {
-    pub(super) fn add(&self, group: u64, generation: u32) {
-        self.state.lock().pending.push((group, generation));
-        self.work.notify_one();
-    }
-
-    pub(super) fn close(&self) {
-        self.state.lock().closing = true;
-        self.work.notify_one();
-    }
-
-    fn is_closing(&self) -> bool {
-        self.state.lock().closing
-    }
-
-    fn next(&self) -> Option<(u64, u32)> {
-        let mut state = self.state.lock();
-        loop {
-            if state.closing {
-                return None;
-            }
-            if let Some(next) = state.pending.pop() {
-                return Some(next);
-            }
-            self.work.wait(&mut state);
-        }
-    }
-}
 
 /// The life of the thread.
 pub(super) fn run(shared: &Shared) {

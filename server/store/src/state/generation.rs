@@ -1,11 +1,11 @@
-//! Generations: which keys of the node's database are a group's state, and how a state is exchanged.
+//! Generations. A generation is the range of database keys that holds one state of a group.
 //!
 //! ```text
 //!   key of a record = group u64 be, generation u32 be, the group's own key       0 is no group
 //! ```
 //!
-//! A snapshot is loaded as a new generation beside the one in use. One that is not in use any more is
-//! removed by the sweeper when its last reader has gone.
+//! A snapshot is loaded as a new generation beside the current one. Garbage collection removes a replaced generation
+//! after its last reader is gone.
 
 use std::sync::{
     Arc,
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use holdfast_mvcc::{Gaps, KeyCounts};
 
 use super::{
-    gc::Garbage,
+    garbage::Garbage,
     value_cache::{LatestValues, ValueCache},
 };
 use crate::{

@@ -1,4 +1,4 @@
-//! Whether the store may still be used: the first failure of the engine ends it, and so does closing it.
+//! Tracks whether a store is still usable. The first failure of the engine stops it, and so does closing it.
 
 use std::sync::{
     Arc,
@@ -11,16 +11,16 @@ use tokio::sync::watch;
 use super::StateError;
 use crate::engine::EngineError;
 
-/// Why a store takes no more part.
+/// Why a store has stopped.
 #[derive(Clone, Debug)]
 pub struct StoreFailure {
     /// The first failure.
     pub reason: Arc<str>,
-    /// What kind of trouble it was.
+    /// The class of the error.
     pub cause: Cause,
     /// The contents of the database are damaged: they can only be rebuilt.
     pub damaged: bool,
-    /// It is the database that has failed, and with it the stores of all groups.
+    /// Whether the whole database has failed, and with it the stores of all groups.
     pub of_all: bool,
 }
 

@@ -1,13 +1,12 @@
-//! Bringing a state into another database: one of another engine, or of the layout with a database for
-//! each group.
+//! Copies a state into a new database. The source uses another engine, or the older layout with one database for each
+//! group.
 //!
 //! ```text
 //!   <dir>/group-7/CURRENT    "gen-3\n"      the older layout: one sled database for each group
 //!   <dir>/group-7/gen-3/
 //! ```
 //!
-//! The copy goes into a database that nobody finds before it is complete; what was copied is removed after
-//! that.
+//! The new database becomes current only when the copy is complete. The source is removed after that.
 
 use std::{
     fs, io,
@@ -18,7 +17,7 @@ use std::{
 
 use super::{
     StateError, catalogue,
-    directory::{at, remove_dir, sync_dir},
+    file_ops::{at, remove_dir, sync_dir},
     generation::{self, Prefix},
 };
 use crate::{

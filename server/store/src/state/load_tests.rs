@@ -74,7 +74,7 @@ impl Engine for CountedEngine {
         self.0.apply_batch(batch)
     }
     fn load(&self, batch: Batch) -> Result<(), EngineError> {
-        // Those of the sweeper are deletions.
+        // Those of garbage collection are deletions.
         if batch.iter().any(|(_, value)| value.is_some()) {
             count(&self.1.batches);
         }

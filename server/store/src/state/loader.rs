@@ -1,7 +1,7 @@
-//! Replacing the whole state: a snapshot goes into a fresh generation, which then takes over.
+//! Replaces the whole state of a group. A snapshot is loaded into a new generation, which then becomes current.
 //!
 //! ```text
-//!   new generation, called garbage                           after a crash it is removed
+//!   new generation, marked garbage                           after a crash it is removed
 //!                  ◀─ records, in order ─ build()            readers still see the old one
 //!                  ◀─ sync, mark, sync
 //!   Replacement: the caller looks at it
@@ -17,9 +17,9 @@ use holdfast_mvcc::Write;
 use parking_lot::MutexGuard;
 
 use super::{
-    MARK_KEY, Mark, StateError, StateStore, catalogue, database,
+    MARK_KEY, Mark, StateError, StateStore, catalogue,
     generation::Generation,
-    group::Shared,
+    shared::{self, group::Shared},
     table::Table,
     view::{Layers, View},
 };
@@ -51,15 +51,15 @@ impl Drop for Replacing<'_> {
     }
 }
 
-/// Fills a fresh generation.
+/// Fills a new generation.
 ///
-/// - Ascending records go to the engine one by one, as one run, if it takes them so. Where they begin anew at a
-///   smaller key another run begins, [`limits::LOAD_RUNS_MAX`] times; after that, and for an engine that takes
-///   batches only, they are collected.
-/// - Holds at most `load_bytes_max` of records and those of one call.
+/// - Ascending records are streamed to the engine as one run, if the engine supports that. A smaller key starts
+///   another run, up to `LOAD_RUNS_MAX` runs. After that, or if the engine takes only batches, records are collected
+///   into batches.
+/// - It holds at most `load_bytes_max` of records, plus those of one call.
 pub struct Loader<'a> {
     shared: &'a Shared,
-    database: &'a database::Shared,
+    database: &'a shared::Shared,
     generation: &'a Generation,
     bytes_max: u64,
     run: Option<Run<'a>>,
@@ -92,8 +92,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Adds records. Ascending keys are fastest; of two writes to one key the later counts. Blocks on
-    /// I/O now and then.
+    /// Adds records. Ascending keys are fastest. Of two writes to one key, the later wins. Sometimes blocks on I/O.
     pub fn write(&mut self, writes: impl IntoIterator<Item = Write>) -> Result<(), StateError> {
         for Write { key, value } in writes {
             assert!(
@@ -118,7 +117,7 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Says which applied position the loaded state is of. Required once; written last.
+    /// Sets the applied position of the loaded state. It must be called once. The mark is written last.
     pub fn mark_applied(&mut self, index: u64, record: Bytes) {
         self.mark = Some((index, record));
     }
@@ -193,10 +192,10 @@ impl Drop for Loader<'_> {
     }
 }
 
-/// A whole state beside the one in use, loaded and not yet seen by anybody.
+/// A fully loaded state beside the current one. Readers of the store do not see it yet.
 ///
-/// - Dropped, it is gone and the store is as it was.
-/// - While it lives no other replacement of the group is begun.
+/// - Dropping it removes it and leaves the store unchanged.
+/// - While it exists, no other replacement of the group starts.
 pub struct Replacement<'a> {
     shared: &'a Shared,
     /// Taken by commit.
@@ -207,7 +206,7 @@ pub struct Replacement<'a> {
 }
 
 impl<'a> Replacement<'a> {
-    /// A look at the loaded state.
+    /// A view of the loaded state.
     pub fn view(&self) -> View {
         let layers = self.layers.as_ref();
         View(layers.expect("taken by commit only").clone())
@@ -226,8 +225,9 @@ impl<'a> Replacement<'a> {
         }
     }
 
-    /// Makes the loaded state the one that a restart finds. Blocks on I/O. The store is of no more
-    /// use when it fails: which of the two a restart finds is not known.
+    /// Makes the loaded state the one that a restart finds. Blocks on I/O.
+    ///
+    /// After an error the store is unusable, because it is unknown which state a restart finds.
     pub fn commit(mut self) -> Result<Committed<'a>, StateError> {
         self.shared.check_not_closing()?;
         let layers = self.layers.take().expect("taken by commit only");
@@ -290,7 +290,7 @@ impl Drop for Staged {
     }
 }
 
-/// A state that a restart finds and that readers do not see yet: at the latest when this is dropped.
+/// A state that a restart finds, but that readers do not see yet. Dropping this shows it to them.
 pub struct Committed<'a> {
     shared: &'a Shared,
     next: Option<(Arc<Layers>, Mark)>,
@@ -300,8 +300,8 @@ pub struct Committed<'a> {
 }
 
 impl Committed<'_> {
-    /// From the return of this on, views are of the new state. Fast, without I/O, and without waiting
-    /// for readers: a caller may hold a lock that keeps what it knows of the state together with it.
+    /// Shows the new state to all later views. It is fast, does no I/O and does not wait for readers. So the caller
+    /// may hold a lock that keeps its own data consistent with the state.
     pub fn show(&mut self) {
         let Some((layers, mark)) = self.next.take() else {
             return;
@@ -320,9 +320,9 @@ impl Drop for Committed<'_> {
 }
 
 impl StateStore {
-    /// Loads a whole state beside the one in use. Blocks on I/O throughout.
+    /// Loads a whole state beside the current one. Blocks on I/O throughout.
     ///
-    /// If `build` fails, the store is as it was; if the engine does, the database has ended.
+    /// If `build` fails, the store is unchanged. If the engine fails, the database stops.
     pub fn load<E: From<StateError>>(
         &self,
         build: impl FnOnce(&mut Loader<'_>) -> Result<(), E>,
@@ -366,8 +366,8 @@ impl StateStore {
     #[cfg(any(test, feature = "testing"))]
     /// Replaces the state by what `build` loads. Blocks on I/O throughout.
     ///
-    /// Nothing may be written to the store meanwhile; what was written before is given up with the old
-    /// state. If `build` fails, the store is as it was. Views taken before keep showing the old state.
+    /// The store must not be written meanwhile. Earlier writes are discarded with the old state. If `build` fails,
+    /// the store is unchanged. Earlier views keep showing the old state.
     pub fn replace<E: From<StateError>>(
         &self,
         build: impl FnOnce(&mut Loader<'_>) -> Result<(), E>,

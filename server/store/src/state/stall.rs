@@ -5,7 +5,7 @@
 
 use std::convert::Infallible;
 
-use super::database::Shared;
+use super::shared::Shared;
 use crate::limits;
 
 /// Reports stalls for as long as it is polled. Every caller that waits for room polls one.
@@ -53,14 +53,14 @@ mod tests {
             table_bytes_max: 1_000,
             ..options(disk.clone())
         };
-        let vitals = options.vitals.clone();
+        let monitor = options.vitals.clone();
         let store = StateStore::open(dir.path(), options).unwrap().store;
         for index in 1..=2 {
             store.write(vec![put("k", &"x".repeat(1_000))]).unwrap();
             store.mark_applied(index, Bytes::new()).unwrap();
         }
         let mut waiting = pin!(store.wait_for_room());
-        let stall = || vitals.worst(Instant::now());
+        let stall = || monitor.worst(Instant::now());
         let poll = || tokio::time::sleep(Duration::from_millis(5));
         let observed = tokio::time::timeout(Duration::from_secs(20), async {
             let sick = Some((Part::Apply, holdfast_host::limits::SICK_AFTER));

@@ -1,9 +1,8 @@
-//! The memory table: the newest records of a group, ordered, readable while they are written.
+//! The memory table: the newest records of a group, in key order. It can be read while it is written.
 //!
-//! A tree under a lock that nobody holds for long: the writer for the writes of one entry, a reader for one
-//! record or, on a scan, for a piece of it. Nodes hold many entries side by side, and each has the beginning
-//! of its key beside it, so that a search looks at few places of memory; a skip list, which needs no lock,
-//! looks at some twenty.
+//! It is a B-tree under a lock that is held only briefly. The writer holds it for the writes of one entry. A reader
+//! holds it for one record or one piece of a scan. Tree nodes hold many entries, each with the first bytes of its key
+//! inline. So a search touches few memory locations. A lock-free skip list would touch about twenty.
 
 use std::{
     borrow::Borrow,

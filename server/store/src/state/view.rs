@@ -1,4 +1,4 @@
-//! Reading: one look at the three layers, newest first.
+//! Reads a group's state through its three layers, newest first.
 //!
 //! ```text
 //!   active table ─┐
@@ -32,17 +32,17 @@ pub(super) struct Layers {
     pub(super) health: Arc<Health>,
 }
 
-/// A look at the store; cheap to take and to clone.
+/// A view of the store. It is cheap to take and to clone.
 ///
-/// A view keeps the layers that it was made of. Writes made later show in it until the next table is
-/// cut and some of them not at all, so it is not a point in time: versioned records that it showed
-/// once it will show again, and a writer that must read what it has just written takes a new view.
-/// It holds memory (at most two tables) and, after [`super::StateStore::replace`], the old
-/// generation's records: not a thing to keep for long.
+/// A view keeps the layers that it was made of, but it is not a snapshot. It shows later writes until the next table
+/// is cut, and may miss some. Versioned records that it showed once stay visible. A writer that must read its own
+/// writes takes a new view.
 ///
-/// When the store was closed its views fail, because whoever opened the state again does not know of them
-/// and may remove what they were to see. That is looked at after what was read: a read that could miss
-/// something fails.
+/// Do not keep a view for long. It holds up to two tables in memory and, after a replacement, the
+/// records of the old generation.
+///
+/// Views of a closed store fail, because a store that is opened later does not know them and may remove their
+/// records. The check follows the read, so any read that could have missed a record fails.
 #[derive(Clone)]
 pub struct View(pub(super) Arc<Layers>);
 

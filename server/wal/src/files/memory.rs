@@ -1,4 +1,4 @@
-//! Files in memory, for tests: no disk, no waiting, nothing survives the process.
+//! Files in memory, for tests. They need no disk, and do not outlive the process.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,5 +1,6 @@
-//! Decoding of segment bytes: nothing counts that does not match its checksum, and what does not is
-//! described, not interpreted. The layout is that of the module above.
+//! Decodes the bytes of a segment. The parent module describes the layout.
+//!
+//! Only bytes that match their checksum are interpreted. Other bytes are only described, for error messages.
 
 #[cfg(test)]
 mod fuzz;

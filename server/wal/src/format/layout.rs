@@ -1,4 +1,4 @@
-//! The numbers of the layout, and what stands in records.
+//! The constants of the segment layout, and the contents of records.
 
 use bytes::Bytes;
 

@@ -1,7 +1,7 @@
-//! How records bring back the view of a group when the log is opened.
+//! Rebuilds the view of a group from its records when the log is opened.
 //!
-//! Segments that were freed are missing, so what is replayed may speak of entries that lie nowhere. They
-//! get a slot in segment 0 until a later record says that they are dead, or where they were moved.
+//! Freed segments are missing, so a record may refer to entries that no segment holds. Such entries get a slot in
+//! segment 0, until a later record says that they are dead or were relocated.
 
 use super::{GroupView, Slot};
 use crate::{

@@ -1,4 +1,4 @@
-//! Where the log ends: the last segment that was synced into, and proof that none is missing after it.
+//! Finds the last segment that holds a synced batch, and verifies that no later segment is missing.
 
 use bytes::Bytes;
 

@@ -254,7 +254,7 @@ impl Trial {
                 }
             }
             if self.random.chance(25) {
-                self.vacate_one(log, &now);
+                self.relocate_one(log, &now);
             }
             let next = match self.random.chance(3) {
                 true => vec![Step::Drop],
@@ -326,19 +326,19 @@ impl Trial {
 
     /// Moves what is live in one segment. That changes nothing that anybody can see, then or after any
     /// crash, whether it was done or not.
-    fn vacate_one(&mut self, log: &Log, now: &Models) {
+    fn relocate_one(&mut self, log: &Log, now: &Models) {
         let uses = log.segment_uses();
         if uses.is_empty() {
             return;
         }
         let segment = uses[self.random.below(uses.len() as u64) as usize].segment;
-        let vacated = block_on(log.vacate(segment));
+        let relocated = block_on(log.vacate(segment));
         assert!(
-            vacated.is_ok() || log.failure().is_some() || self.files.is_off(),
-            "seed {}: {vacated:?}",
+            relocated.is_ok() || log.failure().is_some() || self.files.is_off(),
+            "seed {}: {relocated:?}",
             self.seed
         );
-        if vacated.is_ok() {
+        if relocated.is_ok() {
             let left = log.segment_uses();
             let left = left.iter().find(|left| left.segment == segment);
             assert!(left.is_none_or(|left| left.live_bytes == 0), "{left:?}");

@@ -194,7 +194,7 @@ fn a_missing_last_segment_is_named() {
     let (log, _) = open(&files);
     fill(&log);
     // Waits until the next segment is prepared.
-    log.shared.spares.take(0).unwrap();
+    log.shared.segment_pool.take(0).unwrap();
     log.close();
     let mut damaged = image(&files);
     damaged.remove(damaged.len() - 2);

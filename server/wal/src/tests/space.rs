@@ -71,7 +71,7 @@ fn purging_frees_segments_and_their_files_are_used_again() {
             purge(&busy, pos(1, index - 5)).unwrap();
         }
     }
-    // The quiet group pins only the segment that its entry lies in.
+    // The quiet group references only the segment that its entry lies in.
     wait_until("few segments", || log.stats().segments <= 4);
     let stats = log.stats();
     assert_eq!(stats.groups[0].range, Some((195, 199)));
@@ -272,7 +272,7 @@ fn quiet_among_busy(log: &Log) -> (Vec<Entry>, Vec<Entry>) {
     (kept, (195..200).map(|i| entry(1, i, 60_000)).collect())
 }
 
-fn block_on_vacating(log: &Log, live_bytes_max: u64) -> usize {
+fn block_on_relocating(log: &Log, live_bytes_max: u64) -> usize {
     let uses = log.segment_uses();
     let small = uses.iter().filter(|used| used.live_bytes <= live_bytes_max);
     let segments: Vec<u64> = small.map(|used| used.segment).collect();
@@ -283,7 +283,7 @@ fn block_on_vacating(log: &Log, live_bytes_max: u64) -> usize {
 }
 
 #[test]
-fn segments_that_hold_little_are_vacated_and_nothing_of_it_is_lost() {
+fn entries_of_mostly_dead_segments_are_relocated_without_loss() {
     let files = FaultFiles::memory(1);
     let (log, _) = open_larger(&files);
     let (kept, busy) = quiet_among_busy(&log);
@@ -291,7 +291,7 @@ fn segments_that_hold_little_are_vacated_and_nothing_of_it_is_lost() {
     assert_eq!(log.stats().groups[1].live_bytes, 200 * 74);
     let term_starts = log.group(2).unwrap().term_starts();
     let state = log.group(2).unwrap().state();
-    assert!(block_on_vacating(&log, 100) >= 190);
+    assert!(block_on_relocating(&log, 100) >= 190);
     wait_until("the segments are freed", || log.stats().segments <= 15);
     let check = |log: &Log| {
         assert_eq!(read_all(&log.group(2).unwrap()), kept);
@@ -308,12 +308,12 @@ fn segments_that_hold_little_are_vacated_and_nothing_of_it_is_lost() {
     check(&log);
 
     // Moved once more, and what comes after the moved entries is cut, replaced and purged.
-    block_on_vacating(&log, u64::MAX);
+    block_on_relocating(&log, u64::MAX);
     check(&log);
     let quiet = log.group(2).unwrap();
     truncate(&quiet, Some(149)).unwrap();
     append(&quiet, vec![entry(9, 150, 10)]).unwrap();
-    block_on_vacating(&log, u64::MAX);
+    block_on_relocating(&log, u64::MAX);
     purge(&quiet, pos(2, 99)).unwrap();
     let mut expected = kept[100..150].to_vec();
     expected.push(entry(9, 150, 10));

@@ -1,4 +1,4 @@
-//! Records of long keys, whole and damaged.
+//! Fuzzes the decoder of long keys with intact and damaged records.
 
 use holdfast_testing::fuzz;
 

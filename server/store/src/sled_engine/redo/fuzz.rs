@@ -1,4 +1,5 @@
-//! The redo file, whole and damaged; its body without the checksum too, which hides what lies behind it.
+//! Fuzzes the decoder with intact and damaged redo files. The checksum stops most mutations early, so the body is
+//! also decoded without it.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! One open file of [`FaultFiles`](super::FaultFiles): which of its sectors a crash may take back.
+//! One open file of [`FaultFiles`](super::FaultFiles). It tracks the sectors that a crash may revert.
 
 use std::{io, sync::Arc};
 

@@ -1,5 +1,5 @@
-//! Segments of the log, whole and damaged. Checksums hide what lies behind them, so bodies of records are
-//! decoded without them too.
+//! Fuzzes the decoder with intact and damaged segments. Checksums stop most mutations early, so record bodies are
+//! also decoded without them.
 
 use holdfast_testing::fuzz;
 

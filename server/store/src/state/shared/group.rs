@@ -1,4 +1,7 @@
-//! The writing side of one group's state: its tables, its mark, and when a table is cut.
+//! The write side of one group's state: its tables, its mark, and when a table is cut.
+//!
+//! This is a part of the parent's shared state. A group puts its tables into the database's queue, and the queue
+//! refers back to the group.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -10,11 +13,13 @@ use holdfast_mvcc::Write;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use super::{
-    MARK_KEY, Mark, StateError, database, generation::Generation, health::Health, table::Table,
-    view::Layers,
+use crate::{
+    limits,
+    state::{
+        MARK_KEY, Mark, StateError, generation::Generation, health::Health, table::Table,
+        view::Layers,
+    },
 };
-use crate::limits;
 
 /// What the writer and the flusher share.
 ///
@@ -22,18 +27,18 @@ use crate::limits;
 /// - `frozen` is set exactly while the layers have a frozen table.
 /// - `flushed <= mark.sequence`; equal means that the engine holds the last mark durably.
 /// - `active_since` is set exactly while the database's queue has this table, or has just asked for it.
-pub(super) struct Writer {
-    pub(super) active: Arc<Table>,
+pub(in crate::state) struct Writer {
+    pub(in crate::state) active: Arc<Table>,
     /// When `active` got its first write or mark.
-    pub(super) active_since: Option<Instant>,
-    pub(super) mark: Option<Mark>,
+    pub(in crate::state) active_since: Option<Instant>,
+    pub(in crate::state) mark: Option<Mark>,
     /// Nothing was written since `mark`.
-    pub(super) clean: bool,
-    pub(super) frozen: Option<Frozen>,
+    pub(in crate::state) clean: bool,
+    pub(in crate::state) frozen: Option<Frozen>,
     /// Sequence of the newest mark that is durable in the engine.
-    pub(super) flushed: u64,
+    pub(in crate::state) flushed: u64,
     /// Marks up to this sequence are wanted durable now.
-    pub(super) flush_wanted: u64,
+    pub(in crate::state) flush_wanted: u64,
     /// `active` is to be cut at the next mark.
     cut_wanted: bool,
     /// The store is being closed: nothing is written to it any more.
@@ -53,27 +58,27 @@ impl Writer {
 
 /// A table on its way to the engine.
 #[derive(Clone)]
-pub(super) struct Frozen {
-    pub(super) table: Arc<Table>,
-    pub(super) mark: Mark,
-    pub(super) base: Arc<Generation>,
+pub(in crate::state) struct Frozen {
+    pub(in crate::state) table: Arc<Table>,
+    pub(in crate::state) mark: Mark,
+    pub(in crate::state) base: Arc<Generation>,
 }
 
 /// One group's part of the database.
-pub(super) struct Shared {
-    pub(super) database: Arc<database::Shared>,
+pub(in crate::state) struct Shared {
+    pub(in crate::state) database: Arc<super::Shared>,
     id: u64,
-    pub(super) writer: Mutex<Writer>,
-    pub(super) layers: RwLock<Arc<Layers>>,
-    pub(super) health: Arc<Health>,
-    pub(super) durable: watch::Sender<u64>,
+    pub(in crate::state) writer: Mutex<Writer>,
+    pub(in crate::state) layers: RwLock<Arc<Layers>>,
+    pub(in crate::state) health: Arc<Health>,
+    pub(in crate::state) durable: watch::Sender<u64>,
     /// Held while a replacement is loaded.
-    pub(super) replacing: Mutex<()>,
+    pub(in crate::state) replacing: Mutex<()>,
 }
 
 impl Shared {
-    pub(super) fn new(
-        database: Arc<database::Shared>,
+    pub(in crate::state) fn new(
+        database: Arc<super::Shared>,
         id: u64,
         generation: Generation,
         mark: Option<Mark>,
@@ -108,15 +113,15 @@ impl Shared {
         }
     }
 
-    pub(super) fn id(&self) -> u64 {
+    pub(in crate::state) fn id(&self) -> u64 {
         self.id
     }
 
-    pub(super) fn base(&self) -> Arc<Generation> {
+    pub(in crate::state) fn base(&self) -> Arc<Generation> {
         self.layers.read().base.clone()
     }
 
-    pub(super) fn write(self: &Arc<Self>, writes: Vec<Write>) -> Result<(), StateError> {
+    pub(in crate::state) fn write(self: &Arc<Self>, writes: Vec<Write>) -> Result<(), StateError> {
         self.health.check()?;
         if writes.is_empty() {
             return Ok(());
@@ -141,7 +146,7 @@ impl Shared {
         Ok(())
     }
 
-    pub(super) fn mark_applied(
+    pub(in crate::state) fn mark_applied(
         self: &Arc<Self>,
         index: u64,
         record: Bytes,
@@ -236,7 +241,7 @@ impl Shared {
 
     /// Cuts the table that began to fill at `since`, now or at its next mark; one that began later is
     /// another.
-    pub(super) fn cut_since(self: &Arc<Self>, since: Instant) {
+    pub(in crate::state) fn cut_since(self: &Arc<Self>, since: Instant) {
         let mut writer = self.writer.lock();
         if writer.active_since == Some(since) && !self.cut(&mut writer) {
             writer.cut_wanted = true;
@@ -244,7 +249,7 @@ impl Shared {
     }
 
     /// Has what is marked so far cut as soon as it can be; gives the sequence of its mark.
-    pub(super) fn want_flushed(self: &Arc<Self>) -> u64 {
+    pub(in crate::state) fn want_flushed(self: &Arc<Self>) -> u64 {
         let mut writer = self.writer.lock();
         let wanted = writer.mark.as_ref().map_or(0, |mark| mark.sequence);
         writer.flush_wanted = writer.flush_wanted.max(wanted);
@@ -253,7 +258,7 @@ impl Shared {
     }
 
     /// The engine has `frozen`.
-    pub(super) fn flushed(self: &Arc<Self>, frozen: &Frozen) {
+    pub(in crate::state) fn flushed(self: &Arc<Self>, frozen: &Frozen) {
         let mut writer = self.writer.lock();
         // A replaced generation is nobody's concern any more.
         let current = writer
@@ -278,7 +283,7 @@ impl Shared {
     }
 
     /// The layers of a new generation take the place of those in use.
-    pub(super) fn replace(&self, layers: Arc<Layers>, mark: Mark) -> Arc<Layers> {
+    pub(in crate::state) fn replace(&self, layers: Arc<Layers>, mark: Mark) -> Arc<Layers> {
         let mut writer = self.writer.lock();
         let sequence = writer.mark.as_ref().map_or(0, |mark| mark.sequence) + 1;
         let index = mark.index;
@@ -296,7 +301,7 @@ impl Shared {
 
     /// Takes no more writes, and has what is marked go down. What follows the last mark cannot: it is of
     /// an entry that was not applied to its end, and is given up with all that is in its table.
-    pub(super) fn begin_close(self: &Arc<Self>) {
+    pub(in crate::state) fn begin_close(self: &Arc<Self>) {
         let mut writer = self.writer.lock();
         writer.closing = true;
         if writer.clean {
@@ -309,7 +314,7 @@ impl Shared {
     }
 
     /// A store that takes no more writes has nothing on its way down, and nobody replaces its state.
-    pub(super) fn is_at_rest(&self) -> bool {
+    pub(in crate::state) fn is_at_rest(&self) -> bool {
         let writer = self.writer.lock();
         let last = writer.mark.as_ref().map_or(0, |mark| mark.sequence);
         let is_down = writer.closed || writer.flushed >= last;
@@ -317,17 +322,17 @@ impl Shared {
     }
 
     /// Whether a table is on its way to the engine.
-    pub(super) fn is_going_down(&self) -> bool {
+    pub(in crate::state) fn is_going_down(&self) -> bool {
         self.writer.lock().frozen.is_some()
     }
 
     /// `Err` from the beginning of closing on.
-    pub(super) fn check_not_closing(&self) -> Result<(), StateError> {
+    pub(in crate::state) fn check_not_closing(&self) -> Result<(), StateError> {
         self.writer.lock().check_open()
     }
 
     /// Nothing of the group goes down any more, and nobody may use this any more.
-    pub(super) fn close(&self) {
+    pub(in crate::state) fn close(&self) {
         self.give_up(&mut self.writer.lock());
         self.health.close();
     }
