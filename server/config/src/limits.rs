@@ -21,7 +21,7 @@ pub const TXN_OPS_DEFAULT: usize = 128;
 /// which no other entry of its group is.
 pub const TXN_OPS_CEILING: usize = 16 * 1024;
 /// Threads that serve requests on one node. Beyond: the configuration is refused.
-pub(crate) const WORKER_THREADS_MAX: u64 = 1024;
+pub const WORKER_THREADS_MAX: u64 = 1024;
 
 // ---- proposals and reads ------------------------------------------------------------------------
 
@@ -34,7 +34,7 @@ pub const PROPOSALS_IN_FLIGHT_CEILING: usize = 1024 * 1024;
 pub const PROPOSALS_IN_FLIGHT_BYTES_DEFAULT: u64 = 64 * MIB;
 /// Linearizable reads of one group that wait for their read index. At the bound: refused at once. Waiting reads are
 /// cheap, because they share read-index requests. A cancelled read frees its place.
-pub(crate) const READS_WAITING_DEFAULT: usize = 16 * 1024;
+pub const READS_WAITING_DEFAULT: usize = 16 * 1024;
 
 // ---- the retry table ----------------------------------------------------------------------------
 
@@ -65,7 +65,7 @@ pub const SNAPSHOT_BYTES_PER_SECOND_DEFAULT: u64 = 64 * MIB;
 // ---- placement ----------------------------------------------------------------------------------
 
 /// Largest value that `placement.dead_after_ms` accepts: a week.
-pub(crate) const DEAD_AFTER_MS_CEILING: u64 = 7 * 24 * 3_600_000;
+pub const DEAD_AFTER_MS_CEILING: u64 = 7 * 24 * 3_600_000;
 
 // ---- the log ------------------------------------------------------------------------------------
 
@@ -96,4 +96,4 @@ pub const CACHE_BYTES_DEFAULT: u64 = 64 * MIB;
 pub const CACHE_BYTES_MIN: u64 = 4 * MIB;
 /// Bytes that stay free on the disk, and at most a quarter of it. At the bound: writes that grow the data are
 /// refused. Acknowledged data is still flushed, and deletions and compactions are accepted.
-pub(crate) const RESERVE_BYTES_DEFAULT: u64 = 256 * MIB;
+pub const RESERVE_BYTES_DEFAULT: u64 = 256 * MIB;

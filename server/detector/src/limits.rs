@@ -9,74 +9,74 @@ use std::time::Duration;
 /// Interval between two messages of a detector to each peer.
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(40);
 /// Silence that is tolerated in addition to the round trip, two heartbeats and the measured lateness of both nodes.
-pub(crate) const SILENCE_SLACK: Duration = Duration::from_millis(120);
+pub const SILENCE_SLACK: Duration = Duration::from_millis(120);
 /// Multiple of a detector's lateness that is added to the timeout. A detector may be late when it sends, and again
 /// when it answers.
-pub(crate) const LATENESS_FACTOR: u32 = 2;
+pub const LATENESS_FACTOR: u32 = 2;
 /// Longest lateness that is counted. A longer one counts as this value.
-pub(crate) const LATENESS_COUNTED_MAX: Duration = Duration::from_millis(300);
+pub const LATENESS_COUNTED_MAX: Duration = Duration::from_millis(300);
 /// Lateness above which the process was stopped rather than late. It is not counted.
-pub(crate) const LATENESS_STOPPED_MIN: Duration = Duration::from_millis(700);
+pub const LATENESS_STOPPED_MIN: Duration = Duration::from_millis(700);
 /// Longest round trip that is counted. A longer one counts as this value.
-pub(crate) const ROUND_TRIP_COUNTED_MAX: Duration = Duration::from_secs(2);
+pub const ROUND_TRIP_COUNTED_MAX: Duration = Duration::from_secs(2);
 /// Longest round trip that is counted for a message in flight while the peer was suspected, beyond the first moments.
 /// TCP retransmits a lost segment within this time, twice if needed (RFC 6298, 2 and 5.5, with the kernel's initial
 /// 200 ms).
-pub(crate) const ROUND_TRIP_OF_OUTAGE_MAX: Duration = Duration::from_millis(500);
+pub const ROUND_TRIP_OF_OUTAGE_MAX: Duration = Duration::from_millis(500);
 /// Delay of this detector after which it restarts the silence timers of all peers.
-pub(crate) const OWN_DELAY_MIN: Duration = Duration::from_millis(30);
+pub const OWN_DELAY_MIN: Duration = Duration::from_millis(30);
 /// Consecutive restarts of a peer's silence timer. At the bound: only the delay itself is subtracted, so that a
 /// permanently overloaded machine still suspects a dead peer.
-pub(crate) const SILENCE_RESTARTS_MAX: u32 = 3;
+pub const SILENCE_RESTARTS_MAX: u32 = 3;
 /// Shortest silence on the connections that a peer dialed before the peer is suspected, although it answers on this
 /// node's connections. Such a peer could not lead.
-pub(crate) const ONE_WAY_SILENCE_MIN: Duration = Duration::from_secs(1);
+pub const ONE_WAY_SILENCE_MIN: Duration = Duration::from_secs(1);
 /// Time after a detector's start in which a peer that was never heard is not called silent. A node that has suspected
 /// a peer for this long has heard no later session of it.
-pub(crate) const MEETING_GRACE: Duration = Duration::from_secs(2);
+pub const MEETING_GRACE: Duration = Duration::from_secs(2);
 
 // ---- messages -----------------------------------------------------------------------------------
 
 /// Suspicions in one message. At the bound: the rest are omitted.
-pub(crate) const SUSPICIONS_TOLD_MAX: usize = 64;
+pub const SUSPICIONS_TOLD_MAX: usize = 64;
 /// Shortest stall that a node reports to its peers.
 pub const STALL_TOLD_MIN: Duration = Duration::from_millis(200);
 
 // ---- outgoing connections -----------------------------------------------------------------------
 
 /// Longest time to establish a connection. At the bound: the attempt is abandoned.
-pub(crate) const DIAL_MAX: Duration = Duration::from_secs(1);
+pub const DIAL_MAX: Duration = Duration::from_secs(1);
 /// Longest wait for the first answer on a new connection. At the bound: it is closed.
-pub(crate) const DIAL_ANSWER_MAX: Duration = Duration::from_secs(3);
+pub const DIAL_ANSWER_MAX: Duration = Duration::from_secs(3);
 /// If a connection lasted this long, the detector dials again without a pause when it ends.
-pub(crate) const DIAL_LASTS_MIN: Duration = Duration::from_secs(1);
+pub const DIAL_LASTS_MIN: Duration = Duration::from_secs(1);
 /// Pause before dialing again after the second failure. It doubles with each further failure.
-pub(crate) const DIAL_PAUSE_MIN: Duration = Duration::from_millis(10);
+pub const DIAL_PAUSE_MIN: Duration = Duration::from_millis(10);
 /// Longest pause before dialing a peer whose port refuses or closes connections.
-pub(crate) const DIAL_PAUSE_REFUSED_MAX: Duration = Duration::from_millis(250);
+pub const DIAL_PAUSE_REFUSED_MAX: Duration = Duration::from_millis(250);
 /// Longest pause before dialing a peer that does not answer. Each attempt stays in the queue of a stopped process.
-pub(crate) const DIAL_PAUSE_SILENT_MAX: Duration = Duration::from_secs(3);
+pub const DIAL_PAUSE_SILENT_MAX: Duration = Duration::from_secs(3);
 /// Addresses of one peer that are dialed. At the bound: the rest are ignored.
-pub(crate) const ADDRESSES_PER_PEER_MAX: usize = 8;
+pub const ADDRESSES_PER_PEER_MAX: usize = 8;
 /// Shortest time between two look-ups of the name of a peer.
-pub(crate) const LOOKUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
+pub const LOOKUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 // ---- incoming connections -----------------------------------------------------------------------
 
 /// Open connections from one peer. At the bound: the oldest is closed.
 pub const DETECTOR_INCOMING_PER_PEER_MAX: usize = 4;
 /// Connections that have not yet sent a greeting. At the bound: the new one is closed.
-pub(crate) const DETECTOR_STRANGERS_MAX: usize = 16;
+pub const DETECTOR_STRANGERS_MAX: usize = 16;
 /// Longest wait for the greeting of a connection. At the bound: it is closed.
-pub(crate) const DETECTOR_GREETING_MAX: Duration = Duration::from_secs(2);
+pub const DETECTOR_GREETING_MAX: Duration = Duration::from_secs(2);
 
 // ---- the thread ---------------------------------------------------------------------------------
 
 /// File descriptors of a detector besides its connections with peers: connections without a greeting, and the poller.
 pub const DETECTOR_DESCRIPTORS: u64 = DETECTOR_STRANGERS_MAX as u64 + 4;
 /// Sockets that a detector serves in one turn. The others follow in the next one.
-pub(crate) const DETECTOR_EVENTS_MAX: usize = 256;
+pub const DETECTOR_EVENTS_MAX: usize = 256;
 /// Reads of one socket in one turn. At the bound: the other sockets are served first.
-pub(crate) const DETECTOR_READS_PER_TURN_MAX: usize = 16;
+pub const DETECTOR_READS_PER_TURN_MAX: usize = 16;
 /// Niceness that the thread of a detector asks for.
-pub(crate) const DETECTOR_NICE: i32 = -10;
+pub const DETECTOR_NICE: i32 = -10;

@@ -22,7 +22,6 @@ const TEST_LINES_MAX: usize = 600;
 const LONGER: &[(&str, usize)] = &[
     ("server/config/src/tests.rs", 702),
     ("server/consensus/src/group/failover/simulation.rs", 640),
-    ("server/store/src/state/tests.rs", 762),
 ];
 
 /// Constants of the library that are named like bounds and stand where they are used: they are a part of

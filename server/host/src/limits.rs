@@ -10,11 +10,11 @@ use std::time::Duration;
 /// read fails, and its group stops on this node.
 pub const READ_RETRY_MAX: Duration = Duration::from_secs(10);
 /// Time between two attempts of a read that failed because descriptors or memory were short.
-pub(crate) const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
+pub const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 // ---- stalls -------------------------------------------------------------------------------------
 
 /// State machines whose progress is monitored at the same time. At the bound: further ones are not monitored.
-pub(crate) const APPLIES_WATCHED_MAX: usize = 64;
+pub const APPLIES_WATCHED_MAX: usize = 64;
 /// A leader transfers its leadership when a part of its node has been stalled for this long.
 pub const SICK_AFTER: Duration = Duration::from_millis(800);

@@ -23,58 +23,58 @@ pub const REQUEST_OVERHEAD_BYTES_MAX: u64 = 512 * KIB;
 pub const SNAPSHOT_CHUNK_BYTES: u64 = MIB;
 /// Bytes of the largest chunk: an almost full chunk, plus the largest record and its encoding. A larger chunk is
 /// refused when appended, and counts as damage when read.
-pub(crate) const SNAPSHOT_CHUNK_BYTES_MAX: usize =
+pub const SNAPSHOT_CHUNK_BYTES_MAX: usize =
     (SNAPSHOT_CHUNK_BYTES + REQUEST_BYTES_CEILING + REQUEST_OVERHEAD_BYTES_MAX) as usize;
 /// Bytes of the id of a snapshot. A longer one is refused.
-pub(crate) const SNAPSHOT_ID_BYTES_MAX: usize = 1024;
+pub const SNAPSHOT_ID_BYTES_MAX: usize = 1024;
 /// Runs of ascending records of a received snapshot that are streamed to the engine. At the bound: the rest is
 /// collected into batches.
-pub(crate) const LOAD_RUNS_MAX: u32 = 8;
+pub const LOAD_RUNS_MAX: u32 = 8;
 /// Bytes of a received snapshot that are collected into one batch, unless one chunk is larger. At the bound: the
 /// batch goes to the engine.
 pub const LOAD_BYTES_MAX: u64 = 4 * MIB;
 /// Time between two progress messages while a state is copied into another database.
-pub(crate) const IMPORT_TOLD_EVERY: Duration = Duration::from_secs(5);
+pub const IMPORT_TOLD_EVERY: Duration = Duration::from_secs(5);
 
 // ---- memory tables and garbage collection -------------------------------------------------------
 
 /// Records that a scan copies from a memory table the first time that it holds the table's lock.
-pub(crate) const TABLE_SCAN_FIRST_RECORDS: usize = 2;
+pub const TABLE_SCAN_FIRST_RECORDS: usize = 2;
 /// Records that a long scan copies each time that it holds the lock. At the bound: it releases the lock.
-pub(crate) const TABLE_SCAN_RECORDS_MAX: usize = 128;
+pub const TABLE_SCAN_RECORDS_MAX: usize = 128;
 /// Non-empty memory tables that are not yet cut. At the bound: all are cut.
-pub(crate) const FILLING_TABLES_MAX: usize = 4096;
+pub const FILLING_TABLES_MAX: usize = 4096;
 /// Time between two checks that the state disk makes progress, while applying waits for it.
-pub(crate) const STATE_PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub const STATE_PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Records that garbage collection deletes in one batch. At the bound: a new batch starts.
-pub(crate) const SWEPT_RECORDS_MAX: usize = 32_768;
+pub const SWEPT_RECORDS_MAX: usize = 32_768;
 
 // ---- the cache of latest values -----------------------------------------------------------------
 
 /// The cache of latest values gets one part in so many of `storage.cache_bytes`. The engine gets the rest.
 pub const VALUE_CACHE_FRACTION: u64 = 4;
 /// Bytes of a key and its value in the cache of latest values. A larger one is read from the store.
-pub(crate) const CACHED_VALUE_BYTES_MAX: usize = 32 * KIB as usize;
+pub const CACHED_VALUE_BYTES_MAX: usize = 32 * KIB as usize;
 
 // ---- LSM tables ---------------------------------------------------------------------------------
 
 /// Size of a table that a merge writes, and the smallest amount that is merged. At the bound: a new table starts.
-pub(crate) const LSM_TABLE_BYTES: u64 = 32 * MIB;
+pub const LSM_TABLE_BYTES: u64 = 32 * MIB;
 /// Full tables that fit on a disk. On a smaller disk, tables are smaller.
-pub(crate) const LSM_TABLES_PER_DISK_MIN: u64 = 64;
+pub const LSM_TABLES_PER_DISK_MIN: u64 = 64;
 /// Records that a block of an LSM table should hold. Large records compress well only in a large block.
-pub(crate) const LSM_BLOCK_RECORDS: u64 = 8;
+pub const LSM_BLOCK_RECORDS: u64 = 8;
 /// Smallest block of an LSM table, before compression. A point read decompresses one block.
-pub(crate) const LSM_BLOCK_BYTES_MIN: u64 = 4 * KIB;
+pub const LSM_BLOCK_BYTES_MIN: u64 = 4 * KIB;
 /// Bytes at which a block ends, however large its records are.
-pub(crate) const LSM_BLOCK_BYTES_MAX: u64 = 64 * KIB;
+pub const LSM_BLOCK_BYTES_MAX: u64 = 64 * KIB;
 /// Files of tables that an LSM tree keeps open. At the bound: the least used is closed.
 pub const LSM_OPEN_TABLES_MAX: usize = 48;
 /// Smallest value that a read shares with its block in lsm-tree's cache. A smaller value is copied, so that it does
 /// not keep the whole block in memory.
-pub(crate) const LSM_SHARED_VALUE_BYTES_MIN: usize = 4 * KIB as usize;
+pub const LSM_SHARED_VALUE_BYTES_MIN: usize = 4 * KIB as usize;
 /// Records that are counted to estimate a range's share of a table. At the bound: the rest is divided equally.
-pub(crate) const SIZE_COUNTED_RECORDS_MAX: usize = 500;
+pub const SIZE_COUNTED_RECORDS_MAX: usize = 500;
 
 // ---- LSM merges ---------------------------------------------------------------------------------
 
@@ -86,50 +86,50 @@ pub const LSM_RUNS_CEILING: usize = 128;
 /// slows reads.
 pub const LSM_TABLES_MERGED_AT: u8 = 8;
 /// Size of a level of an LSM tree, as a multiple of the level above it.
-pub(crate) const LSM_LEVEL_RATIO: u64 = 10;
+pub const LSM_LEVEL_RATIO: u64 = 10;
 /// Bytes of unmerged tables that one merge takes. At the bound: the rest waits for the next merge.
-pub(crate) const LSM_MERGE_INPUT_BYTES_MAX: u64 = 384 * MIB;
+pub const LSM_MERGE_INPUT_BYTES_MAX: u64 = 384 * MIB;
 /// Full tables that one step of a merge replaces. Beyond: the step is committed, which frees them.
-pub(crate) const LSM_MERGE_STEP_TABLES: u64 = 4;
+pub const LSM_MERGE_STEP_TABLES: u64 = 4;
 /// Tables of the next level that a merged table overlaps. At the bound: a new table starts.
-pub(crate) const LSM_OVERLAPPED_TABLES_MAX: usize = 16;
+pub const LSM_OVERLAPPED_TABLES_MAX: usize = 16;
 /// Space that a merge leaves free on the disk, in full tables. At the bound: the merge is given up.
-pub(crate) const LSM_MERGE_LEAVES_TABLES: u64 = 2;
+pub const LSM_MERGE_LEAVES_TABLES: u64 = 2;
 /// Time between two checks whether a postponed merge can run.
-pub(crate) const LSM_MERGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub const LSM_MERGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after which an abandoned merge is retried, even if no more space is free.
-pub(crate) const LSM_MERGED_AGAIN_AFTER: Duration = Duration::from_secs(10);
+pub const LSM_MERGED_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
 // ---- pacing of LSM merges -----------------------------------------------------------------------
 
 /// Records that a merge takes between two rests: some milliseconds of work.
-pub(crate) const LSM_MERGED_BETWEEN_RESTS: usize = 4096;
+pub const LSM_MERGED_BETWEEN_RESTS: usize = 4096;
 /// Longest rest of a merge, as a multiple of the time that it has worked. It applies while batches arrive and no
 /// other runs wait. Rests shorten as runs accumulate, and stop before a batch would wait.
-pub(crate) const LSM_MERGING_REST_FACTOR_MAX: f64 = 4.0;
+pub const LSM_MERGING_REST_FACTOR_MAX: f64 = 4.0;
 /// A merge rests only within this time after the last batch. Later there are no writes that it could delay.
-pub(crate) const LSM_MERGING_RESTS_WITHIN: Duration = Duration::from_secs(10);
+pub const LSM_MERGING_RESTS_WITHIN: Duration = Duration::from_secs(10);
 /// Niceness of the merge thread, as in nice(2). Requests have priority. [`LSM_RUNS_MAX`] bounds how far merging falls
 /// behind.
-pub(crate) const LSM_MERGING_NICENESS: i32 = 5;
+pub const LSM_MERGING_NICENESS: i32 = 5;
 
 // ---- cleanup of tombstones ----------------------------------------------------------------------
 
 /// Records that a merge reads for each tombstone. Below: the merge runs at once.
-pub(crate) const LSM_RECORDS_PER_TOMBSTONE_MAX: u64 = 5;
+pub const LSM_RECORDS_PER_TOMBSTONE_MAX: u64 = 5;
 /// Tombstones that are worth a cleanup merge although they are a small share of its records.
-pub(crate) const LSM_CLEANUP_TOMBSTONES_MIN: u64 = 4096;
+pub const LSM_CLEANUP_TOMBSTONES_MIN: u64 = 4096;
 /// Bytes that cleanup merges write in a burst. At the bound: they wait.
-pub(crate) const LSM_CLEANUP_BURST_BYTES: u64 = GIB;
+pub const LSM_CLEANUP_BURST_BYTES: u64 = GIB;
 /// Bytes that cleanup merges write each second on average.
-pub(crate) const LSM_CLEANUP_BYTES_PER_SECOND: u64 = MIB;
+pub const LSM_CLEANUP_BYTES_PER_SECOND: u64 = MIB;
 /// Free space, and at most half of the disk, below which any tombstone is worth a cleanup merge.
-pub(crate) const LSM_LOW_SPACE_BYTES: u64 = GIB;
+pub const LSM_LOW_SPACE_BYTES: u64 = GIB;
 
 // ---- sled ---------------------------------------------------------------------------------------
 
 /// Smallest value that a read shares with its page in sled. A smaller value is copied.
-pub(crate) const SLED_SHARED_VALUE_BYTES_MIN: usize = 32 * KIB as usize;
+pub const SLED_SHARED_VALUE_BYTES_MIN: usize = 32 * KIB as usize;
 /// Longest wait for the lock of a sled database that was just closed. sled's threads release it shortly after the
 /// last handle is dropped. At the bound: opening fails.
-pub(crate) const SLED_LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
+pub const SLED_LOCK_WAIT_MAX: Duration = Duration::from_secs(5);

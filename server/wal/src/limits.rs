@@ -14,18 +14,18 @@ pub const LOG_SEGMENT_BYTES_DEFAULT: u64 = 16 * MIB;
 /// Files of purged segments that are kept for reuse. Further files are deleted.
 pub const LOG_FREE_SEGMENTS_MAX: usize = 4;
 /// Bytes of entries that one command relocates, unless one entry is larger. At the bound: a new command starts.
-pub(crate) const LOG_MOVE_BYTES_MAX: u64 = MIB;
+pub const LOG_MOVE_BYTES_MAX: u64 = MIB;
 
 // ---- writing ------------------------------------------------------------------------------------
 
 /// Bytes of queued commands, for all groups. At the bound: callers wait. A larger command waits for an empty queue.
 pub const LOG_QUEUE_BYTES_MAX: u32 = 32 * MIB as u32;
 /// Queued commands, for all groups. At the bound: callers wait.
-pub(crate) const LOG_QUEUE_COMMANDS_MAX: usize = 16 * 1024;
+pub const LOG_QUEUE_COMMANDS_MAX: usize = 16 * 1024;
 /// Bytes of one write and its sync, unless one command is larger. At the bound: a new batch starts.
 pub const LOG_BATCH_BYTES_MAX: u32 = 4 * MIB as u32;
 /// Longest time that a committed mark waits to share another write.
-pub(crate) const LOG_MARK_DELAY_MAX: Duration = Duration::from_millis(100);
+pub const LOG_MARK_DELAY_MAX: Duration = Duration::from_millis(100);
 
 // ---- reading ------------------------------------------------------------------------------------
 
@@ -33,8 +33,8 @@ pub(crate) const LOG_MARK_DELAY_MAX: Duration = Duration::from_millis(100);
 /// and later read from disk. Entries that are not yet written count against the queue instead.
 pub const LOG_CACHE_BYTES_MAX: u64 = 64 * MIB;
 /// Appends whose entries are cached, however small they are. At the bound: the oldest are evicted.
-pub(crate) const LOG_CACHED_APPENDS_MAX: usize = 256 * 1024;
+pub const LOG_CACHED_APPENDS_MAX: usize = 256 * 1024;
 /// Bytes that one disk read covers. A longer record is read alone. At the bound: a new read starts.
-pub(crate) const LOG_READ_SPAN_BYTES_MAX: usize = MIB as usize;
+pub const LOG_READ_SPAN_BYTES_MAX: usize = MIB as usize;
 /// Bytes of other groups' records that one read may span. A longer gap starts a new read.
-pub(crate) const LOG_READ_GAP_BYTES_MAX: usize = 32 * KIB as usize;
+pub const LOG_READ_GAP_BYTES_MAX: usize = 32 * KIB as usize;
