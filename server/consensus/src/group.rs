@@ -1,26 +1,25 @@
-//! One group as a node uses it: propose, read, forward, keep house.
+//! One Raft group as a node uses it: proposals, reads, forwarding and housekeeping.
 //!
 //! ```text
-//!   service ─ propose(command) ─▶ admission ─┬─ leader here ──▶ raft.propose
-//!                                            └─ elsewhere ────▶ transport.forward ─▶ handle_forward there
-//!   service ─ linearizable() ──▶ read rounds ─┬─ leader here ─▶ index rounds ─▶ a quorum vouches
-//!                                             └─ elsewhere ───▶ transport.forward ─▶ index rounds there
-//!                                   then wait until applied that far, then read local state
-//!   service ─ no_staler_than() ─▶ young enough by what is known, or else as linearizable()
+//!   API ─ propose(command) ─▶ admission ─┬─ leader here ──▶ raft.propose
+//!                                        └─ elsewhere ────▶ transport.forward ─▶ handle_forward there
+//!   API ─ linearizable() ──▶ read batcher ─┬─ leader here ─▶ index batcher ─▶ a quorum confirms
+//!                                          └─ elsewhere ───▶ transport.forward ─▶ index batcher there
+//!                               then wait until applied that far, then read local state
+//!   API ─ no_staler_than() ─▶ local state if it is known to be fresh enough, or else as linearizable()
 //! ```
 //!
-//! What holds here:
-//!
-//! - A request is proposed at most once unless it carries a retry id; whoever gets
-//!   [`GroupError::LeaderLost`] or [`GroupError::TimedOut`] must find out by itself.
-//! - Reads that arrive while a round is under way share the next round, never the running one.
-//! - Everything in flight is bounded; at the bound the request is refused at once.
+//! - A request is proposed at most once, unless it carries a retry id. After [`GroupError::LeaderLost`] or
+//!   [`GroupError::TimedOut`], the caller must find out whether it took effect.
+//! - Reads that arrive during a round share the next round, never the running one.
+//! - Everything in flight is bounded. At the bound, a request is refused at once.
 
 mod admission;
 mod disk_space;
 mod failover;
 mod forward;
 mod hand_over;
+mod health;
 mod housekeeping;
 mod leader_retry;
 mod leases;
@@ -50,8 +49,6 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 pub use self::forward::error as forward_error;
-#[cfg(feature = "planted-bugs")]
-pub(crate) use self::read::NoIndex;
 use self::{
     admission::Admission, quota::Quota, read::Confirmation, read_batcher::ReadBatcher,
     read_confirmation::ReadConfirmation, staleness::Freshness,
@@ -157,7 +154,7 @@ pub struct Group {
     raft: RaftGroup,
     log: GroupLog,
     transport: Arc<dyn PeerTransport>,
-    views: watch::Receiver<Arc<Suspicions>>,
+    suspicions: watch::Receiver<Arc<Suspicions>>,
     /// This node leads and hears no quorum.
     powerless: AtomicBool,
     /// Writes that were asked for on this node.
@@ -168,11 +165,11 @@ pub struct Group {
     admission: Admission,
     quota: Quota,
     leases: leases::Leases,
-    vouching: ReadConfirmation,
+    read_confirmation: ReadConfirmation,
     /// Leader side: confirms the leadership with a quorum, for all reads here together.
-    index_rounds: ReadBatcher<Result<u64, ReadIndexError>>,
+    index_batcher: ReadBatcher<Result<u64, ReadIndexError>>,
     /// Reader side: gets an index from the leader and waits until it is applied here.
-    read_rounds: ReadBatcher<Result<(), GroupError>>,
+    read_batcher: ReadBatcher<Result<(), GroupError>>,
     confirmation: Mutex<Confirmation>,
     freshness: Mutex<Freshness>,
     /// How long reads may find no leader before it counts as lost.
@@ -180,7 +177,7 @@ pub struct Group {
     proof_age_max: Duration,
     uses_reserve: bool,
     /// Revision up to which superseded versions have been removed from this node's storage.
-    scrubbed: watch::Sender<i64>,
+    collected: watch::Sender<i64>,
     watch_hub: HubSlot,
 }
 
@@ -196,17 +193,17 @@ impl Group {
         raft: RaftGroup,
         log: GroupLog,
         transport: Arc<dyn PeerTransport>,
-        views: watch::Receiver<Arc<Suspicions>>,
+        suspicions: watch::Receiver<Arc<Suspicions>>,
         limits: &GroupLimits,
         retention: Retention,
         raising: Raising,
     ) -> Arc<Self> {
-        let vouching = ReadConfirmation::new(raft.clone(), transport.clone());
-        let index_rounds = {
-            let vouching = vouching.clone();
+        let read_confirmation = ReadConfirmation::new(raft.clone(), transport.clone());
+        let index_batcher = {
+            let read_confirmation = read_confirmation.clone();
             ReadBatcher::new(limits.reads_waiting_max, move || {
-                let vouching = vouching.clone();
-                async move { vouching.read_index(None).await }
+                let read_confirmation = read_confirmation.clone();
+                async move { read_confirmation.read_index(None).await }
             })
         };
         let group = Arc::new_cyclic(|weak: &std::sync::Weak<Self>| {
@@ -217,7 +214,7 @@ impl Group {
                 raft,
                 log,
                 transport,
-                views,
+                suspicions,
                 powerless: AtomicBool::new(false),
                 writes: AtomicU64::new(0),
                 election_order: RwLock::new(Arc::from([])),
@@ -228,9 +225,9 @@ impl Group {
                 ),
                 quota: Quota::default(),
                 leases: leases::Leases::default(),
-                vouching,
-                index_rounds,
-                read_rounds: ReadBatcher::new(limits.reads_waiting_max, move || {
+                read_confirmation,
+                index_batcher,
+                read_batcher: ReadBatcher::new(limits.reads_waiting_max, move || {
                     let weak = weak.clone();
                     async move {
                         match weak.upgrade() {
@@ -245,7 +242,7 @@ impl Group {
                 leader_silence_max: limits.leader_silence_max,
                 proof_age_max: limits.proof_age_max,
                 uses_reserve: limits.uses_reserve,
-                scrubbed: watch::channel(-1).0,
+                collected: watch::channel(-1).0,
                 watch_hub: HubSlot::default(),
             }
         });
@@ -349,9 +346,9 @@ impl Group {
 
     /// Waits until superseded versions up to `revision` are gone from this node's storage.
     pub async fn collected_to(&self, revision: i64) {
-        let mut scrubbed = self.scrubbed.subscribe();
+        let mut collected = self.collected.subscribe();
         // The sender lives in `self`, so the wait cannot fail.
-        let _ = scrubbed.wait_for(|done| *done >= revision).await;
+        let _ = collected.wait_for(|done| *done >= revision).await;
     }
 
     /// Whether this node leads and hears no quorum of the voters: what it takes would wait for nothing.
@@ -366,15 +363,15 @@ impl Group {
     /// Whether a majority of the voters holds the leader for dead: another is elected now, and nothing
     /// that is sent to this one is answered.
     fn is_dead(&self, leader: NodeId) -> bool {
-        let views = self.views.borrow().clone();
-        let Some(suspicion) = views.suspicion(self.node_id, leader) else {
+        let suspicions = self.suspicions.borrow().clone();
+        let Some(suspicion) = suspicions.suspicion(self.node_id, leader) else {
             return false;
         };
-        let (_, known) = self.raft.standing();
+        let (_, known) = self.raft.election_state();
         // The detector never meets a node of a version without one. Its heartbeats show that it is alive.
         let recent = known.heard_age_max.min(suspicion.since.elapsed());
         let is_alive = suspicion.session == 0 && known.heard_age.is_some_and(|age| age < recent);
-        !is_alive && views.is_suspected(leader, &known.voters)
+        !is_alive && suspicions.is_suspected(leader, &known.voters)
     }
 
     fn leads(&self, leader: NodeId) -> bool {

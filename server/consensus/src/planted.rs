@@ -3,5 +3,4 @@
 pub(crate) mod elections;
 pub(crate) mod log;
 pub(crate) mod placement;
-pub(crate) mod reads;
 pub(crate) mod state;

@@ -1,18 +1,16 @@
-//! Consensus: one openraft instance per group, wrapped so that nothing above knows openraft.
+//! Runs one openraft instance per group, and hides openraft from the modules above.
 //!
 //! ```text
 //!   group/ ── propose, read_index ──▶ RaftGroup ──▶ openraft core ──▶ LogStore ──▶ shared log
-//!   service/ ── messages of peers ──▶     │              │
-//!                                         │              ├──▶ Network ──▶ PeerTransport (service/)
+//!   transport ─ messages of peers ──▶     │              │
+//!                                         │              ├──▶ Network ──▶ PeerTransport
 //!   readers ◀── SharedState ◀── GroupStateMachine ◀──────┘
 //! ```
 //!
-//! What holds here:
-//!
-//! - A vote is on disk before it is answered, an entry is on disk before it counts.
-//! - `NotLeader` means that nothing was appended; `Unknown` means that the entry may yet commit.
-//! - A group that meets an error of the machine stops on this node and says why; it never goes on
-//!   with a state that may differ from its peers'.
+//! - A vote is on disk before it is answered. An entry is on disk before it counts.
+//! - `NotLeader` means that nothing was appended. `Unknown` means that the entry may still commit.
+//! - After a local failure, the group stops on this node and says why. It never continues with a state that may
+//!   differ from its peers'.
 
 mod acked;
 mod acks;
@@ -30,14 +28,14 @@ mod read_index;
 mod reconcile;
 mod runtime;
 mod silent_followers;
-pub mod snapshot;
+mod snapshot;
 mod snapshot_rate;
 mod snapshot_receiver;
 mod snapshot_transfers;
-pub mod state_machine;
+mod state_machine;
 mod stop;
 pub mod transport;
-pub mod type_config;
+mod type_config;
 mod voters;
 
 /// What the bodies of planted bugs need.
@@ -46,7 +44,7 @@ pub(crate) mod planted {
     pub(crate) use super::{
         codec::log_id,
         state_machine::GroupStateMachine,
-        type_config::{LeaderId, Vote},
+        type_config::{LeaderId, Membership, Vote},
     };
 }
 #[cfg(test)]
@@ -78,19 +76,22 @@ pub use holdfast_detector::Voters;
 pub use self::{
     acked::{AckedStates, Broken, Reach, has_promised_nothing, reach_of},
     codec::DecodeError,
-    election::{Ballot, ElectionState, Surroundings, settles_within},
-    lease_observer::LeaseChange,
-    log_store::LogStore,
-    members::{MemberChange, MembersError},
+    members::MemberChange,
     messages::MessageError,
-    propose::ProposeError,
-    read_index::{ReadClaim, ReadIndexAck},
     reconcile::purge_applied,
     snapshot_rate::SnapshotRate,
     snapshot_receiver::{ReceiveError, restore_state},
-    state_machine::{Pin, Published, SharedState, VersionCache},
+    state_machine::{Pin, VersionCache},
     transport::{PeerTransport, TransportError},
     type_config::{GroupId, NodeId, Voter},
+};
+pub(crate) use self::{
+    election::{Ballot, ElectionState, Surroundings, settles_within},
+    lease_observer::LeaseChange,
+    members::MembersError,
+    propose::ProposeError,
+    read_index::{ReadClaim, ReadIndexAck},
+    state_machine::{Published, SharedState},
 };
 use holdfast_host::{StallMonitor, disk_space::DiskSpace};
 use holdfast_planted::planted;
@@ -98,6 +99,7 @@ use holdfast_store::state::StateStore;
 use holdfast_wal::GroupLog;
 
 use self::{
+    log_store::LogStore,
     network::{NetworkFactory, Observer},
     state_machine::GroupStateMachine,
     type_config::TypeConfig,
@@ -127,7 +129,7 @@ pub struct Tuning {
     pub snapshot_rate: Arc<SnapshotRate>,
 }
 
-/// Why a leader could not vouch for a read.
+/// Why a leader could not confirm a read.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ReadIndexError {
     /// Another node leads, if one is named.
@@ -136,7 +138,7 @@ pub enum ReadIndexError {
     /// No quorum answered in time.
     #[error("no quorum confirmed the leadership in time")]
     NoQuorum,
-    /// Too many wait to be vouched for.
+    /// Too many wait for a confirmation.
     #[error("too many reads are waiting")]
     Overloaded,
     /// The group does not run on this node.
@@ -186,7 +188,7 @@ pub struct RaftGroup {
     leadership: watch::Receiver<Leadership>,
     /// Commands that wait to share an entry.
     sharing: Arc<propose::Sharing>,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     incoming_dir: PathBuf,
     /// Held while a snapshot is received: one at a time. What was received last.
     receiving: Arc<tokio::sync::Mutex<Option<snapshot_receiver::Received>>>,
@@ -201,7 +203,7 @@ pub struct RaftGroup {
     /// Snapshots on their way to followers.
     sending: Arc<snapshot_transfers::Sending>,
     acks: Arc<acks::Acks>,
-    promises: Arc<AckedStates>,
+    acked_states: Arc<AckedStates>,
     memory: Arc<election::Memory>,
     /// Its sender goes with the state machine.
     machine: watch::Receiver<()>,
@@ -245,9 +247,9 @@ impl RaftGroup {
             store,
             transport,
             tuning,
-            room,
+            room: disk_space,
             incoming_dir,
-            promises,
+            promises: acked_states,
             newest,
             vitals,
         } = parts;
@@ -284,13 +286,13 @@ impl RaftGroup {
         let log = LogStore::new(log);
         let observer = Observer {
             group_id,
-            promises: promises.clone(),
+            acked_states: acked_states.clone(),
             flushed: log.flushed(),
             sending: Arc::default(),
             acks: Arc::default(),
         };
         let (sending, acks) = (observer.sending.clone(), observer.acks.clone());
-        let network = NetworkFactory::new(observer, transport, room.clone(), &tuning);
+        let network = NetworkFactory::new(observer, transport, disk_space.clone(), &tuning);
         let (shared, life, log_left) = (machine.shared(), machine.life(), log.left());
         let raft = Raft::new(node_id, config, network, log, machine)
             .await
@@ -303,7 +305,7 @@ impl RaftGroup {
             shared,
             leadership,
             sharing: Arc::default(),
-            room,
+            disk_space,
             incoming_dir,
             receiving: Arc::default(),
             spooled_at: Arc::new(Mutex::new(Some(applied))),
@@ -313,7 +315,7 @@ impl RaftGroup {
             snapshot_rate: tuning.snapshot_rate,
             sending,
             acks,
-            promises,
+            acked_states,
             memory,
             machine: life,
             log_left,
@@ -332,7 +334,7 @@ impl RaftGroup {
 
     /// The room on the disks of this node and its peers.
     pub fn room(&self) -> &DiskSpace {
-        &self.room
+        &self.disk_space
     }
 
     /// Follows who leads.
@@ -351,7 +353,7 @@ impl RaftGroup {
 
     /// Followers whose logs lost what they had confirmed to this node.
     pub fn broken_promises(&self) -> Vec<Broken> {
-        self.promises.broken(self.id)
+        self.acked_states.broken(self.id)
     }
 
     /// State of the group as this node sees it.
@@ -403,8 +405,8 @@ impl RaftGroup {
         self.sending.needs_after()
     }
 
-    /// Gives up sending entries up to `index`: the log has grown too long for a follower that is slower than the writes,
-    /// and which gets a snapshot instead.
+    /// Gives up sending entries up to `index`: the log has grown too long for a follower that is slower than the
+    /// writes, and which gets a snapshot instead.
     pub fn leave_behind(&self, index: u64) {
         self.sending.leave_behind(index);
     }

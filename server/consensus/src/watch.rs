@@ -18,10 +18,10 @@ mod hub;
 mod range_index;
 mod watches;
 
+pub(crate) use self::hub::{Hub, HubSlot};
 pub use self::{
     batch::Selection,
     feed::{Feed, HistoryReads, Update},
-    hub::{Hub, HubSlot},
     range_index::KeyRange,
     watches::Watch,
 };

@@ -1,8 +1,8 @@
-//! The end of a keyspace, which comes after it was struck from the registry.
+//! Completes the deletion of a keyspace after it was removed from the registry.
 //!
-//! Each node drops its group when it hears of that. One that is cut off does not: as many as are a quorum would go on to
-//! acknowledge writes that nobody finds again, and would answer for a new keyspace of the same name. So a name is
-//! free again only when too few nodes are left that may run the group.
+//! Each node drops its group when it learns of the removal. A partitioned node does not learn of it. A quorum of such
+//! nodes would keep acknowledging writes that are then lost, and would answer for a new keyspace of the same name. So
+//! a name becomes free only when the nodes that may still run the group are no quorum.
 //!
 //! ```text
 //!   drop ─▶ registry: ending/NAME, with its members ─▶ every member: dropped? ─▶ enough have ─▶ the name is free
@@ -16,7 +16,7 @@ use std::{
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use holdfast_consensus::raft::{GroupId, NodeId, transport::BoxFuture};
 
-use super::{Keyspaces, placement::PlacementPeers};
+use super::{Keyspaces, peers::PlacementPeers};
 
 /// Time between two questions to a node whether it has dropped a group.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     async fn over(dropped: &[NodeId], members: &[NodeId]) -> Result<(), Vec<NodeId>> {
-        let ending = Deletion {
+        let deletion = Deletion {
             group: 7,
             voters: vec![1, 2, 3],
             learners: vec![4],
@@ -100,7 +100,7 @@ mod tests {
         };
         let deadline = Instant::now() + 3 * POLL_INTERVAL;
         let is_member = |node| members.contains(&node);
-        ending.until_over(is_member, has_dropped, deadline).await
+        deletion.until_over(is_member, has_dropped, deadline).await
     }
 
     #[tokio::test]

@@ -1,6 +1,7 @@
-//! Writes that this node took from clients and passed on: it has no replica of their keyspaces.
+//! Counts the client writes that this node forwarded because it has no replica of their keyspace.
 //!
-//! A keyspace that follows its writes is at home where its clients are, and those need not be near a replica.
+//! Placement needs these counts. A keyspace that follows its writes has its home where its clients are, and they need
+//! not be near a replica.
 
 use std::collections::HashMap;
 

@@ -1,8 +1,7 @@
-//! Who leads which group, by the word of the leaders: also groups of which this node has no replica.
+//! Caches the leader of each group, as the leaders report it. This includes groups that have no replica on this node.
 //!
-//! Every node is asked for all groups that it leads in one question, so to know the leader of a keyspace that
-//! is elsewhere costs no question of its own. It may be out of date by the time between two of them; whoever is
-//! wrongly taken for the leader has a replica and knows better.
+//! One periodic query asks a node for all groups that it leads, so a look-up sends no message. An entry can be stale
+//! by one interval between queries. A node that is wrongly taken for the leader has a replica, so it knows better.
 
 use std::{
     collections::HashMap,

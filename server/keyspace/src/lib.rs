@@ -1,4 +1,12 @@
-//! From the name of a keyspace to the group that replicates it.
+//! Maps the name of a keyspace to the Raft group that replicates it, and decides where the groups run.
+//!
+//! - [`Keyspaces`] holds the groups that run on this node.
+//! - [`Registry`] records all keyspaces of the cluster in the system keyspace.
+//! - [`Reconciler`] starts and drops this node's groups to match the registry.
+//! - [`placement`] moves leaders and voters to where they should be.
+//! - [`AutoCompactor`] removes old history.
+//!
+//! The network is behind [`placement::PlacementPeers`]. The owner of the groups is behind [`Lifecycle`].
 
 mod auto_compaction;
 mod deletion;
@@ -7,6 +15,7 @@ mod leader_cache;
 mod lifecycle;
 pub mod limits;
 pub mod name;
+mod peers;
 pub mod placement;
 pub mod placement_spec;
 #[cfg(feature = "planted-bugs")]
@@ -22,15 +31,14 @@ use std::{
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use self::forwarded_writes::ForwardedWrites;
 pub use self::{
     auto_compaction::AutoCompactor,
-    deletion::{Deletion, drop_query},
-    leader_cache::LeaderCache,
+    deletion::drop_query,
     lifecycle::{Assignment, Lifecycle, LifecycleError},
     reconciler::Reconciler,
     registry::{ChangeError, Contents, Registry},
 };
+use self::{deletion::Deletion, forwarded_writes::ForwardedWrites, leader_cache::LeaderCache};
 use holdfast_consensus::{group::Group, raft::GroupId};
 use holdfast_wal::DroppedGroups;
 

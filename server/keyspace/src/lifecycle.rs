@@ -1,4 +1,4 @@
-//! Groups that come and go while the node runs: what can be asked of whoever owns them.
+//! The interface through which the owner of a node's groups starts, stops and drops them while the node runs.
 
 use holdfast_consensus::raft::{GroupId, NodeId, transport::BoxFuture};
 use serde::{Deserialize, Serialize};
@@ -46,8 +46,8 @@ pub enum LifecycleError {
     Failed(String),
 }
 
-/// Creates, stops, starts and drops groups on one node. Each node is asked by itself; what the cluster is to look like is
-/// the caller's to know.
+/// Creates, stops, starts and drops groups on one node. Each node is asked by itself; what the cluster is to look
+/// like is the caller's to know.
 pub trait Lifecycle: Send + Sync {
     /// Starts groups: written down before they start, so that they are there after a restart.
     /// A group that is there already, with the same name and voters, is left as it is: one that was stopped

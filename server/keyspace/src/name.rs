@@ -1,4 +1,4 @@
-//! What a keyspace may be called: what a label of a DNS name may be, for it can stand in the name of a host.
+//! Checks the name of a keyspace. It must be a valid DNS label, because it can be part of a host name.
 
 use crate::limits::KEYSPACE_NAME_CHARACTERS_MAX as CHARACTERS_MAX;
 

@@ -1,27 +1,25 @@
-//! The controller: has the leader of every keyspace be where it should.
+//! The placement controller: moves the leader and the voters of every keyspace to where they should be.
 //!
-//! It works on the node that leads the system group, and nowhere else. What is decided, and why, is computed
-//! by `holdfast-placement`; what is here looks, and does it.
+//! It runs only on the leader of the system group. `holdfast-placement` computes the decisions and their reasons.
+//! This module observes the cluster and performs the steps.
 //!
 //! ```text
 //!   registry ─┐
 //!   detector ─┼─▶ [observe] ─▶ Observed ─▶ plan() ─▶ steps ─▶ hand over, on the node that leads
 //!   every node┘                  ▲ Memory                     └▶ placement/history in the system keyspace
-//!     what it leads, who lags,   └── lost with the leadership of the system group: waits begin anew
+//!     what it leads, who lags,   └── lost with the leadership of the system group: waits restart
 //!     what it took from clients
 //! ```
 //!
-//! What holds here:
-//!
-//! - A decision can be late or wrong and breaks nothing: a leader checks the lag of whom it hands over to
-//!   itself, and clients are told to try again.
-//! - A node that does not answer is no target: its lags and its leaderships are not known.
-//! - All that is asked has an end, and one node that hangs holds up nobody but itself.
+//! - A late or wrong decision breaks nothing. A leader checks the lag of its successor itself, and clients are told
+//!   to retry.
+//! - A node that does not answer is never a target, because its lags and leaderships are unknown.
+//! - Every request has a timeout. A node that hangs delays no other node.
 
-pub mod history;
+pub(crate) mod history;
 mod homes;
 pub mod local_view;
-pub mod members;
+mod members;
 pub mod observe;
 pub mod reports;
 
@@ -42,58 +40,15 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 pub use self::members::{change_members_here, members_here};
+pub use crate::peers::PlacementPeers;
 use holdfast_consensus::{
     group::Group,
-    raft::{
-        GroupId, Leadership, NodeId,
-        transport::{BoxFuture, TransportError},
-    },
+    raft::{GroupId, Leadership, NodeId},
 };
 
 use self::{history::Outcome, local_view::LocalView, members::Busy, observe::Observer};
 use super::{Contents, Keyspaces, Registry, drop_query};
 use crate::limits;
-
-/// How the controller reaches the other nodes.
-pub trait PlacementPeers: Send + Sync {
-    /// What a node knows of the groups that it leads, and what it took from clients.
-    fn placed(&self, node: NodeId) -> BoxFuture<Result<peer::PlacedResponse, TransportError>>;
-
-    /// Has a node hand over the leadership of a group.
-    fn hand_over(
-        &self,
-        node: NodeId,
-        request: peer::HandOverRequest,
-    ) -> BoxFuture<Result<peer::HandOverResponse, TransportError>>;
-
-    /// Has a node change the members of a group that it leads.
-    fn change_members(
-        &self,
-        node: NodeId,
-        request: peer::ChangeMembersRequest,
-    ) -> BoxFuture<Result<peer::ChangeMembersResponse, TransportError>>;
-
-    /// Who the members of a group are, if a node leads it.
-    fn members(
-        &self,
-        node: NodeId,
-        group: GroupId,
-    ) -> BoxFuture<Result<peer::MembersResponse, TransportError>>;
-
-    /// Whether a node has dropped a group for good.
-    fn has_dropped(
-        &self,
-        node: NodeId,
-        group: GroupId,
-    ) -> BoxFuture<Result<peer::DroppedResponse, TransportError>>;
-
-    /// Asks a node that decides about placement why a keyspace is where it is.
-    fn explain(
-        &self,
-        node: NodeId,
-        request: peer::ExplainRequest,
-    ) -> BoxFuture<Result<peer::ExplainResponse, TransportError>>;
-}
 
 /// The groups of this node, for the controller that asks.
 pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
@@ -105,9 +60,9 @@ pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
             writes: group.writes(),
             ..Default::default()
         };
-        let (standing, surroundings) = group.raft().standing();
+        let (election, surroundings) = group.raft().election_state();
         let timeout = surroundings.heard_age_max + group.raft().round_trip();
-        if standing.leads {
+        if election.leads {
             let status = group.status();
             // A follower without a lag counts for no quorum, in reports and in the controller.
             let silent = group.raft().silent_followers(timeout);
@@ -179,7 +134,7 @@ pub struct Controller {
     pub node: NodeId,
     /// The groups of this node.
     pub keyspaces: Arc<Keyspaces>,
-    /// What is wished for.
+    /// The keyspaces and their settings.
     pub registry: Arc<Registry>,
     /// The other nodes.
     pub peers: Arc<dyn PlacementPeers>,
@@ -346,12 +301,12 @@ impl Controller {
     /// Frees the names of keyspaces that are over by now: whoever dropped them has not waited for it.
     async fn free_names(self: Arc<Self>, registry: Arc<Contents>) {
         let members = &self.observer.config.cluster.members;
-        for (name, ending) in &registry.ending {
+        for (name, deletion) in &registry.ending {
             let (keyspaces, peers) = (self.keyspaces.clone(), self.peers.clone());
-            let has_dropped = drop_query(self.node, keyspaces, peers, ending.group);
+            let has_dropped = drop_query(self.node, keyspaces, peers, deletion.group);
             let is_member = |node| members.iter().any(|member| member.id == node);
             let soon = Instant::now() + limits::PLACED_WITHIN;
-            if ending
+            if deletion
                 .until_over(is_member, has_dropped, soon)
                 .await
                 .is_err()
@@ -359,7 +314,7 @@ impl Controller {
                 continue;
             }
             let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
-            if let Err(error) = self.registry.free(name, ending, deadline).await {
+            if let Err(error) = self.registry.free(name, deletion, deadline).await {
                 tracing::debug!(keyspace = name, %error, "its name is not free yet");
             }
         }

@@ -1,4 +1,4 @@
-//! From what an operator asks for to what placement understands, and what may be asked for at all.
+//! Validates the settings of a keyspace, and translates them into the input of `holdfast-placement`.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -191,20 +191,20 @@ pub fn place(
     cluster: &Cluster,
     contents: &Contents,
 ) -> Result<Keyspace, ChangeError> {
-    let wish = of(name, settings, cluster);
+    let spec = of(name, settings, cluster);
     let id = contents.next_group();
     let choice =
-        holdfast_placement::choose_voters(id, &wish, None, cluster, &load(contents, cluster));
+        holdfast_placement::choose_voters(id, &spec, None, cluster, &load(contents, cluster));
     let choice = choice.map_err(|unmet| ChangeError::Refused(unmet.to_string()))?;
     Ok(Keyspace {
         name: name.to_owned(),
         group_id: id,
-        found_home: match wish.home {
+        found_home: match spec.home {
             Home::Auto => choice.home.clone(),
             Home::Zone(_) => String::new(),
         },
         settings: Some(KeyspaceSettings {
-            survive: goal(wish.survive).into(),
+            survive: goal(spec.survive).into(),
             ..settings.clone()
         }),
         voters: choice.nodes().into_iter().collect(),
@@ -217,13 +217,13 @@ pub fn place(
 /// each such keyspace draws an order of its own.
 pub fn election_order(keyspace: &Keyspace, zones: &BTreeMap<NodeId, String>) -> Vec<NodeId> {
     let settings = keyspace.settings.clone().unwrap_or_default();
-    let wish = of(&keyspace.name, &settings, &Cluster::default());
+    let spec = of(&keyspace.name, &settings, &Cluster::default());
     let voters = keyspace
         .voters
         .iter()
         .filter_map(|node| Some((*node, zones.get(node)?.clone())));
     let found = Some(keyspace.found_home.as_str()).filter(|home| !home.is_empty());
-    holdfast_placement::election_order(&wish, found, &voters.collect(), keyspace.group_id)
+    holdfast_placement::election_order(&spec, found, &voters.collect(), keyspace.group_id)
 }
 
 /// Settings that the nodes have to be able to meet. Others are altered whatever has become of the nodes.
@@ -240,9 +240,9 @@ pub fn check_altered(
         return Ok(());
     }
     let settings = keyspace.settings.clone().unwrap_or_default();
-    let wish = of(&keyspace.name, &settings, cluster);
+    let spec = of(&keyspace.name, &settings, cluster);
     let load = load(contents, cluster);
-    let choice = holdfast_placement::choose_voters(keyspace.group_id, &wish, None, cluster, &load);
+    let choice = holdfast_placement::choose_voters(keyspace.group_id, &spec, None, cluster, &load);
     let unmet = choice
         .err()
         .map(|unmet| ChangeError::Refused(unmet.to_string()));

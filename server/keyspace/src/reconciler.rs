@@ -1,4 +1,5 @@
-//! What this node runs, brought in line with the registry: again after each change of it, and until it is done.
+//! Starts and drops this node's groups to match the registry. It runs after each change, and retries until it
+//! succeeds.
 //!
 //! ```text
 //!   system group applies ─▶ compare(registry, groups of this node) ─▶ drop, then create ─▶ wait for a change
@@ -6,13 +7,15 @@
 //!                                        └──────── a moment later ◀─────────┘
 //! ```
 //!
-//! The registry is read as this node has applied it. It may be behind: then a group starts later, or starts
-//! and is dropped again. Nothing is dropped that the registry does not say is to go.
+//! The reconciler reads this node's replica of the registry, which may lag. A group then starts late, or starts and
+//! is dropped again. Nothing is dropped unless the registry says so.
 //!
-//! A group that goes on without this node is left. A registry that is behind looks the same, and what a voter
-//! acknowledged must not go: so the registry is asked as it is now, the group is stopped, and its leader, which a
-//! quorum has just followed, says whether this node is a member. One that has stopped the group acknowledges
-//! nothing, so it cannot have become a voter since.
+//! The node leaves a group that continues without it. A lagging registry can look the same, and what a voter has
+//! acknowledged must not be lost. So leaving has three steps:
+//!
+//! - The node reads the current registry.
+//! - It stops the group. From then on it acknowledges nothing, so it cannot become a voter.
+//! - It asks the group's leader, which a quorum has just confirmed, whether it is still a member.
 
 mod starts;
 
@@ -30,7 +33,7 @@ use holdfast_proto::v1::Keyspace;
 use self::starts::Starts;
 use super::{
     Assignment, Lifecycle, LifecycleError,
-    placement::PlacementPeers,
+    peers::PlacementPeers,
     registry::{ChangeError, Contents, ReadError, Registry},
 };
 use crate::limits;

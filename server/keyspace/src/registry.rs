@@ -1,22 +1,21 @@
-//! The registry: which keyspaces there are, and as what they were asked for.
+//! The registry: all keyspaces of the cluster and their settings.
 //!
-//! It lives in the system keyspace, so it is replicated, versioned and read like any data, and a node that can
-//! read nothing else can read it locally. A change is one transaction that compares what it was made from;
-//! whoever was slower reads again.
+//! It lives in the system keyspace, so it is replicated, versioned and read like any data. A node that can read
+//! nothing else can still read it locally. A change is one transaction that compares the records it was based on. The
+//! loser of a race reads again and retries.
 //!
 //! ```text
-//!   operator ─ service/keyspaces.rs ─▶ Registry::create ─▶ transaction in the system group
-//!                                                               │ applied on every node
-//!                                      reconciler.rs ◀──────────┘ starts and drops groups of this node
+//!   operator ─ keyspace API ─▶ Registry::create ─▶ transaction in the system group
+//!                                                      │ applied on every node
+//!                             reconciler.rs ◀──────────┘ starts and drops groups of this node
 //! ```
 //!
-//! What holds here:
-//!
-//! - An id of a group is given once; the number of the next one is written with the keyspace that takes it.
-//! - Whoever drops a keyspace leaves a record that its group is to go. Without it no node drops anything: a
-//!   registry that is behind, or was lost and has not been restored, looks as if there were fewer keyspaces.
-//! - The name of a keyspace is given again only when no quorum can serve the one that had it (`ending.rs`).
+//! - A group id is never reused. The transaction that takes an id also writes the next one.
+//! - Dropping a keyspace leaves a record that its group must go. No node drops a group without that record, because a
+//!   registry that lags, or was lost and not restored, also seems to have fewer keyspaces.
+//! - The name of a keyspace is reused only when no quorum can serve the old keyspace (`deletion.rs`).
 
+mod error;
 mod records;
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
@@ -29,47 +28,15 @@ use holdfast_proto::{
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-pub use self::records::{Contents, ReadError};
-use holdfast_consensus::{
-    group::{Group, GroupError},
-    raft::NodeId,
+pub use self::{
+    error::{ChangeError, ReadError},
+    records::Contents,
 };
+use holdfast_consensus::{group::Group, raft::NodeId};
 use holdfast_planted::planted;
 use holdfast_wal::DroppedGroups;
 
 use super::{Deletion, Keyspaces, SYSTEM, SYSTEM_GROUP, placement::history, placement_spec};
-
-/// Why the registry was not changed.
-#[derive(Debug, thiserror::Error)]
-pub enum ChangeError {
-    /// There is such a keyspace.
-    #[error("keyspace {0:?} exists already")]
-    Exists(String),
-    /// There is none.
-    #[error("keyspace {0:?} does not exist")]
-    Unknown(String),
-    /// There was one, which some nodes may still serve.
-    #[error(
-        "a keyspace {0:?} was dropped, and nodes that have not heard of it may still serve it; the name is free once \
-         they have"
-    )]
-    Deletion(String),
-    /// It cannot be as it was asked for.
-    #[error("{0}")]
-    Refused(String),
-    /// The registry cannot be read.
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    /// The system keyspace did not answer.
-    #[error("the system keyspace: {0}")]
-    System(#[from] GroupError),
-    /// This node does not take part yet.
-    #[error("this node does not run the system keyspace yet")]
-    NotRunning,
-    /// What the system keyspace answered makes no sense.
-    #[error("the system keyspace refused a change of the registry: {0}")]
-    Answer(String),
-}
 
 /// The registry as this node reaches it.
 pub struct Registry {

@@ -46,10 +46,10 @@ mod quorum;
 mod risk;
 #[cfg(test)]
 mod sketch;
+mod spec;
 mod step;
 mod topology;
 mod what_if;
-mod wish;
 
 pub use choice::{Choice, Load, Placed, choose_voters};
 pub use explain::{Explanation, explain};
@@ -59,7 +59,7 @@ pub use order::election_order;
 pub use plan::plan;
 pub use policy::Policy;
 pub use risk::{Risk, risks};
+pub use spec::{Home, PlacementSpec, Survive, Unmet};
 pub use step::{Action, Step};
 pub use topology::{Cluster, Health, KeyspaceId, Node, NodeId, RoundTrips};
 pub use what_if::{Broken, Outlook, WhatIf, WriteLatency, predict_write, what_if};
-pub use wish::{Home, PlacementSpec, Survive, Unmet};

@@ -1,4 +1,4 @@
-//! Bounds what is in flight, by number and by bytes.
+//! Bounds the proposals in flight, by number and by bytes.
 
 use tokio::sync::Semaphore;
 

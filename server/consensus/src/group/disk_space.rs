@@ -1,9 +1,8 @@
-//! What a group does when disks are nearly full.
+//! Limits the growth of a group when disks are nearly full.
 //!
-//! A follower appends what its leader has accepted, so room matters where proposals are accepted: a leader
-//! accepts growth while the voters with room are a quorum, whoever they are. One full disk then blocks
-//! nobody; its node hands its leaderships to those that have room, and ends when nothing can be
-//! written any more.
+//! A follower appends whatever its leader has accepted, so the leader checks the space. It accepts growth while the
+//! voters with free space form a quorum. One full disk therefore blocks no client. Its node transfers its leaderships
+//! to nodes with free space, and exits when it can no longer write.
 
 use std::{
     collections::BTreeSet,
@@ -25,7 +24,7 @@ use crate::{
 };
 
 /// Whether the voters that are not short are a quorum.
-fn a_quorum_has_room(voters: &Voters, short: &BTreeSet<NodeId>) -> bool {
+fn a_quorum_has_space(voters: &Voters, short: &BTreeSet<NodeId>) -> bool {
     voters.is_quorum(|id| !short.contains(&id))
 }
 
@@ -55,9 +54,9 @@ fn txn_grows(txn: &TxnRequest) -> bool {
 impl Group {
     /// The nodes that are short of space, as far as this node knows.
     fn short_nodes(&self) -> BTreeSet<NodeId> {
-        let room = self.raft.room();
-        let mut short = room.short_peers();
-        if room.is_short() {
+        let disk_space = self.raft.room();
+        let mut short = disk_space.short_peers();
+        if disk_space.is_short() {
             short.insert(self.node_id);
         }
         short
@@ -69,7 +68,7 @@ impl Group {
         let short = self.short_nodes();
         if !self.uses_reserve
             && !short.is_empty()
-            && !a_quorum_has_room(&self.raft.voters(), &short)
+            && !a_quorum_has_space(&self.raft.voters(), &short)
             && grows(command.clone())
         {
             return Err(GroupError::NoSpace);
@@ -81,7 +80,7 @@ impl Group {
     }
 
     /// Hands the leadership to a voter that has room, if this node leads and has none.
-    async fn leave_for_want_of_room(&self) {
+    async fn hand_over_if_disk_is_full(&self) {
         let short = self.short_nodes();
         let status = self.status();
         if !short.contains(&self.node_id) || status.leadership.leader != Some(self.node_id) {
@@ -141,7 +140,7 @@ async fn leave_when_short(group: Weak<Group>) {
                 return;
             };
             if leader == Some(group.node_id) {
-                group.leave_for_want_of_room().await;
+                group.hand_over_if_disk_is_full().await;
                 drop(group);
                 tokio::time::sleep(limits::ROOM_HAND_OVER_EVERY).await;
                 continue;
@@ -170,12 +169,12 @@ mod tests {
     fn one_full_disk_of_three_blocks_nobody_and_two_do() {
         let voters = Voters::new([1, 2, 3]);
         for short in 1..=3 {
-            assert!(a_quorum_has_room(&voters, &[short].into()));
+            assert!(a_quorum_has_space(&voters, &[short].into()));
         }
-        assert!(!a_quorum_has_room(&voters, &[1, 3].into()));
-        assert!(!a_quorum_has_room(&Voters::new([1]), &[1].into()));
+        assert!(!a_quorum_has_space(&voters, &[1, 3].into()));
+        assert!(!a_quorum_has_space(&Voters::new([1]), &[1].into()));
         assert!(
-            a_quorum_has_room(&Voters::new([1]), &[2].into()),
+            a_quorum_has_space(&Voters::new([1]), &[2].into()),
             "no voter of ours"
         );
     }
@@ -217,7 +216,7 @@ mod tests {
     #[test]
     fn during_a_change_each_set_of_voters_needs_room() {
         let voters = Voters::joint(&[[1, 2, 3].into(), [1, 4, 5].into()]);
-        assert!(!a_quorum_has_room(&voters, &[4, 5].into()));
-        assert!(a_quorum_has_room(&voters, &[3, 5].into()));
+        assert!(!a_quorum_has_space(&voters, &[4, 5].into()));
+        assert!(a_quorum_has_space(&voters, &[3, 5].into()));
     }
 }

@@ -1,29 +1,27 @@
-//! Who leads next when a leader is dead, sick, or unknown: for all groups of a node at once.
+//! Elects a new leader when the old one has failed, is degraded or is unknown. One instance serves all groups of a
+//! node.
 //!
 //! ```text
-//!   detector ─ Views ─┐
-//!   groups ─ standing ┼─▶ [Doubt] per group ─ asks ─▶ survey: one message per peer, for all groups
-//!   peers ─ surveys ──┘        ▲                             │ answers
-//!                              └──────── [verdict] ◀─────────┘
-//!                                            │ this voter is best placed
-//!                                            ▼
-//!                                        campaign, without waiting for leases
+//!   detector ─ Suspicions ──┐
+//!   groups ─ ElectionState ─┼─▶ LeaderSuspicion per group ─▶ poll: one message per peer, for all groups
+//!   peers ─ their polls ────┘        ▲                         │ answers
+//!                                    └─────── decision ◀───────┘
+//!                                                │ this voter is the best candidate
+//!                                                ▼
+//!                                            campaign, without waiting for leases
 //! ```
 //!
-//! The timers of openraft are long and only a backstop: what elects within milliseconds is here. A
-//! voter whose leader is in doubt asks the others where they stand; one round trip later each knows
-//! whether the group is led and who has the longest log, and only the best placed stands.
+//! The timers of openraft are long and only a fallback. This module elects within milliseconds. A voter that suspects
+//! its leader polls the other voters. One round trip later, each knows whether the group has a leader and which voter
+//! has the longest log. Only the best candidate campaigns.
 //!
-//! What holds here:
+//! - A leader is replaced only if a majority of the voters suspects it, if it reports that it does not lead or hears
+//!   no quorum, or if its process is known to have restarted. One broken link deposes no leader.
+//! - Votes compare logs, and reads depend on no lease. So a mistake costs only an election.
+//! - Everything in flight is bounded: one message per peer and poll, and a fixed number of campaigns.
 //!
-//! - A leader is replaced only if a majority of the voters holds it for dead, if it says itself that it
-//!   does not lead or hears no quorum, or if its process is known to have started anew. One broken link
-//!   deposes nobody.
-//! - Votes compare logs, and reads rest on no lease, so a mistake costs an election and nothing else.
-//! - All that is in flight is bounded: one message per peer and survey, a number of campaigns at a time.
-//!
-//! Beside that, a leader that hears no quorum refuses requests instead of letting them wait
-//! ([`Group::is_powerless`]), and a leader whose disk hangs hands over ([`degraded`]).
+//! A leader that hears no quorum also refuses requests instead of letting them wait ([`Group::is_powerless`]). A
+//! leader whose disk hangs transfers its leadership ([`degraded`]).
 
 mod decision;
 mod degraded;
@@ -43,14 +41,13 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
-pub(super) use self::degraded::is_well;
 use holdfast_detector::Suspicions;
 
 use self::{
     poll::Asked,
     suspicion::{Cause, Known, LeaderSuspicion, Look, Pace},
 };
-use super::Group;
+use super::{Group, health};
 use crate::{
     limits,
     raft::{ElectionState, GroupId, NodeId, PeerTransport, Surroundings, Voters},
@@ -63,7 +60,7 @@ pub type RoundTrips = dyn Fn() -> Vec<(NodeId, Duration)> + Send + Sync;
 pub struct Failover {
     me: NodeId,
     transport: Arc<dyn PeerTransport>,
-    views: watch::Receiver<Arc<Suspicions>>,
+    suspicions: watch::Receiver<Arc<Suspicions>>,
     round_trips: Box<RoundTrips>,
     /// Never held across a wait.
     groups: Mutex<BTreeMap<GroupId, Watched>>,
@@ -78,7 +75,7 @@ pub struct Failover {
 /// A group and what is thought of its leader.
 struct Watched {
     group: Weak<Group>,
-    doubt: LeaderSuspicion,
+    suspicion: LeaderSuspicion,
     /// Where peers said that they stand when they asked, since this node asked last.
     told: BTreeMap<NodeId, ElectionState>,
     /// The term in which its leader said that it does not lead, and when.
@@ -89,7 +86,7 @@ struct Watched {
     handed_over_at: Option<Instant>,
 }
 
-/// What is known of a peer beside the views.
+/// What is known of a peer beside the suspicions.
 #[derive(Default)]
 struct Peer {
     session: Option<u64>,
@@ -97,9 +94,9 @@ struct Peer {
     restarted_at: Option<Instant>,
     /// The round trip of late, as the detector measures it.
     round_trip: Duration,
-    /// How long the last answer to a survey took.
+    /// How long the last answer to a poll took.
     answered_after: Duration,
-    /// Surveys in a row that it did not answer in time.
+    /// Polls in a row that it did not answer in time.
     missed: u32,
     suspected: bool,
 }
@@ -116,13 +113,13 @@ impl Failover {
     pub fn new(
         me: NodeId,
         transport: Arc<dyn PeerTransport>,
-        views: watch::Receiver<Arc<Suspicions>>,
+        suspicions: watch::Receiver<Arc<Suspicions>>,
         round_trips: Box<RoundTrips>,
     ) -> Arc<Self> {
         Arc::new(Self {
             me,
             transport,
-            views,
+            suspicions,
             round_trips,
             groups: Mutex::default(),
             peers: Mutex::default(),
@@ -136,7 +133,7 @@ impl Failover {
     pub fn watch(self: &Arc<Self>, group: &Arc<Group>) {
         let watched = Watched {
             group: Arc::downgrade(group),
-            doubt: LeaderSuspicion::default(),
+            suspicion: LeaderSuspicion::default(),
             told: BTreeMap::new(),
             resigned: None,
             unheard_since: None,
@@ -162,11 +159,11 @@ impl Failover {
 
     /// Looks at all groups whenever something happens, for as long as it is polled.
     pub async fn run(self: Arc<Self>) {
-        let mut views = self.views.clone();
+        let mut suspicions = self.suspicions.clone();
         loop {
             let next = self.look();
             tokio::select! {
-                changed = views.changed() => {
+                changed = suspicions.changed() => {
                     if changed.is_err() {
                         tracing::error!(
                             "the failure detector of this node has ended: until the node is started again, only \
@@ -174,8 +171,8 @@ impl Failover {
                         );
                         return;
                     }
-                    views.borrow_and_update();
-                    self.views_changed();
+                    suspicions.borrow_and_update();
+                    self.suspicions_changed();
                 }
                 () = self.stirred.notified() => {}
                 () = tokio::time::sleep_until(next.into()) => {
@@ -188,18 +185,19 @@ impl Failover {
         }
     }
 
-    /// Takes in what the views say anew.
-    fn views_changed(self: &Arc<Self>) {
-        let views = self.views.borrow().clone();
+    /// Takes in changed suspicions.
+    fn suspicions_changed(self: &Arc<Self>) {
+        let suspicions = self.suspicions.borrow().clone();
         let now = Instant::now();
         let mut returned = false;
         {
             let mut groups = self.groups.lock();
             for watched in groups.values_mut() {
-                watched.doubt.stir(now);
+                watched.suspicion.stir(now);
             }
             let mut peers = self.peers.lock();
-            let suspected: BTreeSet<NodeId> = views.suspicions().map(|(node, _)| node).collect();
+            let suspected: BTreeSet<NodeId> =
+                suspicions.suspicions().map(|(node, _)| node).collect();
             for node in &suspected {
                 peers.entry(*node).or_default().suspected = true;
             }
@@ -207,9 +205,9 @@ impl Failover {
                 returned |= peer.suspected && !suspected.contains(node);
                 peer.suspected = suspected.contains(node);
             }
-            for node in views.heard() {
+            for node in suspicions.heard() {
                 let peer = peers.entry(node).or_default();
-                let session = views.session(node);
+                let session = suspicions.session(node);
                 if peer.session.is_some() && peer.session != session {
                     peer.restarted_at = Some(now);
                 }
@@ -244,9 +242,9 @@ impl Failover {
         }
     }
 
-    /// Looks at every group, asks about those in doubt, and tells when to look again.
+    /// Looks at every group, polls those whose leader is suspected, and tells when to look again.
     fn look(self: &Arc<Self>) -> Instant {
-        let views = self.views.borrow().clone();
+        let suspicions = self.suspicions.borrow().clone();
         let now = Instant::now();
         let mut next = now + limits::FAILOVER_LOOK_EVERY;
         let mut asked = Vec::new();
@@ -258,17 +256,17 @@ impl Failover {
                 let Some(group) = watched.group.upgrade() else {
                     continue;
                 };
-                let (standing, surroundings) = group.raft().standing();
+                let (election, surroundings) = group.raft().election_state();
                 let pace = self.pace(&surroundings.voters);
                 group.raft().set_round_trip(pace.round_trip);
                 let known = Known {
                     me: self.me,
-                    standing: &standing,
+                    election: &election,
                     surroundings: &surroundings,
-                    is_dead: &|node| is_dead(&views, node, &surroundings.voters, self.me),
-                    resigned: self.has_resigned(watched, &standing, &surroundings, now),
+                    is_dead: &|node| is_dead(&suspicions, node, &surroundings.voters, self.me),
+                    resigned: self.has_resigned(watched, &election, &surroundings, now),
                 };
-                match watched.doubt.look(&known, now) {
+                match watched.suspicion.look(&known, now) {
                     Look::Settled => {}
                     Look::Wait(until) => next = next.min(until),
                     Look::Ask(cause) => {
@@ -276,22 +274,22 @@ impl Failover {
                         asked.push(Asked {
                             id: *id,
                             group: group.clone(),
-                            standing,
+                            election,
                             voters: surroundings.voters.clone(),
                             cause,
                         });
                     }
                 }
-                let check = self.check_power(watched, &group, &views, &surroundings, now);
+                let check = self.check_power(watched, &group, &suspicions, &surroundings, now);
                 next = next.min(check.unwrap_or(next));
-                self.hand_over_if_sick(watched, &group, &views, now);
+                self.hand_over_if_sick(watched, &group, &suspicions, now);
             }
         }
-        if let Some(at) = degraded::next_look(&views, now) {
+        if let Some(at) = degraded::next_look(&suspicions, now) {
             next = next.min(at);
         }
         if !asked.is_empty() {
-            tokio::spawn(self.clone().survey(asked));
+            tokio::spawn(self.clone().poll(asked));
         }
         next
     }
@@ -301,18 +299,18 @@ impl Failover {
     fn has_resigned(
         &self,
         watched: &Watched,
-        standing: &ElectionState,
+        election: &ElectionState,
         surroundings: &Surroundings,
         now: Instant,
     ) -> bool {
         let Some(heard_at) = surroundings.heard_age.and_then(|age| now.checked_sub(age)) else {
             return false;
         };
-        let term = standing.ballot.term;
+        let term = election.ballot.term;
         let said = watched
             .resigned
             .is_some_and(|(resigned_in, at)| resigned_in == term && at > heard_at);
-        said || self.restarted_since(standing.ballot.node, heard_at)
+        said || self.restarted_since(election.ballot.node, heard_at)
     }
 
     fn restarted_since(&self, node: NodeId, at: Instant) -> bool {
@@ -327,12 +325,12 @@ impl Failover {
         &self,
         watched: &mut Watched,
         group: &Arc<Group>,
-        views: &Suspicions,
+        suspicions: &Suspicions,
         surroundings: &Surroundings,
         now: Instant,
     ) -> Option<Instant> {
         let voters = &surroundings.voters;
-        let reached = |node| views.suspicion(self.me, node).is_none();
+        let reached = |node| suspicions.suspicion(self.me, node).is_none();
         let visible = voters.is_quorum(reached);
         let quorum_age = surroundings.quorum_age.filter(|_| !visible);
         let Some(quorum_age) = quorum_age else {
@@ -365,9 +363,9 @@ impl Failover {
 
 /// Whether others may stand against a node: a majority of the voters holds it for dead, or it says itself
 /// that it hears no majority, or is so sick that it should have handed over.
-fn is_dead(views: &Suspicions, node: NodeId, voters: &Voters, me: NodeId) -> bool {
+fn is_dead(suspicions: &Suspicions, node: NodeId, voters: &Voters, me: NodeId) -> bool {
     node != me
-        && (views.is_suspected(node, voters)
-            || degraded::is_overdue(views, node, voters)
-            || degraded::hears_no_quorum(views, node, voters))
+        && (suspicions.is_suspected(node, voters)
+            || health::is_overdue(suspicions, node, voters)
+            || health::hears_no_quorum(suspicions, node, voters))
 }

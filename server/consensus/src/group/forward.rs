@@ -1,4 +1,4 @@
-//! Requests that other nodes forward to this one because they believe it leads.
+//! Serves the requests that other nodes forward to this node because they take it for the leader.
 
 use holdfast_mvcc as mvcc;
 use holdfast_proto::peer::{self, forward, forward_error::Kind, forward_reply::Reply};
@@ -22,8 +22,8 @@ impl Group {
                 let times = Box::pin(self.lease_times_here(&query)).await;
                 times.map_or_else(unconfirmed, Reply::Leases)
             }
-            Some(forward::Request::Vouch(_)) => match self.raft.witness().await {
-                Some(witness) => Reply::Vouched(peer::Vouched { term: witness.term }),
+            Some(forward::Request::Vouch(_)) => match self.raft.read_index_ack().await {
+                Some(ack) => Reply::Vouched(peer::Vouched { term: ack.term }),
                 None => error(Kind::Stopped, None, "the group has stopped"),
             },
             None => error(Kind::Stopped, None, "the request names no operation"),

@@ -1,12 +1,12 @@
-//! Leaving the leadership in good order.
+//! Transfers the leadership of a group to another voter.
 //!
-//! openraft stops accepting writes when a transfer begins, and stays so until somebody is elected.
-//! So a transfer starts only towards a voter that has the log. If it is not done in time, this leader
-//! says that it leads no longer, and the others elect one (`failover/`).
+//! openraft refuses writes from the start of a transfer until a leader is elected. So a transfer starts only towards
+//! a voter whose log is nearly complete. If it does not finish in time, this leader reports that it no longer leads,
+//! and the others elect a leader (`failover.rs`).
 
 use std::time::{Duration, Instant};
 
-use super::{Group, failover::is_well, left};
+use super::{Group, health::is_well, left};
 use crate::{limits, raft::NodeId};
 
 /// Time that one transfer may take before the next voter is tried, beside four round trips.
@@ -48,14 +48,16 @@ impl Group {
         if to == Some(self.node_id) {
             return Ok(self.node_id);
         }
-        let views = self.views.borrow().clone();
+        let suspicions = self.suspicions.borrow().clone();
         // Whoever is well first, then who has most of the log.
         let mut ready: Vec<(bool, u64, NodeId)> = status
             .matched
             .iter()
             .filter(|(node, _)| status.voters.contains(node) && **node != self.node_id)
             .filter(|(node, _)| to.is_none_or(|to| to == **node))
-            .filter_map(|(node, matched)| matched.map(|at| (is_well(&views, *node), at, *node)))
+            .filter_map(|(node, matched)| {
+                matched.map(|at| (is_well(&suspicions, *node), at, *node))
+            })
             .filter(|(_, index, _)| {
                 index + limits::HAND_OVER_LAG_ENTRIES_MAX >= status.last_log_index
             })

@@ -1,4 +1,4 @@
-//! What a group does on its own: purge its log, remove superseded versions.
+//! Background tasks of a group: purging its log, and garbage collection of superseded versions.
 
 use std::{
     sync::{Arc, Weak},
@@ -141,13 +141,13 @@ async fn collect_garbage(group: Weak<Group>) {
         return;
     };
     loop {
-        let (is_left, scrubbed) = {
+        let (is_left, collected) = {
             let Some(group) = group.upgrade() else {
                 return;
             };
             let compact = published.now().revisions.compact;
             let mut is_left = false;
-            if compact > *group.scrubbed.borrow() {
+            if compact > *group.collected.borrow() {
                 loop {
                     if group.raft.shared().store().wait_for_room().await.is_err() {
                         return;
@@ -159,10 +159,10 @@ async fn collect_garbage(group: Weak<Group>) {
                     }
                 }
                 let done = group.raft.collected_to().await.unwrap_or(-1);
-                group.scrubbed.send_replace(done);
+                group.collected.send_replace(done);
                 is_left = done < compact;
             }
-            (is_left, *group.scrubbed.borrow())
+            (is_left, *group.collected.borrow())
         };
         if is_left {
             // A snapshot in progress holds the rest back.
@@ -171,7 +171,7 @@ async fn collect_garbage(group: Weak<Group>) {
         }
         // Another compaction may have come meanwhile.
         if published
-            .until(|now| now.revisions.compact > scrubbed)
+            .until(|now| now.revisions.compact > collected)
             .await
             .is_err()
         {

@@ -1,14 +1,14 @@
-//! The chase after the leader: whom a request asks next, and when the asking ends.
+//! Retries a request until it reaches the leader: chooses the node to ask next, and decides when to give up.
 //!
 //! ```text
-//!   ask ─▶ who was named as the leader, or is known ─▶ answer ─▶ done, or another is named ─┐
-//!    ▲                 │ leads no longer, out of time                                       │
-//!    └──── again: at once if one is named, else when the leadership changes or after a moment ◀┘
-//!                 (after a moment too if the one before was followed at once)
+//!   ask ─▶ the node named as leader, or the known one ─▶ answer ─▶ done, or another is named ────┐
+//!    ▲                 │ no longer leads, or timed out                                           │
+//!    └──── again: at once if a leader is named, else when the leadership changes or after a pause ◀┘
+//!                 (also after a pause if the previous redirect was followed at once)
 //! ```
 //!
-//! Writes and reads chase in the same way. What an attempt that was broken off means is theirs to say: a
-//! read asks anew, a write may have been appended.
+//! Writes and reads retry in the same way. The caller decides what an interrupted attempt means: a read asks again,
+//! but a write may have been appended.
 
 use std::time::{Duration, Instant};
 
@@ -52,8 +52,8 @@ pub(super) enum Asked<T> {
 }
 
 impl Group {
-    /// A chase that ends by `deadline`.
-    pub(super) fn chase(&self, deadline: Instant) -> LeaderRetry<'_> {
+    /// Retries that end by `deadline`.
+    pub(super) fn leader_retry(&self, deadline: Instant) -> LeaderRetry<'_> {
         LeaderRetry {
             group: self,
             leadership: self.leadership(),
@@ -130,12 +130,12 @@ impl LeaderRetry<'_> {
                 break;
             }
         }
-        let mut views = self.group.views.clone();
+        let mut suspicions = self.group.suspicions.clone();
         while !self.group.is_dead(leader) {
             if !self.asks_once {
                 return tokio::time::sleep(GRACE).await;
             }
-            if views.changed().await.is_err() {
+            if suspicions.changed().await.is_err() {
                 // The node stops, and the connection to the leader with it.
                 std::future::pending::<()>().await;
             }

@@ -109,19 +109,19 @@ impl Group {
                 });
             }
         }
-        let mut chase = self.chase(deadline);
+        let mut retry = self.leader_retry(deadline);
         loop {
-            match chase
+            match retry
                 .ask(|leader| self.ask_lease_times(leader, query))
                 .await
             {
                 Asked::Answered(Ok(times)) => return Ok(times),
-                Asked::Answered(Err(other)) => chase.hint(other),
+                Asked::Answered(Err(other)) => retry.hint(other),
                 Asked::Deposed | Asked::NoLeader => {}
                 Asked::OutOfTime => return Err(GroupError::NoLeader),
                 Asked::Stopped(why) => return Err(GroupError::Stopped(why)),
             }
-            if !chase.again().await {
+            if !retry.again().await {
                 return Err(GroupError::NoLeader);
             }
         }

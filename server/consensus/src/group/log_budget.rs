@@ -1,14 +1,14 @@
-//! The log of a node keeps within one budget, whatever its groups do.
+//! Keeps the log of a node within one budget for all of its groups.
 //!
-//! The log is shared, so old entries of any group hold segments that are otherwise dead. When the files
-//! of the log are larger than the budget, segments are emptied:
+//! The log is shared, so old entries of any group keep otherwise dead segments on disk. When the files exceed the
+//! budget, segments are emptied in two ways:
 //!
-//! - one in which little is live is vacated: its entries are written again at the end of the log;
-//! - else, from the oldest on, the groups that hold much of it are purged up to there, and what others
-//!   hold is moved afterwards. A follower that still needs entries which were purged gets a snapshot.
+//! - A segment with little live data is relocated: its entries are written again at the end of the log.
+//! - Otherwise, starting with the oldest segment, the groups that hold much of it are purged up to there. The entries
+//!   of other groups are relocated afterwards. A follower that needs purged entries gets a snapshot.
 //!
-//! Only what is applied here can be purged, so a group that applies nothing can hold the log above its
-//! budget; that is told.
+//! Only applied entries can be purged. So a group that applies nothing can keep the log above its budget. The node
+//! reports that.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -20,8 +20,8 @@ use crate::limits;
 /// What to do about a log that is too large.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Plan {
-    /// Segments to vacate.
-    vacate: Vec<u64>,
+    /// Segments to relocate.
+    relocate: Vec<u64>,
     /// Group, and the index up to which it is to be purged.
     purge: BTreeMap<u64, u64>,
 }
@@ -36,10 +36,10 @@ fn plan(uses: &[SegmentUse], segment_bytes: u64, over_bytes: u64) -> Plan {
     uses.sort_by_key(|used| (used.live_bytes, used.segment));
     let cheap = uses.partition_point(|used| used.live_bytes <= little);
     let rest = uses.split_off(cheap);
-    plan.vacate = uses.iter().take(needed).map(|used| used.segment).collect();
+    plan.relocate = uses.iter().take(needed).map(|used| used.segment).collect();
     let mut oldest = rest;
     oldest.sort_by_key(|used| used.segment);
-    for used in oldest.iter().take(needed - plan.vacate.len()) {
+    for used in oldest.iter().take(needed - plan.relocate.len()) {
         // Without what holds much of it, the rest can be moved; without one that does, all must go.
         let much = used.held.values().any(|held| held.bytes > little);
         for (&group, held) in &used.held {
@@ -87,9 +87,12 @@ pub async fn keep_log_within(
             over_since = None;
         }
         let uses = log.segment_uses();
-        let Plan { vacate, mut purge } = plan(&uses, segment_bytes, over_bytes);
-        tracing::debug!(over_bytes, ?vacate, ?purge, "the log is over its budget");
-        for segment in vacate {
+        let Plan {
+            relocate,
+            mut purge,
+        } = plan(&uses, segment_bytes, over_bytes);
+        tracing::debug!(over_bytes, vacate = ?relocate, ?purge, "the log is over its budget");
+        for segment in relocate {
             if let Err(error) = log.vacate(segment).await {
                 if log.failure().is_some() {
                     return;
@@ -169,11 +172,11 @@ mod tests {
             ]
         };
         let of = |over_bytes| plan(&uses(), 1_000, over_bytes);
-        assert_eq!(of(1).vacate, [6], "the least first");
-        assert_eq!(of(2_000).vacate, [6, 4]);
+        assert_eq!(of(1).relocate, [6], "the least first");
+        assert_eq!(of(2_000).relocate, [6, 4]);
         assert_eq!(of(2_000).purge, [].into());
         let more = of(3_500);
-        assert_eq!(more.vacate, [6, 4]);
+        assert_eq!(more.relocate, [6, 4]);
         assert_eq!(
             more.purge,
             [(1, 95)].into(),

@@ -1,19 +1,21 @@
-//! Changing who is a member of a group: a node listens first, votes once it has caught up, and voters change
-//! by joint consensus (Raft dissertation, 4.3).
+//! Changes the members of a group safely.
 //!
-//! Who is to be a member is decided elsewhere, from what was seen a moment ago. So the leader looks again: a
-//! change that was decided for other members, or that would leave no quorum of the old or of the new voters, is
-//! refused before it starts. What was decided and arrives late changes nothing.
+//! A node joins as a learner and votes once it has caught up. Voters change by joint consensus (Raft dissertation,
+//! 4.3).
 //!
-//! A node that leaves needs to know that it is no member any more before it lets go of anything: it is told so by a
-//! leader that a quorum has just followed ([`Group::confirmed_members`]).
+//! Placement chooses the members from observations that may be stale, so the leader checks again. It refuses a change
+//! that was decided for other members, or that would leave the old or the new voters without a quorum. A decision
+//! that arrives late changes nothing.
+//!
+//! A node that leaves deletes nothing until it knows that it is no longer a member. It learns that from a leader that
+//! a quorum has just confirmed ([`Group::confirmed_members`]).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Instant,
 };
 
-use super::{Group, failover::is_well, left};
+use super::{Group, health::is_well, left};
 use crate::{
     limits,
     raft::{MemberChange, MembersError, NodeId, Status},
@@ -87,9 +89,9 @@ impl Group {
         deadline: Instant,
     ) -> Result<(), ChangeMembersError> {
         let (status, members) = self.raft.members();
-        let views = self.views.borrow().clone();
+        let suspicions = self.suspicions.borrow().clone();
         check(self.node_id, &status, seen, &change, &|node| {
-            node == self.node_id || is_well(&views, node)
+            node == self.node_id || is_well(&suspicions, node)
         })?;
         if let MemberChange::AddLearner(node, _) = change
             && let Some(why) = self.unknown_to(node)

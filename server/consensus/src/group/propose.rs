@@ -1,4 +1,4 @@
-//! One proposal, awaited: here if this node leads, through the leader if not.
+//! Proposes one command and awaits its answer: locally if this node leads, otherwise through the leader.
 
 use std::time::Instant;
 
@@ -68,13 +68,13 @@ impl Group {
         let Some(_place) = self.admission.enter(encoded.len()) else {
             return Err(GroupError::Overloaded);
         };
-        let mut chase = self
-            .chase(deadline)
+        let mut retry = self
+            .leader_retry(deadline)
             .asking_once(!takes_effect_once(&command));
         let mut in_doubt = false;
         loop {
             let offer = |leader| self.offer(leader, encoded.clone(), may_share);
-            let attempt = match chase.ask(offer).await {
+            let attempt = match retry.ask(offer).await {
                 Asked::Answered(attempt) => attempt,
                 Asked::Deposed => Attempt::Unknown,
                 Asked::NoLeader => Attempt::NotAppended(None),
@@ -92,7 +92,7 @@ impl Group {
                 // The earlier attempt may yet take effect, whatever became of this one.
                 Attempt::Failed(_) if in_doubt => return Err(GroupError::LeaderLost),
                 Attempt::Failed(error) => return Err(error),
-                Attempt::NotAppended(other) => chase.hint(other),
+                Attempt::NotAppended(other) => retry.hint(other),
                 Attempt::Unknown if !takes_effect_once(&command) => {
                     return Err(GroupError::LeaderLost);
                 }
@@ -104,7 +104,7 @@ impl Group {
                     }
                 }
             }
-            if !chase.again().await {
+            if !retry.again().await {
                 return Err(if in_doubt {
                     GroupError::TimedOut
                 } else {

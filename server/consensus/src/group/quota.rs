@@ -1,4 +1,4 @@
-//! The limits of a keyspace: bytes of data, and requests a second.
+//! Enforces the limits of a keyspace: bytes of data, and requests per second.
 //!
 //! ```text
 //!   request ─▶ bucket of this node ─▶ propose ─▶ leader: counted + proposed since > limit? ─▶ refuse what adds
@@ -6,13 +6,14 @@
 //!                                       count, when it is worth it, beside the requests
 //! ```
 //!
-//! Both are looked at before a command is proposed, never where it is applied: an answer must be the same on every
-//! replica, and neither a limit that is altered nor a size on a disk is. So the limit of bytes is a soft one: what is
-//! on its way while the leader counts gets in.
+//! Both limits are checked before a command is proposed, never when it is applied. An answer must be the same on
+//! every replica, but replicas can see different limits and sizes. So the byte limit is soft: writes that are in
+//! flight while the leader counts are accepted.
 //!
-//! - A keyspace without limits looks at one flag.
-//! - Deletions, compactions and revocations always get in: they are the way out, as with etcd's alarm NOSPACE.
-//! - Whoever is refused causes the next count. `report.rs` also counts, less often.
+//! - A keyspace without limits checks only one flag.
+//! - Deletions, compactions and revocations are always accepted, because they free space. etcd's alarm NOSPACE does
+//!   the same.
+//! - A refused request triggers the next count. `quota/report.rs` also counts, less often.
 
 mod report;
 

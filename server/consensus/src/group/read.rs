@@ -1,4 +1,7 @@
-//! Linearizable reads by ReadIndex (Raft thesis, section 6.4), served where they arrive.
+//! Serves linearizable reads by ReadIndex (Raft thesis, section 6.4), on the node where they arrive.
+
+#[cfg(feature = "planted-bugs")]
+mod planted;
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +15,7 @@ use crate::{
 };
 
 /// Why a leader gave no read index.
-pub(crate) enum NoIndex {
+pub(super) enum NoIndex {
     /// Ask again, the node named if one is.
     Ask(Option<NodeId>),
     /// A queue on the way is full.
@@ -85,8 +88,8 @@ impl Group {
 
     /// Whether this node holds so many voters for dead that those it hears are no quorum.
     fn sees_no_quorum(&self) -> bool {
-        let views = self.views.borrow().clone();
-        let heard = |node| views.suspicion(self.node_id, node).is_none();
+        let suspicions = self.suspicions.borrow().clone();
+        let heard = |node| suspicions.suspicion(self.node_id, node).is_none();
         !self.raft.voters().is_quorum(heard)
     }
 
@@ -101,15 +104,15 @@ impl Group {
         }
         // A later proof outweighs a suspicion. A node of a version without the detector is always suspected.
         let proven = self.confirmation.lock().given;
-        let views = self.views.borrow();
-        let suspicion = views.suspicion(self.node_id, leader);
+        let suspicions = self.suspicions.borrow();
+        let suspicion = suspicions.suspicion(self.node_id, leader);
         suspicion.is_some_and(|suspicion| proven <= Some(suspicion.since))
     }
 
     /// Starts a read in the background if `node` leads. Its answer proves that a quorum follows that node.
     pub fn probe_leader(&self, node: NodeId) {
         if self.leadership().borrow().leader == Some(node) {
-            self.read_rounds.begin_another();
+            self.read_batcher.begin_another();
         }
     }
 
@@ -168,7 +171,7 @@ impl Group {
         if let Some(why) = self.leadership().borrow().stopped.clone() {
             return Err(GroupError::Stopped(why));
         }
-        let done = match tokio::time::timeout(left(deadline), self.read_rounds.join()).await {
+        let done = match tokio::time::timeout(left(deadline), self.read_batcher.join()).await {
             Ok(Ok(done)) => done,
             Ok(Err(JoinError::Full)) => Err(GroupError::Overloaded),
             Ok(Err(JoinError::Ended)) => Err(GroupError::Stopped("its reads have ended".into())),
@@ -185,17 +188,17 @@ impl Group {
     /// its callers waits.
     pub(super) async fn read_round(&self) -> Result<(), GroupError> {
         let deadline = Instant::now() + limits::READ_ROUND_MAX;
-        let mut chase = self.chase(deadline);
+        let mut retry = self.leader_retry(deadline);
         loop {
             let asked = Instant::now();
             self.confirmation.lock().asked(asked);
             let ask = |leader| {
                 let answer = self.ask_index(leader);
                 #[cfg(feature = "planted-bugs")]
-                let answer = crate::planted::reads::index_or_the_last(self.id(), answer);
+                let answer = planted::index_or_the_last(self.id(), answer);
                 answer
             };
-            match chase.ask(ask).await {
+            match retry.ask(ask).await {
                 Asked::Answered(Ok(index)) => {
                     planted!(ReadIndexNotAwaited => return Ok(()));
                     self.confirmation.lock().given(asked);
@@ -211,12 +214,12 @@ impl Group {
                     };
                 }
                 Asked::Answered(Err(NoIndex::Overloaded)) => return Err(GroupError::Overloaded),
-                Asked::Answered(Err(NoIndex::Ask(other))) => chase.hint(other),
+                Asked::Answered(Err(NoIndex::Ask(other))) => retry.hint(other),
                 Asked::Deposed | Asked::NoLeader => {}
                 Asked::OutOfTime => return Err(GroupError::NoLeader),
                 Asked::Stopped(why) => return Err(GroupError::Stopped(why)),
             }
-            if !chase.again().await {
+            if !retry.again().await {
                 return Err(GroupError::NoLeader);
             }
         }
@@ -241,7 +244,7 @@ impl Group {
         }
         let question = self
             .raft
-            .witness()
+            .read_index_ack()
             .await
             .map_or_else(peer::ReadIndex::default, |ReadIndexAck { voter, term }| {
                 peer::ReadIndex { voter, term }

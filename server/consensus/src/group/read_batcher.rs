@@ -1,9 +1,8 @@
-//! Work that many callers share: who arrives while a round is under way gets the next one.
+//! Lets many callers share one round of work. A caller that arrives during a round joins the next one.
 //!
-//! A linearizable read needs a leadership check that *began after* the read arrived. So a caller
-//! may share a round that has not begun, never one that has. Two rounds may overlap, and more of them
-//! where a round takes long because others are far away: those begin at even distances, so a caller
-//! waits for little more than the round that it shares.
+//! A linearizable read needs a leadership check that *began after* the read arrived. So a caller may share only a
+//! round that has not begun. Two rounds may overlap. More may overlap when rounds are long because peers are far
+//! away. Those begin at even intervals, so a caller waits little longer than its own round.
 //!
 //! ```text
 //!   short     ├──1──┤├──3──┤          a round begins when one of two has ended
@@ -14,8 +13,8 @@
 //!                 ├────────4────────┤
 //! ```
 //!
-//! A caller that gives up leaves its place at once, so the bound counts those who still wait,
-//! however long the rounds before them take.
+//! A caller that gives up frees its place at once. So the bound counts only callers that still wait, however long
+//! earlier rounds take.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -44,7 +43,7 @@ pub(super) enum JoinError {
 /// A shared piece of work with a result for all who joined.
 pub(super) struct ReadBatcher<T> {
     waiting_max: usize,
-    hall: Arc<Queue<T>>,
+    queue: Arc<Queue<T>>,
 }
 
 /// Where callers wait for a round to begin.
@@ -69,7 +68,7 @@ impl<T: Clone + Send + 'static> ReadBatcher<T> {
         F: Fn() -> Fut + Send + 'static,
         Fut: Future<Output = T> + Send + 'static,
     {
-        let hall = Arc::new(Queue {
+        let queue = Arc::new(Queue {
             waiting: Mutex::new(Waiting {
                 callers: BTreeMap::new(),
                 next: 0,
@@ -77,10 +76,10 @@ impl<T: Clone + Send + 'static> ReadBatcher<T> {
             }),
             arrived: Notify::new(),
         });
-        tokio::spawn(begin_rounds(hall.clone(), round));
+        tokio::spawn(begin_rounds(queue.clone(), round));
         Self {
             waiting_max: waiting_max.max(1),
-            hall,
+            queue,
         }
     }
 
@@ -89,7 +88,7 @@ impl<T: Clone + Send + 'static> ReadBatcher<T> {
     pub(super) async fn join(&self) -> Result<T, JoinError> {
         let (tx, rx) = oneshot::channel();
         let number = {
-            let mut waiting = self.hall.waiting.lock();
+            let mut waiting = self.queue.waiting.lock();
             if waiting.callers.len() >= self.waiting_max {
                 // A round that nobody waits for takes nobody's place. It was begun before others came.
                 let unwaited = waiting.callers.first_entry();
@@ -104,49 +103,49 @@ impl<T: Clone + Send + 'static> ReadBatcher<T> {
             number
         };
         let _place = Place {
-            hall: &self.hall,
+            queue: &self.queue,
             number,
         };
-        self.hall.arrived.notify_one();
+        self.queue.arrived.notify_one();
         rx.await.map_err(|_| JoinError::Ended)
     }
 
     /// Has a round begin for whoever comes later, though nobody may wait for it.
     pub(super) fn begin_another(&self) {
-        let mut waiting = self.hall.waiting.lock();
+        let mut waiting = self.queue.waiting.lock();
         if waiting.callers.is_empty() {
             let number = waiting.next;
             waiting.next += 1;
             waiting.callers.insert(number, oneshot::channel().0);
             drop(waiting);
-            self.hall.arrived.notify_one();
+            self.queue.arrived.notify_one();
         }
     }
 
     /// Callers that wait for a round to begin.
     #[cfg(test)]
     pub(super) fn waiting(&self) -> usize {
-        self.hall.waiting.lock().callers.len()
+        self.queue.waiting.lock().callers.len()
     }
 }
 
 impl<T> Drop for ReadBatcher<T> {
     fn drop(&mut self) {
-        self.hall.waiting.lock().closed = true;
-        self.hall.arrived.notify_one();
+        self.queue.waiting.lock().closed = true;
+        self.queue.arrived.notify_one();
     }
 }
 
 /// A caller's place among those who wait, left with it.
 struct Place<'a, T> {
-    hall: &'a Queue<T>,
+    queue: &'a Queue<T>,
     number: u64,
 }
 
 impl<T> Drop for Place<'_, T> {
     fn drop(&mut self) {
         // A caller whose round has begun is not there any more.
-        self.hall.waiting.lock().callers.remove(&self.number);
+        self.queue.waiting.lock().callers.remove(&self.number);
     }
 }
 
@@ -228,7 +227,7 @@ impl Drop for Underway {
     }
 }
 
-async fn begin_rounds<T, F, Fut>(hall: Arc<Queue<T>>, round: F)
+async fn begin_rounds<T, F, Fut>(queue: Arc<Queue<T>>, round: F)
 where
     T: Clone + Send + 'static,
     F: Fn() -> Fut + Send + 'static,
@@ -238,7 +237,7 @@ where
     loop {
         pace.until_next().await;
         let joined = {
-            let mut waiting = hall.waiting.lock();
+            let mut waiting = queue.waiting.lock();
             if waiting.closed {
                 return;
             }
@@ -246,7 +245,7 @@ where
         };
         if joined.is_empty() {
             // One that arrives before this waits has left a permit.
-            hall.arrived.notified().await;
+            queue.arrived.notified().await;
             continue;
         }
         let (work, underway) = (round(), pace.begin());
@@ -271,7 +270,7 @@ mod tests {
 
     /// Rounds that tell their number, from 1, once they may end.
     struct Gated {
-        rounds: Arc<ReadBatcher<usize>>,
+        batcher: Arc<ReadBatcher<usize>>,
         begun: Arc<AtomicUsize>,
         gate: Arc<Semaphore>,
     }
@@ -280,7 +279,7 @@ mod tests {
         fn new(waiting_max: usize) -> Self {
             let begun = Arc::new(AtomicUsize::new(0));
             let gate = Arc::new(Semaphore::new(0));
-            let rounds = ReadBatcher::new(waiting_max, {
+            let batcher = ReadBatcher::new(waiting_max, {
                 let (begun, gate) = (begun.clone(), gate.clone());
                 move || {
                     let number = begun.fetch_add(1, Ordering::SeqCst) + 1;
@@ -292,15 +291,15 @@ mod tests {
                 }
             });
             Self {
-                rounds: Arc::new(rounds),
+                batcher: Arc::new(batcher),
                 begun,
                 gate,
             }
         }
 
         fn join(&self) -> JoinHandle<Result<usize, JoinError>> {
-            let rounds = self.rounds.clone();
-            tokio::spawn(async move { rounds.join().await })
+            let batcher = self.batcher.clone();
+            tokio::spawn(async move { batcher.join().await })
         }
 
         /// Callers of as many rounds as run at a time. The rounds have begun and do not end by themselves,
@@ -318,7 +317,7 @@ mod tests {
 
         /// Waits until so many callers wait for a round to begin.
         async fn until_waiting(&self, callers: usize) {
-            while self.rounds.waiting() < callers {
+            while self.batcher.waiting() < callers {
                 tokio::task::yield_now().await;
             }
         }
@@ -401,25 +400,25 @@ mod tests {
         let mut placed = gated.running().await;
         placed.push(gated.join());
         gated.until_waiting(1).await;
-        assert_eq!(gated.rounds.join().await, Err(JoinError::Full));
+        assert_eq!(gated.batcher.join().await, Err(JoinError::Full));
         gated.open();
         for caller in placed {
             assert!(caller.await.expect("no panic").is_ok());
         }
-        assert!(gated.rounds.join().await.is_ok(), "there is room again");
+        assert!(gated.batcher.join().await.is_ok(), "there is room again");
     }
 
     #[tokio::test]
     async fn a_round_that_nobody_waits_for_takes_no_place() {
         let gated = Gated::new(1);
         let running = gated.running().await;
-        gated.rounds.begin_another();
-        assert_eq!(gated.rounds.waiting(), 1);
+        gated.batcher.begin_another();
+        assert_eq!(gated.batcher.waiting(), 1);
         let caller = gated.join();
         // It is neither refused nor beside the other.
         tokio::task::yield_now().await;
-        assert_eq!(gated.rounds.waiting(), 1);
-        assert_eq!(gated.rounds.join().await, Err(JoinError::Full));
+        assert_eq!(gated.batcher.waiting(), 1);
+        assert_eq!(gated.batcher.join().await, Err(JoinError::Full));
         gated.open();
         for caller in running.into_iter().chain([caller]) {
             assert!(caller.await.expect("no panic").is_ok());
@@ -433,14 +432,14 @@ mod tests {
         for _ in 0..100 {
             let late: Vec<_> = (0..4).map(|_| gated.join()).collect();
             gated.until_waiting(4).await;
-            assert_eq!(gated.rounds.join().await, Err(JoinError::Full), "all wait");
+            assert_eq!(gated.batcher.join().await, Err(JoinError::Full), "all wait");
             for caller in &late {
                 caller.abort();
             }
             for caller in late {
                 assert!(caller.await.expect_err("given up").is_cancelled());
             }
-            assert_eq!(gated.rounds.waiting(), 0, "nobody waits any more");
+            assert_eq!(gated.batcher.waiting(), 0, "nobody waits any more");
         }
         let last = gated.join();
         gated.until_waiting(1).await;
@@ -454,15 +453,15 @@ mod tests {
     #[tokio::test]
     async fn rounds_end_with_their_owner() {
         let alive = Arc::new(());
-        let rounds = ReadBatcher::new(1, {
+        let batcher = ReadBatcher::new(1, {
             let alive = alive.clone();
             move || {
                 let alive = alive.clone();
                 async move { drop(alive) }
             }
         });
-        assert_eq!(rounds.join().await, Ok(()));
-        drop(rounds);
+        assert_eq!(batcher.join().await, Ok(()));
+        drop(batcher);
         while Arc::strong_count(&alive) > 1 {
             tokio::task::yield_now().await;
         }

@@ -1,12 +1,12 @@
-//! Read indexes as the leader gives them: once a quorum has vouched that there is no later leader.
+//! Gives out a read index on the leader, after a quorum has confirmed that no later leader exists.
 //!
 //! ```text
-//!   reads here ─────────▶ index rounds ─▶ all voters are asked ─▶ the nearest answer, and the index counts
-//!   another voter asks ─▶ vouches for itself ─┬─ that makes a quorum of three: the index counts
-//!                                             └─ more voters: the others are asked as well
+//!   local reads ────────▶ index batcher ─▶ all voters are asked ─▶ the nearest answer, and the index is valid
+//!   another voter asks ─▶ its request is its ack ─┬─ three voters: that is a quorum, the index is valid
+//!                                                 └─ more voters: the others are asked as well
 //! ```
 //!
-//! A voter that does not know the question, or does not answer soon, has heartbeats as another way to vouch.
+//! If a voter does not know this request or answers slowly, its answers to heartbeats confirm the leader instead.
 
 use std::{pin::pin, sync::Arc};
 
@@ -32,28 +32,28 @@ impl ReadConfirmation {
         Self { raft, transport }
     }
 
-    /// The read index, if this node leads, for a read that arrived before this call and before the witness spoke.
+    /// The read index, if this node leads, for a read that arrived before this call and before `ack` was given.
     pub(super) async fn read_index(
         &self,
-        witness: Option<ReadIndexAck>,
+        ack: Option<ReadIndexAck>,
     ) -> Result<u64, ReadIndexError> {
         planted!(DeposedLeaderReads => return self.raft.read_index().await);
-        let mut vouched = pin!(self.vouched(witness));
-        match tokio::time::timeout(limits::READ_BEAT_EVERY, &mut vouched).await {
+        let mut confirmed = pin!(self.confirmed(ack));
+        match tokio::time::timeout(limits::READ_BEAT_EVERY, &mut confirmed).await {
             Ok(Some(index)) => Ok(index),
             Ok(None) => self.raft.read_index().await,
             Err(_) => tokio::select! {
-                Some(index) = vouched => Ok(index),
+                Some(index) = confirmed => Ok(index),
                 index = self.raft.read_index() => index,
             },
         }
     }
 
-    /// The read index as soon as a quorum has vouched for it; none if there is none to vouch for, or too few did.
-    async fn vouched(&self, witness: Option<ReadIndexAck>) -> Option<u64> {
+    /// The read index as soon as a quorum has confirmed it; `None` if there is no index or no quorum.
+    async fn confirmed(&self, ack: Option<ReadIndexAck>) -> Option<u64> {
         let mut claim = self.raft.claim_read_index().await?;
-        if let Some(witness) = witness {
-            claim.vouch(witness);
+        if let Some(ack) = ack {
+            claim.acknowledge(ack);
         }
         if let Some(index) = claim.confirmed() {
             return Some(index);
@@ -63,10 +63,11 @@ impl ReadConfirmation {
 
     async fn ask(&self, mut claim: ReadClaim) -> Option<u64> {
         let silent = claim.silent().into_iter();
-        let mut answers: FuturesUnordered<_> = silent.map(|voter| self.witness(voter)).collect();
+        let mut answers: FuturesUnordered<_> =
+            silent.map(|voter| self.request_ack(voter)).collect();
         while let Some(answer) = answers.next().await {
-            if let Some(witness) = answer {
-                claim.vouch(witness);
+            if let Some(ack) = answer {
+                claim.acknowledge(ack);
             }
             if let Some(index) = claim.confirmed() {
                 return Some(index);
@@ -75,7 +76,7 @@ impl ReadConfirmation {
         None
     }
 
-    async fn witness(&self, voter: NodeId) -> Option<ReadIndexAck> {
+    async fn request_ack(&self, voter: NodeId) -> Option<ReadIndexAck> {
         let question = peer::Forward {
             id: 0,
             group_id: self.raft.id(),
@@ -95,7 +96,7 @@ impl Group {
         if voter == 0 || self.is_powerless() {
             return self.leader_index().await;
         }
-        self.vouching
+        self.read_confirmation
             .read_index(Some(ReadIndexAck { voter, term }))
             .await
     }
@@ -105,7 +106,7 @@ impl Group {
         if self.is_powerless() {
             return Err(ReadIndexError::NoQuorum);
         }
-        match self.index_rounds.join().await {
+        match self.index_batcher.join().await {
             Ok(index) => index,
             Err(JoinError::Full) => Err(ReadIndexError::Overloaded),
             Err(JoinError::Ended) => Err(ReadIndexError::NoQuorum),

@@ -1,20 +1,21 @@
-//! How old local state may be at most, without a clock that nodes share.
+//! Bounds the age of local state, without a clock that nodes share.
 //!
-//! A node knows when it asked for a read index, by its own clock. Once it has applied that index it shows all
-//! that was acknowledged before it asked:
+//! A node notes on its own clock when it asks for a read index. Once it has applied that index, its state holds every
+//! write that was acknowledged before it asked:
 //!
 //! ```text
 //!   this node   asks at t ──────────────▶ has applied the index ──▶ a read arrives at r: at most r − t old
 //!   the leader      └─▶ names an index ──┘
 //! ```
 //!
-//! Such evidence is left behind by every linearizable read, and by the questions which a node asks each peer
-//! twice a second for all groups together (`service/peer/leading.rs`). So a group costs nothing for it. A round
-//! of reads is made only for requests that set a tighter bound, and shared by all that wait. It begins when half
-//! of the time is over that they allow: where they keep coming, the next ones need not wait for it.
+//! Every linearizable read leaves such evidence. So does the query that the node's transport sends to each peer twice
+//! a second, for all groups together. A group therefore pays nothing for it.
 //!
-//! - A bound counts back from the moment when the node looks at it, which is after the request was sent.
-//! - Ages are differences on the clock of one node. The time that a machine spends suspended is not on that clock.
+//! Only requests with a tighter bound start a read round, and all waiting requests share it. The round begins when
+//! half of the allowed age has passed. So in a steady stream of such requests, later ones need not wait.
+//!
+//! - A bound counts back from the moment when the node checks it, which is after the request was sent.
+//! - Ages are differences on the clock of one node. That clock does not count time in which the machine is suspended.
 
 use std::time::{Duration, Instant};
 
@@ -119,7 +120,7 @@ impl Group {
         }
         if let Some(staleness) = known() {
             if self.freshness.lock().renews(staleness, max, now) {
-                self.read_rounds.begin_another();
+                self.read_batcher.begin_another();
             }
             return Ok(staleness);
         }

@@ -78,10 +78,10 @@ pub(super) async fn alone(id: GroupId, log: &Log, dir: &Path) -> Arc<Group> {
     group
 }
 
-/// A group with these other nodes and views, in which nothing happens by itself.
+/// A group with these other nodes and suspicions, in which nothing happens by itself.
 pub(super) async fn among(
     others: Arc<dyn PeerTransport>,
-    views: watch::Receiver<Arc<Suspicions>>,
+    suspicions: watch::Receiver<Arc<Suspicions>>,
     dir: &Path,
 ) -> Arc<Group> {
     let log = scripted::open_log(&dir.join("log"));
@@ -89,7 +89,7 @@ pub(super) async fn among(
         log_entries_max: 1_000,
         log_bytes_max: 1 << 20,
     };
-    group_with(1, &log, &dir.join("state"), others, views, retention).await
+    group_with(1, &log, &dir.join("state"), others, suspicions, retention).await
 }
 
 /// Three voters in three zones.
@@ -112,8 +112,8 @@ async fn group(
     network: Arc<Network>,
     retention: Retention,
 ) -> Arc<Group> {
-    let views = watch::Sender::new(Arc::new(Suspicions::new(1))).subscribe();
-    group_with(id, log, state, network, views, retention).await
+    let suspicions = watch::Sender::new(Arc::new(Suspicions::new(1))).subscribe();
+    group_with(id, log, state, network, suspicions, retention).await
 }
 
 async fn group_with(
@@ -121,7 +121,7 @@ async fn group_with(
     log: &Log,
     state: &Path,
     network: Arc<dyn PeerTransport>,
-    views: watch::Receiver<Arc<Suspicions>>,
+    suspicions: watch::Receiver<Arc<Suspicions>>,
     retention: Retention,
 ) -> Arc<Group> {
     let (store, quiet) = (scripted::open_state(state), scripted::quiet());
@@ -140,7 +140,7 @@ async fn group_with(
         raft,
         log.group(id).unwrap(),
         network,
-        views,
+        suspicions,
         &limits,
         retention,
         Raising {

@@ -1,15 +1,15 @@
-//! Which version of the state machine each member has, as it said itself.
+//! Tracks the state machine version that each member has announced, and raises the version of a group.
 //!
-//! Members say it when they introduce themselves, in both directions, and again whenever they start.
-//! The leader of a group raises the version of its state when everybody who applies it has said that it knows the
-//! later one, and lets nobody join who does not, so no node meets a command that it would have to skip:
+//! Nodes exchange their versions when they introduce themselves, and again at every start. The leader raises the
+//! version of the state only when every member has announced the later one. It lets no node with an older version
+//! join. So no node meets a command that it would have to skip:
 //!
 //! ```text
 //!   introductions ──▶ MemberVersions ──▶ raise(): leads? all members known? ──▶ SetSettings
 //! ```
 //!
-//! A member that was replaced by an earlier program after that stops at the first thing it does not
-//! know, and says what to start instead.
+//! A member that is downgraded after that stops at the first thing that it does not know. Its error says which
+//! version to start instead.
 
 use std::{
     collections::BTreeMap,

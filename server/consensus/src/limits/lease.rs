@@ -16,9 +16,9 @@ pub const LEASES_MAX: usize = 2_000_000;
 
 /// Longest pause between two confirmations of a leader that has leases.
 pub const TICK: Duration = Duration::from_millis(200);
-/// Shortest such pause while nothing is due. Leases that run out within it share a batch.
+/// Shortest pause between two confirmations while nothing is due. Leases that run out within it share a batch.
 pub const TICK_MIN: Duration = Duration::from_millis(20);
-/// How far the clock of leases runs after a confirmation. At the bound: it stands until the next one.
+/// How far the clock of leases runs after a confirmation. At the bound: it stops until the next one.
 pub const CLOCK_STEP_MAX: Duration = Duration::from_millis(500);
 /// A lease that was not renewed for this long gets a checkpoint, if at least as much time remains.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);

@@ -5,10 +5,10 @@ use std::time::Duration;
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
-/// Bytes of recent events that a keyspace keeps for its watchers. At the bound: the oldest go, and a stream that
-/// still needs them reads them from the store.
+/// Bytes of recent events that a keyspace keeps for its watchers. At the bound: the oldest are dropped, and a
+/// stream that still needs them reads them from the store.
 pub const WATCH_RING_BYTES_MAX: usize = 4 * MIB;
-/// Time for which a keyspace keeps them, so that an idle one keeps none.
+/// Time for which a keyspace keeps recent events, so that an idle keyspace keeps none.
 pub const WATCH_RING_AGE_MAX: Duration = Duration::from_secs(2);
 /// Bytes of events that are read from the store, or given to a stream, at a time. At the bound: cut after the
 /// current revision.
@@ -25,7 +25,7 @@ pub const WATCH_REVISION_BYTES_MAX: usize = 256 * MIB;
 pub const WATCH_HISTORY_READS_MAX: usize = 2;
 /// After an event that many watches get, the next events gather for this time per watch, and then share responses.
 pub const WATCH_PAUSE_PER_WATCH: Duration = Duration::from_micros(30);
-/// Longest such pause.
+/// Longest time for which events gather.
 pub const WATCH_PAUSE_MAX: Duration = Duration::from_millis(10);
 /// Shortest pause of the hub or of a history read. Timers cannot wait for less.
 pub const WATCH_PAUSE_MIN: Duration = Duration::from_millis(1);

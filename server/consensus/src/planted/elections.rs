@@ -1,4 +1,4 @@
-//! What the mistakes in watches and leases remember about elections.
+//! Planted bugs in watches and leases that are triggered by an election.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

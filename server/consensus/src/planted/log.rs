@@ -1,4 +1,4 @@
-//! What a log does that forgets votes and keeps what it was told to cut off.
+//! Planted bugs in the log: it forgets votes, or keeps entries that it should truncate.
 
 use holdfast_planted::{Bug, is};
 use holdfast_wal::{Entry, GroupLog};

@@ -1,11 +1,11 @@
-//! Leaderships that go home too soon, and voters that are replaced in the wrong way.
+//! Planted bugs in placement: a leadership returns home too soon, or voters are replaced incorrectly.
 
 use std::collections::BTreeMap;
 
 use holdfast_planted::{Bug, is};
 use holdfast_proto::peer::TransferLeaderRequest;
 
-use crate::raft::type_config::Membership;
+use crate::raft::planted::Membership;
 
 /// While voters are replaced, the old ones decide alone.
 pub(crate) fn with_the_old_voters_only(both: Membership) -> Membership {

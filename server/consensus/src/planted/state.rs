@@ -1,4 +1,4 @@
-//! States that are taken for more than they are.
+//! Planted bugs in the state machine: it counts entries as applied that it has skipped.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,8 +1,8 @@
-//! How far the memory of other nodes had come, as they said themselves.
+//! Remembers what other nodes have acknowledged, to detect a node that has lost data.
 //!
-//! A vote that was granted and an entry that was acknowledged are promises. A node that comes back
-//! and knows less than it had promised has lost memory: an old copy of its directory, a log cut at
-//! its end. Who received the promise can tell, so it keeps it:
+//! A granted vote and an acknowledged entry must survive a restart. A node that returns with less has lost data, for
+//! example through an old copy of its directory or a truncated log. Only the receiver of the acknowledgement can
+//! notice that, so the receiver keeps it:
 //!
 //! ```text
 //!   leader    ── append ──▶ follower     the leader keeps what the follower acknowledged
@@ -11,10 +11,10 @@
 //!   candidate ◀── vote granted ──                   the candidate keeps that of the voter
 //! ```
 //!
-//! A [`Reach`] is the term of the vote that a node has on disk, then the last index of its log.
-//! It never falls while the node keeps its memory: votes only rise, and within the term of one
-//! leader a follower's log, once it matched up to an index, never ends before it again, because
-//! only a leader of another term could cut it. A leader cuts nothing in its own term.
+//! A [`Reach`] is the term of the vote that a node has on disk, then the last index of its log. It never decreases
+//! while the node keeps its data. Votes only rise. Within one term, a follower's log never ends before an index that
+//! it has matched, because only a leader of another term could truncate it. A leader truncates nothing in its own
+//! term.
 
 use std::collections::BTreeMap;
 
@@ -160,7 +160,7 @@ impl AckedStates {
         }
     }
 
-    /// Promises in a group that were broken and not made good on.
+    /// Acknowledgements in a group that a node has lost and not yet regained.
     pub fn broken(&self, group: GroupId) -> Vec<Broken> {
         let broken = self.broken.lock();
         let of_group = broken.values().filter(|broken| broken.group == group);
@@ -193,44 +193,44 @@ mod tests {
 
     #[test]
     fn a_promise_never_falls() {
-        let promises = AckedStates::default();
+        let acked_states = AckedStates::default();
         let at = |term, index| Reach { term, index };
-        promises.keep(2, 1, at(3, 10));
-        promises.keep(2, 1, at(3, 9));
-        promises.keep(2, 1, at(2, 99));
-        promises.keep(3, 1, at(9, 9));
-        assert_eq!(promises.of(2), [(1, at(3, 10))]);
-        promises.keep(2, 1, at(4, 1));
-        promises.keep(2, 2, at(1, 1));
-        assert_eq!(promises.of(2), [(1, at(4, 1)), (2, at(1, 1))]);
-        assert_eq!(promises.get(3, 1), Some(at(9, 9)));
-        assert_eq!(promises.of(4), []);
+        acked_states.keep(2, 1, at(3, 10));
+        acked_states.keep(2, 1, at(3, 9));
+        acked_states.keep(2, 1, at(2, 99));
+        acked_states.keep(3, 1, at(9, 9));
+        assert_eq!(acked_states.of(2), [(1, at(3, 10))]);
+        acked_states.keep(2, 1, at(4, 1));
+        acked_states.keep(2, 2, at(1, 1));
+        assert_eq!(acked_states.of(2), [(1, at(4, 1)), (2, at(1, 1))]);
+        assert_eq!(acked_states.get(3, 1), Some(at(9, 9)));
+        assert_eq!(acked_states.of(4), []);
     }
 
     #[test]
     fn a_conflict_below_what_was_confirmed_in_the_term_is_known_until_it_is_made_good() {
-        let promises = AckedStates::default();
+        let acked_states = AckedStates::default();
         let at = |term, index| Reach { term, index };
-        promises.keep(2, 1, at(3, 10));
-        promises.conflict(2, 1, 3, 11);
-        promises.conflict(2, 1, 4, 5);
-        promises.conflict(3, 1, 3, 5);
+        acked_states.keep(2, 1, at(3, 10));
+        acked_states.conflict(2, 1, 3, 11);
+        acked_states.conflict(2, 1, 4, 5);
+        acked_states.conflict(3, 1, 3, 5);
         assert_eq!(
-            promises.broken(1),
+            acked_states.broken(1),
             [],
             "none of these was confirmed in the term"
         );
-        promises.conflict(2, 1, 3, 10);
-        let broken = promises.broken(1);
+        acked_states.conflict(2, 1, 3, 10);
+        let broken = acked_states.broken(1);
         assert_eq!(
             (broken.len(), broken[0].node, broken[0].conflict),
             (1, 2, 10)
         );
-        assert_eq!(promises.broken(2), []);
+        assert_eq!(acked_states.broken(2), []);
         // It is not by a smaller promise that it is made good.
-        promises.keep(2, 1, at(4, 9));
-        assert_eq!(promises.broken(1).len(), 1);
-        promises.keep(2, 1, at(4, 10));
-        assert_eq!(promises.broken(1), []);
+        acked_states.keep(2, 1, at(4, 9));
+        assert_eq!(acked_states.broken(1).len(), 1);
+        acked_states.keep(2, 1, at(4, 10));
+        assert_eq!(acked_states.broken(1), []);
     }
 }

@@ -1,8 +1,7 @@
-//! One stream of append requests to a peer, given up when the peer stops confirming.
+//! One stream of append requests to a peer. It ends when the peer stops acknowledging.
 //!
-//! A node whose disk hangs still answers the pings of its connections, so its append stream stays open
-//! and nothing is confirmed on it. openraft keeps what a stream may still have to send: for as long as
-//! such a stream is open the leader purges nothing, and its log would grow until its own disk is full.
+//! A node whose disk hangs still answers pings, so its stream stays open without acknowledgements. openraft keeps all
+//! entries that an open stream may still send. The leader would purge nothing, and its log would fill its own disk.
 //!
 //! ```text
 //!   openraft ─ requests ─▶ [Requests] ─▶ transport ─▶ peer
@@ -11,16 +10,15 @@
 //!                                                 the answers do, with an error
 //! ```
 //!
-//! - **Silence** is the time in which a request waited for its answer and no answer came. Every answer
-//!   begins it anew, whatever the number of requests that wait: a slow peer is not a silent one.
-//! - After a silence openraft begins again, with a snapshot when the log has gone past what the peer
-//!   has. Each silence in a row is allowed to be twice as long as the one before, up to
-//!   [`limits::APPEND_SILENCES_DOUBLED_MAX`] times, so that a peer behind a narrow link, which needs long
-//!   for one large request, gets it in the end.
-//! - A peer that confirms, and more slowly than clients write, would hold the log for ever too. Once the log is far too
-//!   long the stream ends with the first request for entries that are to go.
-//! - **No request is read once the answers have ended.** openraft purges as soon as it learns of the
-//!   end, and a request read after that could find its entries gone.
+//! - **Silence** is the time in which a request waits and no answer arrives. Every answer resets it, however many
+//!   requests wait. So a slow peer does not count as silent.
+//! - After a silence, openraft starts again. It sends a snapshot if the entries that the peer needs are purged. The
+//!   allowed silence doubles each time in a row, up to [`limits::APPEND_SILENCES_DOUBLED_MAX`] times. So a peer
+//!   behind a slow link finally receives even a large request.
+//! - A peer that acknowledges more slowly than clients write would also hold the log forever. Once the log is far too
+//!   long, the stream ends at the first request for entries that must be purged.
+//! - **No request is read after the answers have ended.** openraft purges as soon as it learns of the end, so a later
+//!   request could find its entries gone.
 
 use std::{
     pin::Pin,

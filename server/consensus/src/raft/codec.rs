@@ -1,7 +1,7 @@
-//! Between openraft's types, the messages of `holdfast.peer.v1`, and the entries of the log.
+//! Converts between openraft's types, the messages of `holdfast.peer.v1`, and the entries of the log.
 //!
-//! A log id is a pair (term, index): with one leader per term the leader's id adds nothing.
-//! A missing log id is a missing message, never a zero.
+//! A log id is a pair (term, index). It omits the leader's id, because a term has only one leader. A missing log id
+//! is encoded as a missing message, never as zero.
 
 #[cfg(test)]
 mod fuzz;

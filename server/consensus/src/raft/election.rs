@@ -1,10 +1,10 @@
-//! Where this node stands in a group, and how it stands for election out of turn.
+//! This node's election state in a group, and campaigns that do not wait for the election timeout.
 //!
-//! A voter that holds the leader for dead has no need to wait for the leader's lease: openraft grants
-//! the votes of a leadership transfer in spite of leases, and [`RaftGroup::campaign`] asks for such
-//! votes. **No read rests on a lease** here ([`RaftGroup::read_index`] asks a quorum each time), and
-//! votes compare logs as ever, so a campaign against a leader that is alive costs an election and
-//! breaks nothing. Who may campaign is decided in `group/failover/`.
+//! A voter that suspects the leader need not wait for the leader's lease. openraft ignores leases when it grants
+//! votes for a leadership transfer, and [`RaftGroup::campaign`] asks for such votes.
+//!
+//! **No read depends on a lease**: [`RaftGroup::read_index`] asks a quorum each time. Votes still compare logs. So a
+//! campaign against a live leader costs only an election. `group/failover.rs` decides which voter campaigns.
 
 use std::{
     sync::{
@@ -60,7 +60,7 @@ pub struct ElectionState {
     pub settling: bool,
 }
 
-/// What a node knows of a group beside its standing, and tells nobody.
+/// What a node knows of a group beside its election state. It is not sent to peers.
 #[derive(Clone, Debug)]
 pub struct Surroundings {
     /// The voters of the present membership.
@@ -83,7 +83,7 @@ pub fn settles_within(round_trip: Duration) -> Duration {
     limits::ELECTION_SETTLES_WITHIN + 2 * round_trip
 }
 
-/// What a group remembers for its standing.
+/// What a group remembers for its election state.
 ///
 /// - Times are nanoseconds since `epoch`.
 pub(super) struct Memory {
@@ -291,7 +291,7 @@ fn is_alone(membership: &Membership, node: NodeId) -> bool {
 
 impl RaftGroup {
     /// Where this node stands, and what it knows beside.
-    pub fn standing(&self) -> (ElectionState, Surroundings) {
+    pub fn election_state(&self) -> (ElectionState, Surroundings) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let memory = &self.memory;
@@ -310,7 +310,7 @@ impl RaftGroup {
                 _ => acked.unwrap_or(Duration::MAX).min(ballot_age),
             }
         });
-        let standing = ElectionState {
+        let election = ElectionState {
             ballot,
             log_end: LogEnd {
                 term: end.map_or(0, |end| end.term),
@@ -329,7 +329,7 @@ impl RaftGroup {
             heard_age_max: memory.heard_age_max,
             settles_within,
         };
-        (standing, surroundings)
+        (election, surroundings)
     }
 
     /// Takes the longest round trip to a voter, by which an election is given its time.
@@ -370,10 +370,10 @@ impl RaftGroup {
         committed.map_or(0, |id| id.index)
     }
 
-    /// Says that a campaign out of this standing is to begin as soon as others of this node are decided:
+    /// Says that a campaign from this election state is to begin as soon as others of this node are decided:
     /// until it has, or is given up, others take an election for under way.
-    pub fn queue_campaign(&self, standing: &ElectionState) {
-        self.memory.campaign(standing.ballot.term, true);
+    pub fn queue_campaign(&self, election: &ElectionState) {
+        self.memory.campaign(election.ballot.term, true);
     }
 
     /// Gives up a campaign that was queued.
@@ -384,12 +384,12 @@ impl RaftGroup {
     /// Stands for election at once, with votes that are granted in spite of leases.
     ///
     /// Whoever calls this must know that no leader is to be disturbed. Nothing happens if this node's
-    /// vote has changed since `standing` was looked at.
-    pub async fn campaign(&self, standing: &ElectionState) -> Result<(), ProposeError> {
+    /// vote has changed since `election` was looked at.
+    pub async fn campaign(&self, election: &ElectionState) -> Result<(), ProposeError> {
         let stopped = |why: &dyn std::fmt::Display| ProposeError::Stopped(why.to_string());
         let vote = self.raft.with_raft_state(|state| *state.vote_ref());
         let vote = vote.await.map_err(|e| stopped(&e))?;
-        let seen = standing.ballot;
+        let seen = election.ballot;
         if (vote.leader_id.term, vote.leader_id.voted_for) != (seen.term, seen.node) {
             self.give_campaign_up();
             return Ok(());
@@ -431,7 +431,7 @@ impl RaftGroup {
     }
 }
 
-/// Keeps a tokio watch of the leadership, which `group/` and `service/` wait on.
+/// Keeps a tokio watch of the leadership, which `group/` and the API wait on.
 ///
 /// The metrics of the server change with the vote and the leadership only. Those of the whole core are sent
 /// whenever it does anything, each tick of its timers among it, and hundreds of groups are not to wake for

@@ -1,17 +1,15 @@
-//! The part of the shared log that belongs to one group, as openraft wants to see it.
+//! Presents one group's part of the shared log to openraft.
 //!
-//! openraft's contract: `append` returns once the entries can be read, and the callback fires
-//! once they are flushed. The log behind it is one for all groups of the node and flushes them
-//! together, see [`holdfast_wal`].
+//! openraft's contract: `append` returns once the entries can be read, and the callback fires once they are flushed.
+//! All groups of the node share one log, which flushes them together. See [`holdfast_wal`].
 //!
-//! Three kinds of reads, and what each does when the log lacks a part of what was asked for:
+//! The three kinds of reads treat missing entries differently:
 //!
-//! - `entries_stream` is for applying. Everything that it is asked for is committed and not purged, so
-//!   a part that is missing is an error, and the group stops: applying what lies behind a hole would be
-//!   a silent divergence.
-//! - `limited_get_log_entries` is for sending. A stream that its leader has ended may ask once more for
-//!   what is purged by then; it gets nothing, never what lies behind.
-//! - `try_get_log_entries` is for looking at what is there: entries may be missing at both ends.
+//! - `entries_stream` is for applying. The entries are committed and not purged, so a missing one is an error that
+//!   stops the group. Applying past a gap would make the replica diverge silently.
+//! - `limited_get_log_entries` is for sending. An ended stream may ask once more for entries that are purged by then.
+//!   It gets nothing, never later entries.
+//! - `try_get_log_entries` is for inspection. Entries may be missing at both ends.
 
 use std::{
     fmt::Debug,

@@ -1,4 +1,4 @@
-//! The members of a group, as consensus changes them.
+//! Performs membership changes in Raft.
 //!
 //! ```text
 //!   AddLearner(4)       voters 1 2 3            learners 4
@@ -6,10 +6,10 @@
 //!   RemoveLearner(3)    voters 1 2 4            learners
 //! ```
 //!
-//! - Whoever stops voting goes on listening until it is removed: it has all that is committed for as long as
-//!   clients may reach it there.
-//! - A change that its leader did not live to end leaves both sets of voters deciding together. That is safe, and
-//!   is ended by [`MemberChange::End`].
+//! - A demoted voter stays a learner until it is removed. So it receives all committed entries while clients may
+//!   still reach it.
+//! - If the leader fails during a change, both sets of voters keep deciding together. That is safe.
+//!   [`MemberChange::End`] ends it.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Messages of peers, handed to consensus.
+//! Passes the messages of peers to openraft.
 
 use std::io;
 
@@ -88,12 +88,12 @@ impl RaftGroup {
                     request.ok()
                 }
             });
-        let room = self.room.clone();
+        let disk_space = self.disk_space.clone();
         let answers = self
             .raft
             .stream_append(requests)
             .map(move |answer| match answer {
-                Ok(result) => Ok(codec::append_result_to_wire(&result, room.is_short())),
+                Ok(result) => Ok(codec::append_result_to_wire(&result, disk_space.is_short())),
                 Err(e) => Err(MessageError::Stopped(e.to_string())),
             });
         futures_util::stream::iter(running.err().map(Err)).chain(answers)
@@ -112,7 +112,7 @@ impl RaftGroup {
         let answer = answer.map_err(|e| MessageError::Stopped(e.to_string()))?;
         Ok(codec::append_result_to_wire(
             &answer.into_stream_result(prev, prev),
-            self.room.is_short(),
+            self.disk_space.is_short(),
         ))
     }
 

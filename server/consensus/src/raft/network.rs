@@ -1,4 +1,4 @@
-//! openraft's view of the other nodes, over a [`PeerTransport`].
+//! Implements openraft's network over a [`PeerTransport`].
 //!
 //! ```text
 //!  replication task ─┐ stream_append (long-lived) ─▶ transport.append      given up when silent
@@ -7,8 +7,8 @@
 //!  snapshot task     ─┘ full_snapshot              ─▶ transport.snapshot    one rate for all
 //! ```
 //!
-//! A heartbeat is a `stream_append` of one request whose answers must end; a stream left open would
-//! time every heartbeat out. So heartbeats get a client of their own kind.
+//! A heartbeat is a `stream_append` of one request, and its stream of answers must end. If the stream stayed open,
+//! every heartbeat would time out. So heartbeats have their own kind of client.
 
 use std::{
     collections::VecDeque,
@@ -56,7 +56,7 @@ pub struct NetworkFactory {
     group_id: GroupId,
     transport: Arc<dyn PeerTransport>,
     /// Learns from answers which peers are short of space.
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     /// Delays between attempts to reach a node that is not there.
     backoff: (Duration, Duration),
     append_silence_max: Duration,
@@ -69,7 +69,7 @@ pub struct NetworkFactory {
 #[derive(Clone)]
 pub(super) struct Observer {
     pub(super) group_id: GroupId,
-    pub(super) promises: Arc<AckedStates>,
+    pub(super) acked_states: Arc<AckedStates>,
     pub(super) flushed: Arc<Flushed>,
     /// The snapshots that it is sent.
     pub(super) sending: Arc<Sending>,
@@ -89,7 +89,7 @@ impl Observer {
     fn sent(&self, to: NodeId, request: &AppendEntriesRequest) -> Sent {
         let term = request.vote.leader_id.term;
         let before = request.prev_log_id.map_or(0, |id| id.index);
-        let promised = self.promises.get(to, self.group_id);
+        let promised = self.acked_states.get(to, self.group_id);
         Sent {
             term,
             at: Instant::now(),
@@ -106,12 +106,13 @@ impl Observer {
         match answer {
             Ok(Ok(matched)) => {
                 let index = matched.map_or(0, |id| id.index);
-                self.promises
+                self.acked_states
                     .keep(from, self.group_id, Reach { term, index });
             }
             // An answer may be late: what was confirmed after the request was sent does not count.
             Ok(Err(StreamAppendError::Conflict(at))) if sent.confirmed => {
-                self.promises.conflict(from, self.group_id, term, at.index);
+                self.acked_states
+                    .conflict(from, self.group_id, term, at.index);
             }
             _ => {}
         }
@@ -124,13 +125,13 @@ impl NetworkFactory {
     pub(super) fn new(
         observer: Observer,
         transport: Arc<dyn PeerTransport>,
-        room: Arc<DiskSpace>,
+        disk_space: Arc<DiskSpace>,
         tuning: &Tuning,
     ) -> Self {
         Self {
             group_id: observer.group_id,
             transport,
-            room,
+            disk_space,
             backoff: (limits::PEER_RETRY_MIN, limits::PEER_RETRY_MAX),
             append_silence_max: tuning.append_silence_max,
             snapshot_stall_max: tuning.snapshot_stall_max,
@@ -145,7 +146,7 @@ impl NetworkFactory {
             target,
             purpose,
             transport: self.transport.clone(),
-            room: self.room.clone(),
+            disk_space: self.disk_space.clone(),
             backoff: self.backoff,
             silences: Silences::new(self.group_id, target, self.append_silence_max),
             pace: snapshot::Pace {
@@ -183,7 +184,7 @@ pub struct Network {
     target: NodeId,
     purpose: Purpose,
     transport: Arc<dyn PeerTransport>,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     backoff: (Duration, Duration),
     silences: Silences,
     pace: snapshot::Pace,
@@ -228,7 +229,7 @@ impl Network {
                 index: 0,
             };
             self.observer
-                .promises
+                .acked_states
                 .keep(self.target, self.group_id, reach);
         }
         Ok(VoteResponse {
@@ -239,12 +240,12 @@ impl Network {
     }
 
     fn result(
-        room: &DiskSpace,
+        disk_space: &DiskSpace,
         target: NodeId,
         response: Result<peer::AppendResponse, TransportError>,
     ) -> Result<StreamAppendResult, RpcError> {
         let response = response.map_err(Self::rpc_error)?;
-        room.peer_is_short(target, response.short_of_space);
+        disk_space.peer_is_short(target, response.short_of_space);
         append_result_from_wire(response).map_err(Self::decode_error)
     }
 }
@@ -271,7 +272,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 why: "the stream ended without an answer".into(),
             })
         });
-        let answer = Self::result(&self.room, self.target, answer);
+        let answer = Self::result(&self.disk_space, self.target, answer);
         self.observer.answered(self.target, sent, &answer);
         Ok(match answer? {
             Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
@@ -292,7 +293,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         S: Stream<Item = AppendEntriesRequest> + OptionalSend + Unpin + 'static,
     {
         let (group_id, target) = (self.group_id, self.target);
-        let (room, observer) = (self.room.clone(), self.observer.clone());
+        let (disk_space, observer) = (self.disk_space.clone(), self.observer.clone());
         Box::pin(async move {
             if self.purpose == Purpose::Heartbeat {
                 let Some(request) = input.next().await else {
@@ -301,7 +302,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 let sent = observer.sent(target, &request);
                 let request = append_to_wire(group_id, request, observer.flushed.get());
                 let answer = self.transport.heartbeat(target, request).await;
-                let answer = Self::result(&room, target, answer);
+                let answer = Self::result(&disk_space, target, answer);
                 observer.answered(target, sent, &answer);
                 return Ok(stream::once(std::future::ready(answer)).boxed());
             }
@@ -329,7 +330,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             )
             .await;
             let answers = answers.map_err(Self::rpc_error)?.map(move |answer| {
-                let answer = Self::result(&room, target, answer);
+                let answer = Self::result(&disk_space, target, answer);
                 if let Some(sent) = under_way.lock().pop_front() {
                     observer.answered(target, sent, &answer);
                 }

@@ -1,8 +1,8 @@
-//! Proposals, and the entries that they share.
+//! Proposes commands, and batches concurrent ones into one entry.
 //!
-//! An entry costs the leader and every follower about as much as a small command in it: a place in the log, a
-//! message, a responder, a turn of the state machine. Commands that are ready at the same moment therefore share
-//! one, and nobody waits for company:
+//! An entry costs each replica about as much as a small command does: a place in the log, a message, a responder and
+//! a turn of the state machine. So commands that are ready at the same moment share an entry. No command waits for
+//! others to arrive:
 //!
 //! ```text
 //!   propose_shared ─ command ─▶ [Sharing] ── first of them ──▶ a task, which lets everything that is ready
@@ -10,8 +10,7 @@
 //!        └─────────────── its own answer ◀── answers ◀── entry ─ proposes it
 //! ```
 //!
-//! With one request at a time nothing gathers, and the entry is the command as it came. A batch needs a
-//! state that has been raised to [`mvcc::BATCHES`].
+//! A single command becomes an entry unchanged. A batch needs a state that has been raised to [`mvcc::BATCHES`].
 
 use bytes::Bytes;
 use holdfast_mvcc as mvcc;

@@ -1,20 +1,20 @@
-//! Read indexes: what they need to count, and those of a moment ago.
+//! Decides when a read index is valid, and keeps recent ones.
 //!
-//! A leader that gives a read index must know that no later leader had been elected before the read arrived
-//! (Raft thesis, section 6.4). It knows that of a voter that says afterwards in which term it voted last, so each
-//! voter is asked for that, and a voter that asks for a read index itself says it with its question:
+//! A leader that gives a read index must know that no later leader was elected before the read arrived (Raft thesis,
+//! section 6.4). So after the read arrives, it asks each voter for the term of its last vote. A voter that requests a
+//! read index includes that term in its request:
 //!
 //! ```text
 //!   follower  ── read index? I have not voted beyond term 7 ──▶ leader of term 7, itself one of three voters
 //!             ◀────────────── index 42 ─────────────────────── two of three: nobody else has to be asked
 //! ```
 //!
-//! - Whoever is elected later needs a vote of that quorum, and gets it after the read arrived. So it had
-//!   acknowledged nothing by then, and the index covers all that others had.
-//! - No clock is part of it: neither a lease nor a timeout.
+//! - A later leader needs a vote from that quorum, and gets it only after the read arrived. So it had acknowledged no
+//!   write by then, and the index covers all writes that earlier leaders acknowledged.
+//! - No clock is involved: neither a lease nor a timeout.
 //!
-//! Heartbeats would show the same, but there is one at a time on its way to each voter, and a read that arrives
-//! behind one waits for two round trips.
+//! Heartbeats would prove the same. But only one heartbeat per voter is in flight, so a read that arrives just after
+//! one would wait for two round trips.
 
 use std::{
     collections::BTreeSet,
@@ -40,36 +40,36 @@ pub struct ReadIndexAck {
     pub term: u64,
 }
 
-/// The read index of a leader, which counts once a quorum has vouched for its term.
+/// The read index of a leader, which counts once a quorum has confirmed its term.
 ///
-/// - Whoever vouches does so after this was made, or after the read arrived that it is for.
+/// - A voter acknowledges after this claim was made, or after its read arrived.
 #[derive(Clone, Debug)]
 pub struct ReadClaim {
     index: u64,
     term: u64,
     voters: Voters,
-    vouched: BTreeSet<NodeId>,
+    acked_by: BTreeSet<NodeId>,
 }
 
 impl ReadClaim {
     /// Takes the word of a voter.
-    pub fn vouch(&mut self, witness: ReadIndexAck) {
-        if witness.term <= self.term {
-            self.vouched.insert(witness.voter);
+    pub fn acknowledge(&mut self, ack: ReadIndexAck) {
+        if ack.term <= self.term {
+            self.acked_by.insert(ack.voter);
         }
     }
 
     /// The index, once it counts.
     pub fn confirmed(&self) -> Option<u64> {
-        let vouched = |voter| self.vouched.contains(&voter);
-        self.voters.is_quorum(vouched).then_some(self.index)
+        let acked_by = |voter| self.acked_by.contains(&voter);
+        self.voters.is_quorum(acked_by).then_some(self.index)
     }
 
-    /// Voters that have not vouched.
+    /// Voters that have not acknowledged.
     pub fn silent(&self) -> BTreeSet<NodeId> {
         let voters = self.voters.iter().copied();
         voters
-            .filter(|voter| !self.vouched.contains(voter))
+            .filter(|voter| !self.acked_by.contains(voter))
             .collect()
     }
 }
@@ -111,7 +111,7 @@ impl RaftGroup {
     }
 
     /// Takes openraft's read index, and waits until a quorum has acknowledged requests sent after this call.
-    /// openraft's own confirmation is not enough, see [`super::acks`].
+    /// openraft's own confirmation is not enough, see `acks.rs`.
     async fn confirmed_read_index(&self) -> Result<u64, ReadIndexError> {
         let began = Instant::now();
         let me = self.node_id;
@@ -152,7 +152,7 @@ impl RaftGroup {
     }
 
     /// What this node says of itself as a voter; none if the group has stopped here.
-    pub async fn witness(&self) -> Option<ReadIndexAck> {
+    pub async fn read_index_ack(&self) -> Option<ReadIndexAck> {
         let term = self
             .raft
             .with_raft_state(|state| state.vote_ref().leader_id.term);
@@ -176,7 +176,7 @@ impl RaftGroup {
                 index: committed.index,
                 term,
                 voters: super::voters::voters_of(membership),
-                vouched: BTreeSet::from([me]),
+                acked_by: BTreeSet::from([me]),
             })
         });
         claim.await.ok()?

@@ -1,8 +1,8 @@
-//! The log of a group brought in line with its state, before consensus sees either.
+//! Aligns the log of a group with its state, before openraft sees either.
 //!
-//! A state that was fetched from a peer may end at an entry that this node's log does not have, or has
-//! of another term: the log then holds what a former leader sent and nobody committed. With applied
-//! position *S* of term *T*, which is committed:
+//! A state that was fetched from a peer may end at an entry that the local log lacks, or has with another term. The
+//! log then holds uncommitted entries of a former leader. Let the state end at the committed position *S* of term
+//! *T*:
 //!
 //! ```text
 //!   log ends before S                 ─▶ the log goes on after S, what it held is covered by the state
@@ -10,10 +10,9 @@
 //!   the entry at S is of term T       ─▶ everything after it stays: this node may have acknowledged it
 //! ```
 //!
-//! Nothing acknowledged is given up. An entry up to *S* is in the state, or was not committed. One behind
-//! an entry at *S* of another term was not committed either, for a committed one follows the committed
-//! entry at *S* in every log that has it (log matching, Raft paper, section 5.3). A crash on the way leaves
-//! one of the cases above.
+//! No committed entry is lost. An entry up to *S* is in the state, or was not committed. If the entry at *S* has
+//! another term, no entry after it was committed either. In every log, a committed entry follows the committed entry
+//! at *S* (log matching, Raft paper, section 5.3). A crash during these steps leaves one of the cases above.
 
 use std::io;
 

@@ -1,21 +1,21 @@
-//! The runtime under openraft: tokio, with timers of many groups that fire together.
+//! The runtime under openraft: tokio, with the timers of all groups firing together.
 //!
-//! Each group has a timer of its own, which ticks five times between two heartbeats, and openraft spreads their
-//! phases. With hundreds of groups that nobody uses, ticks that find nothing to do then cost more than all
-//! else. Here they come at marks that all groups of the process have in common, not quite two between heartbeats:
+//! Each group has its own timer, which ticks five times per heartbeat, and openraft spreads their phases. With
+//! hundreds of idle groups, these ticks would be the largest cost. So ticks fire at marks that all groups of the
+//! process share, slightly fewer than two per heartbeat:
 //!
 //! ```text
 //!   asked for      |  a   b  c    a b    c |  a  b    c   a  |
 //!   fires at       |                      abc               abc    one wake for each mark
 //! ```
 //!
-//! - No wait ends early, but for those of less than [`limits::TIMER_WAIT_MIN`]: tokio would take a millisecond for
-//!   one, and they end at once.
-//! - A wait ends late by less than nine sixteenths of a heartbeat. So a heartbeat goes out at every second mark, if
-//!   the one before was not late by an eighth of the time between them, and a timeout ends that much later.
+//! - No wait ends early, except that waits below [`limits::TIMER_WAIT_MIN`] end at once. tokio would take a
+//!   millisecond for them.
+//! - A wait ends late by less than 9/16 of a heartbeat interval, and so does a timeout. A heartbeat goes out at every
+//!   second mark, unless the previous one was late by an eighth of the interval.
 //!
-//! openraft waits until a time only for its ticks, and for a microsecond when it gathers what was synced, which
-//! a write waits for; timeouts and pauses are durations, and those are tokio's.
+//! openraft sleeps until an instant in only two cases: for its ticks, and for a microsecond while it gathers synced
+//! entries, which delays a write. Its timeouts and pauses are durations, and go to tokio unchanged.
 
 use std::{
     io,

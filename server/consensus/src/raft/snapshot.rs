@@ -1,4 +1,4 @@
-//! Snapshots: a scan at a revision, sent in checksummed chunks, resumed where it broke off.
+//! Sends a snapshot: a scan at one revision, in checksummed chunks. An interrupted transfer resumes.
 //!
 //! ```text
 //!  sender                                         receiver
@@ -8,14 +8,13 @@
 //!                    window of unacknowledged ◀─ acks ── SpoolFile (fsynced) ── replaces the state
 //! ```
 //!
-//! The sender keeps every chunk until the receiver says that it is on disk. When the connection
-//! breaks, the next stream opens with the header alone, the receiver answers with the chunk it
-//! wants next, and the sender goes on from there; only when the receiver has forgotten the
-//! transfer is it begun anew.
+//! The sender keeps each chunk until the receiver reports it on disk. After a broken connection, the next stream
+//! opens with only the header. The receiver answers with the next chunk that it needs, and the sender continues
+//! there. The transfer restarts only if the receiver has forgotten it.
 //!
-//! Installing may take longer than any silence that is taken for a failure. While it gets on, the
-//! receiver repeats its last acknowledgement; a stream that is opened meanwhile, or after it was done,
-//! for the same snapshot is told the same.
+//! Installing can take longer than the timeout for a silent receiver. So the receiver repeats its last
+//! acknowledgement while it makes progress. A stream for the same snapshot that opens during or after the
+//! installation gets the same answers.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,4 @@
-//! How fast a node sends snapshots: one rate for all transfers of all groups together.
+//! Limits the rate at which a node sends snapshots. All transfers of all groups share one limit.
 
 use std::time::{Duration, Instant};
 

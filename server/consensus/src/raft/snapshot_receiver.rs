@@ -1,8 +1,8 @@
-//! The receiving end of a snapshot: chunks go to a spool file, then the whole is installed.
+//! Receives a snapshot: writes its chunks to a spool file, then installs it.
 //!
-//! The installation does not depend on the stream that brought the chunks. When that breaks off, it goes
-//! on, and the sender, which opens another stream for the same snapshot, joins it: it is told that all
-//! chunks are there for as long as the installation gets on, and in the end that it is done.
+//! The installation continues if the stream breaks. The sender then opens another stream for the same snapshot and
+//! joins the installation. While it makes progress, the sender is told that all chunks have arrived. At the end, it
+//! is told that the snapshot is installed.
 
 use std::{path::PathBuf, sync::Arc, time::Instant};
 
@@ -90,9 +90,10 @@ impl RaftGroup {
         tell(&acks, due(spool.next_seq())).await?;
         if header.chunks == 0 || header.chunks != spool.next_seq() {
             let stopped = async { ReceiveError::Stopped(self.has_stopped().await) };
-            spool = spool_chunks(spool, &mut chunks, Some(&acks), &self.room, stopped).await?;
+            spool =
+                spool_chunks(spool, &mut chunks, Some(&acks), &self.disk_space, stopped).await?;
         }
-        let spool = fitting(spool, &self.room)?;
+        let spool = fitting(spool, &self.disk_space)?;
         let chunks = spool.next_seq();
         let progress = Arc::new(InstallProgress::default());
         *self.installing.0.lock() = Some((id.clone(), progress.clone()));
@@ -117,8 +118,8 @@ impl RaftGroup {
         self.shared.read().0.index.unwrap_or(0)
     }
 
-    /// Removes what is left of a snapshot whose sender went away, once the group has got on without it: then nobody sends
-    /// the rest.
+    /// Removes what is left of a snapshot whose sender went away, once the group has got on without it: then nobody
+    /// sends the rest.
     pub async fn remove_abandoned_spool(&self) {
         let spooled_at = *self.spooled_at.lock();
         if spooled_at.is_none_or(|index| self.applied_index() <= index) {
@@ -193,16 +194,16 @@ impl Installing {
     }
 }
 
-/// Whether a snapshot is so small that the reserve is there for it: a node with a full disk has to learn of the keyspaces
-/// that were dropped to make room.
+/// Whether a snapshot is so small that the reserve is there for it: a node with a full disk has to learn of the
+/// keyspaces that were dropped to make room.
 fn is_small(spool: &SnapshotFile) -> bool {
     spool.bytes() <= limits::LOAD_BYTES_MAX
 }
 
 /// A spool whose records fit in beside it and beside the state that they replace; else it is removed.
-fn fitting(spool: SnapshotFile, room: &DiskSpace) -> Result<SnapshotFile, ReceiveError> {
+fn fitting(spool: SnapshotFile, disk_space: &DiskSpace) -> Result<SnapshotFile, ReceiveError> {
     let bytes = spool.bytes();
-    if is_small(&spool) || room.fits(bytes) {
+    if is_small(&spool) || disk_space.fits(bytes) {
         return Ok(spool);
     }
     spool.remove()?;
@@ -217,7 +218,7 @@ pub async fn restore_state(
     spool_path: PathBuf,
     mut chunks: BoxStream<peer::SnapshotChunk>,
     index_min: u64,
-    room: &DiskSpace,
+    disk_space: &DiskSpace,
     given_up: impl Future<Output = ()>,
 ) -> Result<u64, ReceiveError> {
     let mut given_up = std::pin::pin!(given_up);
@@ -239,8 +240,8 @@ pub async fn restore_state(
         given_up.await;
         ReceiveError::GivenUp
     };
-    let spool = spool_chunks(spool, &mut chunks, None, room, given_up).await?;
-    let spool = fitting(spool, room)?;
+    let spool = spool_chunks(spool, &mut chunks, None, disk_space, given_up).await?;
+    let spool = fitting(spool, disk_space)?;
     let data = SnapshotData::Spooled {
         spool,
         applied_record: header.applied_record,
@@ -280,7 +281,7 @@ async fn spool_chunks(
     mut spool: SnapshotFile,
     chunks: &mut BoxStream<peer::SnapshotChunk>,
     acks: Option<&mpsc::Sender<peer::SnapshotAck>>,
-    room: &DiskSpace,
+    disk_space: &DiskSpace,
     given_up: impl Future<Output = ReceiveError>,
 ) -> Result<SnapshotFile, ReceiveError> {
     let mut given_up = std::pin::pin!(given_up);
@@ -296,7 +297,7 @@ async fn spool_chunks(
         if crc32c::crc32c(&chunk.data) != chunk.crc32c {
             return Err(ReceiveError::Damaged(chunk.seq));
         }
-        if room.is_short() && !is_small(&spool) {
+        if disk_space.is_short() && !is_small(&spool) {
             let bytes = spool.bytes();
             spool.remove()?;
             return Err(ReceiveError::NoRoom(bytes));

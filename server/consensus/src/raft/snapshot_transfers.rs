@@ -1,5 +1,6 @@
-//! Snapshots on their way to followers. What follows one in the log has to be there when it has arrived: else the next
-//! snapshot would have to be sent, and the next, for as long as clients write.
+//! Tracks the snapshots that are being sent to followers, so that the log keeps the entries after them.
+//!
+//! Without those entries, a follower would need one snapshot after another for as long as clients write.
 
 use std::{
     collections::BTreeMap,

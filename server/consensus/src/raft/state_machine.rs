@@ -7,14 +7,14 @@
 //!                                     answers ◀── sent after ── Published{index, revisions}
 //! ```
 //!
-//! Entries are taken in chunks. A chunk's writes go to the memory table, then its applied mark,
-//! then the new revision is published to readers, then the proposers get their answers: who has
-//! an answer can read what it wrote. Nothing here waits for the checkpoint engine, except when
-//! the memory tables are full.
+//! Entries are applied in chunks. A chunk's writes go to the memory table, followed by its applied mark. Then the new
+//! revision is published to readers. The proposers get their answers last, so a client can read what it has written.
+//! Applying waits for the checkpoint engine only when the memory tables are full.
 
 mod apply;
 mod checkpoint;
 mod large_command;
+mod load;
 mod shared;
 mod version_cache;
 
@@ -25,7 +25,7 @@ use futures_util::{Stream, StreamExt};
 use holdfast_host::StallMonitor;
 use holdfast_mvcc as mvcc;
 use holdfast_proto::snapshot as wire;
-use holdfast_store::state::{StateStore, View};
+use holdfast_store::state::StateStore;
 use openraft::{
     OptionalSend,
     storage::{EntryResponder, RaftStateMachine},
@@ -33,12 +33,12 @@ use openraft::{
 use prost::Message;
 use tokio::sync::watch;
 
-use self::version_cache::GroupVersionCache;
 pub use self::{
     checkpoint::Checkpoint,
     shared::{Pin, Published, SharedState},
     version_cache::VersionCache,
 };
+use self::{load::Loaded, version_cache::GroupVersionCache};
 use super::{
     codec::{DecodeError, log_id, membership_from_bytes, membership_to_bytes},
     snapshot::{LiveSnapshot, SnapshotData},
@@ -62,18 +62,18 @@ pub struct GroupStateMachine {
     membership: StoredMembership,
     /// The membership encoded, because every applied mark carries it.
     membership_bytes: Bytes,
-    /// A scrub under way, and the compact revision it works towards. A pin that comes later pins a
+    /// A garbage collection under way, and the compact revision it works towards. A pin that comes later pins a
     /// revision that is not lower.
     gc: Option<(mvcc::GcCursor, i64)>,
     collected_to: i64,
-    newest: GroupVersionCache,
+    version_cache: GroupVersionCache,
     /// The counters as the last entry left them, until the next applied mark: all changes write them, and
     /// only the last of a chunk counts.
     revisions: Option<mvcc::Write>,
     /// Bytes of the records and answers of the current chunk.
     chunk_bytes: u64,
     /// Where it says that it applies.
-    vitals: Arc<StallMonitor>,
+    stall_monitor: Arc<StallMonitor>,
     /// Dropped with it.
     life: watch::Sender<()>,
 }
@@ -96,18 +96,18 @@ impl GroupStateMachine {
             membership: loaded.record.membership,
             gc: None,
             collected_to: -1,
-            newest: GroupVersionCache::within(versions),
+            version_cache: GroupVersionCache::within(versions),
             revisions: None,
             chunk_bytes: 0,
-            vitals: Arc::default(),
+            stall_monitor: Arc::default(),
             life: watch::Sender::new(()),
         })
     }
 
-    /// Says to `vitals` what it is doing.
+    /// Says to `stall_monitor` what it is doing.
     #[must_use]
-    pub fn watched_by(mut self, vitals: Arc<StallMonitor>) -> Self {
-        self.vitals = vitals;
+    pub fn watched_by(mut self, stall_monitor: Arc<StallMonitor>) -> Self {
+        self.stall_monitor = stall_monitor;
         self
     }
 
@@ -129,7 +129,7 @@ impl GroupStateMachine {
         self.membership = loaded.record.membership;
         self.gc = None;
         self.collected_to = -1;
-        self.newest.clear();
+        self.version_cache.clear();
     }
 
     /// The last entry applied.
@@ -270,7 +270,7 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        self.newest.learn(&self.shared.store);
+        self.version_cache.learn(&self.shared.store);
         let mut chunks = entries.ready_chunks(limits::APPLY_CHUNK_ENTRIES_MAX);
         while let Some(chunk) = chunks.next().await {
             let mut chunk = chunk.into_iter();
@@ -311,29 +311,6 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
             Some(_) => self.snapshot().map(Some),
             None => Ok(None),
         }
-    }
-}
-
-/// What the records of a state say of it.
-struct Loaded {
-    machine: mvcc::StateMachine,
-    record: AppliedRecord,
-}
-
-impl Loaded {
-    fn read(view: &View, applied_record: Option<Bytes>) -> io::Result<Self> {
-        Ok(Self {
-            machine: mvcc::StateMachine::load(view, mvcc::Limits::default())
-                .map_err(io::Error::other)?,
-            record: match applied_record {
-                Some(bytes) => decode_applied(&bytes)?,
-                None => AppliedRecord::default(),
-            },
-        })
-    }
-
-    fn published(&self) -> Published {
-        Published::at(self.record.applied, &self.machine)
     }
 }
 

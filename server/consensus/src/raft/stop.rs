@@ -1,8 +1,8 @@
-//! How a group stops on this node, so that it may start again in the same process.
+//! Stops a group on this node, so that it can start again in the same process.
 //!
-//! openraft ends its core, and lets everything else end by itself: the state machine does what it was given, streams
-//! to peers break off when they notice. Whoever starts the group again waits for what still could touch its
-//! state or its log, and takes away what remains.
+//! openraft ends only its core. The state machine finishes the work that it was given, and streams to peers end when
+//! they notice. So the caller waits for everything that could still touch the state or the log, and removes what
+//! remains.
 
 use std::sync::atomic::Ordering;
 

@@ -1,8 +1,8 @@
-//! How messages reach other nodes, as consensus sees it.
+//! The interface through which consensus sends messages to other nodes.
 //!
-//! The gRPC implementation lives in `service/`; nothing below it knows the wire. An
-//! implementation owns the connections: it reconnects by itself, keeps a channel for snapshots
-//! apart from the one for replication, and merges the heartbeats of many groups into one message.
+//! The gRPC implementation is in the `transport` module of `holdfast-server`. An implementation owns the connections.
+//! It reconnects by itself, uses separate channels for snapshots and replication, and merges the heartbeats of many
+//! groups into one message.
 
 use std::{future::Future, pin::Pin, time::Duration};
 
@@ -62,7 +62,7 @@ pub trait PeerTransport: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<Result<peer::VoteResponse, TransportError>>;
 
-    /// Where nodes stand in groups whose leader is in doubt.
+    /// Polls a node for its election state in groups whose leader is suspected.
     fn survey(
         &self,
         to: NodeId,

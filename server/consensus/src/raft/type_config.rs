@@ -1,4 +1,4 @@
-//! The openraft types of a group, named once.
+//! The openraft type configuration of a group, and aliases for its types.
 
 use std::fmt;
 

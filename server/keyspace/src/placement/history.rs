@@ -1,4 +1,4 @@
-//! What was decided and what became of it, on record in the system keyspace: the last of it, oldest first.
+//! Records the latest placement decisions and their outcomes in the system keyspace, oldest first.
 //!
 //! ```text
 //!   placement/history/TIME-KEYSPACE   PlacementRecord, TIME in milliseconds since 1970, 16 digits

@@ -1,7 +1,7 @@
-//! Homes that were found for keyspaces whose home follows their writes, on record in the registry.
+//! Records in the registry the home zone that was found for a keyspace that follows its writes.
 //!
-//! Finding one takes half an hour. So whoever decides next goes on with what is on record, and every node has the order
-//! of elections by it.
+//! Finding a home takes half an hour, so the next controller continues from the record. Every node also derives the
+//! election order from it.
 
 use std::{
     sync::Arc,
@@ -174,8 +174,8 @@ mod tests {
         let (registry, mut observed) = seen("a");
         let mut memory = Memory::new();
         plan(&observed, &mut memory);
-        let wish = PlacementSpec::new("orders", Home::Zone("c".into()));
-        observed.keyspaces.get_mut(&7).unwrap().wish = wish;
+        let spec = PlacementSpec::new("orders", Home::Zone("c".into()));
+        observed.keyspaces.get_mut(&7).unwrap().wish = spec;
         // The memory still has the home that it found before.
         assert_eq!(found(&registry, &observed, &memory), []);
         plan(&observed, &mut memory);

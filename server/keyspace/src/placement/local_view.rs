@@ -1,5 +1,6 @@
-//! What this node tells the others about placement: what it leads, how far away they are, and, while it decides about
-//! placement, why a keyspace is where it is.
+//! Answers other nodes' questions about placement: which groups this node leads, and how far away its peers are.
+//!
+//! While the controller runs on this node, it also explains why a keyspace is where it is.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Members of a keyspace's group, changed as placement decided, and the registry kept in line with them.
+//! Changes the members of a keyspace's group as placement decided, and keeps the registry in line with them.
 //!
 //! ```text
 //!   joins    registry: learner ─▶ its node runs the group ─▶ group: learner ─▶ caught up ─▶ group: voter ─▶ registry
@@ -6,10 +6,10 @@
 //!                           ─▶ registry: nothing ─▶ its node stops the group ─▶ group: nothing ─▶ its data goes
 //! ```
 //!
-//! - Whom the registry names runs the group, and whoever votes by it serves clients. So a node is in the registry
-//!   before it is in the group, and serves until it is no voter any more by both.
-//! - What was broken off is found by the next look, whoever looks: two sets of voters that must agree for longer
-//!   than a change takes are made one, and the registry is written after the group.
+//! - A node runs the group if the registry names it, and serves clients if the registry names it as a voter. So a
+//!   node enters the registry before it enters the group. It serves until neither lists it as a voter.
+//! - The next pass of any controller completes an interrupted change. It ends a joint configuration that lasts longer
+//!   than a change takes, and updates the registry to match the group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -381,8 +381,8 @@ mod tests {
     }
 
     fn observed(leader: Option<NodeId>, voters: &[NodeId], learners: &[NodeId]) -> Observed {
-        let wish = crate::placement_spec::of("orders", &Default::default(), &Default::default());
-        let mut seen = Observation::new(wish, voters.iter().copied());
+        let spec = crate::placement_spec::of("orders", &Default::default(), &Default::default());
+        let mut seen = Observation::new(spec, voters.iter().copied());
         seen.learners = sorted(learners);
         seen.leader = leader;
         Observed {

@@ -1,5 +1,6 @@
-//! What the controller sees: every node is asked at the same time what it leads, and one that does not answer
-//! in time tells nothing.
+//! Collects the controller's input. It asks all nodes concurrently which groups they lead.
+//!
+//! A node that does not answer in time contributes nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,8 +57,8 @@ impl Observer {
     }
 }
 
-/// Adds the round trips that other nodes have measured. Between two zones the shortest counts: what is longer tells of a
-/// node and not of the way.
+/// Adds the round trips that other nodes have measured. Between two zones the shortest counts: what is longer tells
+/// of a node and not of the way.
 fn measure(cluster: &mut Cluster, told: &BTreeMap<NodeId, peer::PlacedResponse>) {
     let Cluster {
         nodes, round_trips, ..
@@ -124,8 +125,8 @@ fn observation(
     told: &[(NodeId, &peer::PlacedGroup)],
 ) -> Observation {
     let settings = keyspace.settings.clone().unwrap_or_default();
-    let wish = placement_spec::of(&keyspace.name, &settings, cluster);
-    let mut seen = Observation::new(wish, keyspace.voters.iter().copied());
+    let spec = placement_spec::of(&keyspace.name, &settings, cluster);
+    let mut seen = Observation::new(spec, keyspace.voters.iter().copied());
     seen.objectives = placement_spec::objectives(&settings);
     seen.found_home = Some(keyspace.found_home.clone()).filter(|home| !home.is_empty());
     for (node, group) in told {

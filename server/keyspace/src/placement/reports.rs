@@ -1,12 +1,12 @@
-//! What operators are told of placement, whatever node they ask.
+//! Builds the placement reports for operators. Any node can serve them.
 //!
 //! ```text
-//!   overview, what_if   this node looks at all others itself: no leader and no quorum is needed
-//!   explain             the node that decides is asked, for it alone knows what it waits for
+//!   overview, what_if   this node asks all others itself: it needs no leader and no quorum
+//!   explain             this node asks the controller, because only the controller knows what it waits for
 //! ```
 //!
-//! Which keyspaces there are is read as this node knows it, so that there is an answer when the registry has lost its
-//! quorum; that is when an operator asks.
+//! The list of keyspaces comes from this node's own replica. So reports work when the registry has lost its quorum,
+//! which is when operators need them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,6 @@
-//! Groups that start beside all else that the reconciler does: one that fetches its state from a peer may take as
-//! long as there is data, and meanwhile other keyspaces come and go.
+//! Starts groups in the background, so that the reconciler can handle other keyspaces meanwhile.
+//!
+//! A group that fetches its state from a peer can take long: the time grows with its data.
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 

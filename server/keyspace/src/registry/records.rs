@@ -1,4 +1,4 @@
-//! What the registry looks like inside the system keyspace: ordinary keys and values.
+//! The format of the registry: ordinary keys and values in the system keyspace.
 //!
 //! ```text
 //!   registry/keyspace/NAME   KeyspaceRecord             a keyspace
@@ -9,8 +9,8 @@
 //!   registry/ending/NAME     KeyspaceRecord             a keyspace that was dropped, until nobody serves it
 //! ```
 //!
-//! Ids in keys have 20 digits. Groups that were dropped and lie side by side have one record, that of the last, which
-//! says where they begin. One that says something else is of its group alone.
+//! Ids in keys have 20 digits. Dropped groups with consecutive ids share one record. Its key has the last id, and its
+//! value has the first. A record with any other value covers only the group in its key.
 
 mod compaction;
 
@@ -29,18 +29,19 @@ use holdfast_proto::{
     registry::KeyspaceRecord,
     v1::{AutoCompaction, Keyspace, KeyspaceSettings},
 };
-use holdfast_store::state::{StateError, View};
+use holdfast_store::state::View;
 use holdfast_wal::DroppedGroups;
 use prost::Message;
 
-use super::super::{DEFAULT, DEFAULT_GROUP, Deletion};
+use super::error::ReadError;
+use crate::{DEFAULT, DEFAULT_GROUP, Deletion};
 
 const KEYSPACES: &str = "registry/keyspace/";
 const DROPPED: &str = "registry/dropped/";
 const DROPPED_END: &str = "registry/dropped0";
 /// Before the first id in a record of groups that were dropped. No name of a keyspace has a space.
 const FROM: &str = "from ";
-const ENDING: &str = "registry/ending/";
+const DELETIONS: &str = "registry/ending/";
 /// Comes before the keyspaces, so that a home is known when its keyspace is read.
 const HOMES: &str = "registry/homes/";
 const NEXT_GROUP: &str = "registry/next-group";
@@ -48,22 +49,6 @@ const ALL: (&[u8], &[u8]) = (b"registry/", b"registry0");
 
 /// The first group that is neither the system's nor `default`'s.
 const FIRST_GROUP: GroupId = DEFAULT_GROUP + 1;
-
-/// A registry that cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum ReadError {
-    /// The state does not give it.
-    #[error("the system keyspace cannot be read: {0}")]
-    State(#[from] mvcc::ReadError<StateError>),
-    /// A record is not what this program writes.
-    #[error("the record {key:?} of the system keyspace is damaged or of another program: {why}")]
-    Damaged {
-        /// Its key.
-        key: String,
-        /// What is wrong with it.
-        why: String,
-    },
-}
 
 /// The registry at a revision.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -166,16 +151,16 @@ impl Contents {
                 return Err(damaged(format!("it begins with {first}")));
             }
             self.dropped.insert_range(first, last);
-        } else if let Some(name) = key.strip_prefix(ENDING) {
+        } else if let Some(name) = key.strip_prefix(DELETIONS) {
             let record = KeyspaceRecord::decode(kv.value.clone());
             let record = record.map_err(|e| damaged(e.to_string()))?;
-            let ending = Deletion {
+            let deletion = Deletion {
                 group: record.group_id,
                 voters: record.voters,
                 learners: record.learners,
                 mod_revision: kv.mod_revision,
             };
-            self.ending.insert(name.to_owned(), ending);
+            self.ending.insert(name.to_owned(), deletion);
         } else if let Some(id) = key.strip_prefix(HOMES) {
             let id = id.parse().map_err(|_| damaged("no number".to_owned()))?;
             let home = String::from_utf8(kv.value.to_vec());
@@ -209,8 +194,8 @@ fn dropped_up_to(group: GroupId) -> Bytes {
     Bytes::from(format!("{DROPPED}{group:020}"))
 }
 
-fn ending_of(name: &str) -> Bytes {
-    Bytes::from(format!("{ENDING}{name}"))
+fn deletion_of(name: &str) -> Bytes {
+    Bytes::from(format!("{DELETIONS}{name}"))
 }
 
 fn delete(key: impl Into<Bytes>) -> RequestOp {
@@ -277,7 +262,7 @@ pub(super) fn create(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
     TxnRequest {
         compare: vec![
             unchanged(key_of(&keyspace.name), 0),
-            unchanged(ending_of(&keyspace.name), 0),
+            unchanged(deletion_of(&keyspace.name), 0),
             unchanged(NEXT_GROUP, written),
         ],
         success,
@@ -329,7 +314,7 @@ pub(super) fn alter(keyspace: &Keyspace, revision: i64) -> TxnRequest {
 /// `contents` were read.
 pub(super) fn drop(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
     let id = keyspace.group_id;
-    let ending = KeyspaceRecord {
+    let deletion = KeyspaceRecord {
         group_id: id,
         voters: keyspace.voters.clone(),
         learners: keyspace.learners.clone(),
@@ -339,7 +324,7 @@ pub(super) fn drop(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
         delete(key_of(&keyspace.name)),
         delete(home_of(id)),
         delete(compaction::key_of(id)),
-        put(ending_of(&keyspace.name), ending.encode_to_vec()),
+        put(deletion_of(&keyspace.name), deletion.encode_to_vec()),
     ];
     let (mut first, mut last) = (id, id);
     for (start, end) in contents.dropped.ranges() {
@@ -364,8 +349,8 @@ pub(super) fn drop(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
 /// Removes the record of a keyspace that is over, if it is the same still.
 pub(super) fn free(name: &str, over: &Deletion) -> TxnRequest {
     TxnRequest {
-        compare: vec![unchanged(ending_of(name), over.mod_revision)],
-        success: vec![delete(ending_of(name))],
+        compare: vec![unchanged(deletion_of(name), over.mod_revision)],
+        success: vec![delete(deletion_of(name))],
         failure: Vec::new(),
     }
 }

@@ -1,19 +1,18 @@
-//! What a voter concludes from the answers of a survey: whether the group is led, and if not, whether
-//! this voter is the one to stand for election.
+//! Decides from the answers to a poll whether a group has a leader, and if not, whether this voter campaigns.
 //!
-//! A vote for a leader is a lease that others must respect, unless it is *void*:
+//! A vote for a leader is a lease that other voters must respect. The lease is *void* in two cases:
 //!
-//! - a majority of the voters holds the leader for dead, or
-//! - the leader itself says that it does not lead in that term, or that it stays out of the cluster.
+//! - A majority of the voters suspects that the leader has failed.
+//! - The leader reports that it does not lead in that term, or that it stays out of the cluster.
 //!
-//! When every lease that the answers tell of is void, the voter with the longest log stands, and the
-//! others wait for their turn. All voters that have the same answers find the same order.
+//! When every lease in the answers is void, the voter with the longest log campaigns. The others wait for their turn.
+//! Voters that have the same answers compute the same order.
 
 use std::collections::BTreeMap;
 
 use crate::raft::{ElectionState, GroupId, NodeId, Voters};
 
-/// What a survey says of a group.
+/// What a poll says of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     /// This node leads, with a quorum, or says so.
@@ -33,14 +32,14 @@ pub(super) enum Decision {
     },
 }
 
-/// The answers to a survey of one group, that of this voter among them.
+/// The answers to a poll of one group, that of this voter among them.
 pub(super) struct Answers<'a> {
     pub(super) group: GroupId,
     pub(super) me: NodeId,
     pub(super) voters: &'a Voters,
     /// Who should lead first, by placement; empty where placement does not know.
     pub(super) order: &'a [NodeId],
-    pub(super) standings: &'a BTreeMap<NodeId, ElectionState>,
+    pub(super) elections: &'a BTreeMap<NodeId, ElectionState>,
     /// Whether a leadership binds nobody any more: that of a node in a term.
     pub(super) is_dead: &'a dyn Fn(NodeId, u64) -> bool,
     /// Whether a node is so sick that others should lead.
@@ -49,13 +48,13 @@ pub(super) struct Answers<'a> {
 
 impl Answers<'_> {
     fn of_voters(&self) -> impl Iterator<Item = (NodeId, &ElectionState)> {
-        let answered = self.standings.iter().map(|(node, s)| (*node, s));
+        let answered = self.elections.iter().map(|(node, s)| (*node, s));
         answered.filter(|(node, _)| self.voters.contains(node))
     }
 
     /// Whether the voters that gave such an answer form a quorum.
     fn is_quorum(&self, counts: impl Fn(&ElectionState) -> bool) -> bool {
-        let counts = |node| self.standings.get(&node).is_some_and(&counts);
+        let counts = |node| self.elections.get(&node).is_some_and(&counts);
         self.voters.is_quorum(counts)
     }
 
@@ -64,7 +63,7 @@ impl Answers<'_> {
         if (self.is_dead)(leader, term) {
             return Ok(true);
         }
-        let Some(own) = self.standings.get(&leader) else {
+        let Some(own) = self.elections.get(&leader) else {
             return Ok(false);
         };
         // Its answer may be older than its victory.
@@ -74,43 +73,43 @@ impl Answers<'_> {
         Ok(!own.leads && own.ballot.term >= term)
     }
 
-    pub(super) fn verdict(&self) -> Decision {
-        let Some(mine) = self.standings.get(&self.me) else {
+    pub(super) fn decision(&self) -> Decision {
+        let Some(mine) = self.elections.get(&self.me) else {
             return Decision::NoQuorum;
         };
         if !self.is_quorum(|_| true) {
             return Decision::NoQuorum;
         }
-        for (node, standing) in self.of_voters() {
-            if standing.leads && !(self.is_dead)(node, standing.ballot.term) {
+        for (node, election) in self.of_voters() {
+            if election.leads && !(self.is_dead)(node, election.ballot.term) {
                 return Decision::Led(node);
             }
         }
-        for (_, standing) in self.of_voters() {
-            let ballot = standing.ballot;
+        for (_, election) in self.of_voters() {
+            let ballot = election.ballot;
             if ballot.committed {
                 match self.is_void(ballot.node, ballot.term) {
                     Ok(true) => {}
                     Ok(false) => return Decision::Held(ballot.node),
-                    Err(verdict) => return verdict,
+                    Err(decision) => return decision,
                 }
             }
         }
-        if self.of_voters().any(|(_, standing)| standing.settling) {
+        if self.of_voters().any(|(_, election)| election.settling) {
             return Decision::ElectionUnderWay;
         }
-        if !self.is_quorum(|standing| standing.log_end <= mine.log_end) {
+        if !self.is_quorum(|election| election.log_end <= mine.log_end) {
             return Decision::Behind;
         }
         // The longest log first; then whoever knows the latest term, for its campaign is refused by none;
         // then the order of placement; then each group another voter, so that all lead some and those of a
         // dead node spread.
-        let place = |node: NodeId, standing: &ElectionState| {
+        let place = |node: NodeId, election: &ElectionState| {
             use std::cmp::Reverse;
             (
                 (self.is_sick)(node),
-                Reverse(standing.log_end),
-                Reverse(standing.ballot.term),
+                Reverse(election.log_end),
+                Reverse(election.ballot.term),
                 self.order
                     .iter()
                     .position(|n| *n == node)
@@ -120,9 +119,9 @@ impl Answers<'_> {
             )
         };
         let mine = place(self.me, mine);
-        let better = self.of_voters().filter(|(node, standing)| {
-            let dead = (self.is_dead)(*node, standing.ballot.term);
-            *node != self.me && !dead && place(*node, standing) < mine
+        let better = self.of_voters().filter(|(node, election)| {
+            let dead = (self.is_dead)(*node, election.ballot.term);
+            *node != self.me && !dead && place(*node, election) < mine
         });
         Decision::Stand {
             rank: better.count(),
@@ -176,10 +175,10 @@ mod tests {
         }
     }
 
-    fn verdict_with(
+    fn decision_with(
         me: NodeId,
         voters: &[NodeId],
-        standings: &[(NodeId, ElectionState)],
+        elections: &[(NodeId, ElectionState)],
         dead: &[NodeId],
         sick: &[NodeId],
     ) -> Decision {
@@ -188,25 +187,34 @@ mod tests {
             me,
             voters: &Voters::new(voters.iter().copied()),
             order: &[],
-            standings: &standings.iter().copied().collect(),
+            elections: &elections.iter().copied().collect(),
             is_dead: &|node, _| dead.contains(&node),
             is_sick: &|node| sick.contains(&node),
         };
-        answers.verdict()
+        answers.decision()
     }
 
-    fn verdict(me: NodeId, standings: &[(NodeId, ElectionState)], dead: &[NodeId]) -> Decision {
-        verdict_with(me, &[1, 2, 3], standings, dead, &[])
+    fn decision(me: NodeId, elections: &[(NodeId, ElectionState)], dead: &[NodeId]) -> Decision {
+        decision_with(me, &[1, 2, 3], elections, dead, &[])
     }
 
     #[test]
     fn the_longest_log_stands_first_and_ties_are_drawn() {
         let answers = [(1, follower(7)), (2, follower(9))];
-        assert_eq!(verdict(2, &answers, &[LEADER]), Decision::Stand { rank: 0 });
-        assert_eq!(verdict(1, &answers, &[LEADER]), Decision::Behind);
+        assert_eq!(
+            decision(2, &answers, &[LEADER]),
+            Decision::Stand { rank: 0 }
+        );
+        assert_eq!(decision(1, &answers, &[LEADER]), Decision::Behind);
         let answers = [(1, follower(9)), (2, follower(9))];
-        assert_eq!(verdict(1, &answers, &[LEADER]), Decision::Stand { rank: 0 });
-        assert_eq!(verdict(2, &answers, &[LEADER]), Decision::Stand { rank: 1 });
+        assert_eq!(
+            decision(1, &answers, &[LEADER]),
+            Decision::Stand { rank: 0 }
+        );
+        assert_eq!(
+            decision(2, &answers, &[LEADER]),
+            Decision::Stand { rank: 1 }
+        );
     }
 
     #[test]
@@ -217,11 +225,11 @@ mod tests {
                 me,
                 voters: &Voters::new(1..=4),
                 order: &[4, 2, 1, 3],
-                standings: &answers.iter().copied().collect(),
+                elections: &answers.iter().copied().collect(),
                 is_dead: &|node, _| node == LEADER,
                 is_sick: &|_| false,
             };
-            answers.verdict()
+            answers.decision()
         };
         let equal = [(1, follower(9)), (2, follower(9)), (4, follower(9))];
         for (expected, node) in [4, 2, 1].into_iter().enumerate() {
@@ -243,11 +251,11 @@ mod tests {
                     me,
                     voters: &voters,
                     order: &[],
-                    standings: &answers.iter().copied().collect(),
+                    elections: &answers.iter().copied().collect(),
                     is_dead: &|node, _| node == LEADER,
                     is_sick: &|_| false,
                 };
-                answers.verdict()
+                answers.decision()
             };
             let first = voters.iter().filter(|node| **node != LEADER);
             let first = first.filter(|node| rank(**node) == Decision::Stand { rank: 0 });
@@ -268,7 +276,7 @@ mod tests {
             (4, follower(9)),
             (5, follower(7)),
         ];
-        let of = |me| verdict_with(me, &[1, 2, 3, 4, 5], &answers, &[LEADER], &[]);
+        let of = |me| decision_with(me, &[1, 2, 3, 4, 5], &answers, &[LEADER], &[]);
         assert_eq!(of(4), Decision::Stand { rank: 0 });
         assert_eq!(of(2), Decision::Stand { rank: 1 });
         assert_eq!(of(1), Decision::Behind, "two votes of five");
@@ -277,63 +285,69 @@ mod tests {
     #[test]
     fn a_leader_whom_no_majority_holds_for_dead_is_let_be() {
         let answers = [(1, follower(7)), (2, follower(7))];
-        assert_eq!(verdict(1, &answers, &[]), Decision::Held(LEADER));
+        assert_eq!(decision(1, &answers, &[]), Decision::Held(LEADER));
         let leads = ElectionState {
             leads: true,
             ..follower(7)
         };
         let answers = [(1, follower(7)), (LEADER, leads)];
-        assert_eq!(verdict(1, &answers, &[]), Decision::Led(LEADER));
+        assert_eq!(decision(1, &answers, &[]), Decision::Led(LEADER));
         // It hangs or its disk does, and it answers all the same.
         let answers = [(1, follower(7)), (2, follower(7)), (LEADER, leads)];
-        assert_eq!(verdict(1, &answers, &[LEADER]), Decision::Stand { rank: 0 });
+        assert_eq!(
+            decision(1, &answers, &[LEADER]),
+            Decision::Stand { rank: 0 }
+        );
     }
 
     #[test]
     fn a_leader_that_says_itself_that_it_does_not_lead_is_none() {
         let answers = [(1, follower(7)), (LEADER, follower(7))];
-        assert_eq!(verdict(1, &answers, &[]), Decision::Stand { rank: 0 });
-        assert_eq!(verdict(LEADER, &answers, &[]), Decision::Stand { rank: 1 });
+        assert_eq!(decision(1, &answers, &[]), Decision::Stand { rank: 0 });
+        assert_eq!(decision(LEADER, &answers, &[]), Decision::Stand { rank: 1 });
         // Its answer is of an earlier term than the vote for it.
         let before = [(1, follower(7)), (LEADER, voted_for(1, 4, 7))];
-        assert_eq!(verdict(1, &before, &[]), Decision::Held(LEADER));
+        assert_eq!(decision(1, &before, &[]), Decision::Held(LEADER));
         // It may have won since it answered.
         let candidate = ElectionState {
             settling: true,
             ..voted_for(LEADER, 5, 7)
         };
         let answers = [(1, follower(7)), (LEADER, candidate)];
-        assert_eq!(verdict(1, &answers, &[]), Decision::ElectionUnderWay);
+        assert_eq!(decision(1, &answers, &[]), Decision::ElectionUnderWay);
     }
 
     #[test]
     fn nobody_stands_without_a_majority_of_answers_or_amid_an_election() {
         assert_eq!(
-            verdict(1, &[(1, follower(7))], &[LEADER]),
+            decision(1, &[(1, follower(7))], &[LEADER]),
             Decision::NoQuorum
         );
         let learner = [(1, follower(7)), (8, follower(7))];
-        assert_eq!(verdict(1, &learner, &[LEADER]), Decision::NoQuorum);
+        assert_eq!(decision(1, &learner, &[LEADER]), Decision::NoQuorum);
         let voting = ElectionState {
             settling: true,
             ..voted_for(2, 6, 7)
         };
         let answers = [(1, follower(7)), (2, voting)];
-        assert_eq!(verdict(1, &answers, &[LEADER]), Decision::ElectionUnderWay);
+        assert_eq!(decision(1, &answers, &[LEADER]), Decision::ElectionUnderWay);
         let settled = [(1, follower(7)), (2, voted_for(2, 6, 7))];
         assert_eq!(
-            verdict(1, &settled, &[LEADER]),
+            decision(1, &settled, &[LEADER]),
             Decision::Stand { rank: 1 },
             "it knows the later term"
         );
-        assert_eq!(verdict(2, &settled, &[LEADER]), Decision::Stand { rank: 0 });
+        assert_eq!(
+            decision(2, &settled, &[LEADER]),
+            Decision::Stand { rank: 0 }
+        );
     }
 
     #[test]
     fn one_alone_stands_at_once() {
         let answers = [(1, voted_for(1, 0, 0))];
         assert_eq!(
-            verdict_with(1, &[1], &answers, &[], &[]),
+            decision_with(1, &[1], &answers, &[], &[]),
             Decision::Stand { rank: 0 }
         );
     }
@@ -341,7 +355,7 @@ mod tests {
     #[test]
     fn whose_disk_hangs_stands_last() {
         let answers = [(1, follower(9)), (2, follower(9))];
-        let of = |me, sick: &[NodeId]| verdict_with(me, &[1, 2, 3], &answers, &[LEADER], sick);
+        let of = |me, sick: &[NodeId]| decision_with(me, &[1, 2, 3], &answers, &[LEADER], sick);
         assert_eq!(of(1, &[1]), Decision::Stand { rank: 1 });
         assert_eq!(of(2, &[1]), Decision::Stand { rank: 0 });
         assert_eq!(of(1, &[1, 2]), Decision::Stand { rank: 0 }, "as all are");
@@ -349,24 +363,24 @@ mod tests {
 
     #[test]
     fn during_a_change_a_candidate_needs_a_majority_of_each_set() {
-        let verdict = |new: [NodeId; 3], logs: &[(NodeId, u64)]| {
-            let standings = logs.iter().map(|(node, end)| (*node, follower(*end)));
+        let decision = |new: [NodeId; 3], logs: &[(NodeId, u64)]| {
+            let elections = logs.iter().map(|(node, end)| (*node, follower(*end)));
             let answers = Answers {
                 group: GROUP,
                 me: 1,
                 voters: &Voters::joint(&[[1, 2, 3].into(), new.into()]),
                 order: &[1],
-                standings: &standings.collect(),
+                elections: &elections.collect(),
                 is_dead: &|node, _| node == LEADER,
                 is_sick: &|_| false,
             };
-            answers.verdict()
+            answers.decision()
         };
         let in_both = [(1, 7), (2, 7)];
-        assert_eq!(verdict([1, 2, 4], &in_both), Decision::Stand { rank: 0 });
+        assert_eq!(decision([1, 2, 4], &in_both), Decision::Stand { rank: 0 });
         let only_new = [(1, 7), (4, 7), (5, 7)];
-        assert_eq!(verdict([1, 4, 5], &only_new), Decision::NoQuorum);
+        assert_eq!(decision([1, 4, 5], &only_new), Decision::NoQuorum);
         let old_is_ahead = [(1, 7), (2, 9), (4, 7), (5, 7)];
-        assert_eq!(verdict([1, 4, 5], &old_is_ahead), Decision::Behind);
+        assert_eq!(decision([1, 4, 5], &old_is_ahead), Decision::Behind);
     }
 }

@@ -1,9 +1,11 @@
-//! Leaders whose node is sick by its own word: its log does not sync, its state machine or its event loop
-//! does not get on, or it does not hear a majority of the voters though it is heard itself.
+//! Moves leaderships away from a degraded node.
 //!
-//! Such a leader hands over to the voter that has most of the log, if one is well. If it does not get
-//! that done, the others stand against it as if it were dead, provided that a majority of the voters
-//! besides it is well: on a disk that all share nobody moves.
+//! A node reports itself as degraded when its log does not sync, or its state machine or event loop stalls. It is
+//! also degraded when other nodes hear it but it hears no majority of the voters.
+//!
+//! A stalled leader transfers its leadership to the healthy voter with the longest log, if there is one. If the
+//! transfer does not happen, the others campaign as if the leader had failed. They do so only if a majority of the
+//! voters is healthy without it. So no leader moves when a disk that all nodes share stalls.
 
 use std::{
     sync::Arc,
@@ -14,51 +16,26 @@ use holdfast_detector::Suspicions;
 
 use super::{Failover, Watched};
 use crate::{
-    group::{Group, HandOverError},
+    group::{Group, HandOverError, health::is_well},
     limits,
-    raft::{NodeId, Voters},
+    raft::NodeId,
 };
 
-/// Whether a node gets on, as far as it is heard and says.
-pub(in crate::group) fn is_well(views: &Suspicions, node: NodeId) -> bool {
-    views.suspicion(views.me(), node).is_none()
-        && views
-            .stall(node)
-            .is_none_or(|stall| stall < limits::WELL_STALL_MAX)
-}
-
-/// Whether a leader on this node should have handed over by now, to voters that could take it.
-pub(super) fn is_overdue(views: &Suspicions, node: NodeId, voters: &Voters) -> bool {
-    let stall = views.stall(node);
-    stall.is_some_and(|stall| stall >= limits::SICK_OVERDUE_AFTER)
-        && voters.is_quorum(|voter| voter != node && is_well(views, voter))
-}
-
-/// Whether a node says itself that it hears no majority of these voters, and has not for a while. What it
-/// sends arrives, and no answer gets back to it.
-pub(super) fn hears_no_quorum(views: &Suspicions, node: NodeId, voters: &Voters) -> bool {
-    let hears = |voter| {
-        let suspicion = views.suspicion(node, voter);
-        suspicion.is_none_or(|suspicion| suspicion.since.elapsed() < limits::POWERLESS_AFTER)
-    };
-    views.heard().any(|heard| heard == node) && !voters.is_quorum(hears)
-}
-
 /// When stalls that go on, and suspicions that are young, are to be looked at again.
-pub(super) fn next_look(views: &Suspicions, now: Instant) -> Option<Instant> {
+pub(super) fn next_look(suspicions: &Suspicions, now: Instant) -> Option<Instant> {
     let young = |observer: NodeId, subject: NodeId| {
-        let suspicion = views.suspicion(observer, subject);
+        let suspicion = suspicions.suspicion(observer, subject);
         suspicion.is_some_and(|suspicion| suspicion.since.elapsed() < 2 * limits::POWERLESS_AFTER)
     };
-    let suspected: Vec<NodeId> = views.suspicions().map(|(node, _)| node).collect();
-    let mut heard = views.heard();
+    let suspected: Vec<NodeId> = suspicions.suspicions().map(|(node, _)| node).collect();
+    let mut heard = suspicions.heard();
     let changes = heard.any(|node| {
-        let others = views.heard().chain(suspected.iter().copied());
-        views.stall(node).is_some() || others.into_iter().any(|other| young(node, other))
+        let others = suspicions.heard().chain(suspected.iter().copied());
+        suspicions.stall(node).is_some() || others.into_iter().any(|other| young(node, other))
     });
     let next = changes.then(|| now + limits::SICK_LOOK_EVERY);
     // Clients wait for this node's own hand-over, so it must not wait for the next regular look.
-    let stalled = views.stalled(views.me());
+    let stalled = suspicions.stalled(suspicions.me());
     let due = stalled.map(|stall| stall.since + limits::SICK_AFTER);
     next.into_iter().chain(due.filter(|due| *due > now)).min()
 }
@@ -69,10 +46,10 @@ impl Failover {
         self: &Arc<Self>,
         watched: &mut Watched,
         group: &Arc<Group>,
-        views: &Suspicions,
+        suspicions: &Suspicions,
         now: Instant,
     ) {
-        let Some(stalled) = views.stalled(self.me) else {
+        let Some(stalled) = suspicions.stalled(self.me) else {
             return;
         };
         let sick = now.duration_since(stalled.since) >= limits::SICK_AFTER;
@@ -82,7 +59,7 @@ impl Failover {
             return;
         }
         let status = group.status();
-        let well = |node: NodeId| status.voters.contains(&node) && is_well(views, node);
+        let well = |node: NodeId| status.voters.contains(&node) && is_well(suspicions, node);
         let matched = status.matched.iter();
         let target = matched
             .filter(|(node, _)| **node != self.me && well(**node))

@@ -1,4 +1,7 @@
-//! The survey: the voters of all groups in doubt are asked at once, and the best placed of them stand.
+//! Polls the voters of all groups with a suspected leader at once, and campaigns where this voter is the best
+//! candidate.
+//!
+//! The peer protocol calls a poll a survey.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,19 +16,19 @@ use holdfast_proto::peer;
 use super::{
     Cause, Failover,
     decision::{self, Decision},
-    degraded, is_dead,
+    is_dead,
 };
 use crate::{
-    group::Group,
+    group::{Group, health},
     limits,
     raft::{ElectionState, GroupId, NodeId, Voters, settles_within},
 };
 
-/// A group that is in doubt.
+/// A group whose leader is suspected.
 pub(super) struct Asked {
     pub(super) id: GroupId,
     pub(super) group: Arc<Group>,
-    pub(super) standing: ElectionState,
+    pub(super) election: ElectionState,
     pub(super) voters: Voters,
     pub(super) cause: Cause,
 }
@@ -33,7 +36,7 @@ pub(super) struct Asked {
 /// What the voters said.
 #[derive(Default)]
 struct Told {
-    standings: BTreeMap<GroupId, BTreeMap<NodeId, ElectionState>>,
+    elections: BTreeMap<GroupId, BTreeMap<NodeId, ElectionState>>,
     /// Whom each of those that answered holds for dead.
     suspects: BTreeMap<NodeId, BTreeSet<NodeId>>,
     /// Those that stay out of the cluster, and lead nothing.
@@ -43,8 +46,8 @@ struct Told {
 impl Failover {
     /// Where this node stands in the groups that a peer asks about, as far as it votes in them.
     pub fn answer(&self, from: NodeId, request: &peer::SurveyMessage) -> peer::SurveyMessage {
-        let views = self.views.borrow().clone();
-        let mut standings = Vec::new();
+        let suspicions = self.suspicions.borrow().clone();
+        let mut elections = Vec::new();
         {
             let mut groups = self.groups.lock();
             for asked in request.standings.iter().take(limits::SURVEY_GROUPS_MAX) {
@@ -54,8 +57,8 @@ impl Failover {
                 let Some(group) = watched.group.upgrade() else {
                     continue;
                 };
-                let (mine, _) = group.raft().standing();
-                standings.push(mine.to_wire(asked.group_id));
+                let (mine, _) = group.raft().election_state();
+                elections.push(mine.to_wire(asked.group_id));
                 let Ok(theirs) = ElectionState::from_wire(asked) else {
                     continue;
                 };
@@ -69,27 +72,27 @@ impl Failover {
         // Whoever asks has a reason, which may be one for this node too.
         self.stirred.notify_one();
         peer::SurveyMessage {
-            standings,
-            suspects: suspects(&views),
+            standings: elections,
+            suspects: suspects(&suspicions),
             stays_out: false,
         }
     }
 
     /// Asks all voters of these groups that are not held for dead, then has the best placed stand.
-    pub(super) async fn survey(self: Arc<Self>, asked: Vec<Asked>) {
-        let views = self.views.borrow().clone();
+    pub(super) async fn poll(self: Arc<Self>, asked: Vec<Asked>) {
+        let suspicions = self.suspicions.borrow().clone();
         let mut peers: BTreeMap<NodeId, Vec<peer::Standing>> = BTreeMap::new();
         for group in &asked {
             let others = group.voters.iter().filter(|node| **node != self.me);
-            for node in others.filter(|node| views.suspicion(self.me, **node).is_none()) {
-                let standing = group.standing.to_wire(group.id);
-                peers.entry(*node).or_default().push(standing);
+            for node in others.filter(|node| suspicions.suspicion(self.me, **node).is_none()) {
+                let election = group.election.to_wire(group.id);
+                peers.entry(*node).or_default().push(election);
             }
         }
-        let suspects = suspects(&views);
-        let answers = peers.into_iter().map(|(node, standings)| {
+        let suspects = suspects(&suspicions);
+        let answers = peers.into_iter().map(|(node, elections)| {
             let (failover, suspects) = (&self, &suspects);
-            async move { (node, failover.ask(node, standings, suspects).await) }
+            async move { (node, failover.ask(node, elections, suspects).await) }
         });
         let answers = join_all(answers).await;
         let mut told = Told::default();
@@ -102,15 +105,15 @@ impl Failover {
                 told.suspects
                     .insert(node, message.suspects.into_iter().collect());
                 for wire in &message.standings {
-                    if let Ok(standing) = ElectionState::from_wire(wire) {
-                        let of_group = told.standings.entry(wire.group_id).or_default();
-                        of_group.insert(node, standing);
+                    if let Ok(election) = ElectionState::from_wire(wire) {
+                        let of_group = told.elections.entry(wire.group_id).or_default();
+                        of_group.insert(node, election);
                     }
                 }
             }
         }
-        let standing = self.conclude(asked, &mut told);
-        for group in standing {
+        let election = self.conclude(asked, &mut told);
+        for group in election {
             tokio::spawn(self.clone().stand(group));
         }
         self.stirred.notify_one();
@@ -120,25 +123,25 @@ impl Failover {
     async fn ask(
         &self,
         node: NodeId,
-        standings: Vec<peer::Standing>,
+        elections: Vec<peer::Standing>,
         suspects: &[NodeId],
     ) -> Vec<peer::SurveyMessage> {
-        let patience = {
+        let timeout = {
             let peers = self.peers.lock();
             let peer = peers.get(&node);
             let (round_trip, missed) =
                 peer.map_or((Duration::ZERO, 0), |p| (p.answers_after(), p.missed));
-            let patience = limits::SURVEY_WAIT_MIN + 4 * round_trip;
-            (patience * 2_u32.pow(missed.min(6))).min(limits::SURVEY_WAIT_MAX)
+            let timeout = limits::SURVEY_WAIT_MIN + 4 * round_trip;
+            (timeout * 2_u32.pow(missed.min(6))).min(limits::SURVEY_WAIT_MAX)
         };
         let begun = Instant::now();
-        let parts = standings.chunks(limits::SURVEY_GROUPS_MAX).map(|part| {
+        let parts = elections.chunks(limits::SURVEY_GROUPS_MAX).map(|part| {
             let message = peer::SurveyMessage {
                 standings: part.to_vec(),
                 suspects: suspects.to_vec(),
                 stays_out: false,
             };
-            self.transport.survey(node, message, patience)
+            self.transport.survey(node, message, timeout)
         });
         let answers: Vec<_> = join_all(parts).await.into_iter().flatten().collect();
         let mut peers = self.peers.lock();
@@ -154,58 +157,64 @@ impl Failover {
 
     /// Judges each group by what the voters said. Those in which this node stands now.
     fn conclude(&self, asked: Vec<Asked>, told: &mut Told) -> Vec<Asked> {
-        let views = self.views.borrow().clone();
+        let suspicions = self.suspicions.borrow().clone();
         let now = Instant::now();
-        let mut standing = Vec::new();
+        let mut election = Vec::new();
         for group in asked {
-            let mut standings = told.standings.remove(&group.id).unwrap_or_default();
+            let mut elections = told.elections.remove(&group.id).unwrap_or_default();
             if let Some(watched) = self.groups.lock().get_mut(&group.id) {
                 // What peers said of themselves when they asked is newer than an answer that is missing.
-                for (node, standing) in std::mem::take(&mut watched.told) {
-                    standings.entry(node).or_insert(standing);
+                for (node, election) in std::mem::take(&mut watched.told) {
+                    elections.entry(node).or_insert(election);
                 }
             }
-            standings.insert(self.me, group.standing);
+            elections.insert(self.me, group.election);
             let is_dead = |node, term| {
                 let suspects = Some(&told.suspects);
-                told.out.contains(&node) || self.is_void(&views, &group, node, term, suspects)
+                told.out.contains(&node) || self.is_void(&suspicions, &group, node, term, suspects)
             };
             let answers = decision::Answers {
                 group: group.id,
                 me: self.me,
                 voters: &group.voters,
                 order: &group.group.election_order(),
-                standings: &standings,
+                elections: &elections,
                 is_dead: &is_dead,
-                is_sick: &|node| !degraded::is_well(&views, node),
+                is_sick: &|node| !health::is_well(&suspicions, node),
             };
-            let verdict = match (group.cause, answers.verdict()) {
+            let decision = match (group.cause, answers.decision()) {
                 // openraft lets no leader stand, also one that could not hand over. The others do, now that they know.
                 (Cause::Powerless, Decision::Stand { .. }) => Decision::NoQuorum,
-                (_, verdict) => verdict,
+                (_, decision) => decision,
             };
             let pace = self.pace(&group.voters);
-            tracing::debug!(group = group.id, cause = ?group.cause, ?verdict, ?standings, "survey");
+            tracing::debug!(
+                group = group.id,
+                cause = ?group.cause,
+                verdict = ?decision,
+                standings = ?elections,
+                "survey"
+            );
             let mut groups = self.groups.lock();
             let Some(watched) = groups.get_mut(&group.id) else {
                 continue;
             };
             if watched
-                .doubt
-                .judge(group.standing.ballot, verdict, pace, now)
+                .suspicion
+                .judge(group.election.ballot, decision, pace, now)
             {
-                group.group.raft().queue_campaign(&group.standing);
+                group.group.raft().queue_campaign(&group.election);
                 drop(groups);
-                standing.push(group);
+                election.push(group);
             }
         }
-        standing
+        election
     }
 
     /// Whether the leadership of a node in a term binds nobody any more, as far as others can tell.
     fn is_void(
         &self,
-        views: &Suspicions,
+        suspicions: &Suspicions,
         group: &Asked,
         node: NodeId,
         term: u64,
@@ -215,29 +224,29 @@ impl Failover {
             return false;
         }
         // Its process of that term is gone, whatever became of it since.
-        let (standing, surroundings) = group.group.raft().standing();
+        let (election, surroundings) = group.group.raft().election_state();
         let heard = surroundings
             .heard_age
             .and_then(|age| Instant::now().checked_sub(age));
-        if term <= standing.ballot.term && heard.is_some_and(|at| self.restarted_since(node, at)) {
+        if term <= election.ballot.term && heard.is_some_and(|at| self.restarted_since(node, at)) {
             return true;
         }
-        if degraded::is_overdue(views, node, &group.voters)
-            || degraded::hears_no_quorum(views, node, &group.voters)
+        if health::is_overdue(suspicions, node, &group.voters)
+            || health::hears_no_quorum(suspicions, node, &group.voters)
         {
             return true;
         }
-        // Those that answered just now know better than the views, which may be older.
+        // Those that answered just now know better than the detector, whose reports may be older.
         let agree = |suspects: &BTreeMap<NodeId, BTreeSet<NodeId>>| {
             group.voters.is_quorum(|voter| {
                 if voter == self.me {
-                    return views.suspicion(self.me, node).is_some();
+                    return suspicions.suspicion(self.me, node).is_some();
                 }
                 let theirs = suspects.get(&voter);
                 voter != node && theirs.is_some_and(|theirs| theirs.contains(&node))
             })
         };
-        is_dead(views, node, &group.voters, self.me) && suspects.is_none_or(agree)
+        is_dead(suspicions, node, &group.voters, self.me) && suspects.is_none_or(agree)
     }
 
     /// Stands for election in a group, unless its leader has come back to life meanwhile.
@@ -248,18 +257,18 @@ impl Failover {
         self.campaign(&group).await;
         let pace = self.pace(&group.voters);
         if let Some(watched) = self.groups.lock().get_mut(&group.id) {
-            let ballot = group.standing.ballot;
-            watched.doubt.stood(ballot, pace, Instant::now());
+            let ballot = group.election.ballot;
+            watched.suspicion.stood(ballot, pace, Instant::now());
         }
         self.stirred.notify_one();
     }
 
     async fn campaign(&self, asked: &Asked) {
-        let (raft, standing) = (asked.group.raft(), &asked.standing);
-        let (group, term) = (asked.id, standing.ballot.term);
+        let (raft, election) = (asked.group.raft(), &asked.election);
+        let (group, term) = (asked.id, election.ballot.term);
         if let Cause::Dead(leader) = asked.cause {
-            let views = self.views.borrow().clone();
-            if !self.is_void(&views, asked, leader, term, None) {
+            let suspicions = self.suspicions.borrow().clone();
+            if !self.is_void(&suspicions, asked, leader, term, None) {
                 raft.give_campaign_up();
                 return;
             }
@@ -267,18 +276,18 @@ impl Failover {
         let cause = asked.cause;
         tracing::info!(group, ?cause, term = term + 1, "standing for election");
         let mut leadership = asked.group.leadership();
-        if let Err(error) = raft.campaign(standing).await {
+        if let Err(error) = raft.campaign(election).await {
             tracing::debug!(group, %error, "no campaign");
             return;
         }
         // The place is kept until it is decided, so that not all groups campaign at once.
         let decided = leadership.wait_for(|now| now.leader.is_some() && now.term > term);
         // Whether it was won in time is for the next look to see.
-        let patience = settles_within(self.pace(&asked.voters).round_trip);
-        let _ = tokio::time::timeout(patience, decided).await;
+        let timeout = settles_within(self.pace(&asked.voters).round_trip);
+        let _ = tokio::time::timeout(timeout, decided).await;
     }
 }
 
-fn suspects(views: &Suspicions) -> Vec<NodeId> {
-    views.suspicions().map(|(node, _)| node).collect()
+fn suspects(suspicions: &Suspicions) -> Vec<NodeId> {
+    suspicions.suspicions().map(|(node, _)| node).collect()
 }

@@ -37,16 +37,16 @@ enum Event {
         from: NodeId,
         to: NodeId,
         number: u64,
-        standing: ElectionState,
+        election: ElectionState,
     },
     Answer {
         from: NodeId,
         to: NodeId,
         number: u64,
-        standing: ElectionState,
+        election: ElectionState,
         suspects: BTreeSet<NodeId>,
     },
-    SurveyEnds(NodeId, u64),
+    PollEnds(NodeId, u64),
     VoteAsked {
         from: NodeId,
         to: NodeId,
@@ -82,9 +82,9 @@ enum Event {
 
 struct VoterPoll {
     number: u64,
-    standing: ElectionState,
+    election: ElectionState,
     missing: usize,
-    standings: BTreeMap<NodeId, ElectionState>,
+    elections: BTreeMap<NodeId, ElectionState>,
     suspects: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
 
@@ -101,8 +101,8 @@ struct Node {
     resigned: bool,
     /// Who suspects whom, as far as this node knows.
     suspicions: BTreeMap<NodeId, BTreeSet<NodeId>>,
-    doubt: LeaderSuspicion,
-    survey: Option<VoterPoll>,
+    suspicion: LeaderSuspicion,
+    poll: Option<VoterPoll>,
 }
 
 #[derive(Debug)]
@@ -271,26 +271,26 @@ impl World {
                 from,
                 to,
                 number,
-                standing,
+                election,
             } => {
                 if !self.nodes[&to].alive {
                     return;
                 }
                 let (now, settles) = (self.now, settles_within(self.round_trip()));
                 let node = self.node(to);
-                let mine = node.standing(now, settles);
-                if let Some(survey) = &mut node.survey {
-                    survey.standings.entry(from).or_insert(standing);
+                let mine = node.election_state(now, settles);
+                if let Some(poll) = &mut node.poll {
+                    poll.elections.entry(from).or_insert(election);
                 }
                 let follows = mine.ballot.committed && mine.ballot.node == from;
                 node.resigned |=
-                    follows && !standing.leads && standing.ballot.term >= mine.ballot.term;
+                    follows && !election.leads && election.ballot.term >= mine.ballot.term;
                 let suspects = node.suspicions.get(&to).cloned().unwrap_or_default();
                 self.send(Event::Answer {
                     from: to,
                     to: from,
                     number,
-                    standing: mine,
+                    election: mine,
                     suspects,
                 });
                 self.look(to);
@@ -299,23 +299,22 @@ impl World {
                 from,
                 to,
                 number,
-                standing,
+                election,
                 suspects,
             } => {
-                let Some(survey) = self.node(to).survey.as_mut().filter(|s| s.number == number)
-                else {
+                let Some(poll) = self.node(to).poll.as_mut().filter(|s| s.number == number) else {
                     return;
                 };
-                survey.missing -= 1;
-                survey.standings.insert(from, standing);
-                survey.suspects.insert(from, suspects);
-                if survey.missing == 0 {
+                poll.missing -= 1;
+                poll.elections.insert(from, election);
+                poll.suspects.insert(from, suspects);
+                if poll.missing == 0 {
                     self.conclude(to);
                 }
             }
-            Event::SurveyEnds(id, number) => {
+            Event::PollEnds(id, number) => {
                 if self.nodes[&id]
-                    .survey
+                    .poll
                     .as_ref()
                     .is_some_and(|s| s.number == number)
                 {
@@ -416,7 +415,7 @@ impl World {
 
     fn stir(&mut self, id: NodeId) {
         let now = self.now;
-        self.node(id).doubt.stir(now);
+        self.node(id).suspicion.stir(now);
         self.look(id);
     }
 
@@ -425,30 +424,30 @@ impl World {
         if !self.nodes[&id].alive {
             return;
         }
-        let mut doubt = std::mem::take(&mut self.node(id).doubt);
+        let mut suspicion = std::mem::take(&mut self.node(id).suspicion);
         let node = &self.nodes[&id];
         let settles = settles_within(self.round_trip());
-        let standing = node.standing(now, settles);
+        let election = node.election_state(now, settles);
         let surroundings = node.surroundings(now, &self.voters, settles);
         let known = Known {
             me: id,
-            standing: &standing,
+            election: &election,
             surroundings: &surroundings,
             is_dead: &|other| self.is_dead(id, other),
             resigned: node.resigned,
         };
-        let look = doubt.look(&known, now);
-        self.node(id).doubt = doubt;
+        let look = suspicion.look(&known, now);
+        self.node(id).suspicion = suspicion;
         match look {
             Look::Settled => self.at(limits::FAILOVER_LOOK_EVERY, Event::Look(id)),
             Look::Wait(until) => {
                 self.at(until.duration_since(now).max(millis(1)), Event::Look(id));
             }
-            Look::Ask(_) => self.ask(id, standing),
+            Look::Ask(_) => self.ask(id, election),
         }
     }
 
-    fn ask(&mut self, id: NodeId, standing: ElectionState) {
+    fn ask(&mut self, id: NodeId, election: ElectionState) {
         let suspected = self.nodes[&id].suspicions.get(&id).cloned();
         let suspected = suspected.unwrap_or_default();
         let mut asked = self.others(id);
@@ -456,11 +455,11 @@ impl World {
         let number = self.next;
         self.next += 1;
         let mine = self.nodes[&id].suspicions.get(&id).cloned();
-        self.node(id).survey = Some(VoterPoll {
+        self.node(id).poll = Some(VoterPoll {
             number,
-            standing,
+            election,
             missing: asked.len(),
-            standings: BTreeMap::from([(id, standing)]),
+            elections: BTreeMap::from([(id, election)]),
             suspects: BTreeMap::from([(id, mine.unwrap_or_default())]),
         });
         for to in &asked {
@@ -468,11 +467,11 @@ impl World {
                 from: id,
                 to: *to,
                 number,
-                standing,
+                election,
             });
         }
-        let patience = limits::SURVEY_WAIT_MIN + 4 * self.round_trip();
-        self.at(patience, Event::SurveyEnds(id, number));
+        let timeout = limits::SURVEY_WAIT_MIN + 4 * self.round_trip();
+        self.at(timeout, Event::PollEnds(id, number));
         if asked.is_empty() {
             self.conclude(id);
         }
@@ -480,9 +479,9 @@ impl World {
 
     fn conclude(&mut self, id: NodeId) {
         let now = self.now;
-        let survey = self.node(id).survey.take().expect("checked by the caller");
+        let poll = self.node(id).poll.take().expect("checked by the caller");
         let agree = |whom: NodeId| {
-            let by = survey.suspects.iter().filter(|(by, _)| **by != whom);
+            let by = poll.suspects.iter().filter(|(by, _)| **by != whom);
             by.filter(|(_, s)| s.contains(&whom)).count() > self.voters.len() / 2
         };
         let answers = Answers {
@@ -490,19 +489,19 @@ impl World {
             me: id,
             voters: &self.voters,
             order: &[],
-            standings: &survey.standings,
+            elections: &poll.elections,
             is_dead: &|node, _| node != id && self.is_dead(id, node) && agree(node),
             is_sick: &|_| false,
         };
-        let verdict = answers.verdict();
+        let decision = answers.decision();
         let pace = Pace {
             round_trip: self.round_trip(),
         };
-        let ballot = survey.standing.ballot;
+        let ballot = poll.election.ballot;
         let alive = self.nodes[&id].alive;
-        if self.node(id).doubt.judge(ballot, verdict, pace, now) && alive {
+        if self.node(id).suspicion.judge(ballot, decision, pace, now) && alive {
             self.campaign(id, ballot);
-            self.node(id).doubt.stood(ballot, pace, now);
+            self.node(id).suspicion.stood(ballot, pace, now);
         }
         self.look(id);
     }
@@ -588,8 +587,8 @@ impl Node {
             heard_at: None,
             resigned: false,
             suspicions: BTreeMap::new(),
-            doubt: LeaderSuspicion::default(),
-            survey: None,
+            suspicion: LeaderSuspicion::default(),
+            poll: None,
         }
     }
 
@@ -610,7 +609,7 @@ impl Node {
         self.cast_at = now;
     }
 
-    fn standing(&self, now: Instant, settles_within: Duration) -> ElectionState {
+    fn election_state(&self, now: Instant, settles_within: Duration) -> ElectionState {
         let age = now.duration_since(self.cast_at);
         ElectionState {
             ballot: self.ballot,

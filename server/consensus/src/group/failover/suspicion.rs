@@ -1,17 +1,17 @@
-//! Whether the leader of a group is in doubt, when the voters are asked, and when this one stands.
+//! Tracks whether the leader of a group is suspected, when to poll the voters, and when this voter campaigns.
 //!
 //! ```text
-//!   settled ── cause ──▶ in doubt ── ask ──▶ verdict ──┬─ led, held, no quorum, … ──▶ ask again, later
-//!      ▲                                               └─ stand ── my turn? ──▶ campaign
-//!      └──────────── a leader is heard, or this node leads ◀───────────────────────┘
+//!   settled ── cause ──▶ suspected ── poll ──▶ decision ──┬─ led, held, no quorum, … ──▶ poll again later
+//!      ▲                                                  └─ stand ── my turn? ──▶ campaign
+//!      └──────────── a leader is heard, or this node leads ◀──────────────────────────┘
 //! ```
 //!
-//! A pure state machine over what is known here, the verdicts, and the time.
+//! This is a pure state machine. Its inputs are local knowledge, the decisions and the time.
 //!
-//! - Asking is cheap and may be needless. Standing follows only a verdict that says so.
-//! - The n-th best voter stands n turns after it first heard that it may: an election in which its vote
-//!   is asked for begins its count anew, and so does a leader.
-//! - Who stood in vain waits for a turn too, and takes a turn for twice as long each time.
+//! - A poll is cheap and may be needless. A campaign needs a decision that allows it.
+//! - The n-th best voter campaigns n turns after it first learned that it may. The count restarts when a candidate
+//!   asks for its vote or a leader appears.
+//! - A voter whose campaign failed also waits for a turn. Each failure doubles the length of its turns.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use crate::{
     raft::{Ballot, ElectionState, NodeId, Surroundings, settles_within},
 };
 
-/// Why the leader of a group is in doubt.
+/// Why the leader of a group is suspected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
     /// A majority of the voters, this one among them, holds the leader for dead.
@@ -39,7 +39,7 @@ pub(super) enum Cause {
 /// What this node knows of a group, when it looks.
 pub(super) struct Known<'a> {
     pub(super) me: NodeId,
-    pub(super) standing: &'a ElectionState,
+    pub(super) election: &'a ElectionState,
     pub(super) surroundings: &'a Surroundings,
     /// Whether a majority of the voters holds a node for dead, or so sick that it lost its say.
     pub(super) is_dead: &'a dyn Fn(NodeId) -> bool,
@@ -48,16 +48,16 @@ pub(super) struct Known<'a> {
 }
 
 impl Known<'_> {
-    /// The cause for doubt, if there is one, and for how much longer it is to be borne.
+    /// The cause for suspicion, if there is one, and how much longer it is tolerated.
     fn cause(&self) -> Option<(Cause, Duration)> {
         let Self {
-            standing,
+            election,
             surroundings,
             ..
         } = self;
-        let ballot = standing.ballot;
+        let ballot = election.ballot;
         let voters = &surroundings.voters;
-        if !voters.contains(&self.me) || standing.leads {
+        if !voters.contains(&self.me) || election.leads {
             return None;
         }
         if voters.len() == 1 {
@@ -128,7 +128,7 @@ impl Pace {
     }
 }
 
-/// The doubt about one group.
+/// The suspicion about the leader of one group.
 #[derive(Debug, Default)]
 pub(super) struct LeaderSuspicion {
     episode: Option<Episode>,
@@ -156,7 +156,7 @@ impl LeaderSuspicion {
             *self = Self::default();
             return Look::Settled;
         };
-        let ballot = known.standing.ballot;
+        let ballot = known.election.ballot;
         if self.episode.as_ref().is_none_or(|e| e.ballot != ballot) {
             self.episode = Some(Episode {
                 ballot,
@@ -178,7 +178,7 @@ impl LeaderSuspicion {
         Look::Ask(cause)
     }
 
-    /// Something has changed that a verdict may depend on: the next question need not wait.
+    /// Something has changed that a decision may depend on: the next question need not wait.
     pub(super) fn stir(&mut self, now: Instant) {
         if let Some(episode) = &mut self.episode
             && episode.could_stand.is_none()
@@ -193,7 +193,7 @@ impl LeaderSuspicion {
     pub(super) fn judge(
         &mut self,
         ballot: Ballot,
-        verdict: Decision,
+        decision: Decision,
         pace: Pace,
         now: Instant,
     ) -> bool {
@@ -202,10 +202,10 @@ impl LeaderSuspicion {
             return false;
         };
         episode.asking = false;
-        let Decision::Stand { rank } = verdict else {
+        let Decision::Stand { rank } = decision else {
             episode.could_stand = None;
             episode.ask_at = now
-                + match verdict {
+                + match decision {
                     Decision::Led(_) => limits::SURVEY_PAUSE_MAX,
                     Decision::ElectionUnderWay => settles_within(pace.round_trip),
                     _ => pace.pause(episode.asked),

@@ -86,7 +86,7 @@ struct World {
     group: Arc<Group>,
     others: Arc<Others>,
     failover: Arc<Failover>,
-    views: watch::Sender<Arc<Suspicions>>,
+    suspicions: watch::Sender<Arc<Suspicions>>,
     _dir: TempDir,
 }
 
@@ -124,7 +124,7 @@ fn says(leads: bool, suspects: &[NodeId]) -> peer::SurveyMessage {
 impl World {
     async fn new() -> Self {
         let others = Arc::new(Others::default());
-        let (views, seen) = watch::channel(Arc::new(Suspicions::new(ME)));
+        let (suspicions, seen) = watch::channel(Arc::new(Suspicions::new(ME)));
         let dir = tempfile::tempdir().unwrap();
         let group = group_tests::among(others.clone(), seen.clone(), dir.path()).await;
         let failover = Failover::new(ME, others.clone(), seen, Box::new(Vec::new));
@@ -132,7 +132,7 @@ impl World {
             group,
             others,
             failover,
-            views,
+            suspicions,
             _dir: dir,
         }
     }
@@ -192,11 +192,11 @@ impl World {
 
     /// These hold the leader for dead.
     fn suspect(&self, observers: &[NodeId]) {
-        let views = Suspicions::new(ME).with_word(THIRD, 3).with_word(LEADER, 2);
-        let views = observers.iter().fold(views, |views, observer| {
-            views.with_suspicion(*observer, LEADER, suspicion())
+        let suspicions = Suspicions::new(ME).with_word(THIRD, 3).with_word(LEADER, 2);
+        let suspicions = observers.iter().fold(suspicions, |suspicions, observer| {
+            suspicions.with_suspicion(*observer, LEADER, suspicion())
         });
-        self.views.send_replace(Arc::new(views));
+        self.suspicions.send_replace(Arc::new(suspicions));
     }
 
     fn say(&self, node: NodeId, message: peer::SurveyMessage) {
@@ -243,7 +243,7 @@ async fn a_leader_whom_one_holds_for_dead_stays() {
     world.say(THIRD, says(false, &[]));
     world.suspect(&[ME]);
     tokio::time::sleep(A_WHILE).await;
-    // Whom the views call suspected, the voter that was asked just now does not.
+    // The detector reports a suspicion that the voter, polled just now, does not share.
     world.suspect(&[ME, THIRD]);
     tokio::time::sleep(A_WHILE).await;
     assert_eq!(world.term(), 1);
@@ -269,11 +269,11 @@ async fn a_leader_that_says_that_it_does_not_lead_is_replaced_and_one_that_leads
 }
 
 /// A node that was started anew, with a leader on its disk that it has never heard.
-fn doubts_its_leader(world: &World) {
-    let (standing, surroundings) = world.group.raft().standing();
+fn suspects_its_leader(world: &World) {
+    let (election, surroundings) = world.group.raft().election_state();
     let known = Known {
         me: ME,
-        standing: &standing,
+        election: &election,
         surroundings: &Surroundings {
             heard_age: None,
             ..surroundings
@@ -281,25 +281,25 @@ fn doubts_its_leader(world: &World) {
         is_dead: &|_| false,
         resigned: false,
     };
-    let mut doubt = LeaderSuspicion::default();
+    let mut suspicion = LeaderSuspicion::default();
     assert_eq!(
-        doubt.look(&known, Instant::now()),
+        suspicion.look(&known, Instant::now()),
         Look::Ask(Cause::Unheard(LEADER))
     );
     let mut groups = world.failover.groups.lock();
-    groups.get_mut(&GROUP).unwrap().doubt = doubt;
+    groups.get_mut(&GROUP).unwrap().suspicion = suspicion;
 }
 
 async fn asks_the_others(world: &World) {
-    let (standing, surroundings) = world.group.raft().standing();
+    let (election, surroundings) = world.group.raft().election_state();
     let asked = Asked {
         id: GROUP,
         group: world.group.clone(),
-        standing,
+        election,
         voters: surroundings.voters,
         cause: Cause::Unheard(LEADER),
     };
-    world.failover.clone().survey(vec![asked]).await;
+    world.failover.clone().poll(vec![asked]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -308,7 +308,7 @@ async fn a_leader_that_has_lost_its_memory_and_stays_out_is_waited_for_by_nobody
     world.failover.watch(&world.group);
     world.say(THIRD, says(false, &[]));
     // It may be starting still.
-    doubts_its_leader(&world);
+    suspects_its_leader(&world);
     asks_the_others(&world).await;
     tokio::time::sleep(A_WHILE).await;
     assert_eq!(world.term(), 1);
@@ -371,7 +371,7 @@ async fn a_leader_that_reaches_no_quorum_refuses_until_it_does_again() {
     let nobody = Suspicions::new(ME)
         .with_suspicion(ME, LEADER, suspicion())
         .with_suspicion(ME, THIRD, suspicion());
-    world.views.send_replace(Arc::new(nobody));
+    world.suspicions.send_replace(Arc::new(nobody));
     tokio::time::sleep(A_WHILE).await;
     assert!(!world.group.is_powerless());
     world.others.deaf.store(true, Ordering::Relaxed);
@@ -384,7 +384,7 @@ async fn a_leader_that_reaches_no_quorum_refuses_until_it_does_again() {
         assert!(matches!(refused, Err(GroupError::NoLeader)), "{refused:?}");
     }
     assert_eq!(world.group.status().last_log_index, last);
-    world.views.send_replace(Arc::new(Suspicions::new(ME)));
+    world.suspicions.send_replace(Arc::new(Suspicions::new(ME)));
     scripted::until("power", || !world.group.is_powerless()).await;
 }
 
@@ -405,14 +405,14 @@ async fn a_leader_whose_log_does_not_sync_hands_over_to_one_that_is_well() {
         .with_stall(ME, stall)
         .with_stall(LEADER, stall)
         .with_stall(THIRD, stall);
-    world.views.send_replace(Arc::new(all));
+    world.suspicions.send_replace(Arc::new(all));
     tokio::time::sleep(A_WHILE).await;
     assert!(world.others.transfers.lock().is_empty(), "all are sick");
     let some = Suspicions::new(ME)
         .with_stall(ME, stall)
         .with_stall(LEADER, stall)
         .with_word(THIRD, 3);
-    world.views.send_replace(Arc::new(some));
+    world.suspicions.send_replace(Arc::new(some));
     scripted::until("transfer", || *world.others.transfers.lock() == [THIRD]).await;
 }
 

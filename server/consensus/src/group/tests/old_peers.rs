@@ -20,9 +20,9 @@ fn all_suspected() -> Arc<Suspicions> {
         session: 0,
         since: Instant::now(),
     };
-    let views = Suspicions::new(1).with_suspicion(1, OTHER, silent);
+    let suspicions = Suspicions::new(1).with_suspicion(1, OTHER, silent);
     Arc::new(
-        views
+        suspicions
             .with_suspicion(1, 3, silent)
             .with_suspicion(3, OTHER, silent),
     )
@@ -31,8 +31,8 @@ fn all_suspected() -> Arc<Suspicions> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_suspected_leader_that_answers_reads_is_not_lost() {
     let dir = tempfile::tempdir().unwrap();
-    let views = watch::Sender::new(all_suspected());
-    let group = among(Arc::new(OldLeader), views.subscribe(), dir.path()).await;
+    let suspicions = watch::Sender::new(all_suspected());
+    let group = among(Arc::new(OldLeader), suspicions.subscribe(), dir.path()).await;
     let heartbeat = peer::AppendRequest {
         group_id: 1,
         vote: Some(peer::Vote {
@@ -51,6 +51,6 @@ async fn a_suspected_leader_that_answers_reads_is_not_lost() {
     group.probe_leader(OTHER);
     scripted::until("proof", || group.serving_leader() == Some(OTHER)).await;
 
-    views.send_replace(all_suspected());
+    suspicions.send_replace(all_suspected());
     assert_eq!(group.proven_leader(), None, "the suspicion is newer");
 }

@@ -64,8 +64,8 @@ impl Leader {
         let voters = Arc::new(Voters::default());
         voters.answering.lock().extend(1..=nodes);
         let dir = tempfile::tempdir().unwrap();
-        let views = watch::Sender::new(Arc::new(Suspicions::new(1))).subscribe();
-        let group = among(voters.clone(), views, dir.path()).await;
+        let suspicions = watch::Sender::new(Arc::new(Suspicions::new(1))).subscribe();
+        let group = among(voters.clone(), suspicions, dir.path()).await;
         let all = (1..=nodes).map(|id| (id, Voter::default())).collect();
         group.raft().initialize(all).await.unwrap();
         now(async { while group.propose(put(""), late()).await.is_err() {} }).await;

@@ -84,7 +84,7 @@ async fn an_acknowledgement_older_than_a_read_does_not_confirm_it() {
     let began = Instant::now();
     let (read, ()) = tokio::join!(biased; raft.read_index(), async {
         // The core handles this after the read.
-        raft.witness().await;
+        raft.read_index_ack().await;
         peers.answer_first(2, old[0]);
         // The commit goes to node 3 in a new request, which ends at the same entry as the old one.
         let commits = |sent: &peer::AppendRequest| sent.leader_commit.is_some_and(|id| id.index > last);

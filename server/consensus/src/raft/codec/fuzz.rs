@@ -1,4 +1,4 @@
-//! What peers send and what the log holds: messages, votes, memberships, marks.
+//! Fuzzes the decoders of peer messages and log contents: messages, votes, memberships and marks.
 
 use holdfast_testing::fuzz;
 use prost::Message as _;

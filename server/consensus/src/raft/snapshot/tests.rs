@@ -375,7 +375,7 @@ async fn what_is_left_of_a_snapshot_goes_once_the_group_gets_on_without_it() {
     assert!(spool.exists(), "the sender may come back");
     let alone = BTreeMap::from([(1, Voter::default())]);
     group.initialize(alone).await.unwrap();
-    scripted::until("a write", || group.standing().0.leads).await;
+    scripted::until("a write", || group.election_state().0.leads).await;
     group.propose(scripted::put()).await.unwrap();
     group.remove_abandoned_spool().await;
     assert!(!spool.exists());

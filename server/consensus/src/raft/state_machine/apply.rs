@@ -29,8 +29,8 @@ impl GroupStateMachine {
         &mut self,
         entries: &mut vec::IntoIter<io::Result<EntryResponder<TypeConfig>>>,
     ) -> io::Result<()> {
-        let vitals = self.vitals.clone();
-        let mut applying = vitals.applies();
+        let stall_monitor = self.stall_monitor.clone();
+        let mut applying = stall_monitor.applies();
         let mut responses = Vec::with_capacity(entries.len());
         self.chunk_bytes = 0;
         while self.chunk_bytes < limits::APPLY_CHUNK_BYTES_MAX
@@ -47,7 +47,7 @@ impl GroupStateMachine {
                         // This takes long on every replica, so it is no sign of a degraded node.
                         drop(applying);
                         let answer = self.apply_large(id.index, command, position == 0).await;
-                        applying = vitals.applies();
+                        applying = stall_monitor.applies();
                         answer.map_err(|e| self.stops(id, e))?
                     }
                 };
@@ -95,7 +95,7 @@ impl GroupStateMachine {
         if crate::planted::state::is_skipped(command) {
             return Ok(Some(Answer::default()));
         }
-        let reader = Bounded::new(CachedReader::of(&self.newest, &self.shared.store));
+        let reader = Bounded::new(CachedReader::of(&self.version_cache, &self.shared.store));
         let applied = match self.machine.apply(&reader, id.index, command) {
             Ok(applied) => applied,
             Err(mvcc::StateError::Read(BoundedError::TooLarge)) => return Ok(None),
@@ -107,7 +107,7 @@ impl GroupStateMachine {
 
     /// Writes records of a command to the memory table. Its counters wait for the next mark.
     pub(super) fn write(&mut self, mut writes: Vec<mvcc::Write>) -> Result<(), StateError> {
-        self.newest.remember(&writes);
+        self.version_cache.remember(&writes);
         self.chunk_bytes += writes.iter().map(mvcc::Write::bytes).sum::<usize>() as u64;
         let is_revisions = |write: &mvcc::Write| write.key[..] == mvcc::REVISIONS;
         if let Some(at) = writes.iter().position(is_revisions) {

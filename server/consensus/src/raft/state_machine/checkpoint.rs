@@ -1,4 +1,4 @@
-//! A point of the state that is made durable, so that the log before it may go.
+//! Makes the applied state durable, so that the log before it can be purged.
 
 use std::{io, sync::Arc};
 

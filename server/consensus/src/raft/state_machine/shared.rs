@@ -1,26 +1,23 @@
-//! What readers and snapshots share with the state machine that applies.
+//! The state that readers and snapshots share with the state machine.
 //!
-//! A reader takes what is published and a view of the state under one lock, so that the two are of one
-//! state even while a snapshot takes its place. A snapshot that is being read pins its revision: the
-//! versions that it may still need stay.
+//! A reader takes the published position and a view of the store under one lock. So both belong to the same state,
+//! even while a snapshot replaces it. A snapshot that is being read pins its revision, and garbage collection keeps
+//! the versions that it may need.
 
 use std::{
     collections::BTreeMap,
-    io,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
-use holdfast_host::Cause;
 use holdfast_mvcc as mvcc;
-use holdfast_store::state::{StateError, StateStore, View};
+use holdfast_store::state::{StateStore, View};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::Loaded;
-use crate::raft::{lease_observer::LeaseObserver, snapshot::SnapshotData, type_config::LogId};
+use crate::raft::{lease_observer::LeaseObserver, type_config::LogId};
 
 /// How far the state of a group has got, as readers may see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,9 +62,9 @@ impl Following {
         self.0.changed().await.map_err(|_| Gone)
     }
 
-    /// Waits until the state is as wished.
-    pub async fn until(&mut self, wished: impl Fn(Published) -> bool) -> Result<Published, Gone> {
-        let reached = self.0.wait_for(|now| wished(*now)).await;
+    /// Waits until the state satisfies `wanted`.
+    pub async fn until(&mut self, wanted: impl Fn(Published) -> bool) -> Result<Published, Gone> {
+        let reached = self.0.wait_for(|now| wanted(*now)).await;
         reached.map(|now| *now).map_err(|_| Gone)
     }
 }
@@ -80,7 +77,7 @@ pub struct SharedState {
     /// Revisions at which snapshots and states are being read, with the number of them. Versions that a
     /// snapshot may still need are not removed.
     pins: Mutex<BTreeMap<i64, usize>>,
-    snapshots_installed: AtomicU64,
+    pub(super) snapshots_installed: AtomicU64,
     /// Learns of granted and ended leases while this node leads.
     pub leases: LeaseObserver,
 }
@@ -100,7 +97,7 @@ impl SharedState {
     /// The present state: what is published, and a view that holds at least that much.
     ///
     /// The two are of one state: while the lock of `published` is held here, no snapshot takes the
-    /// place of the state in [`Self::install`].
+    /// place of the state in `install`.
     pub fn read(&self) -> (Published, View) {
         let published = self.published.borrow();
         (*published, self.store.view())
@@ -108,48 +105,11 @@ impl SharedState {
 
     /// As [`Self::read`], for a read that takes its time: what it may see stays until it is done.
     pub fn read_pinned(self: &Arc<Self>) -> (Published, View, Pin) {
-        // The pin comes first. A scrub that did not see it works towards a compact revision that was
+        // The pin comes first. A garbage collection that did not see it works towards a compact revision that was
         // published before, and so towards none that is later than the one read after it.
         let pin = self.pin(self.read().0.revisions.compact);
         let (published, view) = self.read();
         (published, view, pin)
-    }
-
-    /// Replaces the state by a snapshot that ends at `expected`. Blocks on the disk: everything is
-    /// loaded and checked before the first reader sees any of it.
-    pub(super) fn install(
-        &self,
-        snapshot: SnapshotData,
-        expected: Option<LogId>,
-    ) -> io::Result<Loaded> {
-        let index = expected.map_or(0, |id| id.index);
-        let received = u64::from(snapshot.is_received());
-        let replacement = snapshot.load(&self.store, index)?;
-        let loaded = Loaded::read(&replacement.view(), Some(replacement.applied_record()))?;
-        if loaded.record.applied != expected {
-            return Err(io::Error::other(format!(
-                "a snapshot at {expected:?} holds the state at {:?}",
-                loaded.record.applied
-            )));
-        }
-        let mut committed = replacement.commit().map_err(io::Error::other)?;
-        self.published.send_modify(|published| {
-            committed.show();
-            *published = loaded.published();
-            // Before anybody sees what it brought.
-            self.snapshots_installed
-                .fetch_add(received, Ordering::Relaxed);
-        });
-        Ok(loaded)
-    }
-
-    /// Ends the store, and with it the node, if the disk made a snapshot fail. Another attempt would fail too.
-    pub(in crate::raft) fn install_failed(&self, index: u64, error: &io::Error) {
-        let cause = crate::cause_of(error);
-        if cause != Cause::Other {
-            let reason = format!("installing a snapshot at index {index}: {error}").into();
-            self.store.give_up(&StateError::Poisoned { reason, cause });
-        }
     }
 
     /// Version that the state has been raised to.
@@ -246,9 +206,9 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread();
             let runtime = { runtime }.build().unwrap();
             let mut state = shared.watch();
-            for wished in 1..100_000 {
-                match runtime.block_on(state.until(|now| now.index >= Some(wished))) {
-                    Ok(_) => assert!(shared.applied_index() >= Some(wished)),
+            for wanted in 1..100_000 {
+                match runtime.block_on(state.until(|now| now.index >= Some(wanted))) {
+                    Ok(_) => assert!(shared.applied_index() >= Some(wanted)),
                     Err(Gone) => unreachable!("the state is held here"),
                 }
             }

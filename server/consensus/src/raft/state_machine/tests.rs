@@ -434,7 +434,7 @@ async fn an_entry_sees_the_one_before_it_although_the_table_was_cut_meanwhile() 
     shared.store().flush().await.unwrap();
     apply(&mut machine, [write("other", false)]).await;
     // Nobody else reads from here on.
-    until("all keys are known", || machine.newest.is_complete()).await;
+    until("all keys are known", || machine.version_cache.is_complete()).await;
 
     // The first entry looks for the value before it in the engine, and stands there.
     gate.arm(1);
@@ -454,7 +454,7 @@ async fn an_entry_sees_the_one_before_it_although_the_table_was_cut_meanwhile() 
     assert_eq!((found.create_revision, found.version), (2, 3));
 }
 
-/// A compaction is the last entry: what its scrub wrote goes down to the disk all the same.
+/// A compaction is the last entry: what its garbage collection wrote goes down to the disk all the same.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_scrub_writes_goes_down_though_no_entry_follows() {
     let (_dir, mut machine) = machine(MemoryDisk::default());
@@ -472,7 +472,7 @@ async fn what_a_scrub_writes_goes_down_though_no_entry_follows() {
     assert_eq!(read(&shared), (101, "99".into()));
 }
 
-/// A scrub that awaits room between its steps keeps to the bound of the tables, though no entry
+/// A garbage collection that awaits room between its steps keeps to the bound of the tables, though no entry
 /// is applied meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_scrub_keeps_to_the_bound_of_the_tables() {

@@ -1,22 +1,22 @@
-//! The newest versions of the keys that were written last, for the writes that come next.
+//! Caches the newest version of recently written keys, to speed up the next write of each.
 //!
-//! A write needs the version before it. Versions lie in order of keys and revisions, so finding the newest
-//! one is a seek through every layer of the store, which no filter can save: it cost more than all
-//! else that applying does. Keys that are written are often written again, and whoever applies sees every write.
+//! A write needs the previous version of its key. Versions are sorted by key and revision, so finding the newest one
+//! takes a seek through the layers of the store. That seek can cost more than the rest of applying. Written keys are
+//! often written again, and the state machine sees every write.
 //!
 //! ```text
-//!   apply ─ newest version of a key ─▶ remembered? ── yes ─▶ its counters; its value is a get in the store
-//!                                            └─ no ─▶ a seek in the store
-//!   what apply writes ─▶ remember
+//!   apply ─ newest version of a key ─▶ cached? ── yes ─▶ its counters; its value is a get in the store
+//!                                         └─ no ─▶ a seek in the store
+//!   what apply writes ─▶ cache
 //! ```
 //!
-//! Values are not remembered: few writes need the one before, and where its version is known it lies under a
-//! known key, which filters lead to; while it is young it is in the memory table besides.
+//! Values are not cached here. Few writes need the previous value. With the version known, the value is a point read
+//! that filters speed up, and a recent value is still in the memory table.
 //!
-//! A key that was never written has nothing to find, and to find nothing costs the same seek. Which keys were
-//! written is noted too, those that the state had before included, so that the others are known.
+//! A seek for a key that was never written costs as much and finds nothing. So a filter records all written keys,
+//! including those that the state held at the start.
 //!
-//! It changes no answer: what is remembered is what the store would show.
+//! The cache changes no answer: it holds only what the store would return.
 
 mod filter;
 mod key_scan;
@@ -34,13 +34,13 @@ use self::{key_scan::KeyScan, versions::Known};
 /// What one group remembers, in the memory that all groups of the node share.
 ///
 /// - What is held for a key is its newest version, or a deletion that is its newest and may have been
-///   scrubbed since: to a reader both are a key that does not exist.
+///   collected since: to a reader both are a key that does not exist.
 /// - Under `owner` nobody but this group, in this state, has remembered anything.
 pub(super) struct GroupVersionCache {
     versions: Arc<VersionCache>,
     owner: u64,
     /// Of the keys that the state had before. Begins when something is applied.
-    learning: Option<KeyScan>,
+    key_scan: Option<KeyScan>,
 }
 
 impl GroupVersionCache {
@@ -49,14 +49,14 @@ impl GroupVersionCache {
         GroupVersionCache {
             versions,
             owner,
-            learning: None,
+            key_scan: None,
         }
     }
 
     /// Begins to learn which keys the state has, if that has not begun. To be called before anything is
     /// written, on a runtime.
     pub(super) fn learn(&mut self, store: &Arc<StateStore>) {
-        self.learning.get_or_insert_with(|| {
+        self.key_scan.get_or_insert_with(|| {
             KeyScan::start(self.versions.clone(), self.owner, store.clone())
         });
     }
@@ -72,7 +72,7 @@ impl GroupVersionCache {
     pub(super) fn clear(&mut self) {
         // What was remembered under the number before gives way to what others remember.
         self.owner = self.versions.new_owner();
-        self.learning = None;
+        self.key_scan = None;
     }
 
     fn get(&self, prefix: &[u8]) -> Option<Newest> {
@@ -88,13 +88,13 @@ impl GroupVersionCache {
 
     /// Whether every key is noted of which there is a version.
     pub(super) fn is_complete(&self) -> bool {
-        self.learning.as_ref().is_some_and(KeyScan::is_complete)
+        self.key_scan.as_ref().is_some_and(KeyScan::is_complete)
     }
 }
 
 /// The store as whoever applies reads it.
 pub(super) struct CachedReader<'a> {
-    newest: &'a GroupVersionCache,
+    cache: &'a GroupVersionCache,
     store: &'a StateStore,
     /// Taken by the first read that needs one.
     view: OnceCell<View>,
@@ -103,9 +103,9 @@ pub(super) struct CachedReader<'a> {
 impl<'a> CachedReader<'a> {
     /// For one command: the table that takes its writes may be cut off at any time before the first of them,
     /// and a view from before the cut does not have what is written after it.
-    pub(super) fn of(newest: &'a GroupVersionCache, store: &'a StateStore) -> Self {
+    pub(super) fn of(cache: &'a GroupVersionCache, store: &'a StateStore) -> Self {
         CachedReader {
-            newest,
+            cache,
             store,
             view: OnceCell::new(),
         }
@@ -136,7 +136,7 @@ impl Reader for CachedReader<'_> {
     }
 
     fn remembered(&self, prefix: &[u8]) -> Option<Newest> {
-        self.newest.get(prefix)
+        self.cache.get(prefix)
     }
 }
 

@@ -22,8 +22,8 @@ fn look(cluster: Cluster, keyspaces: Vec<Keyspace>) -> Look {
     let voters: Vec<NodeId> = cluster.nodes.keys().copied().collect();
     let seen = keyspaces.iter().map(|keyspace| {
         let settings = keyspace.settings.clone().unwrap_or_default();
-        let wish = placement_spec::of(&keyspace.name, &settings, &cluster);
-        let mut seen = Observation::new(wish, voters.iter().copied());
+        let spec = placement_spec::of(&keyspace.name, &settings, &cluster);
+        let mut seen = Observation::new(spec, voters.iter().copied());
         seen.leader = Some(1);
         seen.lag = voters.iter().map(|node| (*node, 0)).collect();
         as_it_stands(&mut seen, keyspace, &cluster);

@@ -1,9 +1,8 @@
-//! Which keys were ever written, in a few bits for each. A key of which it is certain that it was not has no
-//! version, and nobody need seek one.
+//! Records which keys were ever written, in a few bits per key. A key that is not in the filter needs no seek.
 //!
-//! A blocked Bloom filter: the bits of a key lie in one block of a cache line's size, so that a look costs
-//! one access to memory (Putze, Sanders, Singler: Cache-, Hash- and Space-Efficient Bloom Filters, 2007). With
-//! ten bits for each key it takes about one in fifty for written that was not, with five one in six.
+//! This is a blocked Bloom filter. The bits of a key lie in one cache line, so a look-up costs one memory access
+//! (Putze, Sanders, Singler: Cache-, Hash- and Space-Efficient Bloom Filters, 2007). The false positive rate is about
+//! 1 in 50 with ten bits per key, and 1 in 6 with five.
 
 const WORDS: usize = 8;
 const BLOCK_BITS: u32 = 64 * WORDS as u32;

@@ -1,9 +1,8 @@
-//! Learns which keys a state has that was there before anybody remembered.
+//! Scans the keys that a state held at the start into the filter of written keys.
 //!
-//! What is written from now on is noted as it is applied, so when all that was there has been walked once, a
-//! key that was not noted has no version. The walk begins with the first entry that is applied: a group that
-//! is idle costs nothing at a start. It goes in pieces, one group of the node at a time, because a start has
-//! more urgent work.
+//! Later writes enter the filter as they are applied. So after one full scan, a key that is not in the filter has no
+//! version. The scan begins with the first applied entry, so an idle group costs nothing at a start. It runs in
+//! pieces, for one group of the node at a time, because a starting node has more urgent work.
 
 use std::{
     sync::{
@@ -60,7 +59,7 @@ async fn walk(
     store: Arc<StateStore>,
     is_complete: Arc<AtomicBool>,
 ) {
-    let Ok(_turn) = versions.learning.acquire().await else {
+    let Ok(_turn) = versions.key_scan_turn.acquire().await else {
         return;
     };
     let begun = Instant::now();

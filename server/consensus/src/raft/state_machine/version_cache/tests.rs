@@ -27,7 +27,7 @@ use crate::limits;
 enum Step {
     Apply(Option<Op>),
     /// Looks at so many records.
-    Scrub(usize),
+    CollectGarbage(usize),
     /// What was written goes down to the engine.
     Flush,
     /// Learns which keys there are from so many records.
@@ -39,7 +39,7 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         16 => generate::op().prop_map(Step::Apply),
-        2 => (2usize..12).prop_map(Step::Scrub),
+        2 => (2usize..12).prop_map(Step::CollectGarbage),
         2 => Just(Step::Flush),
         4 => (1usize..12).prop_map(Step::Learn),
         1 => Just(Step::Clear),
@@ -98,7 +98,7 @@ fn command(op: Option<Op>) -> Command {
 }
 
 proptest! {
-    /// Two replicas, one of which remembers, whatever was scrubbed and went down to the engine meanwhile: the
+    /// Two replicas, one of which remembers, whatever was collected and went down to the engine meanwhile: the
     /// same answers and the same records. What is remembered is what a reader would find.
     #[test]
     fn remembering_changes_no_answer(steps in prop::collection::vec(step(), 1..60)) {
@@ -106,7 +106,7 @@ proptest! {
         let dir = tempfile::tempdir().expect("a directory");
         let mut plain = Replica::new(&dir.path().join("a"));
         let mut remembering = Replica::new(&dir.path().join("b"));
-        let mut newest = GroupVersionCache::within(Arc::default());
+        let mut cache = GroupVersionCache::within(Arc::default());
         // Where the next piece to be learned begins.
         let mut unlearned = Some(Bytes::from_static(versions_span().0));
         for (index, step) in (1_u64..).zip(steps) {
@@ -116,15 +116,15 @@ proptest! {
                     let view = plain.store.view();
                     let expected = plain.machine.apply(&view, index, &command);
                     let expected = expected.expect("it applies");
-                    let reader = CachedReader::of(&newest, &remembering.store);
+                    let reader = CachedReader::of(&cache, &remembering.store);
                     let applied = remembering.machine.apply(&reader, index, &command);
                     let applied = applied.expect("it applies");
                     prop_assert_eq!(&applied, &expected);
-                    newest.remember(&applied.writes);
+                    cache.remember(&applied.writes);
                     plain.write(index, expected.writes);
                     remembering.write(index, applied.writes);
                 }
-                Step::Scrub(records_max) => {
+                Step::CollectGarbage(records_max) => {
                     plain.collect_garbage(index, records_max);
                     remembering.collect_garbage(index, records_max);
                 }
@@ -136,16 +136,16 @@ proptest! {
                     let Some(from) = unlearned.take() else {
                         continue;
                     };
-                    let (view, owner) = (remembering.store.view(), newest.owner);
-                    let piece = note_piece(&newest.versions, owner, &view, from, records_max);
+                    let (view, owner) = (remembering.store.view(), cache.owner);
+                    let piece = note_piece(&cache.versions, owner, &view, from, records_max);
                     unlearned = piece.expect("it reads");
                     if unlearned.is_none() {
                         let _in_it = runtime.enter();
-                        newest.learning = Some(KeyScan::of(Arc::new(true.into())));
+                        cache.key_scan = Some(KeyScan::of(Arc::new(true.into())));
                     }
                 }
                 Step::Clear => {
-                    newest.clear();
+                    cache.clear();
                     unlearned = Some(Bytes::from_static(versions_span().0));
                 }
             }
@@ -161,7 +161,7 @@ proptest! {
         let all = holdfast_mvcc::range(&remembering.store.view(), revisions, &everything);
         let all = all.expect("it reads").kvs;
         // Reads of one key go by what is remembered.
-        let reader = CachedReader::of(&newest, &remembering.store);
+        let reader = CachedReader::of(&cache, &remembering.store);
         for key in ["a", "a\0", "a\0\u{1}", "ab", "b", "c", "\u{7f}"] {
             let request = RangeRequest {
                 key: Bytes::from_static(key.as_bytes()),
@@ -217,24 +217,24 @@ async fn keys_that_were_never_written_are_known_once_all_others_were_learned() {
     }
     let store = Arc::new(replica.store);
     let prefix = |key: &Bytes| [b"\x20", &key[..], b"\0\x01"].concat();
-    let mut newest = GroupVersionCache::within(Arc::default());
-    let never = |newest: &GroupVersionCache, number| newest.get(&prefix(&key(number)));
-    assert_eq!(never(&newest, keys), None, "nothing was learned");
+    let mut cache = GroupVersionCache::within(Arc::default());
+    let never = |cache: &GroupVersionCache, number| cache.get(&prefix(&key(number)));
+    assert_eq!(never(&cache, keys), None, "nothing was learned");
     for _ in 0..2 {
-        newest.learn(&store);
+        cache.learn(&store);
         let learned = async {
-            while !newest.is_complete() {
+            while !cache.is_complete() {
                 tokio::time::sleep(limits::LEARNING_PAUSE).await;
             }
         };
         let learned = tokio::time::timeout(Duration::from_secs(60), learned).await;
         learned.expect("the walk over the state does not end");
-        let known = (keys..2 * keys).filter(|&number| never(&newest, number).is_some());
+        let known = (keys..2 * keys).filter(|&number| never(&cache, number).is_some());
         // The filter takes few for written.
         assert!(known.count() > keys * 9 / 10);
-        assert!((0..keys).all(|number| never(&newest, number).is_none()));
-        newest.clear();
-        assert_eq!(never(&newest, keys), None, "it was another state");
+        assert!((0..keys).all(|number| never(&cache, number).is_none()));
+        cache.clear();
+        assert_eq!(never(&cache, keys), None, "it was another state");
     }
 }
 
@@ -247,25 +247,25 @@ async fn a_key_that_is_noted_last_is_never_taken_for_one_that_was_not_written() 
     let rounds: Vec<_> = (0..ROUNDS)
         .map(|_| {
             let is_complete = Arc::new(AtomicBool::new(false));
-            let mut newest = GroupVersionCache::within(versions.clone());
-            newest.learning = Some(KeyScan::of(is_complete.clone()));
-            (newest, is_complete)
+            let mut cache = GroupVersionCache::within(versions.clone());
+            cache.key_scan = Some(KeyScan::of(is_complete.clone()));
+            (cache, is_complete)
         })
         .collect();
     let together = Barrier::new(2);
     let mut wrong = 0;
     thread::scope(|scope| {
         scope.spawn(|| {
-            for (newest, is_complete) in &rounds {
+            for (cache, is_complete) in &rounds {
                 together.wait();
-                versions.note(newest.owner, prefix);
+                versions.note(cache.owner, prefix);
                 is_complete.store(true, Ordering::Release);
             }
         });
-        for (newest, is_complete) in &rounds {
+        for (cache, is_complete) in &rounds {
             together.wait();
             while !is_complete.load(Ordering::Relaxed) {
-                wrong += usize::from(newest.get(prefix).is_some());
+                wrong += usize::from(cache.get(prefix).is_some());
             }
         }
     });

@@ -1,8 +1,7 @@
-//! What the groups of a node remember: many versions in little memory.
+//! The storage of the version cache: many versions in little memory, for all groups of a node.
 //!
-//! A version takes a few tens of bytes beside its key, so what a map of allocations costs for each entry
-//! would be most of it. The records lie one behind the other in chunks, and an index of four bytes an entry
-//! says where:
+//! A version takes a few tens of bytes beside its key, so one allocation per entry would be most of the cost.
+//! Instead, records are packed into chunks, and an index with four bytes per entry locates them:
 //!
 //! ```text
 //!   index   hash(owner, prefix) ─▶ place                   record = form (1), owner (varint),
@@ -10,13 +9,12 @@
 //!   chunks  [ record record▼record ··· ] [ ··· ] [ ··· ]            what it counts
 //! ```
 //!
-//! A key that is written again has its record overwritten where it is. When the memory is used up a chunk
-//! is chosen at random and all that is in it forgotten. By their age the wrong ones would go where many
-//! keys are written round and round: always those that are due next.
+//! A new version of a key overwrites its record in place. When the memory is full, a random chunk is evicted.
+//! Eviction by age would fail when many keys are written in a cycle: it would always evict the keys that come next.
 //!
-//! Each shard is such a structure under a lock of its own, with its part of the memory; all groups share them, so
-//! a group that is idle holds nothing that others need. Which names ever had a record, forgotten ones too,
-//! stands in a filter beside it.
+//! Each shard is one such structure, with its own lock and its share of the memory. All groups share the shards, so
+//! an idle group holds no memory that others need. A separate filter records every key that ever had a record,
+//! including evicted ones.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -63,7 +61,7 @@ pub struct VersionCache {
     shards: [Mutex<Shard>; SHARDS],
     owners: AtomicU64,
     /// Held by the group that learns which keys its state has: one at a time.
-    pub(super) learning: Semaphore,
+    pub(super) key_scan_turn: Semaphore,
 }
 
 impl Default for VersionCache {
@@ -80,7 +78,7 @@ impl VersionCache {
             shards: std::array::from_fn(shard),
             hasher,
             owners: AtomicU64::new(0),
-            learning: Semaphore::new(1),
+            key_scan_turn: Semaphore::new(1),
         }
     }
 

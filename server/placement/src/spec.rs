@@ -1,8 +1,8 @@
-//! What the owner of a keyspace asks for, and why it may be refused.
+//! The placement that the owner of a keyspace asks for, and the reasons to refuse it.
 //!
-//! A wish says where writes come from, what must be survived and who takes over. It is checked
-//! against the nodes by [`choose_voters`](crate::choose_voters) before it is promised; the refusal says what
-//! would be right.
+//! A [`PlacementSpec`] says where writes come from, which failures must be survived, and which zones take over.
+//! [`choose_voters`](crate::choose_voters) checks it against the nodes before it is accepted. A refusal says what
+//! would work.
 
 use thiserror::Error;
 

@@ -5,10 +5,11 @@ use std::{collections::BTreeMap, time::Duration};
 use holdfast_planted::{Bug, is};
 use parking_lot::Mutex;
 
-use crate::{group::NoIndex, raft::GroupId};
+use super::NoIndex;
+use crate::raft::GroupId;
 
 /// Falls back on the read index of an earlier round when the leader does not answer soon.
-pub(crate) async fn index_or_the_last(
+pub(super) async fn index_or_the_last(
     group: GroupId,
     answer: impl Future<Output = Result<u64, NoIndex>>,
 ) -> Result<u64, NoIndex> {
