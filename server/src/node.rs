@@ -73,7 +73,7 @@ pub struct Node {
     peers: Serving,
     /// Asks peers what they lead, and tells the log which of them can be reached.
     watching: JoinHandle<()>,
-    /// Tells the vitals that the event loop runs.
+    /// Tells the stall_monitor that the event loop runs.
     beating: JoinHandle<()>,
     /// Stopped once the groups are: then it says goodbye, and peers know that this node leads nothing.
     detector: Detector,
@@ -105,7 +105,7 @@ struct Inner {
     newest: Arc<VersionCache>,
     failed: watch::Sender<Option<NodeFailure>>,
     /// What the parts of this node are doing.
-    vitals: Arc<StallMonitor>,
+    stall_monitor: Arc<StallMonitor>,
 }
 
 impl Node {
@@ -157,7 +157,7 @@ impl Node {
             config.limits.forward_queue_requests_max,
             gate.clone(),
         )?);
-        let vitals = Arc::new(StallMonitor::default());
+        let stall_monitor = Arc::new(StallMonitor::default());
         let watched = Watched {
             cluster_id: identity.cluster_id,
             me: identity.node_id,
@@ -167,7 +167,7 @@ impl Node {
                 .map(|peer| (peer.id, peer.url.clone()))
                 .collect(),
         };
-        let detector = Detector::start(watched, vitals.clone())?;
+        let detector = Detector::start(watched, stall_monitor.clone())?;
         let keyspaces = Arc::new(Keyspaces::default());
         let peer_addr = config.node.peer_addr;
         let zones = config.cluster.members.iter();
@@ -234,7 +234,7 @@ impl Node {
             .await?;
         let clients = serve_clients(context.clone(), shares.clients_max).await?;
         announce(&context);
-        let beating = tokio::spawn(beat(vitals.clone()));
+        let beating = tokio::spawn(beat(stall_monitor.clone()));
         let watching = tokio::spawn({
             let (transport, keyspaces) = (transport.clone(), context.keyspaces.clone());
             let leaders = leader_poll::follow(
@@ -261,7 +261,7 @@ impl Node {
             room: Arc::new(DiskSpace::new(context.config.storage.reserve_bytes)),
             newest: Arc::default(),
             failed: watch::channel(None).0,
-            vitals,
+            stall_monitor,
         });
         let handle = lifecycle::Handle(Arc::downgrade(&inner));
         context.set_lifecycle(Arc::new(handle));
@@ -313,7 +313,7 @@ impl Node {
             group.raft().shutdown().await;
         }
         self.beating.abort();
-        self.inner.vitals.beats_no_more();
+        self.inner.stall_monitor.beats_no_more();
         tokio::task::block_in_place(|| self.detector.stop());
         step.send_replace(Step::DrainPeers);
         self.peers.stop(limits::PEER_DRAIN_MAX).await;
@@ -342,12 +342,12 @@ impl Node {
 }
 
 /// Tells that the event loop runs, as long as it does.
-async fn beat(vitals: Arc<StallMonitor>) {
+async fn beat(stall_monitor: Arc<StallMonitor>) {
     let mut ticks = tokio::time::interval(limits::BEAT_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        vitals.beats();
+        stall_monitor.beats();
     }
 }
 

@@ -234,7 +234,7 @@ pub struct Parts {
     /// What the groups of this node remember of the newest versions.
     pub newest: Arc<VersionCache>,
     /// Where the group says what it is doing.
-    pub vitals: Arc<StallMonitor>,
+    pub stall_monitor: Arc<StallMonitor>,
 }
 
 impl RaftGroup {
@@ -251,7 +251,7 @@ impl RaftGroup {
             incoming_dir,
             promises: acked_states,
             newest,
-            vitals,
+            stall_monitor,
         } = parts;
         let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
         runtime::set_heartbeat(tuning.heartbeat_interval);
@@ -276,7 +276,7 @@ impl RaftGroup {
         };
         let config = Arc::new(config.validate().map_err(StartError::Config)?);
         reconcile::reconcile(&log, &store).await?;
-        let machine = GroupStateMachine::open(group_id, store, newest)?.watched_by(vitals);
+        let machine = GroupStateMachine::open(group_id, store, newest)?.watched_by(stall_monitor);
         #[cfg(feature = "planted-bugs")]
         let machine = crate::planted::state::opened(machine, &log, node_id);
         let (heartbeat, lease) = (tuning.heartbeat_interval, tuning.election_timeout_max);

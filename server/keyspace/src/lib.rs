@@ -69,7 +69,7 @@ pub struct Keyspaces {
     /// Who leads which group, whether it runs here or not.
     pub led: LeaderCache,
     /// Writes that clients sent to this node for groups that run elsewhere.
-    pub passed_writes: ForwardedWrites,
+    pub forwarded_writes: ForwardedWrites,
 }
 
 /// - Clients reach groups by name: those of which this node is a full replica. One that catches up is there by its
@@ -143,7 +143,7 @@ impl Keyspaces {
     pub fn are_dropped(&self, groups: &DroppedGroups) {
         if *self.dropped.read() != *groups {
             self.dropped.write().clone_from(groups);
-            self.passed_writes.forget(groups);
+            self.forwarded_writes.forget(groups);
         }
     }
 

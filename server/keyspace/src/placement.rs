@@ -89,7 +89,7 @@ pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
         placed
     });
     let mut groups: Vec<_> = groups.collect();
-    let passed = keyspaces.passed_writes.all().into_iter();
+    let passed = keyspaces.forwarded_writes.all().into_iter();
     groups.extend(passed.map(|(group_id, writes)| peer::PlacedGroup {
         group_id,
         writes,

@@ -239,7 +239,7 @@ impl ServiceContext {
         let contents = self.registry.known();
         let keyspace = contents.as_ref().and_then(|c| c.keyspaces.get(keyspace));
         if let Some(keyspace) = keyspace {
-            self.keyspaces.passed_writes.count(keyspace.group_id);
+            self.keyspaces.forwarded_writes.count(keyspace.group_id);
         }
     }
 

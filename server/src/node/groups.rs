@@ -191,7 +191,7 @@ impl Inner {
             incoming_dir: surroundings.incoming_dir.clone(),
             promises: self.context.data.promises().clone(),
             newest: self.newest.clone(),
-            vitals: self.vitals.clone(),
+            stall_monitor: self.stall_monitor.clone(),
         })
         .await?;
         let group = Group::new(

@@ -212,7 +212,7 @@ impl Inner {
     /// The node has lost its memory: it must neither vote nor acknowledge anything.
     async fn stay_out(&self, why: &str) {
         self.gate.close();
-        self.vitals.stay_out();
+        self.stall_monitor.stay_out();
         let why = format!(
             "{why}. A voter that lost its data must not vote again: what it acknowledged could be \
              lost. Put the data directory back as it last was, with its log; until then the others \

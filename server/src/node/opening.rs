@@ -50,7 +50,7 @@ impl Inner {
             return Err(RunError::StaysOut(why));
         }
         let log_options = LogOptions {
-            vitals: self.vitals.clone(),
+            stall_monitor: self.stall_monitor.clone(),
             ..log_options(config)
         };
         let (log, recovery) =
@@ -153,7 +153,7 @@ impl Inner {
             value_cache_bytes,
             flush_interval: storage.flush_interval(),
             engine,
-            vitals: self.vitals.clone(),
+            stall_monitor: self.stall_monitor.clone(),
             ..StateOptions::default()
         };
         let (database, moved_aside) = tokio::task::block_in_place(|| Database::open(&dir, options))

@@ -98,7 +98,7 @@ pub struct StateOptions {
     /// Opens the engine.
     pub engine: Arc<dyn OpenEngine>,
     /// Where the database reports that applying waits for a stalled disk.
-    pub vitals: Arc<StallMonitor>,
+    pub stall_monitor: Arc<StallMonitor>,
 }
 
 impl Default for StateOptions {
@@ -109,7 +109,7 @@ impl Default for StateOptions {
             load_bytes_max: limits::LOAD_BYTES_MAX,
             value_cache_bytes: 16 * 1024 * 1024,
             engine: Arc::new(Lsm::default()),
-            vitals: Arc::default(),
+            stall_monitor: Arc::default(),
         }
     }
 }

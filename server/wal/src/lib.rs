@@ -22,7 +22,7 @@
 //! - The first failed write or sync stops the log. Every later call gets that error, nothing is retried, and
 //!   [`Log::failed`] resolves. After a failed `fdatasync`, the kernel may drop the bytes and report the next sync as
 //!   a success. Only a restart makes them safe: it writes again what it can verify.
-//! - Space is freed in whole segments. [`Log::vacate`] relocates the few live entries of an otherwise dead segment.
+//! - Space is freed in whole segments. [`Log::relocate`] relocates the few live entries of an otherwise dead segment.
 //!   This changes only their location.
 //! - Dropping a group is immediate, atomic and permanent. None of its records is read again, and its id is refused
 //!   for the life of the log.

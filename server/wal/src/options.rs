@@ -27,7 +27,7 @@ pub struct LogOptions {
     /// last sync.
     pub lazy_delay: Duration,
     /// Where the writer reports its writes and syncs, so that stalls are detected.
-    pub vitals: Arc<StallMonitor>,
+    pub stall_monitor: Arc<StallMonitor>,
 }
 
 impl Default for LogOptions {
@@ -40,7 +40,7 @@ impl Default for LogOptions {
             cache_bytes: limits::LOG_CACHE_BYTES_MAX,
             free_segments: limits::LOG_FREE_SEGMENTS_MAX,
             lazy_delay: limits::LOG_MARK_DELAY_MAX,
-            vitals: Arc::default(),
+            stall_monitor: Arc::default(),
         }
     }
 }

@@ -74,7 +74,7 @@ impl Log {
     ///
     /// Reads from disk, which blocks, and waits until the new copies are durable. Entries that are removed or
     /// replaced meanwhile are skipped.
-    pub async fn vacate(&self, segment: u64) -> io::Result<()> {
+    pub async fn relocate(&self, segment: u64) -> io::Result<()> {
         for group in self.known_groups() {
             let mut slots = group.view.lock().lying_in(segment);
             while !slots.is_empty() {

@@ -357,7 +357,7 @@ impl Writer {
         let len = self.batch.len() as u64;
         let bytes = self.batch.seal(number, self.synced_through);
         let end = position + bytes.len() as u64;
-        let (file, monitor) = (&self.tail.active.file, &self.shared.options.vitals);
+        let (file, monitor) = (&self.tail.active.file, &self.shared.options.stall_monitor);
         let written = monitor.while_the_log_works(|| file.write_all_at(bytes, position));
         written.map_err(failed("write a batch"))?;
         self.tail.active.bytes.fetch_max(end, Ordering::Relaxed);
@@ -383,7 +383,7 @@ impl Writer {
 
     /// Syncs what was written, answers, frees segments.
     fn sync(&mut self) -> Result<(), Failure> {
-        let (file, monitor) = (&self.tail.active.file, &self.shared.options.vitals);
+        let (file, monitor) = (&self.tail.active.file, &self.shared.options.stall_monitor);
         let began = Instant::now();
         let synced = monitor.while_the_log_works(|| file.sync());
         self.shared.counters.sync_durations.record(began.elapsed());

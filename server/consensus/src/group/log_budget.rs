@@ -93,7 +93,7 @@ pub async fn keep_log_within(
         } = plan(&uses, segment_bytes, over_bytes);
         tracing::debug!(over_bytes, vacate = ?relocate, ?purge, "the log is over its budget");
         for segment in relocate {
-            if let Err(error) = log.vacate(segment).await {
+            if let Err(error) = log.relocate(segment).await {
                 if log.failure().is_some() {
                     return;
                 }

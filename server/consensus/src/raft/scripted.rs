@@ -220,7 +220,7 @@ pub(crate) async fn start(
         incoming_dir: incoming_dir.to_path_buf(),
         promises: Arc::default(),
         newest: Arc::default(),
-        vitals: Arc::default(),
+        stall_monitor: Arc::default(),
     });
     started.await.unwrap()
 }

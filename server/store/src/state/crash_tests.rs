@@ -105,7 +105,7 @@ async fn after_a_crash_each_state_is_that_of_a_mark_not_older_than_the_published
             let options = StateOptions {
                 table_bytes_max: 500 + random.below(8_000),
                 load_bytes_max: 200,
-                vitals: Arc::default(),
+                stall_monitor: Arc::default(),
                 value_cache_bytes: 1 << 20,
                 flush_interval: Duration::from_secs(3600),
                 engine: Arc::new(disk.clone()),

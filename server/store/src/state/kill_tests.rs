@@ -75,7 +75,7 @@ fn options(engine: &str) -> StateOptions {
         table_bytes_max: 5 * 1024 * 1024,
         flush_interval: Duration::from_secs(3600),
         load_bytes_max: 128 * 1024,
-        vitals: Arc::default(),
+        stall_monitor: Arc::default(),
         value_cache_bytes: 1 << 20,
         engine,
     }

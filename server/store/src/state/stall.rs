@@ -13,7 +13,7 @@ pub(super) async fn watch(database: &Shared) -> Infallible {
     let _one_for_all_groups = database.stall_watch.lock().await;
     let mut known = None;
     loop {
-        let _stalled = database.options.vitals.applies();
+        let _stalled = database.options.stall_monitor.applies();
         loop {
             tokio::time::sleep(limits::STATE_PROGRESS_POLL_INTERVAL).await;
             let engine = database.engine.clone();
@@ -53,7 +53,7 @@ mod tests {
             table_bytes_max: 1_000,
             ..options(disk.clone())
         };
-        let monitor = options.vitals.clone();
+        let monitor = options.stall_monitor.clone();
         let store = StateStore::open(dir.path(), options).unwrap().store;
         for index in 1..=2 {
             store.write(vec![put("k", &"x".repeat(1_000))]).unwrap();

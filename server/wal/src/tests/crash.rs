@@ -332,7 +332,7 @@ impl Trial {
             return;
         }
         let segment = uses[self.random.below(uses.len() as u64) as usize].segment;
-        let relocated = block_on(log.vacate(segment));
+        let relocated = block_on(log.relocate(segment));
         assert!(
             relocated.is_ok() || log.failure().is_some() || self.files.is_off(),
             "seed {}: {relocated:?}",

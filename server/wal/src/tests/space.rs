@@ -277,7 +277,7 @@ fn block_on_relocating(log: &Log, live_bytes_max: u64) -> usize {
     let small = uses.iter().filter(|used| used.live_bytes <= live_bytes_max);
     let segments: Vec<u64> = small.map(|used| used.segment).collect();
     for segment in &segments {
-        block_on(log.vacate(*segment)).unwrap();
+        block_on(log.relocate(*segment)).unwrap();
     }
     segments.len()
 }
@@ -351,7 +351,7 @@ fn an_entry_that_dies_while_it_is_moved_stays_dead() {
     let last = log.segment_uses().last().unwrap().segment;
     let moving = [first, last].map(|segment| {
         let log = log.clone();
-        std::thread::spawn(move || block_on(log.vacate(segment)))
+        std::thread::spawn(move || block_on(log.relocate(segment)))
     });
     let purged = quiet.purge(pos(1, 20), Box::new(drop));
     block_on(purged).unwrap();
