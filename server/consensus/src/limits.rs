@@ -38,6 +38,10 @@ pub const KEYSPACE_COUNTED_EVERY: Duration = Duration::from_secs(1);
 pub const ENTRY_COMMANDS_MAX: usize = 128;
 /// Bytes of the commands that share one log entry. At the bound: cut.
 pub const ENTRY_SHARED_BYTES_MAX: u64 = 64 * KIB;
+/// Commands in flight from which on the next ones wait to fill an entry.
+pub const ENTRY_LINGER_IN_FLIGHT_MIN: usize = 8;
+/// How long they wait. At the bound: the entry is proposed as it is.
+pub const ENTRY_LINGER_MAX: Duration = Duration::from_millis(4);
 /// Entries that are applied before their answers are sent. At the bound: cut.
 pub const APPLY_CHUNK_ENTRIES_MAX: usize = 256;
 /// Bytes of the writes and answers of one chunk, unless a single entry has more. At the bound: the answers are sent,
@@ -58,9 +62,9 @@ pub const NEWEST_VERSIONS_BYTES_MAX: usize = 48 * MIB as usize;
 /// Longest cached key, in bytes. Beyond: a write of the key seeks in the store.
 pub const NEWEST_KEY_BYTES_MAX: usize = KIB as usize;
 /// Memory of the filter of written keys, for all groups of a node. As it fills, false positives cause more seeks.
-pub const WRITTEN_KEYS_BYTES: usize = 4 * MIB as usize;
+pub const WRITTEN_KEYS_BYTES: usize = 16 * MIB as usize;
 /// Versions that a group scans after a start to fill that filter. At the bound: the group does not use the filter.
-pub const LEARNING_RECORDS_MAX: usize = 8_000_000;
+pub const LEARNING_RECORDS_MAX: usize = 32_000_000;
 /// Versions that the key scan reads at a time. At the bound: it pauses, so other work gets the CPU and the disk.
 pub const LEARNING_PIECE_RECORDS_MAX: usize = 4096;
 /// Pause between two pieces of the key scan.

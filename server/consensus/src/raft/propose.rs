@@ -1,8 +1,9 @@
 //! Proposes commands, and batches concurrent ones into one entry.
 //!
 //! An entry costs each replica about as much as a small command does: a place in the log, a message, a responder and
-//! a turn of the state machine. So commands that are ready at the same moment share an entry. No command waits for
-//! others to arrive:
+//! a turn of the state machine. So commands that are ready at the same moment share an entry. Under load, a batch
+//! also waits until it is as large as what is already in flight, for at most [`limits::ENTRY_LINGER_MAX`]. That saves
+//! syncs and messages on every replica. With few commands in flight, nothing waits.
 //!
 //! ```text
 //!   propose_shared ─ command ─▶ [Sharing] ── first of them ──▶ a task, which lets everything that is ready
@@ -17,7 +18,7 @@ use holdfast_mvcc as mvcc;
 use holdfast_proto::command::Answer;
 use openraft::{errors::ClientWriteError, impls::ProgressResponder};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::{
     RaftGroup,
@@ -53,10 +54,56 @@ pub enum ProposeError {
 
 /// Commands that wait to share an entry.
 ///
-/// - Whoever adds the first starts the task that takes them all, so none waits longer than one turn of
-///   the runtime. The proposals that are let in bound their number.
+/// - The caller that adds the first starts the task that takes them all. Admission bounds their number.
 #[derive(Default)]
-pub(super) struct Sharing(Mutex<Vec<Waiting>>);
+pub(super) struct Sharing {
+    batch: Mutex<Batch>,
+    /// Wakes that task when the batch becomes due.
+    due: Notify,
+}
+
+#[derive(Default)]
+struct Batch {
+    waiting: Vec<Waiting>,
+    /// Commands of earlier batches that have no answer yet.
+    in_flight: usize,
+}
+
+impl Batch {
+    fn is_due(&self) -> bool {
+        self.in_flight < limits::ENTRY_LINGER_IN_FLIGHT_MIN
+            || self.waiting.len() >= self.in_flight.min(limits::ENTRY_COMMANDS_MAX)
+    }
+}
+
+impl Sharing {
+    fn change<T>(&self, change: impl FnOnce(&mut Batch) -> T) -> T {
+        let mut batch = self.batch.lock();
+        let changed = change(&mut batch);
+        if batch.is_due() && !batch.waiting.is_empty() {
+            self.due.notify_one();
+        }
+        changed
+    }
+
+    /// Takes the waiting commands when they are due. They count as in flight from then on.
+    async fn take(&self) -> Vec<Waiting> {
+        // Behind everything that is ready to run now, and that may have a command to add.
+        tokio::task::yield_now().await;
+        if !self.batch.lock().is_due() {
+            let due = async {
+                while !self.batch.lock().is_due() {
+                    self.due.notified().await;
+                }
+            };
+            let _ = tokio::time::timeout(limits::ENTRY_LINGER_MAX, due).await;
+        }
+        self.change(|batch| {
+            batch.in_flight += batch.waiting.len();
+            std::mem::take(&mut batch.waiting)
+        })
+    }
+}
 
 struct Waiting {
     command: Bytes,
@@ -92,11 +139,10 @@ impl RaftGroup {
     /// takes the proposal back only before it had its turn.
     pub async fn propose_shared(&self, command: Bytes) -> Result<Committed, ProposeError> {
         let (answer, answered) = oneshot::channel();
-        let is_first = {
-            let mut waiting = self.sharing.0.lock();
-            waiting.push(Waiting { command, answer });
-            waiting.len() == 1
-        };
+        let is_first = self.sharing.change(|batch| {
+            batch.waiting.push(Waiting { command, answer });
+            batch.waiting.len() == 1
+        });
         if is_first {
             let group = self.clone();
             tokio::spawn(async move { group.propose_those_that_wait().await });
@@ -106,9 +152,8 @@ impl RaftGroup {
     }
 
     async fn propose_those_that_wait(&self) {
-        // Behind everything that is ready to run now, and that may have a command to add.
-        tokio::task::yield_now().await;
-        let waiting = std::mem::take(&mut *self.sharing.0.lock());
+        let waiting = self.sharing.take().await;
+        let commands = waiting.len();
         let may_share = self.shared.version() >= mvcc::BATCHES;
         let mut appended = Vec::new();
         for (commands, callers) in entries(waiting, may_share) {
@@ -125,6 +170,7 @@ impl RaftGroup {
             };
             answer(callers, applied);
         }
+        self.sharing.change(|batch| batch.in_flight -= commands);
     }
 
     /// Hands an entry to the consensus, in the order of the calls. What it gives is the future of the answers.

@@ -83,7 +83,7 @@ fn merges_keep_the_contents_although_restarts_and_a_full_disk_interrupt_them() {
                 if rng.random_bool(deleted_share) {
                     delete(key)
                 } else {
-                    put(key, [round; 100])
+                    put(key, noise(rng.random(), 100))
                 }
             })
             .collect();

@@ -41,7 +41,9 @@ fn of_range_in(table: &Table, start: &[u8], end: &[u8]) -> lsm_tree::Result<u64>
     }
     let before = few(table.range((Unbounded, Excluded(start))))?;
     let after = few(table.range((Included(end), Unbounded)))?;
-    let rest = file.saturating_sub(before.unwrap_or(0) + after.unwrap_or(0));
+    // Records are counted before compression, so a few of them can seem larger than the file.
+    let others = before.unwrap_or(0) + after.unwrap_or(0);
+    let rest = file.checked_sub(others).unwrap_or(file / 2);
     let shares = 1 + u64::from(before.is_none()) + u64::from(after.is_none());
     Ok(rest / shares)
 }

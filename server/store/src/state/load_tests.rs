@@ -2,6 +2,12 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use rand::{
+    SeedableRng,
+    distr::{Alphanumeric, SampleString},
+    rngs::StdRng,
+};
+
 use super::{
     generation,
     tests::{Model, Seeded, contents, open_database, options, put, records_of, wait_until},
@@ -205,7 +211,10 @@ async fn each_group_is_told_its_own_size() {
     let database = open_database(dir.path(), &options(Lsm::new(8 << 20, 32)));
     let [small, large, empty] = [1, 2, 3].map(|group| database.group(group).unwrap());
     let write = |store: &StateStore, records: u32| {
-        let writes = (0..records).map(|n| put(&format!("key {n:05}"), &format!("{n:0200}")));
+        // Values that do not compress.
+        let mut rng = StdRng::seed_from_u64(records.into());
+        let mut value = || Alphanumeric.sample_string(&mut rng, 200);
+        let writes = (0..records).map(|n| put(&format!("key {n:05}"), &value()));
         store.write(writes.collect()).unwrap();
         store.mark_applied(1, Bytes::new()).unwrap();
     };

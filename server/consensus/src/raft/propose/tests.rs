@@ -92,6 +92,29 @@ fn each_caller_gets_its_own_answer_and_all_of_them_an_error() {
     }
 }
 
+#[tokio::test]
+async fn a_batch_waits_only_under_load_and_never_for_ever() {
+    let sharing = Sharing::default();
+    let add = |commands| {
+        sharing.change(|batch| {
+            batch.waiting.extend(waiting(&vec![1; commands]).0);
+            batch.is_due()
+        })
+    };
+    assert!(add(1), "nothing is in flight");
+    assert!(add(19));
+    assert_eq!(sharing.take().await.len(), 20);
+    assert!(!add(19), "20 are in flight");
+    assert!(add(1));
+    assert_eq!(sharing.take().await.len(), 20);
+    assert!(!add(1));
+    let taken = within_a_minute("end of the wait", sharing.take()).await;
+    assert_eq!(taken.len(), 1);
+    assert!(!add(1));
+    sharing.change(|batch| batch.in_flight -= 41);
+    assert!(sharing.batch.lock().is_due(), "all were answered");
+}
+
 fn put(key: &str, client: &Bytes, seq: u64) -> Bytes {
     let request = PutRequest {
         key: Bytes::copy_from_slice(key.as_bytes()),
