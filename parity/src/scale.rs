@@ -59,7 +59,7 @@ pub struct Options {
     #[arg(long, default_value = "5")]
     rounds: NonZeroUsize,
     /// Length of a round of puts
-    #[arg(long, default_value = "6s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "3s", value_parser = humantime::parse_duration)]
     duration: Duration,
     /// Gets whose disk reads are counted. As many gets warm the cache before them
     #[arg(long, default_value = "50000")]
@@ -90,11 +90,25 @@ pub async fn run(options: &Options) -> Result<()> {
         .await?;
     table.add_size("state after the fill", &clusters, usage::state_bytes)?;
 
-    let puts = async |round: usize, side: usize| {
-        put_at_random(&clusters[side], keys[side], options.duration, round).await
-    };
-    let measures = ["random puts/s", "CPU ms per 1,000 puts, with their merges"];
-    table.add_rounds(measures, rounds, puts).await?;
+    for (written, measures) in [
+        (Written::NewKeys, ["inserts/s", "CPU ms per 1,000 inserts"]),
+        (
+            Written::ExistingKeys,
+            ["overwrites/s", "CPU ms per 1,000 overwrites"],
+        ),
+    ] {
+        let puts = async |round: usize, side: usize| {
+            put_at_random(
+                &clusters[side],
+                keys[side],
+                written,
+                options.duration,
+                round,
+            )
+            .await
+        };
+        table.add_rounds(measures, rounds, puts).await?;
+    }
     table
         .settle(&clusters, &options.settling, "the puts")
         .await?;
@@ -163,20 +177,32 @@ async fn fill(cluster: &Cluster, keys: u64) -> Result<f64> {
     Ok(keys as f64 / began.elapsed().as_secs_f64())
 }
 
+/// Which keys a round of puts writes. Both kinds are spread over the whole key range.
+#[derive(Clone, Copy, PartialEq)]
+enum Written {
+    NewKeys,
+    ExistingKeys,
+}
+
 /// Returns the puts per second, and the nodes' CPU ms per 1,000 puts until they are idle again.
 async fn put_at_random(
     cluster: &Cluster,
     keys: u64,
+    written: Written,
     duration: Duration,
     round: usize,
 ) -> Result<[f64; 2]> {
     let connections = try_join_all((0..CONNECTIONS).map(|at| cluster.connect(at))).await?;
     let (cpu, began) = (CpuSample::take(cluster)?, Instant::now());
     let write = async |writer: usize| {
-        let mut rng = StdRng::seed_from_u64((round * WRITERS + writer) as u64);
+        let seed = (2 * round + written as usize) * WRITERS + writer;
+        let mut rng = StdRng::seed_from_u64(seed as u64);
         let mut count = 0.0;
         while began.elapsed() < duration {
-            let request = put(rng.random_range(0..keys), &mut rng);
+            let mut request = put(rng.random_range(0..keys), &mut rng);
+            if written == Written::NewKeys {
+                request.key = [&request.key[..], &rng.random::<[u8; 4]>()].concat().into();
+            }
             connections[writer % CONNECTIONS]
                 .ask::<()>(wire::PUT, &request)
                 .await?;
