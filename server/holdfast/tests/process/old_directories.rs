@@ -109,3 +109,8 @@ fn a_directory_of_d7db7c0_opens_whole() {
 fn a_directory_of_format_3_opens_whole() {
     opens_whole("format-3", &["default", "orders"]);
 }
+
+#[test]
+fn a_directory_of_format_4_opens_whole() {
+    opens_whole("format-4", &["default", "orders"]);
+}
