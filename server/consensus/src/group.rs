@@ -181,6 +181,14 @@ pub struct Group {
     watch_hub: HubSlot,
 }
 
+crate::thread_safe! {
+    Group {
+        keyspace, node_id, raft, log, transport, suspicions, powerless, writes, election_order, raising, admission,
+        quota, leases, read_confirmation, index_batcher, read_batcher, confirmation, freshness, leader_silence_max,
+        proof_age_max, uses_reserve, collected, watch_hub
+    }
+}
+
 impl Group {
     /// Puts the group to work. The tasks it starts end when the group is dropped or stops.
     #[allow(

@@ -12,6 +12,7 @@ pub mod limits;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 pub mod raft;
+mod thread_safe;
 pub mod watch;
 
 pub use self::cause::cause_of;

@@ -211,6 +211,13 @@ pub struct RaftGroup {
     log_left: Arc<AtomicBool>,
 }
 
+crate::thread_safe! {
+    RaftGroup {
+        id, node_id, raft, shared, leadership, sharing, disk_space, incoming_dir, receiving, spooled_at, installing,
+        switching, snapshot_stall_max, snapshot_rate, sending, acks, acked_states, memory, machine, log_left
+    }
+}
+
 /// What a group is made of.
 pub struct Parts {
     /// Id of the group.

@@ -97,6 +97,13 @@ pub struct ServiceContext {
     pub watches: WatchBudget,
 }
 
+holdfast_consensus::thread_safe! {
+    ServiceContext {
+        config, data, keyspaces, stays_out, reporter, stopping, lifecycle, registry, placement, started, reads,
+        metrics, forwarder, watches
+    }
+}
+
 /// Who sends a write, for the retry table.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RetryId {
