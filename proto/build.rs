@@ -18,12 +18,16 @@ const HOLDFAST_FILES: &[&str] = &[
     "holdfast/admin.proto",
     "holdfast/command.proto",
     "holdfast/keyspaces.proto",
+    "holdfast/membership.proto",
     "holdfast/peer.proto",
     "holdfast/placement.proto",
     "holdfast/registry.proto",
+    "holdfast/roster.proto",
     "holdfast/sessions.proto",
     "holdfast/snapshot.proto",
 ];
+
+const SERDE: &str = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
@@ -35,6 +39,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build_client(services)
         .build_server(services)
         .bytes(".")
+        // A node keeps its roster in a JSON file.
+        .message_attribute(".holdfast.v1.Roster", SERDE)
+        .message_attribute(".holdfast.v1.Member", SERDE)
         .codec_path("crate::codec::MessageCodec");
     generator.clone().compile_fds(descriptors)?;
     // etcd's services are generated again with default methods, so that a new RPC breaks no mock of them.

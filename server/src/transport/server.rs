@@ -237,6 +237,7 @@ impl Peer for PeerServer {
             recorded_session_nonce: recorded.session.map_or(0, |session| session.nonce),
             promised: reaches_to_wire(&recorded.promised),
             stays_out: self.participation.stays_out.read().is_some(),
+            cluster_id: None,
         }))
     }
 
