@@ -23,6 +23,7 @@ pub mod framing;
 #[cfg(feature = "grpc")]
 pub mod gathering;
 pub mod metadata;
+mod roster;
 
 /// Keys, values and events of the etcd v3 API.
 pub mod mvccpb {

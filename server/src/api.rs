@@ -30,6 +30,7 @@ mod leader_log;
 mod lease;
 mod lock;
 mod maintenance;
+mod membership;
 mod metrics;
 mod placement;
 #[cfg(feature = "planted-bugs")]

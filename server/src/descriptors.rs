@@ -21,9 +21,9 @@ pub struct Shares {
 
 /// Raises the number of files that this process may open as far as it may, and divides them for a
 /// node with so many groups. Says so if they are few.
-pub fn take(config: &Config, groups: usize) -> Shares {
+pub fn take(config: &Config, nodes: usize, groups: usize) -> Shares {
     let open_max = raise();
-    let shares = shares(config, groups, open_max);
+    let shares = shares(config, nodes, groups, open_max);
     if shares.lacking > 0 {
         tracing::warn!(
             open_max,
@@ -60,8 +60,8 @@ pub fn raise() -> u64 {
 /// - Files come first, then peers, then clients.
 /// - Each port has a few connections at least: the node must stay within reach of its operator even
 ///   where the limit is absurd.
-fn shares(config: &Config, groups: usize, open_max: u64) -> Shares {
-    let others = config.cluster.members.len().saturating_sub(1) as u64;
+fn shares(config: &Config, nodes: usize, groups: usize, open_max: u64) -> Shares {
+    let others = nodes.saturating_sub(1) as u64;
     let groups = (groups as u64).min(limits::DESCRIPTORS_GROUPS_MAX);
     // The groups share one log and its budget, however many they are.
     let log_bytes = (2 * config.raft.log_bytes_max).max(config.storage.log_bytes_max);
@@ -84,10 +84,13 @@ fn shares(config: &Config, groups: usize, open_max: u64) -> Shares {
         limits::CLIENT_CONNECTIONS_MIN,
         limits::CLIENT_CONNECTIONS_MAX,
     );
+    let spare = open_max.saturating_sub(taken + limits::CLIENT_CONNECTIONS_FEW);
+    let joining = (spare / (4 * limits::CONNECTIONS_PER_PEER_MAX)).min(limits::MEMBERS_MAX as u64);
     let wanted = taken + limits::CLIENT_CONNECTIONS_FEW;
     Shares {
         clients_max: clients as usize,
-        peers_max: peers as usize,
+        // Nodes that join later may use more than their share of the descriptors.
+        peers_max: (peers + joining * limits::CONNECTIONS_PER_PEER_MAX) as usize,
         lacking: wanted.saturating_sub(open_max),
     }
 }
@@ -99,15 +102,15 @@ mod tests {
     #[test]
     fn files_come_first_and_each_port_stays_within_reach() {
         let config = Config::default();
-        let plenty = shares(&config, 2, 1 << 20);
+        let plenty = shares(&config, 1, 2, 1 << 20);
         assert_eq!(plenty.clients_max as u64, limits::CLIENT_CONNECTIONS_MAX);
         assert_eq!(plenty.lacking, 0);
-        let usual = shares(&config, 2, 1024);
+        let usual = shares(&config, 1, 2, 1024);
         assert!(usual.lacking == 0, "{usual:?}");
-        let low = shares(&config, 2, 256);
+        let low = shares(&config, 1, 2, 256);
         assert!(low.lacking > 0);
         assert!(low.clients_max as u64 > limits::CLIENT_CONNECTIONS_MIN);
-        let absurd = shares(&config, 2, 16);
+        let absurd = shares(&config, 1, 2, 16);
         assert_eq!(absurd.clients_max as u64, limits::CLIENT_CONNECTIONS_MIN);
         assert_eq!(absurd.peers_max, low.peers_max);
     }
@@ -115,7 +118,7 @@ mod tests {
     #[test]
     fn hundreds_of_groups_need_few_files_more() {
         let config = Config::default();
-        let (two, hundreds) = (shares(&config, 2, 2048), shares(&config, 302, 2048));
+        let (two, hundreds) = (shares(&config, 1, 2, 2048), shares(&config, 1, 302, 2048));
         assert_eq!(hundreds.lacking, 0, "{hundreds:?}");
         assert!(hundreds.clients_max < two.clients_max);
     }
@@ -123,9 +126,9 @@ mod tests {
     #[test]
     fn small_segments_are_many_files() {
         let mut config = Config::default();
-        let before = shares(&config, 2, 4096);
+        let before = shares(&config, 1, 2, 4096);
         config.storage.log_segment_bytes /= 4;
-        assert!(shares(&config, 2, 4096).clients_max < before.clients_max);
+        assert!(shares(&config, 1, 2, 4096).clients_max < before.clients_max);
     }
 
     #[test]

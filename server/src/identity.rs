@@ -3,16 +3,17 @@
 //! ```text
 //!   <data_dir>/
 //!     LOCK            held while the node runs
-//!     identity.json   cluster, node id, incarnation, whether the node has taken part, sessions
+//!     identity.json   cluster, member id, incarnation, roster, whether the node has taken part, sessions
 //!     peers.json      the record of every peer that the node has met
 //!     log/            the shared Raft log, and its owner
 //!     state/          the database with the states of all groups
 //!     groups.json     the groups that the node runs besides those that every node runs
 //!     incoming/       snapshots being received
+//!     set-aside/      the files that the node had before it got its present id
 //! ```
 //!
 //! The incarnation is a random number that is chosen when the directory is created. A voter that returns with another
-//! incarnation has lost its data. It may have forgotten votes and acknowledged entries, so it must not vote again.
+//! incarnation has lost its data. It may have forgotten votes and acknowledged entries, so it needs a new id.
 //! Its peers have recorded the old incarnation and report it to the node.
 //!
 //! The same rule applies to a node whose log does not match its identity, and to an old copy of the whole directory.
@@ -27,6 +28,7 @@ mod fuzz;
 mod log_owner;
 mod peers;
 mod session;
+mod set_aside;
 
 use std::{
     collections::BTreeMap,
@@ -39,17 +41,19 @@ use std::{
 use parking_lot::Mutex;
 
 pub(crate) use self::files::{read_json, write_json};
-use self::{
-    files::{FORMAT, IDENTITY, PEERS},
-    log_owner::LogOwner,
-};
 pub use self::{
-    files::{Identity, IdentityError},
+    files::{FORMAT, Identity, IdentityError},
     peers::{Contradiction, Memory, Recorded},
     session::{Session, Sessions},
+    set_aside::replace_identity,
+};
+use self::{
+    files::{IDENTITY, PEERS},
+    log_owner::LogOwner,
 };
 use holdfast_consensus::raft::{AckedStates, NodeId};
 use holdfast_host::file_id;
+use holdfast_proto::v1::Roster;
 
 const LOCK: &str = "LOCK";
 const LOG: &str = "log";
@@ -73,13 +77,8 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens the directory of a node, or makes it.
-    pub fn open(
-        path: &Path,
-        cluster_name: &str,
-        cluster_id: u64,
-        node_id: NodeId,
-    ) -> Result<Self, IdentityError> {
+    /// Creates the directory if it is missing, and keeps other processes out of it while the result is open.
+    pub fn lock(path: &Path) -> Result<File, IdentityError> {
         let io = |path: &Path| {
             let path = path.to_path_buf();
             move |source| IdentityError::Io { path, source }
@@ -102,6 +101,22 @@ impl DataDir {
             }
             Err(fs::TryLockError::Error(source)) => return Err(io(&lock_path)(source)),
         }
+        Ok(lock)
+    }
+
+    /// Whether a node has run in this directory.
+    pub fn has_identity(path: &Path) -> bool {
+        path.join(IDENTITY).exists()
+    }
+
+    /// Opens the directory of a node, or makes it. `node_id` is that of the configuration: 0 for a node that joined.
+    pub fn open(
+        path: &Path,
+        cluster_name: &str,
+        cluster_id: u64,
+        node_id: NodeId,
+    ) -> Result<Self, IdentityError> {
+        let lock = Self::lock(path)?;
         let mut identity = match read_json::<Identity>(&path.join(IDENTITY), FORMAT)? {
             Some(identity) => identity,
             None if holds_files(&path.join(LOG)) || path.join("state").exists() => {
@@ -110,23 +125,28 @@ impl DataDir {
                 });
             }
             None => {
-                let identity = Identity::new(cluster_name, cluster_id, node_id);
-                write_json(path, IDENTITY, &identity)?;
+                let mut identity = Identity::new(cluster_name, cluster_id, node_id);
+                identity.write(path)?;
                 identity
             }
         };
-        if identity.node_id != node_id {
+        if identity.sets_aside {
+            set_aside::finish(path, &mut identity)?;
+        }
+        if ![0, identity.node_id, identity.first_id].contains(&node_id) {
             return Err(IdentityError::OtherNode {
                 path: path.to_path_buf(),
                 found: identity.node_id,
                 expected: node_id,
             });
         }
-        if !identity.took_part && identity.cluster_id != cluster_id {
+        let is_founder = node_id != 0 && identity.first_id == 0;
+        if is_founder && !identity.took_part && identity.founding_id != cluster_id {
             // Nobody has a promise of this node: it was told of another cluster by mistake.
             identity.cluster_name = cluster_name.to_string();
-            identity.cluster_id = cluster_id;
-            write_json(path, IDENTITY, &identity)?;
+            identity.founding_id = cluster_id;
+            identity.roster = None;
+            identity.write(path)?;
         }
         if identity.cluster_name != cluster_name {
             return Err(IdentityError::OtherCluster {
@@ -135,7 +155,7 @@ impl DataDir {
                 expected: cluster_name.to_string(),
             });
         }
-        identity.format = FORMAT;
+        identity.format = identity.format();
         let (peers, promises) = peers::read(&path.join(PEERS))?;
         let data = Self {
             path: path.to_path_buf(),
@@ -172,10 +192,10 @@ impl DataDir {
         self.identity.lock().clone()
     }
 
-    /// Id of the cluster and of the node, without a copy of all else.
+    /// The founding id and the member id, without a copy of all else.
     pub fn ids(&self) -> (u64, u64) {
         let identity = self.identity.lock();
-        (identity.cluster_id, identity.node_id)
+        (identity.founding_id, identity.node_id)
     }
 
     /// Refuses other nodes than those with which this one has taken part in its cluster: more of them would want more
@@ -210,9 +230,30 @@ impl DataDir {
         })
     }
 
+    /// Stores the roster for the next start. Blocks.
+    pub fn set_roster(&self, roster: &Roster) -> Result<(), IdentityError> {
+        let _changing = self.changing.lock();
+        self.set_identity(Identity {
+            roster: Some(roster.clone()),
+            ..self.identity()
+        })
+    }
+
+    /// Gives the directory another identity, from the next start on. Blocks.
+    pub fn replace(&self, next: Identity) -> Result<(), IdentityError> {
+        let _changing = self.changing.lock();
+        replace_identity(&self.path, next)?;
+        self.identity.lock().sets_aside = true;
+        Ok(())
+    }
+
     /// Under `changing`.
-    fn set_identity(&self, identity: Identity) -> Result<(), IdentityError> {
-        write_json(&self.path, IDENTITY, &identity)?;
+    fn set_identity(&self, mut identity: Identity) -> Result<(), IdentityError> {
+        // The file already holds the node's next identity.
+        if identity.sets_aside {
+            return Ok(());
+        }
+        identity.write(&self.path)?;
         *self.identity.lock() = identity;
         Ok(())
     }
@@ -255,7 +296,8 @@ impl DataDir {
     pub fn found_again(&self, cluster_id: u64) -> Result<(), IdentityError> {
         let _changing = self.changing.lock();
         self.set_identity(Identity {
-            cluster_id,
+            founding_id: cluster_id,
+            roster: None,
             took_part: false,
             log_id: None,
             begins_anew: true,
@@ -333,159 +375,4 @@ fn holds_files(dir: &Path) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn open(dir: &Path, cluster: &str, node: NodeId) -> Result<DataDir, IdentityError> {
-        DataDir::open(dir, cluster, 7, node)
-    }
-
-    #[test]
-    fn an_identity_is_kept_and_another_node_is_refused() {
-        let dir = tempfile::tempdir().unwrap();
-        let data = open(dir.path(), "c", 1).unwrap();
-        data.set_took_part().unwrap();
-        let first = data.identity();
-        drop(data);
-        assert_eq!(open(dir.path(), "c", 1).unwrap().identity(), first);
-        let error = open(dir.path(), "c", 2)
-            .map(|_| ())
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.contains("belongs to node 1") && error.contains("node.id is 2"),
-            "{error}"
-        );
-        let error = open(dir.path(), "d", 1)
-            .map(|_| ())
-            .unwrap_err()
-            .to_string();
-        assert!(error.contains("belongs to cluster \"c\""), "{error}");
-    }
-
-    #[test]
-    fn a_node_that_has_taken_no_part_takes_the_cluster_it_is_told() {
-        let dir = tempfile::tempdir().unwrap();
-        let first = open(dir.path(), "c", 1).unwrap().identity();
-        let data = DataDir::open(dir.path(), "d", 8, 1).unwrap();
-        let told = data.identity();
-        assert_eq!((told.cluster_name.as_str(), told.cluster_id), ("d", 8));
-        assert_eq!(told.incarnation, first.incarnation);
-        data.set_took_part().unwrap();
-        drop(data);
-        let kept = DataDir::open(dir.path(), "d", 9, 1).unwrap().identity();
-        assert_eq!(kept.cluster_id, 8, "whatever the list of members says");
-    }
-
-    #[test]
-    fn a_disk_of_the_log_keeps_its_own_directory_when_a_founding_is_forgotten() {
-        let dir = tempfile::tempdir().unwrap();
-        let data = open(dir.path(), "c", 1).unwrap();
-        let log = dir.path().join(LOG);
-        fs::create_dir_all(log.join("lost+found")).unwrap();
-        fs::write(log.join("segment"), "x").unwrap();
-        data.found_again(8).unwrap();
-        assert!(log.join("lost+found").exists() && !holds_files(&log));
-    }
-
-    #[test]
-    fn nothing_is_left_of_a_founding_that_is_forgotten_though_the_process_dies_meanwhile() {
-        let dir = tempfile::tempdir().unwrap();
-        let data = open(dir.path(), "c", 1).unwrap();
-        let found = || {
-            for left in OF_A_FOUNDING {
-                let left = dir.path().join(left);
-                match left.extension() {
-                    Some(_) => fs::write(left, "{}").unwrap(),
-                    None => fs::create_dir(left).unwrap(),
-                }
-            }
-        };
-        let is_left = || OF_A_FOUNDING.map(|left| dir.path().join(left).exists());
-        data.set_took_part().unwrap();
-        found();
-        fs::write(dir.path().join(LOG).join("segment"), "x").unwrap();
-        data.found_again(8).unwrap();
-        assert_eq!(is_left(), [false; 3]);
-        let identity = data.identity();
-        assert!(!identity.took_part && !identity.begins_anew && identity.cluster_id == 8);
-
-        found();
-        data.set_identity(Identity {
-            begins_anew: true,
-            ..identity.clone()
-        })
-        .unwrap();
-        drop(data);
-        let data = DataDir::open(dir.path(), "c", 8, 1).unwrap();
-        assert_eq!(is_left(), [false; 3]);
-        assert_eq!(data.identity(), identity);
-    }
-
-    #[test]
-    fn a_node_keeps_the_nodes_that_it_took_part_with() {
-        let dir = tempfile::tempdir().unwrap();
-        let data = open(dir.path(), "c", 1).unwrap();
-        data.check_members(&[1, 2]).unwrap();
-        data.check_members(&[3, 1, 2]).unwrap();
-        data.set_took_part().unwrap();
-        data.check_members(&[1, 2, 3]).unwrap();
-        let refused = data.check_members(&[1, 2, 3, 4]).unwrap_err().to_string();
-        assert!(refused.contains("the nodes [1, 2, 3]"), "{refused}");
-        drop(data);
-        let data = open(dir.path(), "c", 1).unwrap();
-        assert!(data.check_members(&[1, 2]).is_err());
-    }
-
-    #[test]
-    fn a_directory_has_one_user() {
-        let dir = tempfile::tempdir().unwrap();
-        let _held = open(dir.path(), "c", 1).unwrap();
-        assert!(matches!(
-            open(dir.path(), "c", 1),
-            Err(IdentityError::InUse { .. })
-        ));
-    }
-
-    #[test]
-    fn data_without_an_identity_and_damaged_files_are_refused() {
-        let dir = tempfile::tempdir().unwrap();
-        let log = dir.path().join("log");
-        // A disk of its own, which is empty.
-        fs::create_dir_all(log.join("lost+found")).unwrap();
-        drop(open(dir.path(), "c", 1).unwrap());
-        fs::remove_file(dir.path().join(IDENTITY)).unwrap();
-        fs::write(log.join("1.log"), "").unwrap();
-        assert!(matches!(
-            open(dir.path(), "c", 1),
-            Err(IdentityError::Orphaned { .. })
-        ));
-        fs::write(dir.path().join(IDENTITY), "{").unwrap();
-        assert!(matches!(
-            open(dir.path(), "c", 1),
-            Err(IdentityError::Damaged { .. })
-        ));
-    }
-
-    #[test]
-    fn a_peer_stays_on_record_once_the_node_has_taken_part() {
-        let dir = tempfile::tempdir().unwrap();
-        let data = open(dir.path(), "c", 1).unwrap();
-        assert_eq!(data.record_peer(2, 10).unwrap(), 10);
-        assert_eq!(
-            data.record_peer(2, 11).unwrap(),
-            11,
-            "no cluster exists yet"
-        );
-        data.set_took_part().unwrap();
-        assert_eq!(
-            data.record_peer(2, 12).unwrap(),
-            11,
-            "the old memory counts"
-        );
-        drop(data);
-        let data = open(dir.path(), "c", 1).unwrap();
-        assert_eq!(data.known_peer(2), Some(11));
-        assert!(data.identity().took_part);
-    }
-}
+mod tests;

@@ -146,6 +146,20 @@ pub const CONNECTIONS_PER_PEER_MAX: u64 = 12;
 /// Connections to the port of peers that belong to no member, if all members have all of theirs. At
 /// the bound: as with clients, where a call that a member has signed counts as the handshake.
 pub const PEER_PORT_STRANGERS_MAX: u64 = 16;
+/// Interval between two exchanges of rosters with a peer.
+pub const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while the peer does not answer.
+pub const GOSSIP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a new node without peers listens for a cluster that it belonged to, before it founds one.
+pub const LONE_FOUNDER_WAIT: Duration = Duration::from_millis(500);
+/// Longest time that a node takes to answer a request to join. At the bound: the other node asks again.
+pub const JOIN_ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Pause before a node asks for a member id again.
+pub const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
+/// The same after a refusal that only an operator can end.
+pub const JOIN_REFUSED_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a node with damaged or foreign files asks for a new member id. At the bound: it exits.
+pub const REJOIN_AFTER_DAMAGE_MAX: Duration = Duration::from_secs(10);
 /// Connections that were told to go and are not closed yet. At the bound the new one is closed.
 pub const EVICTIONS_MAX: usize = 8;
 /// Longest time in which a connection must finish its handshake. At the bound: closed.

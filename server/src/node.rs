@@ -20,51 +20,54 @@ use futures_util::future::BoxFuture;
 use holdfast_config::Config;
 use holdfast_consensus::{
     group::{Failover, Group, HandOverError, MemberVersions},
-    raft::{GroupId, NodeId, VersionCache, has_promised_nothing},
+    raft::{GroupId, VersionCache},
 };
 use holdfast_detector::{Detector, Suspicions, Watched};
 use holdfast_host::{Cause, StallMonitor, disk_space::DiskSpace};
 use holdfast_keyspace::{
     Keyspaces, Registry,
+    members::{Members, features},
+    membership::Membership,
     placement::{local_view::LocalView, observe::Observer, reports::Reports},
 };
 use holdfast_store::state::Database;
-use holdfast_wal::{Log, files::DiskFiles};
+use holdfast_wal::Log;
 use parking_lot::{Mutex, RwLock};
 use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{
     api::{Forwarder, ServiceContext, WatchBudget, serve_clients, serve_forwarded},
-    descriptors,
-    identity::DataDir,
-    limits,
+    descriptors, limits,
     net::Serving,
     stop::Step,
     transport::{
-        Gate, GrpcTransport, Participation, PeerPort, PeerServer, Sender, client, leader_poll,
+        Gate, GrpcTransport, Participation, PeerPort, PeerServer, Sender, leader_poll,
         reachability::{Heard, watch},
+        rosters::Gossip,
     },
 };
 
+mod admission;
 mod assigned;
 mod disk_space;
 mod error;
+mod founding;
 mod groups;
 mod joining;
 mod leaving;
 mod lifecycle;
 mod lost_files;
+mod members;
 mod opening;
 mod refusals;
+mod rejoin;
 mod starting;
 mod stop_tasks;
 mod stopping;
 mod surroundings;
 
 pub use self::error::{NodeFailure, StartError};
-use self::{
-    assigned::Assigned, error::RunError, groups::OpenState, opening::log_options, starting::Starts,
-};
+use self::{assigned::Assigned, error::RunError, groups::OpenState, starting::Starts};
 
 /// A running node.
 pub struct Node {
@@ -79,7 +82,7 @@ pub struct Node {
     detector: Detector,
     /// Sees to it that groups are led.
     failing_over: JoinHandle<()>,
-    /// Takes the node into its cluster; done once the groups run.
+    /// Takes the node into its cluster, and keeps it there while the members change.
     joining: JoinHandle<()>,
     inner: Arc<Inner>,
 }
@@ -104,6 +107,8 @@ struct Inner {
     room: Arc<DiskSpace>,
     newest: Arc<VersionCache>,
     failed: watch::Sender<Option<NodeFailure>>,
+    /// Why the node needs a new member id, once it does.
+    loss: watch::Sender<Option<String>>,
     /// What the parts of this node are doing.
     stall_monitor: Arc<StallMonitor>,
 }
@@ -117,76 +122,72 @@ impl Node {
         Box::pin(Self::assemble(config))
     }
 
-    async fn assemble(config: Config) -> Result<Self, StartError> {
-        let data = Arc::new(DataDir::open(
-            &config.node.data_dir,
-            &config.cluster.name,
-            cluster_id(&config),
-            config.node.id,
-        )?);
-        if data.identity().cluster_id != cluster_id(&config) && promised_nothing(&config, &data)? {
-            tracing::info!(
-                "the members are other ones than at the first start, and this node has promised \
-                 nothing to any of them: its cluster is founded anew"
-            );
-            data.found_again(cluster_id(&config))?;
-        }
-        let members: Vec<NodeId> = config.cluster.members.iter().map(|m| m.id).collect();
-        data.check_members(&members)?;
+    async fn assemble(mut config: Config) -> Result<Self, StartError> {
+        let data = Arc::new(admission::open_data_dir(&config).await?);
+        let members = Arc::new(Members::new(founding::roster_at_start(&config, &data)?));
         let identity = data.identity();
-        let addresses: Vec<_> = config
-            .cluster
-            .members
-            .iter()
-            .filter(|m| m.id != config.node.id)
-            .map(|m| client::PeerAddress {
-                id: m.id,
-                url: config.node.route(m.id, &m.peer_url).to_owned(),
-            })
-            .collect();
+        // The cluster may have given the node another id than it was founded with.
+        config.node.id = identity.node_id;
+        let roster = members.now();
         let gate = Arc::new(Gate::default());
         let stays_out = Arc::new(RwLock::new(None));
+        let sender = Sender {
+            cluster_id: identity.founding_id,
+            node_id: identity.node_id,
+            incarnation: identity.incarnation,
+        };
+        let queue_max = config.limits.forward_queue_requests_max;
         let transport = Arc::new(GrpcTransport::new(
-            Sender {
-                cluster_id: identity.cluster_id,
-                node_id: identity.node_id,
-                incarnation: identity.incarnation,
-            },
-            &addresses,
+            sender,
             limits::PEER_CONNECT_MAX,
-            config.limits.forward_queue_requests_max,
+            queue_max,
             gate.clone(),
-        )?);
+        ));
+        transport.set_peers(members::connected_peers(&config, &roster))?;
         let stall_monitor = Arc::new(StallMonitor::default());
         let watched = Watched {
-            cluster_id: identity.cluster_id,
+            cluster_id: identity.founding_id,
             me: identity.node_id,
             session: rand::random_range(1..=u64::MAX),
-            peers: addresses
-                .iter()
-                .map(|peer| (peer.id, peer.url.clone()))
-                .collect(),
+            peers: members::watched_peers(&config, &roster),
         };
         let detector = Detector::start(watched, stall_monitor.clone())?;
         let keyspaces = Arc::new(Keyspaces::default());
         let peer_addr = config.node.peer_addr;
-        let zones = config.cluster.members.iter();
-        let zones = zones.map(|member| (member.id, member.zone.clone()));
-        let registry = Arc::new(Registry::new(keyspaces.clone(), zones.collect()));
+        let registry = Arc::new(Registry::new(
+            identity.node_id,
+            keyspaces.clone(),
+            members.clone(),
+        ));
         let here = LocalView::new(identity.node_id, keyspaces.clone(), detector.reporter());
         let here = Arc::new(here);
         let started = Instant::now();
-        let placement = Reports {
+        let placement = Arc::new(Reports {
             node: identity.node_id,
             here: here.clone(),
             registry: registry.clone(),
             peers: transport.clone(),
             observer: Arc::new(Observer {
-                config: Arc::new(config.clone()),
+                node: identity.node_id,
+                config: config.placement.clone(),
+                members: members.clone(),
                 reporter: detector.reporter(),
-                epoch: started,
+                started,
             }),
-        };
+        });
+        let gossip = Arc::new(Gossip {
+            sender,
+            peer_url: config.node.advertise_peer_url.clone(),
+            is_url_recorded: false.into(),
+            claim: watch::Sender::default(),
+            transport: transport.clone(),
+            membership: Arc::new(Membership {
+                cluster_name: config.cluster.name.clone(),
+                founding_id: identity.founding_id,
+                registry: registry.clone(),
+                placement: placement.clone(),
+            }),
+        });
         let context = Arc::new(ServiceContext {
             config,
             data: data.clone(),
@@ -196,7 +197,9 @@ impl Node {
             stopping: watch::channel(false).0,
             lifecycle: std::sync::OnceLock::new(),
             registry,
-            placement: Arc::new(placement),
+            placement,
+            membership: gossip.membership.clone(),
+            gossip: gossip.clone(),
             started,
             reads: Arc::default(),
             metrics: Default::default(),
@@ -209,8 +212,9 @@ impl Node {
         };
         // The group `system`, and at the first start `default`.
         let groups = 1 + Assigned::read(data.path())?.groups().count().max(1);
-        let shares = descriptors::take(&context.config, groups);
+        let shares = descriptors::take(&context.config, roster.nodes().count(), groups);
         let versions = MemberVersions::new(identity.node_id);
+        versions.allow(features::state_version(&roster));
         let heard = Arc::new(Heard::default());
         let views = detector.views();
         let reporter = detector.reporter();
@@ -229,7 +233,7 @@ impl Node {
             failover.clone(),
             participation,
         );
-        let peers = serve_forwarded(PeerPort::new(peer_server), &context)
+        let peers = serve_forwarded(PeerPort::new(peer_server, gossip), &context)
             .serve(peer_addr, shares.peers_max, detector.doorway())
             .await?;
         let clients = serve_clients(context.clone(), shares.clients_max).await?;
@@ -237,13 +241,8 @@ impl Node {
         let beating = tokio::spawn(beat(stall_monitor.clone()));
         let watching = tokio::spawn({
             let (transport, keyspaces) = (transport.clone(), context.keyspaces.clone());
-            let leaders = leader_poll::follow(
-                identity.node_id,
-                transport.clone(),
-                addresses.clone(),
-                keyspaces,
-            );
-            async move { tokio::join!(leaders, watch(transport, addresses, heard)).0 }
+            let leaders = leader_poll::follow(identity.node_id, transport.clone(), keyspaces);
+            async move { tokio::join!(leaders, watch(transport, heard)).0 }
         });
         let failing_over = tokio::spawn(failover.clone().run());
         let inner = Arc::new(Inner {
@@ -261,13 +260,20 @@ impl Node {
             room: Arc::new(DiskSpace::new(context.config.storage.reserve_bytes)),
             newest: Arc::default(),
             failed: watch::channel(None).0,
+            loss: watch::channel(None).0,
             stall_monitor,
         });
         let handle = lifecycle::Handle(Arc::downgrade(&inner));
         context.set_lifecycle(Arc::new(handle));
         let joining = tokio::spawn({
-            let inner = inner.clone();
-            async move { inner.join().await }
+            let (inner, peer_list) = (inner.clone(), detector.peer_list());
+            async move {
+                tokio::join!(
+                    inner.clone().join(),
+                    inner.follow_members(peer_list),
+                    inner.rejoin_if_needed()
+                );
+            }
         });
         Ok(Self {
             context,
@@ -366,9 +372,17 @@ impl Inner {
 
     /// The node cannot go on; the first reason is the one that is told.
     fn end(&self, cause: Cause, why: String) {
+        self.end_with(NodeFailure {
+            cause,
+            why,
+            needs_restart: false,
+        });
+    }
+
+    fn end_with(&self, reason: NodeFailure) {
         self.failed.send_if_modified(|failure| {
             let first = failure.is_none();
-            failure.get_or_insert(NodeFailure { cause, why });
+            failure.get_or_insert(reason);
             first
         });
     }
@@ -382,56 +396,17 @@ fn announce(context: &ServiceContext) {
         node = identity.node_id,
         zone = config.node.zone,
         cluster = config.cluster.name,
-        cluster_id = format_args!("{:016x}", identity.cluster_id),
+        cluster_id = format_args!("{:016x}", context.registry.members.cluster_id()),
         incarnation = format_args!("{:016x}", identity.incarnation),
         data_dir = %context.data.path().display(),
         version = env!("CARGO_PKG_VERSION"),
         "this node"
     );
-    let member = config.this_member();
     tracing::info!(
         clients = %config.node.client_addr,
         peers = %config.node.peer_addr,
-        known_to_clients_as = member.map(|member| member.client_url.as_str()),
-        known_to_peers_as = member.map(|member| member.peer_url.as_str()),
+        known_to_clients_as = config.node.advertise_client_url,
+        known_to_peers_as = config.node.advertise_peer_url,
         "listening"
     );
-}
-
-/// Whether the log of this node holds no promise to any other: then its founding was never more
-/// than its own.
-fn promised_nothing(config: &Config, data: &DataDir) -> Result<bool, StartError> {
-    let files = DiskFiles;
-    let stored = Log::stored_id(&data.log_dir(), &files)?;
-    let known = data.identity().log_id;
-    // A log that is not the one in which it would have promised shows nothing.
-    if stored.is_none() || stored != known {
-        return Ok(false);
-    }
-    let options = log_options(config);
-    let (log, _) =
-        tokio::task::block_in_place(|| Log::open(&data.log_dir(), options, Arc::new(files)))?;
-    // Nobody knows what was promised in a group that is no more.
-    let mut nothing = log.dropped().is_empty();
-    for group in log.groups().into_iter().flat_map(|id| log.group(id)) {
-        nothing &= has_promised_nothing(&group, config.node.id)?;
-    }
-    tokio::task::block_in_place(|| log.close());
-    Ok(nothing)
-}
-
-/// The id of a cluster follows from its name and its first members, as in etcd: nodes that are
-/// configured for different clusters never take each other for peers. 64-bit FNV-1a.
-fn cluster_id(config: &Config) -> u64 {
-    let mut members: Vec<String> = config
-        .cluster
-        .members
-        .iter()
-        .map(|m| format!("{}={}={}", m.id, m.zone, m.peer_url))
-        .collect();
-    members.sort();
-    let text = format!("{}\n{}", config.cluster.name, members.join("\n"));
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
 }

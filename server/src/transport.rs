@@ -15,7 +15,9 @@
 
 mod backoff;
 mod batches;
+mod carried;
 pub mod client;
+mod each_peer;
 mod forward;
 #[cfg(test)]
 mod fuzz;
@@ -26,6 +28,7 @@ mod link;
 mod placement;
 mod port;
 pub mod reachability;
+pub mod rosters;
 pub mod server;
 mod signature;
 #[cfg(test)]

@@ -32,7 +32,9 @@ impl Cluster {
             self.cluster_id.store(cluster_id, Ordering::Relaxed);
             return true;
         }
-        if from.foreign.set(cluster_id).is_ok()
+        // A node with an empty directory does not know its cluster yet.
+        if cluster_id != 0
+            && from.foreign.set(cluster_id).is_ok()
             && let Some(error) = self.mismatch(from)
         {
             tracing::warn!("{error}");

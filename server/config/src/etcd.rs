@@ -15,10 +15,6 @@ const ALIASES: &[(&str, &str)] = &[
 /// Flags of etcd that are refused, and what to do instead. A final `*` matches any ending.
 const TIPS: &[(&[&str], &str)] = &[
     (
-        &["name"],
-        "a node has a number and a zone; use --id 1 --zone zone-a",
-    ),
-    (
         &["config-file"],
         "use --config with a TOML file; etcd's YAML is not read",
     ),
@@ -45,10 +41,13 @@ const TIPS: &[(&[&str], &str)] = &[
         &["backend-*"],
         "the closest flags are --flush-interval-ms and --table-bytes-max",
     ),
-    (&["discovery*"], "list the nodes with --initial-cluster"),
+    (
+        &["discovery*"],
+        "list the nodes with --initial-cluster, or use --join",
+    ),
     (
         &["force-new-cluster"],
-        "this version cannot change the members of a cluster",
+        "use `holdfast recover`; see docs/membership.md",
     ),
     (
         &[

@@ -28,6 +28,8 @@ pub enum Kind {
     Members,
     /// Names of domains, separated by commas.
     Domains,
+    /// URLs, separated by commas.
+    Urls,
     /// `ID=URL`, separated by commas.
     Routes,
 }
@@ -45,6 +47,7 @@ impl Kind {
             Kind::Choice(_) => "WORD",
             Kind::Members => "ID=ZONE=PEER_URL=CLIENT_URL,...",
             Kind::Domains => "DOMAIN,...",
+            Kind::Urls => "URL,...",
             Kind::Routes => "ID=URL,...",
         }
     }
@@ -53,7 +56,7 @@ impl Kind {
     pub fn is_list(self) -> bool {
         matches!(
             self,
-            Kind::Addresses | Kind::Members | Kind::Domains | Kind::Routes
+            Kind::Addresses | Kind::Members | Kind::Domains | Kind::Urls | Kind::Routes
         )
     }
 
@@ -78,7 +81,7 @@ impl Kind {
                 .map(|word| (*word).into())
                 .ok_or_else(|| format!("must be {}", words.join(" or "))),
             Kind::Members => parse_members(text),
-            Kind::Domains => Ok(split(text).collect::<Vec<_>>().into()),
+            Kind::Domains | Kind::Urls => Ok(split(text).collect::<Vec<_>>().into()),
             Kind::Routes => parse_routes(text),
         }
     }

@@ -33,10 +33,11 @@ mod warnings;
 pub use compaction::{CompactionConfig, CompactionMode};
 pub use error::{ConfigError, Origin, Problem};
 pub use load::{Given, load, load_with_warnings};
-pub use node_section::{NodeConfig, PeerRoute};
+pub use node_section::{NodeConfig, PeerRoute, Rejoin};
+pub use rules::{name_problem, url_problem};
 pub use sections::{
-    ClusterConfig, Config, EngineName, LimitsConfig, LogConfig, LogFormat, Member, RaftConfig,
-    StorageConfig,
+    ClusterConfig, Config, EngineName, LimitsConfig, LogConfig, LogFormat, Member, PlacementConfig,
+    RaftConfig, StorageConfig,
 };
 
 #[cfg(test)]

@@ -16,8 +16,12 @@ use super::address::{self, Addresses};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "NodeSection", into = "NodeSection")]
 pub struct NodeConfig {
-    /// Number of the node, 1 or more, never used for another node again. 0 until it is given.
+    /// Number of a founding node, 1 or more. 0 for a node that joins, and until it is given.
     pub id: u64,
+    /// The name that stays when the node gets a new member id. Empty means `node-` and its first id.
+    pub name: String,
+    /// What the node does when it has lost data.
+    pub rejoin: Rejoin,
     /// Failure domain of the node. Empty until it is given.
     pub zone: String,
     /// Directory of everything the node keeps. Empty until it is given.
@@ -44,6 +48,8 @@ impl Default for NodeConfig {
     fn default() -> Self {
         NodeConfig {
             id: 0,
+            name: String::new(),
+            rejoin: Rejoin::Auto,
             zone: String::new(),
             data_dir: PathBuf::new(),
             client_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 2379)),
@@ -56,6 +62,16 @@ impl Default for NodeConfig {
             keyspace_domains: vec!["localhost".to_owned()],
         }
     }
+}
+
+/// What a node does when its data directory is empty, old, foreign or damaged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Rejoin {
+    /// It gets a new member id and copies the data from the other nodes.
+    Auto,
+    /// It stays out of the cluster.
+    Never,
 }
 
 /// The route from this node to another one.
@@ -88,6 +104,9 @@ impl NodeConfig {
 struct NodeSection {
     #[serde(deserialize_with = "value::number")]
     id: u64,
+    name: String,
+    #[serde(deserialize_with = "value::word")]
+    rejoin: Rejoin,
     zone: String,
     data_dir: PathBuf,
     client_addr: Addresses,
@@ -112,6 +131,8 @@ impl From<NodeConfig> for NodeSection {
     fn from(node: NodeConfig) -> Self {
         Self {
             id: node.id,
+            name: node.name,
+            rejoin: node.rejoin,
             zone: node.zone,
             data_dir: node.data_dir,
             client_addr: Addresses {
@@ -132,6 +153,8 @@ impl From<NodeSection> for NodeConfig {
     fn from(node: NodeSection) -> Self {
         Self {
             id: node.id,
+            name: node.name,
+            rejoin: node.rejoin,
             zone: node.zone,
             data_dir: node.data_dir,
             client_addr: node.client_addr.first,

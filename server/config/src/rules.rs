@@ -7,6 +7,7 @@ mod membership;
 
 use std::num::NonZero;
 
+pub use self::membership::{name_problem, url_problem};
 use super::{
     address::default_url,
     error::{ConfigError, Problem},
@@ -63,7 +64,13 @@ fn complete(config: &mut Config) {
     if node.worker_threads == 0 {
         node.worker_threads = std::thread::available_parallelism().map_or(1, NonZero::get);
     }
-    if config.cluster.members.is_empty() {
+    for url in &mut config.cluster.join {
+        if !url.contains("://") {
+            url.insert_str(0, "http://");
+        }
+        trim_slash(url);
+    }
+    if config.cluster.members.is_empty() && config.cluster.join.is_empty() {
         config.cluster.members.push(Member {
             id: config.node.id,
             zone: config.node.zone.clone(),
@@ -147,13 +154,8 @@ impl Rules {
     }
 
     fn name(&mut self, field: &str, name: &str, example: &str) {
-        let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-        if name.is_empty() || name.len() > 64 || !name.chars().all(allowed) {
-            self.refuse(
-                field,
-                name,
-                format!("must be 1 to 64 letters, digits, '-', '_' or '.', such as {example}"),
-            );
+        if let Some(problem) = name_problem(name) {
+            self.refuse(field, name, format!("{problem}, such as {example}"));
         }
     }
 
@@ -410,6 +412,13 @@ impl Rules {
                 "placement.dead_after_ms",
                 format_ms(dead_after_ms),
                 "must be from 1s to 168h: shorter copies the data of nodes that only start anew",
+            );
+        }
+        if config.placement.zone_dead_after() < config.placement.dead_after() {
+            self.refuse(
+                "placement.zone_dead_after_ms",
+                format_ms(config.placement.zone_dead_after_ms),
+                "must be at least placement.dead_after_ms",
             );
         }
     }

@@ -13,7 +13,7 @@ use crate::limits;
 /// The configuration of a node. After [`Config::resolve`]:
 ///
 /// - every rule of [`Config::resolve`] holds;
-/// - `cluster.members` contains this node, with the zone and the URLs of `node`;
+/// - either `cluster.join` is set, or `cluster.members` contains this node;
 /// - no advertised URL is empty, and none ends with a slash.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -40,9 +40,12 @@ pub struct Config {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterConfig {
-    /// The name of the cluster. The cluster id is derived from it and the members.
+    /// The name of the cluster.
     pub name: String,
-    /// The initial members. Empty before `resolve` means this node alone.
+    /// Client URLs of a running cluster that this node joins. Empty for a node that founds one.
+    #[serde(deserialize_with = "value::list")]
+    pub join: Vec<String>,
+    /// The initial members. Empty before `resolve` means this node alone. Empty for a node that joins.
     pub members: Vec<Member>,
 }
 
@@ -50,6 +53,7 @@ impl Default for ClusterConfig {
     fn default() -> Self {
         ClusterConfig {
             name: "holdfast".to_owned(),
+            join: Vec::new(),
             members: Vec::new(),
         }
     }
@@ -260,12 +264,16 @@ pub struct PlacementConfig {
     /// Time without a sign of life after which other nodes replace a node as voter, in milliseconds.
     #[serde(with = "quantity::ms")]
     pub dead_after_ms: u64,
+    /// The same while a whole zone is down. 0 means six times `dead_after_ms`.
+    #[serde(with = "quantity::ms")]
+    pub zone_dead_after_ms: u64,
 }
 
 impl Default for PlacementConfig {
     fn default() -> Self {
         PlacementConfig {
             dead_after_ms: 300_000,
+            zone_dead_after_ms: 0,
         }
     }
 }
@@ -274,6 +282,14 @@ impl PlacementConfig {
     /// `dead_after_ms` as a duration.
     pub fn dead_after(&self) -> Duration {
         Duration::from_millis(self.dead_after_ms)
+    }
+
+    /// `zone_dead_after_ms` as a duration, or its default.
+    pub fn zone_dead_after(&self) -> Duration {
+        match self.zone_dead_after_ms {
+            0 => self.dead_after().saturating_mul(6),
+            ms => Duration::from_millis(ms),
+        }
     }
 }
 

@@ -17,6 +17,9 @@ impl Config {
 fn member_warnings(config: &Config) -> Vec<String> {
     let mut warnings = Vec::new();
     let members = &config.cluster.members;
+    if members.is_empty() {
+        return warnings;
+    }
     if members.len().is_multiple_of(2) {
         warnings.push(format!(
             "cluster.members has {} nodes: an even number survives no more losses than one node fewer; \
@@ -29,7 +32,7 @@ fn member_warnings(config: &Config) -> Vec<String> {
     for route in &config.node.peer_routes {
         if !members.iter().any(|member| member.id == route.id) {
             warnings.push(format!(
-                "node.peer_routes has a way to node {}, which is none of cluster.members: nobody takes it",
+                "node.peer_routes has a way to node {}, which is none of cluster.members: it is used only if a node joins with that id",
                 route.id
             ));
         }

@@ -111,6 +111,17 @@ impl Machine {
         }
     }
 
+    /// Watches exactly these peers from now on.
+    pub fn set_peers(&mut self, peers: &[NodeId], now: Time) {
+        let mut obsolete = self.connections.clone();
+        obsolete.retain(|_, peer| !peers.contains(peer));
+        obsolete.into_keys().for_each(|id| self.close(id, now));
+        self.peers.retain(|id, _| peers.contains(id));
+        for &id in peers.iter().filter(|id| **id != self.me) {
+            self.peers.entry(id).or_insert_with(|| Peer::new(id, now));
+        }
+    }
+
     /// The start of this node.
     #[cfg(test)]
     pub fn session(&self) -> u64 {

@@ -28,6 +28,7 @@ use mio::{Events, Poll, Token, Waker};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+pub use self::dial::PeerList;
 use self::{
     operator::{raise_priority, report},
     resolve::{Addresses, Resolver},
@@ -43,6 +44,7 @@ use super::{
 };
 use crate::{NodeId, limits};
 
+mod dial;
 mod operator;
 mod resolve;
 mod socket;
@@ -103,6 +105,8 @@ struct Bell {
     stops: AtomicBool,
     /// Before it ends.
     says_goodbye: AtomicBool,
+    /// The peers to watch from the next turn on.
+    new_peers: Mutex<Option<Vec<(NodeId, String)>>>,
 }
 
 impl Bell {
@@ -131,6 +135,7 @@ impl Detector {
             waker: Waker::new(poll.registry(), WAKER)?,
             stops: AtomicBool::new(false),
             says_goodbye: AtomicBool::new(false),
+            new_peers: Mutex::default(),
         });
         let mut resolvers = BTreeMap::new();
         for (peer, url) in &watched.peers {
@@ -188,6 +193,11 @@ impl Detector {
     /// Returns a handle that takes the connections of other detectors.
     pub fn doorway(&self) -> Doorway {
         self.doorway.clone()
+    }
+
+    /// Returns a handle that changes the peers.
+    pub fn peer_list(&self) -> PeerList {
+        PeerList(self.doorway.bell.clone())
     }
 
     /// Sends a goodbye to all peers and ends the thread. The peers then count this node as gone.
@@ -257,6 +267,7 @@ impl Shell {
             ready.extend(events.iter().map(|event| event.token()));
             for token in ready {
                 if token == WAKER {
+                    self.update_peers(now);
                     self.take_in(now);
                 } else if self.serve(token, now) {
                     self.unread.push(token);
@@ -454,37 +465,6 @@ impl Shell {
                 Action::Report { peer, news } => report(peer, news),
             }
         }
-    }
-
-    fn dial(&mut self, peer: NodeId, id: ConnectionId, now: Time) {
-        let addresses = match self.resolvers.get_mut(&peer) {
-            Some(resolver) => resolver.addresses(now, &self.bell),
-            None => Addresses::default(),
-        };
-        self.dial_next(peer, id, addresses, now);
-    }
-
-    /// Dials the next address of a peer that has not been tried.
-    fn dial_next(&mut self, peer: NodeId, id: ConnectionId, mut left: Addresses, now: Time) {
-        while let Some(address) = left.next() {
-            let token = self.new_token();
-            match Socket::dial(address, &self.poll, token, (id, peer), left.clone()) {
-                Ok(socket) => {
-                    self.sockets.insert(token, socket);
-                    self.tokens.insert(id, token);
-                    return;
-                }
-                Err(error) => left.failed(&error),
-            }
-        }
-        self.tokens.remove(&id);
-        self.machine.ended(id, left.failure(), now);
-    }
-
-    fn dial_failed(&mut self, peer: NodeId, id: ConnectionId, error: &Dialed, now: Time) {
-        let mut left = error.left.clone();
-        left.failed(&error.error);
-        self.dial_next(peer, id, left, now);
     }
 }
 

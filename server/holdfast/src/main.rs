@@ -1,7 +1,8 @@
 //! The `holdfast` program: `start` runs a node, `dev` runs three zones on this machine.
 
 use std::io::Write;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 
 use holdfast_server::config::{self, Config, Given};
 use holdfast_server::exit::{Cause, EXIT_FAILED, EXIT_REFUSED, exit_code};
@@ -99,6 +100,19 @@ fn start(given: &Given, check: bool) -> ExitCode {
     }
     let code = match run(Some(config.node.worker_threads), serve(config)) {
         Ok(()) => ExitCode::SUCCESS,
+        Err(error)
+            if error
+                .downcast_ref()
+                .is_some_and(|failure: &NodeFailure| failure.needs_restart) =>
+        {
+            tracing::info!("{error}; the node restarts with its new id");
+            logging::flush();
+            tracing::error!(
+                "the node cannot restart itself; start it again: {}",
+                restart()
+            );
+            ExitCode::from(EXIT_FAILED)
+        }
         Err(error) => {
             let cause = cause(&error);
             tracing::error!("the node stops: {}{}", chain(&error), cause.remedy());
@@ -109,11 +123,29 @@ fn start(given: &Given, check: bool) -> ExitCode {
     code
 }
 
+/// Replaces this process with a new run of the same command. A supervisor sees no exit. Returns only on failure.
+fn restart() -> std::io::Error {
+    let mut args = std::env::args_os();
+    let name = args.next().unwrap_or_default();
+    // An upgrade may have replaced the file. Linux still has the running program under this name.
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    let program = program.unwrap_or_else(|| "/proc/self/exe".into());
+    Command::new(program).arg0(name).args(args).exec()
+}
+
 /// Runs a node until it is asked to stop, or until it cannot go on.
 async fn serve(config: Config) -> anyhow::Result<()> {
     // Before the node starts, so that a signal during a long start is not lost.
     let mut stop = StopWatch::start()?;
-    let node = Node::start(config).await?;
+    let node = tokio::select! {
+        biased;
+        node = Node::start(config) => node?,
+        // A node that joins waits for its cluster without a limit.
+        name = stop.asked() => {
+            tracing::info!("{name}: the node stops before it has started");
+            return Ok(());
+        }
+    };
     let name = tokio::select! {
         name = stop.asked() => name,
         failure = node.failed() => {

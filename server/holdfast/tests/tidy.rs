@@ -28,7 +28,7 @@ const LONGER: &[(&str, usize)] = &[
 /// a format or a protocol, or of a test.
 const BOUNDS_ELSEWHERE: &[(&str, &str)] = &[
     ("server/src/api/authority_fixup.rs", "FRAME_BYTES_MAX"),
-    ("server/src/transport/client.rs", "BATCH_MAX"),
+    ("server/src/transport/carried.rs", "BATCH_MAX"),
     ("server/src/transport/link.rs", "BATCH_MAX"),
     ("server/wal/src/format/layout.rs", "RECORD_BYTES_MAX"),
     ("server/wal/src/format/layout.rs", "SEGMENT_VERSION_MIN"),

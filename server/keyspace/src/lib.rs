@@ -4,16 +4,22 @@
 //! - [`Registry`] records all keyspaces of the cluster in the system keyspace.
 //! - [`Reconciler`] starts and drops this node's groups to match the registry.
 //! - [`placement`] moves leaders and voters to where they should be.
+//! - [`members`] knows the nodes of the cluster, and [`membership`] changes them.
+//! - [`events`] is the history of what happened.
 //! - [`AutoCompactor`] removes old history.
 //!
 //! The network is behind [`placement::PlacementPeers`]. The owner of the groups is behind [`Lifecycle`].
 
 mod auto_compaction;
 mod deletion;
+mod event_recorder;
+pub mod events;
 mod forwarded_writes;
 mod leader_cache;
 mod lifecycle;
 pub mod limits;
+pub mod members;
+pub mod membership;
 pub mod name;
 mod peers;
 pub mod placement;
@@ -34,6 +40,7 @@ use tokio::sync::watch;
 pub use self::{
     auto_compaction::AutoCompactor,
     deletion::drop_query,
+    event_recorder::EventRecorder,
     lifecycle::{Assignment, Lifecycle, LifecycleError},
     reconciler::Reconciler,
     registry::{ChangeError, Contents, Registry},

@@ -44,6 +44,25 @@ pub const MEMBERS_CHANGE_MAX: Duration = Duration::from_secs(10);
 /// Longest wait for a leaving node to stop its group. At the bound: the node is removed anyway.
 pub const MEMBER_STOPS_WITHIN: Duration = Duration::from_secs(3);
 
+// ---- members and events -------------------------------------------------------------------------
+
+/// Members of a cluster, without former ids that are being replaced. Beyond: refused.
+pub const MEMBERS_MAX: usize = 32;
+/// Characters in the URL of a member. Beyond: refused.
+pub const MEMBER_URL_CHARACTERS_MAX: usize = 300;
+/// Longest pause of automatic actions. Beyond: refused, because a forgotten pause is an outage that waits.
+pub const PAUSE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// Events in the history. At the bound: the oldest are removed.
+pub const EVENTS_MAX: usize = 1_000;
+/// Events of a node that wait to be written. At the bound: the oldest stay only in the node's log.
+pub const EVENTS_QUEUED_MAX: usize = 100;
+/// Characters in the text of an event. At the bound: it is cut.
+pub const EVENT_CHARACTERS_MAX: usize = 1_000;
+/// Elections that a node records one by one in each interval. Beyond: they share one event.
+pub const ELECTION_EVENTS_MAX: usize = 3;
+/// Interval in which a node looks for elections and suspicions, and writes its events.
+pub const EVENTS_INTERVAL: Duration = Duration::from_millis(500);
+
 // ---- placement ----------------------------------------------------------------------------------
 
 /// Interval between two passes of the placement controller.

@@ -22,6 +22,8 @@ pub mod local_view;
 mod members;
 pub mod observe;
 pub mod reports;
+pub(crate) mod system;
+mod topology;
 
 use std::{
     collections::BTreeMap,
@@ -46,8 +48,10 @@ use holdfast_consensus::{
     raft::{GroupId, Leadership, NodeId},
 };
 
-use self::{history::Outcome, local_view::LocalView, members::Busy, observe::Observer};
-use super::{Contents, Keyspaces, Registry, drop_query};
+use self::{
+    history::Outcome, local_view::LocalView, members::Busy, observe::Observer, system::SystemGroup,
+};
+use super::{Contents, Keyspaces, Registry, SYSTEM_GROUP, drop_query};
 use crate::limits;
 
 /// The groups of this node, for the controller that asks.
@@ -150,8 +154,8 @@ fn may_decide(now: &Leadership, node: NodeId) -> bool {
     now.leader == Some(node) && now.stopped.is_none()
 }
 
-/// Whether placement looks after a keyspace: `default` is left where it is until somebody asks for anything.
-fn is_placed(keyspace: &Keyspace) -> bool {
+/// Whether placement looks after a keyspace. `default` is left alone until its settings or the members change.
+pub(crate) fn is_placed(keyspace: &Keyspace) -> bool {
     keyspace.mod_revision > 0
 }
 
@@ -176,6 +180,12 @@ async fn compact(system: &Group, revision: i64) {
     if let Err(error) = system.propose(command, deadline).await {
         tracing::warn!(%error, "the system keyspace is not compacted yet");
     }
+}
+
+/// Whether all tasks have ended.
+fn is_idle(tasks: &mut JoinSet<()>) -> bool {
+    while tasks.try_join_next().is_some() {}
+    tasks.is_empty()
 }
 
 impl Controller {
@@ -204,10 +214,13 @@ impl Controller {
         let memory = Arc::new(Mutex::new(Memory::new()));
         let deciding = self.here.decides();
         let homes = homes::Writer::default();
-        let mut next_look = limits::PLACEMENT_INTERVAL;
+        let mut next_look = limits::PLACEMENT_BUSY_INTERVAL;
         let mut steps = JoinSet::new();
         let mut freeing = JoinSet::new();
         let busy = Busy::default();
+        let system_group = Arc::new(SystemGroup::default());
+        let (mut chores, mut recording) = (JoinSet::new(), JoinSet::new());
+        let mut rosters = self.registry.members.subscribe();
         let mut leadership = system.leadership();
         let lost = leadership.wait_for(|now| !may_decide(now, self.node));
         tokio::pin!(lost);
@@ -215,6 +228,7 @@ impl Controller {
             tokio::select! {
                 _ = &mut lost => return,
                 () = tokio::time::sleep(next_look) => {}
+                _ = rosters.changed() => {}
             }
             while steps.try_join_next().is_some() {}
             next_look = limits::PLACEMENT_INTERVAL;
@@ -229,26 +243,48 @@ impl Controller {
                     continue;
                 }
             };
-            while freeing.try_join_next().is_some() {}
-            if !registry.ending.is_empty() && freeing.is_empty() {
+            if !registry.ending.is_empty() && is_idle(&mut freeing) {
                 freeing.spawn(self.clone().free_names(registry.clone()));
             }
-            let placed = registry.keyspaces.values();
-            let placed: Vec<&Keyspace> = placed.filter(|keyspace| is_placed(keyspace)).collect();
+            if is_idle(&mut recording) {
+                let (controller, registry) = (self.clone(), registry.clone());
+                recording.spawn(async move { controller.write_missing_records(&registry).await });
+            }
+            let roster = rosters.borrow_and_update().clone();
+            let system_keyspace = self.registry.system_keyspace();
+            let placed = registry
+                .keyspaces
+                .values()
+                .filter(|keyspace| is_placed(keyspace));
+            let placed: Vec<&Keyspace> = placed
+                .chain(roster.has_changed.then_some(&system_keyspace))
+                .collect();
             if placed.is_empty() {
                 continue;
             }
             let quiet = busy.quiet();
-            let observed = self
+            let mut observed = self
                 .observer
                 .observe(&placed, &self.keyspaces, &*self.peers)
                 .await;
+            let chore = system::next_chore(&roster, &registry, &observed);
+            if let Some(chore) = chore.filter(|_| is_idle(&mut chores)) {
+                let (controller, system, state) =
+                    (self.clone(), system.clone(), system_group.clone());
+                chores.spawn(async move { controller.do_chore(&state, &system, chore).await });
+            }
+            system_group.prepare(&mut observed);
             homes::restore(&registry, &observed, &mut memory.lock());
-            let (planned, refusals) = {
+            let is_paused = self.registry.paused_for().is_some();
+            let (planned, refusals) = if is_paused {
+                Default::default()
+            } else {
                 let mut memory = memory.lock();
                 (plan(&observed, &mut memory), memory.take_refusals())
             };
-            if !planned.is_empty() || !steps.is_empty() {
+            let is_healing =
+                !is_paused && roster.members.iter().any(|member| member.is_departing());
+            if !planned.is_empty() || !steps.is_empty() || chore.is_some() || is_healing {
                 next_look = limits::PLACEMENT_BUSY_INTERVAL;
             }
             let observed = Arc::new(observed);
@@ -264,9 +300,8 @@ impl Controller {
             deciding.looked(&observed, &memory);
             let found = homes::found(&registry, &observed, &memory.lock());
             homes.write(found, self, system, &mut steps);
-            let names: BTreeMap<KeyspaceId, &String> = registry
-                .keyspaces
-                .values()
+            let names: BTreeMap<KeyspaceId, &String> = placed
+                .iter()
                 .map(|keyspace| (keyspace.group_id, &keyspace.name))
                 .collect();
             for refusal in refusals {
@@ -285,10 +320,17 @@ impl Controller {
                     .to_owned();
                 let (controller, system) = (self.clone(), system.clone());
                 let (memory, observed) = (memory.clone(), observed.clone());
-                let place = busy.enter(step.keyspace);
+                let (place, state) = (busy.enter(step.keyspace), system_group.clone());
                 steps.spawn(async move {
                     let _place = place;
-                    let outcome = controller.perform(&name, &step, &observed).await;
+                    let outcome = if step.keyspace == SYSTEM_GROUP {
+                        let voters = &observed.keyspaces[&SYSTEM_GROUP].voters;
+                        controller
+                            .place_system(&state, &system, voters, &step.action)
+                            .await
+                    } else {
+                        controller.perform(&name, &step, &observed).await
+                    };
                     if outcome != Outcome::Done {
                         memory.lock().step_failed(step.keyspace, &observed.cluster);
                     }
@@ -300,11 +342,11 @@ impl Controller {
 
     /// Frees the names of keyspaces that are over by now: whoever dropped them has not waited for it.
     async fn free_names(self: Arc<Self>, registry: Arc<Contents>) {
-        let members = &self.observer.config.cluster.members;
+        let roster = self.registry.members.now();
         for (name, deletion) in &registry.ending {
             let (keyspaces, peers) = (self.keyspaces.clone(), self.peers.clone());
             let has_dropped = drop_query(self.node, keyspaces, peers, deletion.group);
-            let is_member = |node| members.iter().any(|member| member.id == node);
+            let is_member = |node| roster.node(node).is_some();
             let soon = Instant::now() + limits::PLACED_WITHIN;
             if deletion
                 .until_over(is_member, has_dropped, soon)

@@ -2,11 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use holdfast_config::Config;
 use holdfast_consensus::{group::KeyspaceLimits, raft::NodeId};
-use holdfast_detector::{Report, State};
-use holdfast_placement::{Cluster, Health, Home, Load, Node, Objectives, PlacementSpec, Survive};
-use holdfast_planted::planted;
+use holdfast_placement::{Cluster, Home, Load, Objectives, PlacementSpec, Survive};
 use holdfast_proto::v1::{Keyspace, KeyspaceSettings, SurvivalGoal};
 
 use super::registry::{ChangeError, Contents};
@@ -121,47 +118,6 @@ pub fn limits(keyspace: &Keyspace) -> KeyspaceLimits {
     })
 }
 
-/// The nodes of the cluster and how this node sees them, `now` after any epoch.
-pub fn cluster(config: &Config, reports: &[Report], now: Duration) -> Cluster {
-    let health = |id: NodeId| {
-        let report = reports.iter().find(|report| report.node == id);
-        match report.map(|report| (report.state, report.since)) {
-            Some((State::Suspected(_), since)) => Health::Down {
-                since: now.saturating_sub(since.unwrap_or_default()),
-            },
-            // A short stall is none of which a leader hands over.
-            Some((State::Sick(_), since)) if since >= Some(crate::limits::SICK_AFTER) => {
-                Health::Sick
-            }
-            _ => Health::Healthy,
-        }
-    };
-    let members = config.cluster.members.iter();
-    let nodes = members.map(|member| {
-        let node = Node {
-            zone: member.zone.clone(),
-            health: health(member.id),
-        };
-        (member.id, node)
-    });
-    let mut cluster = Cluster {
-        now,
-        nodes: nodes.collect(),
-        ..Cluster::default()
-    };
-    cluster.policy.dead_after = config.placement.dead_after();
-    planted!(LeaderReturnedLagging => cluster.policy = crate::planted::hasty());
-    if let Some(here) = config.this_member() {
-        for report in reports {
-            let there = config.cluster.members.iter().find(|m| m.id == report.node);
-            if let (Some(there), Some(round_trip)) = (there, report.round_trip) {
-                cluster.round_trips.set(&here.zone, &there.zone, round_trip);
-            }
-        }
-    }
-    cluster
-}
-
 /// How many replicas each node has, and of keyspaces that are at home in its zone.
 fn load(contents: &Contents, cluster: &Cluster) -> BTreeMap<NodeId, Load> {
     let mut load: BTreeMap<NodeId, Load> = BTreeMap::new();
@@ -270,6 +226,8 @@ fn zone_with_quorum<'a>(voters: &[NodeId], cluster: &'a Cluster) -> Option<&'a s
 
 #[cfg(test)]
 mod tests {
+    use holdfast_placement::{Health, Node};
+
     use super::*;
 
     fn cluster(zones: &[&str]) -> Cluster {

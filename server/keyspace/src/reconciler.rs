@@ -204,6 +204,9 @@ impl Reconciler {
     }
 
     async fn reconcile(&mut self, contents: &Contents) -> Result<(), ReconcileError> {
+        if let Some(system) = self.registry.system() {
+            self.registry.brief_new(&system);
+        }
         for keyspace in contents.keyspaces.values() {
             self.registry.brief(keyspace);
             self.registry.tell_whether_served(keyspace, self.node);

@@ -15,10 +15,11 @@
 //!   registry that lags, or was lost and not restored, also seems to have fewer keyspaces.
 //! - The name of a keyspace is reused only when no quorum can serve the old keyspace (`deletion.rs`).
 
+mod cluster;
 mod error;
 mod records;
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{sync::Arc, time::Instant};
 
 use holdfast_proto::{
     command::{Command, answer::Result as Outcome, command::Op},
@@ -36,26 +37,29 @@ use holdfast_consensus::{group::Group, raft::NodeId};
 use holdfast_planted::planted;
 use holdfast_wal::DroppedGroups;
 
-use super::{Deletion, Keyspaces, SYSTEM, SYSTEM_GROUP, placement::history, placement_spec};
+use super::{
+    Deletion, Keyspaces, SYSTEM, SYSTEM_GROUP, events::Events, members::Members,
+    placement::history, placement_spec,
+};
 
 /// The registry as this node reaches it.
 pub struct Registry {
     keyspaces: Arc<Keyspaces>,
-    /// All members of the cluster.
-    members: Vec<NodeId>,
-    /// Where they are.
-    zones: BTreeMap<NodeId, String>,
+    /// The members of the cluster.
+    pub members: Arc<Members>,
+    /// Where this node records what happened.
+    pub events: Events,
     /// What was read last, for as long as its revision is the present one.
     last: Mutex<Option<Arc<Contents>>>,
 }
 
 impl Registry {
-    /// Reached through the system group among `keyspaces`, in a cluster whose members are in these zones.
-    pub fn new(keyspaces: Arc<Keyspaces>, zones: BTreeMap<NodeId, String>) -> Self {
+    /// The registry that `node` reaches through the system group among `keyspaces`.
+    pub fn new(node: NodeId, keyspaces: Arc<Keyspaces>, members: Arc<Members>) -> Self {
         Self {
             keyspaces,
-            members: zones.keys().copied().collect(),
-            zones,
+            members,
+            events: Events::new(node),
             last: Mutex::default(),
         }
     }
@@ -77,7 +81,10 @@ impl Registry {
         if let Some(last) = last.filter(|last| last.revision == published.revisions.current) {
             return Ok(last);
         }
-        let contents = Contents::read(&view, published.revisions, &self.members)?;
+        let contents = Contents::read(&view, published.revisions, &self.members.now().founders)?;
+        if let Some((roster, _)) = &contents.roster {
+            self.members.adopt(roster);
+        }
         let contents = Arc::new(contents);
         *self.last.lock() = Some(contents.clone());
         Ok(contents)
@@ -120,12 +127,13 @@ impl Registry {
     pub fn brief_new(&self, group: &Group) {
         if group.id() == SYSTEM_GROUP {
             let system = Keyspace {
-                name: SYSTEM.to_owned(),
-                group_id: SYSTEM_GROUP,
-                voters: self.members.clone(),
-                ..Default::default()
+                voters: self.members.now().nodes().map(|member| member.id).collect(),
+                ..self.system_keyspace()
             };
-            group.set_election_order(&placement_spec::election_order(&system, &self.zones));
+            group.set_election_order(&placement_spec::election_order(
+                &system,
+                &self.members.zones(),
+            ));
             return;
         }
         let contents = self.known();
@@ -138,7 +146,10 @@ impl Registry {
     }
 
     fn tell(&self, group: &Group, keyspace: &Keyspace) {
-        group.set_election_order(&placement_spec::election_order(keyspace, &self.zones));
+        group.set_election_order(&placement_spec::election_order(
+            keyspace,
+            &self.members.zones(),
+        ));
         group.set_limits(placement_spec::limits(keyspace));
     }
 

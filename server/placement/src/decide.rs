@@ -33,7 +33,7 @@ pub(crate) struct View<'a> {
 /// How urgent a change of voters is, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Class {
-    /// A voter is dead for good.
+    /// A voter is dead for good, or has lost its data.
     Repair,
     /// The wish or the nodes have changed.
     Change,
@@ -246,7 +246,8 @@ impl Subject<'_> {
 
     fn class(&self) -> Class {
         let mut leaving = self.leaving();
-        if leaving.any(|node| self.view.index.state(node) == State::Dead) {
+        let index = self.view.index;
+        if leaving.any(|node| !index.is_usable(node) && !index.state(node).votes()) {
             Class::Repair
         } else if self.record.swap.is_some() {
             Class::Balance
@@ -433,6 +434,17 @@ impl Subject<'_> {
         let dead: Vec<NodeId> = dead.collect();
         if !dead.is_empty() {
             text.push_str(&format!("; in place of {}, dead for good", list(&dead)));
+        }
+        let excluded = &self.view.index.cluster.excluded;
+        let excluded: Vec<NodeId> = self
+            .leaving()
+            .filter(|node| excluded.contains(node))
+            .collect();
+        if dead.is_empty() && !excluded.is_empty() {
+            text.push_str(&format!(
+                "; in place of {}, which must hold no replica",
+                list(&excluded)
+            ));
         }
         text
     }

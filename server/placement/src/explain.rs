@@ -42,6 +42,16 @@ pub struct Explanation {
     pub risks: Vec<String>,
 }
 
+/// The voters that a keyspace should have next, without regard to balance. `None` if it is not among those observed.
+pub fn wanted_voters(
+    observed: &Observed,
+    keyspace: KeyspaceId,
+) -> Option<std::collections::BTreeSet<NodeId>> {
+    let observation = observed.keyspaces.get(&keyspace)?;
+    let index = Index::new(&observed.cluster);
+    Some(Record::peek(None, keyspace, observation, &index, &Default::default()).target)
+}
+
 /// Explains a keyspace; `None` if it is not among those observed.
 pub fn explain(observed: &Observed, memory: &Memory, keyspace: KeyspaceId) -> Option<Explanation> {
     let observation = observed.keyspaces.get(&keyspace)?;

@@ -36,9 +36,11 @@ pub(crate) struct IndexedNode {
     pub(crate) id: NodeId,
     pub(crate) zone: usize,
     pub(crate) state: State,
+    /// It may hold replicas: it is neither dead for good nor excluded.
+    pub(crate) is_usable: bool,
 }
 
-/// A zone, and where its nodes are in [`Index::nodes`] that are not dead for good.
+/// A zone, and where its usable nodes are in [`Index::nodes`].
 #[derive(Debug)]
 pub(crate) struct IndexedZone<'a> {
     pub(crate) name: &'a str,
@@ -76,13 +78,15 @@ impl<'a> Index<'a> {
                 Health::Down { .. } if cluster.is_dead_for_good(*id) => State::Dead,
                 Health::Down { .. } => State::Down,
             };
-            if state != State::Dead {
+            let is_usable = state != State::Dead && !cluster.excluded.contains(id);
+            if is_usable {
                 index.zones[zone].usable.push(index.nodes.len());
             }
             index.nodes.push(IndexedNode {
                 id: *id,
                 zone,
                 state,
+                is_usable,
             });
         }
         index
@@ -108,7 +112,11 @@ impl<'a> Index<'a> {
         self.node(id).map_or("", |node| self.zones[node.zone].name)
     }
 
-    /// Nodes that are not dead for good.
+    pub(crate) fn is_usable(&self, id: NodeId) -> bool {
+        self.node(id).is_some_and(|node| node.is_usable)
+    }
+
+    /// The number of usable nodes.
     pub(crate) fn usable(&self) -> usize {
         self.zones.iter().map(|zone| zone.usable.len()).sum()
     }

@@ -43,6 +43,7 @@ mod order;
 mod plan;
 mod policy;
 mod quorum;
+mod replacement;
 mod risk;
 #[cfg(test)]
 mod sketch;
@@ -52,7 +53,7 @@ mod topology;
 mod what_if;
 
 pub use choice::{Choice, Load, Placed, choose_voters};
-pub use explain::{Explanation, explain};
+pub use explain::{Explanation, explain, wanted_voters};
 pub use memory::{Memory, Refusal};
 pub use observed::{Objectives, Observation, Observed, WritesRefused};
 pub use order::election_order;

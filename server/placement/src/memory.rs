@@ -24,8 +24,8 @@ use crate::{
 pub struct Memory {
     pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
     pub(crate) keyspaces: BTreeMap<KeyspaceId, Record>,
-    /// The nodes at the last look, with their zones and how they were.
-    known: Vec<(NodeId, String, State)>,
+    /// The nodes at the last look, with their zones, their states, and whether they were usable.
+    known: Vec<(NodeId, String, State, bool)>,
     pub(crate) changes: Changes,
     /// When a leadership was last moved without hurry.
     pub(crate) last_leader_move: Option<Duration>,
@@ -138,31 +138,34 @@ impl Memory {
 /// How often the nodes have changed: whoever remembers a number knows whether its conclusions still hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
-    /// Nodes came, went, died for good, or came back from that.
+    /// Nodes came, went, were excluded, died for good, or came back from that.
     pub(crate) usable: u64,
     /// Any change of a node.
     pub(crate) health: u64,
 }
 
 impl Changes {
-    fn see(&mut self, known: &mut Vec<(NodeId, String, State)>, index: &Index<'_>) {
-        let now = index.nodes.iter();
-        let now = now.map(|node| (node.id, index.zones[node.zone].name, node.state));
+    fn see(&mut self, known: &mut Vec<(NodeId, String, State, bool)>, index: &Index<'_>) {
+        let now = index.nodes.iter().map(|node| {
+            let zone = index.zones[node.zone].name;
+            (node.id, zone, node.state, node.is_usable)
+        });
         let before = known
             .iter()
-            .map(|(id, zone, state)| (*id, zone.as_str(), *state));
+            .map(|(id, zone, state, is_usable)| (*id, zone.as_str(), *state, *is_usable));
         if now.clone().eq(before.clone()) {
             return;
         }
         self.health += 1;
-        let is_usable = |(_, _, state): &(NodeId, &str, State)| *state != State::Dead;
-        let place = |(id, zone, _): (NodeId, &str, State)| (id, zone.to_owned());
-        let usable = now.clone().filter(is_usable).map(place);
-        if !usable.eq(before.filter(is_usable).map(place)) {
+        // An excluded node that dies or is removed changes the choice too.
+        let standing = |(id, zone, state, is_usable): (NodeId, &str, State, bool)| {
+            (id, zone.to_owned(), state == State::Dead, is_usable)
+        };
+        if !now.clone().map(standing).eq(before.map(standing)) {
             self.usable += 1;
         }
         *known = now
-            .map(|(id, zone, state)| (id, zone.to_owned(), state))
+            .map(|(id, zone, state, is_usable)| (id, zone.to_owned(), state, is_usable))
             .collect();
     }
 }

@@ -88,7 +88,7 @@ impl Observation {
     }
 
     /// How many entries a node is behind: none if it leads, `None` if nobody knows.
-    pub(crate) fn lag_of(&self, node: NodeId) -> Option<u64> {
+    pub fn lag_of(&self, node: NodeId) -> Option<u64> {
         if self.leader == Some(node) {
             return Some(0);
         }

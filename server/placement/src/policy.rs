@@ -31,6 +31,8 @@ pub struct Policy {
     /// After how long without a sign of life a node counts as dead for good. 5 min: copying its replicas
     /// costs more than waiting for a reboot.
     pub dead_after: Duration,
+    /// While all nodes of a zone are down, no node counts as dead for good until this time has passed. 30 min.
+    pub zone_dead_after: Duration,
     /// How long a step may take to show before it counts as failed. 10 s; not the time that a learner
     /// needs to catch up.
     pub step_patience: Duration,
@@ -66,6 +68,7 @@ impl Default for Policy {
             voter_changes_in_flight_max: 4,
             replica_moves_in_flight_max: 1,
             dead_after: Duration::from_secs(300),
+            zone_dead_after: Duration::from_secs(1_800),
             step_patience: Duration::from_secs(10),
             retry_wait: Duration::from_secs(1),
             retry_wait_max: Duration::from_secs(60),

@@ -142,10 +142,9 @@ fn list(names: &[String]) -> String {
     names.join(", ")
 }
 
-/// Nodes are not added to a cluster that runs.
 fn fewer(usable: usize) -> &'static str {
     match usable >= 3 {
         true => "ask for 3 replicas, or bring lost nodes back",
-        false => "bring lost nodes back, or found the cluster with more",
+        false => "bring lost nodes back, or add nodes",
     }
 }

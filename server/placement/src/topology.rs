@@ -80,6 +80,8 @@ pub struct Cluster {
     pub policy: Policy,
     /// All members. One that is not here is no member any more, and counts as dead for good.
     pub nodes: BTreeMap<NodeId, Node>,
+    /// Members that must hold no replica. Their votes count until their replicas have moved.
+    pub excluded: BTreeSet<NodeId>,
     /// How far apart the zones are.
     pub round_trips: RoundTrips,
 }
@@ -91,9 +93,35 @@ impl Cluster {
             None => true,
             Some(Health::Healthy | Health::Sick) => false,
             Some(Health::Down { since }) => {
-                self.now.saturating_sub(since) >= self.policy.dead_after
+                self.now.saturating_sub(since) >= self.policy.dead_after && !self.waits_for_a_zone()
             }
         }
+    }
+
+    /// Whether a node is a member and answers.
+    pub fn is_up(&self, node: NodeId) -> bool {
+        let health = self.nodes.get(&node).map(|node| node.health);
+        matches!(health, Some(Health::Healthy | Health::Sick))
+    }
+
+    /// Whether a whole zone is down and may still return. Copying data now would only burden the other zones.
+    fn waits_for_a_zone(&self) -> bool {
+        let mut lost_since: BTreeMap<&str, Option<Duration>> = BTreeMap::new();
+        for (_, node) in self.candidates() {
+            let zone = lost_since.entry(&node.zone).or_insert(Some(Duration::ZERO));
+            *zone = match node.health {
+                Health::Down { since } => zone.map(|earlier| earlier.max(since)),
+                Health::Healthy | Health::Sick => None,
+            };
+        }
+        let mut lost_since = lost_since.into_values().flatten();
+        lost_since.any(|since| self.now.saturating_sub(since) < self.policy.zone_dead_after)
+    }
+
+    /// The nodes that are not excluded, in whatever health.
+    pub(crate) fn candidates(&self) -> impl Iterator<Item = (&NodeId, &Node)> {
+        let nodes = self.nodes.iter();
+        nodes.filter(|(id, _)| !self.excluded.contains(id))
     }
 
     /// The zones that have a node, in whatever health.

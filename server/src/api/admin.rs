@@ -154,17 +154,17 @@ fn peer(report: &Report) -> v1::Peer {
 #[tonic::async_trait]
 impl Admin for AdminService {
     async fn nodes(&self, _: Request<NodesRequest>) -> Result<Response<NodesResponse>, Status> {
-        let identity = self.context.data.identity();
-        let members = self.context.config.cluster.members.iter();
+        let roster = self.context.registry.members.now();
         Ok(Response::new(NodesResponse {
-            cluster_id: identity.cluster_id,
-            nodes: members
+            cluster_id: roster.cluster_id,
+            nodes: roster
+                .nodes()
                 .map(|member| v1::Node {
                     id: member.id,
                     zone: member.zone.clone(),
                     client_url: member.client_url.clone(),
                     peer_url: member.peer_url.clone(),
-                    answering: member.id == identity.node_id,
+                    answering: member.id == self.context.config.node.id,
                 })
                 .collect(),
         }))
@@ -215,13 +215,13 @@ impl Admin for AdminService {
         &self,
         request: Request<DebugCreateGroupsRequest>,
     ) -> Result<Response<DebugCreateGroupsResponse>, Status> {
-        let members = &self.context.config.cluster.members;
+        let roster = self.context.registry.members.now();
         let groups = request.into_inner().groups.into_iter();
         let groups = groups.map(|group| Assignment {
             id: group.id,
             keyspace: group.keyspace,
             voters: match group.voters.is_empty() {
-                true => members.iter().map(|member| member.id).collect(),
+                true => roster.nodes().map(|member| member.id).collect(),
                 false => group.voters,
             },
         });

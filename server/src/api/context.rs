@@ -14,7 +14,9 @@ use bytes::Bytes;
 use holdfast_config::Config;
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_detector::Reporter;
-use holdfast_keyspace::{Contents, Keyspaces, Lifecycle, Registry, placement::reports::Reports};
+use holdfast_keyspace::{
+    Contents, Keyspaces, Lifecycle, Registry, membership::Membership, placement::reports::Reports,
+};
 use holdfast_planted::planted;
 use holdfast_proto::{
     command::{Command, command::Op},
@@ -33,6 +35,7 @@ use super::{
 use crate::{
     identity::DataDir,
     limits::{self, REQUEST_TIMEOUT_DEFAULT},
+    transport::rosters::Gossip,
 };
 
 /// The authority that a request was sent to, put beside it by the server.
@@ -85,6 +88,10 @@ pub struct ServiceContext {
     pub registry: Arc<Registry>,
     /// Where they are, and why.
     pub placement: Arc<Reports>,
+    /// Changes the members of the cluster.
+    pub membership: Arc<Membership>,
+    /// Exchanges rosters with peers.
+    pub gossip: Arc<Gossip>,
     /// When the node was started.
     pub started: Instant,
     /// Bounds reads that may be large, whichever port they come through.
@@ -99,8 +106,8 @@ pub struct ServiceContext {
 
 holdfast_consensus::thread_safe! {
     ServiceContext {
-        config, data, keyspaces, stays_out, reporter, stopping, lifecycle, registry, placement, started, reads,
-        metrics, forwarder, watches
+        config, data, keyspaces, stays_out, reporter, stopping, lifecycle, registry, placement, membership,
+        gossip, started, reads, metrics, forwarder, watches
     }
 }
 
@@ -296,10 +303,9 @@ impl ServiceContext {
 
     /// The header of a response.
     pub(super) fn header(&self, revision: i64, raft_term: u64) -> ResponseHeader {
-        let (cluster_id, member_id) = self.data.ids();
         ResponseHeader {
-            cluster_id,
-            member_id,
+            cluster_id: self.registry.members.cluster_id(),
+            member_id: self.config.node.id,
             revision,
             raft_term,
         }

@@ -121,14 +121,13 @@ fn tell(context: &ServiceContext, group: &Group, news: News) {
             "the group has a leader"
         ),
         News::Lack { before, without } => {
-            let member = context.config.this_member();
             tracing::warn!(
                 group = id,
                 keyspace,
                 term,
                 ?before,
                 ?without,
-                known_to_peers_as = member.map(|member| member.peer_url.as_str()),
+                known_to_peers_as = context.config.node.advertise_peer_url,
                 listens_on = %context.config.node.peer_addr,
                 "the group has no leader that a quorum follows, so writes and linearizable reads wait: see \
                  which members run, and whether they reach each other and this node at its address"

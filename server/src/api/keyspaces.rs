@@ -33,12 +33,7 @@ impl KeyspacesService {
 
     /// The nodes as this one sees them.
     fn cluster(&self) -> holdfast_placement::Cluster {
-        let reports = self.context.reporter.report();
-        placement_spec::cluster(
-            &self.context.config,
-            &reports,
-            self.context.started.elapsed(),
-        )
+        self.context.placement.observer.cluster()
     }
 
     /// Whether a keyspace has a replica here, or is to get one.
@@ -60,13 +55,8 @@ impl KeyspacesService {
         let Some(ending) = contents.ending.get(name) else {
             return Ok(Vec::new());
         };
-        let is_member = |node| {
-            config
-                .cluster
-                .members
-                .iter()
-                .any(|member| member.id == node)
-        };
+        let roster = registry.members.now();
+        let is_member = |node| roster.node(node).is_some();
         let (keyspaces, peers) = (keyspaces.clone(), placement.peers.clone());
         let has_dropped =
             holdfast_keyspace::drop_query(config.node.id, keyspaces, peers, ending.group);

@@ -20,6 +20,7 @@ use holdfast_proto::{
     v1::{
         admin_server::{self, AdminServer},
         keyspaces_server::{self, KeyspacesServer},
+        membership_server::{self, MembershipServer},
         placement_server::{self, PlacementServer},
         sessions_server::{self, SessionsServer},
     },
@@ -54,6 +55,7 @@ use super::{
     lease::LeaseService,
     lock::LockService,
     maintenance::MaintenanceService,
+    membership::MembershipService,
     placement::PlacementService,
     protocol::{Protocol, Served},
     reads,
@@ -83,6 +85,7 @@ const CLIENT_SERVICES: Served = &[
     auth_server::SERVICE_NAME,
     admin_server::SERVICE_NAME,
     keyspaces_server::SERVICE_NAME,
+    membership_server::SERVICE_NAME,
     placement_server::SERVICE_NAME,
     sessions_server::SERVICE_NAME,
     health_server::SERVICE_NAME,
@@ -174,6 +177,9 @@ pub async fn serve_clients(
         context.clone()
     ))))
     .add_service(compressed!(AdminServer::new(AdminService::new(
+        context.clone()
+    ))))
+    .add_service(compressed!(MembershipServer::new(MembershipService(
         context.clone()
     ))))
     .add_service(with_own_body(watch_server(&context)))

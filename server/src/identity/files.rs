@@ -8,6 +8,7 @@ use std::{
 
 use holdfast_consensus::raft::NodeId;
 use holdfast_host::Cause;
+use holdfast_proto::v1::Roster;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{checksum, session::Sessions};
@@ -19,7 +20,10 @@ pub(super) const PEERS: &str = "peers.json";
 /// - 2 added the id of the log and sessions.
 /// - 3 stores long keys as single records, and the store may hold a part of an unfinished deletion.
 /// - 4 compresses the tables of the store.
-pub(super) const FORMAT: u32 = 4;
+/// - 5 adds the roster.
+pub const FORMAT: u32 = 5;
+/// A directory keeps this format until its cluster enables a feature, so the previous program can still open it.
+const FORMAT_WITHOUT_ROSTER: u32 = 4;
 
 /// Why a data directory cannot be used. The text says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +63,7 @@ pub enum IdentityError {
     /// It has taken part in its cluster beside other nodes than are configured.
     #[error(
         "data directory {path} belongs to a cluster of the nodes {found:?}, but cluster.members names {expected:?}; \
-         nodes are neither added to a cluster nor taken away: name those that it was founded with"
+         name the nodes that it was founded with. To add nodes, run `holdfastctl feature enable members` and use --join"
     )]
     OtherMembers {
         /// The directory.
@@ -118,6 +122,17 @@ pub enum IdentityError {
 }
 
 impl IdentityError {
+    /// Whether the directory holds no usable data of this node, so that only a new member id helps.
+    pub fn is_loss(&self) -> bool {
+        matches!(
+            self,
+            Self::OtherNode { .. }
+                | Self::OtherCluster { .. }
+                | Self::Orphaned { .. }
+                | Self::Damaged { .. }
+        )
+    }
+
     /// What kind of trouble it is.
     pub fn cause(&self) -> Cause {
         match self {
@@ -129,15 +144,22 @@ impl IdentityError {
 }
 
 /// Who the node is.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Identity {
     pub(super) format: u32,
     /// Name of the cluster.
     pub cluster_name: String,
-    /// Id of the cluster, in the headers of responses and in the messages of peers.
-    pub cluster_id: u64,
-    /// Id of the node.
+    /// Follows from the configuration that founded the cluster. Nodes send it with each message.
+    #[serde(rename = "cluster_id")]
+    pub founding_id: u64,
+    /// The node's member id.
     pub node_id: NodeId,
+    /// If the cluster gave the node its id: the id that the node had first. 0 for a founder.
+    #[serde(default)]
+    pub first_id: NodeId,
+    /// The newest roster that the node has seen. `None` while the members come from the configuration.
+    #[serde(default)]
+    pub roster: Option<Roster>,
     /// Random id of this data directory.
     pub incarnation: u64,
     /// The node has taken part in its cluster: it may have voted.
@@ -155,22 +177,59 @@ pub struct Identity {
     /// What is left of an earlier founding is being removed.
     #[serde(default)]
     pub(super) begins_anew: bool,
+    /// The other files belong to a former identity, and must be moved away.
+    #[serde(default)]
+    pub(super) sets_aside: bool,
 }
 
 impl Identity {
-    pub(super) fn new(cluster_name: &str, cluster_id: u64, node_id: NodeId) -> Self {
+    pub(super) fn new(cluster_name: &str, founding_id: u64, node_id: NodeId) -> Self {
         Self {
-            format: FORMAT,
+            format: FORMAT_WITHOUT_ROSTER,
             cluster_name: cluster_name.to_string(),
-            cluster_id,
+            founding_id,
             node_id,
+            first_id: 0,
+            roster: None,
             incarnation: rand::random(),
             took_part: false,
             log_id: None,
             sessions: Sessions::default(),
             members: Vec::new(),
             begins_anew: false,
+            sets_aside: false,
         }
+    }
+
+    /// The identity that a cluster has given to a node. `None` if the roster lacks the node.
+    pub fn admitted(
+        cluster_name: &str,
+        founding_id: u64,
+        node_id: NodeId,
+        roster: Roster,
+    ) -> Option<Self> {
+        let member = roster.member(node_id)?;
+        Some(Self {
+            incarnation: member.incarnation,
+            first_id: member.first_id,
+            roster: Some(roster),
+            ..Self::new(cluster_name, founding_id, node_id)
+        })
+    }
+
+    /// The format that the directory has.
+    pub fn format(&self) -> u32 {
+        if self.roster.is_some() {
+            FORMAT
+        } else {
+            FORMAT_WITHOUT_ROSTER
+        }
+    }
+
+    /// Writes `identity.json` durably.
+    pub(super) fn write(&mut self, dir: &Path) -> Result<(), IdentityError> {
+        self.format = self.format();
+        write_json(dir, IDENTITY, self)
     }
 }
 

@@ -191,6 +191,14 @@ impl DataDir {
         if self.known_peer(peer) == Some(incarnation) {
             return Ok(incarnation);
         }
+        if let Some(registered) = self.registered_incarnation(peer) {
+            return self.change_peers(|peers| {
+                peers
+                    .entry(peer)
+                    .or_insert_with(|| Record::new(registered))
+                    .incarnation
+            });
+        }
         let took_part = self.identity().took_part;
         self.change_peers(|peers| match peers.get(&peer) {
             Some(known) if took_part || known.incarnation == incarnation => known.incarnation,
@@ -199,6 +207,13 @@ impl DataDir {
                 incarnation
             }
         })
+    }
+
+    /// The incarnation that the roster has for a member. It also exposes a wiped peer that this node has never met.
+    fn registered_incarnation(&self, peer: NodeId) -> Option<u64> {
+        let identity = self.identity.lock();
+        let member = identity.roster.as_ref()?.member(peer)?;
+        Some(member.incarnation).filter(|incarnation| *incarnation != 0)
     }
 
     /// Changes what is on record, on disk first. Nobody who looks at it waits for the disk.

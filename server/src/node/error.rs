@@ -31,6 +31,9 @@ pub enum StartError {
     /// A peer's address makes no sense.
     #[error("cluster.members: {0}")]
     Peers(#[from] AddressError),
+    /// The cluster refuses to admit the node.
+    #[error("cannot join the cluster: {0}")]
+    NotAdmitted(String),
 }
 
 impl StartError {
@@ -39,7 +42,11 @@ impl StartError {
         match self {
             Self::Identity(error) => error.cause(),
             Self::Log(error) => error.into(),
-            Self::Detector(_) | Self::Serve(_) | Self::Peers(_) | Self::Vote(_) => Cause::Other,
+            Self::Detector(_)
+            | Self::Serve(_)
+            | Self::Peers(_)
+            | Self::Vote(_)
+            | Self::NotAdmitted(_) => Cause::Other,
         }
     }
 }
@@ -52,6 +59,8 @@ pub struct NodeFailure {
     pub cause: Cause,
     /// What happened, and what to do.
     pub why: String,
+    /// The node has a new member id, and a new process with the same configuration will use it.
+    pub needs_restart: bool,
 }
 
 /// Why a node that had started gave up.
@@ -98,6 +107,17 @@ pub(super) enum RunError {
 }
 
 impl RunError {
+    /// Whether files of the node are damaged or missing, so that it would fail again with them.
+    pub(super) fn is_damage(&self) -> bool {
+        match self {
+            Self::Identity(error) => error.is_loss(),
+            Self::Log(holdfast_wal::OpenError::Corrupt(_))
+            | Self::Vote { .. }
+            | Self::NotAssigned { .. } => true,
+            _ => false,
+        }
+    }
+
     pub(super) fn cause(&self) -> Cause {
         match self {
             Self::Identity(error) => error.cause(),

@@ -20,7 +20,7 @@ use holdfast_consensus::{
 use holdfast_host::Cause;
 use holdfast_keyspace::{Assignment, SYSTEM_GROUP};
 use holdfast_planted::planted;
-use holdfast_proto::command::Settings;
+use holdfast_proto::{command::Settings, v1::Member};
 use holdfast_store::state::{Database, StateStore};
 use holdfast_wal::{GroupLog, Log};
 use tokio::{
@@ -130,16 +130,24 @@ impl Inner {
         self.context.data.path().join("incoming")
     }
 
-    /// The voters of a new group, as the configuration knows them.
+    /// The first voters of a group. All founders must name the same ones, also those that have left the cluster.
     fn voters(&self, ids: &[NodeId]) -> BTreeMap<NodeId, Voter> {
-        let members = self.context.config.cluster.members.iter();
-        let voters = members.filter(|m| ids.contains(&m.id)).map(|m| {
-            let voter = Voter {
-                zone: m.zone.clone(),
-                peer_url: m.peer_url.clone(),
-                client_url: m.client_url.clone(),
-            };
-            (m.id, voter)
+        let roster = self.context.registry.members.now();
+        let voters = ids.iter().map(|&id| {
+            let Member {
+                zone,
+                peer_url,
+                client_url,
+                ..
+            } = roster.member(id).cloned().unwrap_or_default();
+            (
+                id,
+                Voter {
+                    zone,
+                    peer_url,
+                    client_url,
+                },
+            )
         });
         voters.collect()
     }
@@ -241,7 +249,7 @@ impl Inner {
         // Its log names the members, as far as it has them; before that, the founders are those who vote.
         let known = group.status().voters;
         let voters = if known.is_empty() { voters } else { known };
-        let serves = voters.contains(&config.node.id);
+        let serves = id == SYSTEM_GROUP || voters.contains(&config.node.id);
         self.context.keyspaces.add(group, serves);
         // The answer of a peer may have come while the group started.
         if self.context.stays_out.read().is_some() {
@@ -282,10 +290,7 @@ impl Inner {
         if store.applied_record().is_some() && store.applied_index() >= purged {
             return Ok(());
         }
-        let config = &self.context.config;
-        let mut peers = config.cluster.members.iter().map(|m| m.id);
-        let peers: Vec<NodeId> = peers.by_ref().filter(|id| *id != config.node.id).collect();
-        if peers.is_empty() {
+        if self.transport.peer_ids().is_empty() {
             return Err(RunError::NothingToRestoreFrom { group, purged });
         }
         let spool = format!("group-{group}.restore");
@@ -296,7 +301,7 @@ impl Inner {
             "the state is behind the log; fetching it from a peer"
         );
         loop {
-            for peer in &peers {
+            for peer in &self.transport.peer_ids() {
                 let sent = async {
                     let permit = surroundings.restoring.acquire().await;
                     let permit = permit.expect("nobody closes it");
@@ -392,7 +397,7 @@ impl Inner {
     /// Damage is there at the next start too. The state is rebuilt then, if there is anybody to rebuild
     /// it from.
     fn start_over_next_time(&self, why: &str) {
-        if self.context.config.cluster.members.len() < 2 {
+        if self.transport.peer_ids().is_empty() {
             return;
         }
         let Some(database) = self.database.lock().clone() else {

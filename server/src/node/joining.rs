@@ -6,41 +6,32 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use holdfast_consensus::raft::{GroupId, NodeId, Reach, reach_of};
-use holdfast_keyspace::{AutoCompactor, Reconciler, placement::Controller};
-use holdfast_wal::{DroppedGroups, Log};
+use holdfast_keyspace::{
+    AutoCompactor, EventRecorder, Reconciler, members::features, placement::Controller,
+};
+use holdfast_wal::Log;
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 
-use super::{Inner, error::RunError, groups::Opened, lifecycle::Handle, refusals};
+use super::{Inner, error::RunError, founding, groups::Opened, lifecycle::Handle, refusals};
 use crate::{
     identity::Memory,
     limits,
-    transport::{Gate, Introduction, LostMemory},
+    transport::{Introduction, LostMemory},
 };
 
 impl Inner {
     /// Takes the node into its cluster.
     pub(super) async fn join(self: Arc<Self>) {
-        match self.clone().try_join().await {
-            Ok(()) => {}
-            Err(RunError::StaysOut(why)) => self.stay_out(&why).await,
-            Err(e) => self.fail(&e),
+        if let Err(error) = self.clone().try_join().await {
+            self.give_up(error).await;
         }
     }
 
-    /// A new node introduces itself before it makes anything. Any other one opens what it has, tells
+    /// A new founder introduces itself before it makes anything. Any other one opens what it has, tells
     /// it to its peers, and runs its groups meanwhile; they vote once the gate is open.
     async fn try_join(self: Arc<Self>) -> Result<(), RunError> {
-        let data = &self.context.data;
-        if !data.identity().took_part {
-            let identity = data.identity();
-            let nothing = Memory {
-                incarnation: identity.incarnation,
-                sessions: identity.sessions,
-                reaches: Vec::new(),
-                dropped: DroppedGroups::default(),
-            };
-            let now = || nothing.clone();
-            self.introduce(&nothing, &now, None).await?;
+        if self.context.registry.members.cluster_id() == 0 {
+            self.found().await?;
         }
         let opened = self.open()?;
         let memory = self.memory(&opened)?;
@@ -49,13 +40,15 @@ impl Inner {
         let mut beside = JoinSet::new();
         let (inner, log) = (self.clone(), opened.log.clone());
         beside.spawn(async move {
-            let gate = Some(&*inner.gate);
             let memory_now = || inner.memory_now(&log, &memory);
-            match inner.introduce(&memory, &memory_now, gate).await {
-                Ok(()) => {}
-                Err(RunError::StaysOut(why)) => inner.stay_out(&why).await,
-                Err(e) => inner.fail(&e),
-            }
+            let error = match inner
+                .introduce(&inner.introduction(&memory, &memory_now))
+                .await
+            {
+                Ok(lost) => inner.objection(&lost),
+                Err(error) => error,
+            };
+            inner.give_up(error).await;
         });
         beside.spawn(self.keep_log_within(opened.log.clone()));
         beside.spawn(self.clone().keep_promises());
@@ -74,6 +67,13 @@ impl Inner {
             default: self.context.config.compaction.policy().unwrap_or_default(),
         };
         beside.spawn(compactor.run());
+        let recorder = EventRecorder {
+            node: self.context.config.node.id,
+            keyspaces: self.context.keyspaces.clone(),
+            registry: self.context.registry.clone(),
+            reporter: self.context.reporter.clone(),
+        };
+        beside.spawn(recorder.run());
         beside.spawn(Arc::new(self.controller()).run());
         self.run_groups(opened).await?;
         std::future::pending().await
@@ -106,64 +106,108 @@ impl Inner {
         }
     }
 
-    async fn introduce(
-        &self,
-        memory: &Memory,
-        memory_now: &(dyn Fn() -> Memory + Sync),
-        gate: Option<&Gate>,
-    ) -> Result<(), RunError> {
-        let config = &self.context.config;
-        let members: Vec<NodeId> = config.cluster.members.iter().map(|m| m.id).collect();
-        let introduction = Introduction {
+    fn introduction<'a>(
+        &'a self,
+        memory: &'a Memory,
+        memory_now: &'a (dyn Fn() -> Memory + Sync),
+    ) -> Introduction<'a> {
+        Introduction {
             transport: &self.transport,
             data: &self.context.data,
-            zone: &config.node.zone,
-            members: &members,
+            zone: &self.context.config.node.zone,
             memory,
             memory_now,
             versions: &self.versions,
-        };
-        let lost = match gate {
-            None => introduction.before_anything().await?,
-            Some(gate) => self.introduce_memory(&introduction, gate).await?,
-        };
-        match lost {
-            None => Ok(()),
-            Some(lost) => Err(RunError::StaysOut(format!(
-                "node {} knows node {} with {}",
-                lost.by, config.node.id, lost.why
-            ))),
         }
     }
 
-    /// Introduces a node that has a log, and keeps the record of refusals up to date.
-    async fn introduce_memory(
-        &self,
-        introduction: &Introduction<'_>,
-        gate: &Gate,
-    ) -> Result<Option<LostMemory>, RunError> {
-        let (dir, me) = (self.context.data.path(), self.context.config.node.id);
-        let peers = introduction.members.iter().copied().filter(|id| *id != me);
-        let refused_by = refusals::find(dir, peers);
-        let mut introduced = std::pin::pin!(introduction.with_memory(gate, &refused_by));
-        let ended = tokio::select! {
-            lost = &mut introduced => Some(lost),
-            () = gate.opened() => None,
-        };
-        if gate.is_open() {
-            refusals::clear(dir, &refused_by);
-        }
-        let lost = match ended {
-            Some(lost) => lost?,
-            None => introduced.await?,
-        };
-        if let Some(lost) = &lost {
-            gate.close();
-            if let Err(error) = tokio::task::block_in_place(|| refusals::record(dir, lost.by)) {
-                tracing::warn!(%error, "the refusal was not recorded in the data directory");
+    fn objection(&self, lost: &LostMemory) -> RunError {
+        let me = self.context.config.node.id;
+        RunError::StaysOut(format!(
+            "node {} knows node {me} with {}",
+            lost.by, lost.why
+        ))
+    }
+
+    /// Meets all other founders, and agrees with them on the first roster.
+    async fn found(&self) -> Result<(), RunError> {
+        let context = &self.context;
+        if self.transport.peer_ids().is_empty() {
+            let mut claims = context.gossip.claim.subscribe();
+            let claim = claims.wait_for(Option::is_some);
+            if tokio::time::timeout(limits::LONE_FOUNDER_WAIT, claim)
+                .await
+                .is_ok()
+            {
+                let why = "its data directory is empty, but other nodes count it as a member of their cluster";
+                return Err(RunError::StaysOut(why.to_owned()));
             }
         }
+        let identity = context.data.identity();
+        let nothing = Memory {
+            incarnation: identity.incarnation,
+            sessions: identity.sessions.clone(),
+            ..Memory::default()
+        };
+        let answers = self
+            .introduction(&nothing, &|| nothing.clone())
+            .before_anything()
+            .await?;
+        let answers = answers.map_err(|lost| self.objection(&lost))?;
+        let roster = founding::first_roster(&context.config, &identity, &answers);
+        if roster.has_feature(features::MEMBERS) {
+            tokio::task::block_in_place(|| context.data.set_roster(&roster))?;
+        }
+        tracing::info!(
+            cluster_id = format_args!("{:016x}", roster.cluster_id),
+            "all founders have met"
+        );
+        self.versions.allow(features::state_version(&roster));
+        context.registry.members.found(roster);
+        Ok(())
+    }
+
+    /// Introduces a node that has a log, and keeps the record of refusals up to date. Returns a member's objection.
+    async fn introduce(&self, introduction: &Introduction<'_>) -> Result<LostMemory, RunError> {
+        let dir = self.context.data.path();
+        let refused_by = refusals::find(dir, self.transport.peer_ids().into_iter());
+        let is_enough = |vouching: &BTreeSet<NodeId>| self.is_enough(vouching, &refused_by);
+        let mut objection = std::pin::pin!(introduction.with_memory(&self.gate, &is_enough));
+        let lost = tokio::select! {
+            lost = &mut objection => lost?,
+            () = self.gate.opened() => {
+                refusals::clear(dir, &refused_by);
+                objection.await?
+            }
+        };
+        self.gate.close();
+        if let Err(error) = tokio::task::block_in_place(|| refusals::record(dir, lost.by)) {
+            tracing::warn!(%error, "the refusal was not recorded in the data directory");
+        }
         Ok(lost)
+    }
+
+    /// Whether the node may take part if these peers have confirmed its data.
+    fn is_enough(&self, vouching: &BTreeSet<NodeId>, refused_by: &[NodeId]) -> bool {
+        let (me, registry) = (self.context.config.node.id, &self.context.registry);
+        let roster = registry.members.now();
+        let confirms = |id: NodeId| id == me || vouching.contains(&id);
+        if refused_by
+            .iter()
+            .any(|id| !confirms(*id) && roster.node(*id).is_some())
+        {
+            return false;
+        }
+        let confirming = roster.nodes().filter(|member| confirms(member.id)).count();
+        // Spares that are down must not keep the voters from working.
+        let system = registry.system();
+        let has_voters = system
+            .as_ref()
+            .is_some_and(|system| system.raft().voters().is_quorum(confirms));
+        // A new id has promised nothing, and learns the voters only once it takes part.
+        let is_new = !roster.founders.contains(&me)
+            && system.is_some_and(|system| system.status().voters.is_empty());
+        2 * confirming > roster.nodes().count() || has_voters || (is_new && confirming > 1)
     }
 
     /// How far the memory goes that was found.
@@ -207,20 +251,6 @@ impl Inner {
             dropped: log.dropped(),
             ..found.clone()
         }
-    }
-
-    /// The node has lost its memory: it must neither vote nor acknowledge anything.
-    async fn stay_out(&self, why: &str) {
-        self.gate.close();
-        self.stall_monitor.stay_out();
-        let why = format!(
-            "{why}. A voter that lost its data must not vote again: what it acknowledged could be \
-             lost. Put the data directory back as it last was, with its log; until then the others \
-             go on without it"
-        );
-        tracing::error!("this node stays out of the cluster: {why}");
-        *self.context.stays_out.write() = Some(why);
-        self.stop_groups().await;
     }
 
     pub(super) async fn stop_groups(&self) {

@@ -153,8 +153,11 @@ impl Inner {
                 continue;
             }
             let taken = self.states.lock().contains_key(&group.id);
-            let members = &self.context.config.cluster.members;
-            let known = |voter: &NodeId| members.iter().any(|member| member.id == *voter);
+            let roster = self.context.registry.members.now();
+            // The first voters of a group may have left the cluster since.
+            let known = |voter: &NodeId| {
+                roster.member(*voter).is_some() || (roster.has_changed && *voter < roster.next_id)
+            };
             let name = &group.keyspace;
             let why = if taken || new.iter().any(|other| other.id == group.id) {
                 "its id is that of another group".to_owned()

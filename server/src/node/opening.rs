@@ -25,17 +25,17 @@ use super::{
 };
 use crate::limits;
 
-/// A group that all members of the cluster found together.
-fn of_all(config: &Config, id: GroupId, keyspace: &str) -> Assignment {
-    let members = config.cluster.members.iter();
-    Assignment {
-        id,
-        keyspace: keyspace.to_owned(),
-        voters: members.map(|member| member.id).collect(),
-    }
-}
-
 impl Inner {
+    /// A group that the first members of the cluster found together.
+    fn of_founders(&self, id: GroupId, keyspace: &str) -> Assignment {
+        let voters = self.context.registry.members.now().founders.clone();
+        Assignment {
+            id,
+            keyspace: keyspace.to_owned(),
+            voters,
+        }
+    }
+
     /// Opens the log, if it is the one of this node, and the states; begins a session.
     pub(super) fn open(self: &Arc<Self>) -> Result<Opened, RunError> {
         let config = &self.context.config;
@@ -63,7 +63,7 @@ impl Inner {
         let mut assigned = Assigned::read(data.path())?;
         self.finish_drops(&log, &database, &mut assigned)?;
         self.assign_default(&log, &mut assigned)?;
-        let system = of_all(config, SYSTEM_GROUP, SYSTEM);
+        let system = self.of_founders(SYSTEM_GROUP, SYSTEM);
         let groups: Vec<_> = std::iter::once(system)
             .chain(assigned.groups().cloned())
             .collect();
@@ -103,10 +103,10 @@ impl Inner {
         let is_known = assigned.get(DEFAULT_GROUP).is_some()
             || assigned.left().any(|left| left == DEFAULT_GROUP)
             || log.dropped().contains(DEFAULT_GROUP);
-        if is_known {
+        let default = self.of_founders(DEFAULT_GROUP, DEFAULT);
+        if is_known || !default.voters.contains(&self.context.config.node.id) {
             return Ok(());
         }
-        let default = of_all(&self.context.config, DEFAULT_GROUP, DEFAULT);
         Ok(tokio::task::block_in_place(|| assigned.add(&[default]))?)
     }
 

@@ -2,15 +2,9 @@
 //!
 //! Each peer has several, so large messages never delay urgent ones. They are opened on demand, also after a failure.
 
-use std::{
-    collections::BTreeMap,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures_util::{FutureExt, Stream, StreamExt};
+use futures_util::{FutureExt, StreamExt};
 use holdfast_consensus::raft::{
     NodeId, PeerTransport, TransportError,
     transport::{BoxFuture, BoxStream},
@@ -19,23 +13,25 @@ use holdfast_proto::{
     gathering::connect_lazy,
     peer::{self, peer_client::PeerClient},
 };
+use parking_lot::RwLock;
+use tokio::sync::watch;
 use tonic::{
     Status, Streaming,
-    service::interceptor::InterceptedService,
-    transport::{Channel, Endpoint, Error},
+    transport::{Endpoint, Error},
 };
 
 use super::{
     Gate,
     backoff::Unreached,
-    link::{Carried, Link},
+    carried::{Client, Forwards, Heartbeats, Messages},
+    link::Link,
     signature::{Calls, Sender, Signature},
     until_error,
 };
 use crate::limits;
 
-/// A peer, as the configuration names it.
-#[derive(Clone, Debug)]
+/// A peer, and where this node reaches it.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
     /// Its id.
     pub id: NodeId,
@@ -43,11 +39,14 @@ pub struct PeerAddress {
     pub url: String,
 }
 
-type Client = PeerClient<InterceptedService<Channel, Signature>>;
-
 /// The gRPC connections to all peers. They are made on demand and again after they broke.
 pub struct GrpcTransport {
-    peers: BTreeMap<NodeId, PeerConnection>,
+    peers: RwLock<BTreeMap<NodeId, Arc<PeerConnection>>>,
+    /// The addresses of `peers`.
+    pub(super) addresses: watch::Sender<Vec<PeerAddress>>,
+    sender: Sender,
+    connect_timeout: Duration,
+    forward_queue_max: usize,
     /// Whom this node may ask for votes and lead.
     gate: Arc<Gate>,
 }
@@ -65,25 +64,43 @@ pub(super) struct PeerConnection {
 }
 
 impl GrpcTransport {
-    /// Connections of `sender` to `peers`. `patience` bounds connecting and the opening of a
-    /// stream. At most `forward_queue_max` requests wait for one peer.
+    /// A transport without peers. `connect_timeout` also bounds the opening of a stream. At most `forward_queue_max`
+    /// requests wait for one peer.
     pub fn new(
         sender: Sender,
-        peers: &[PeerAddress],
-        patience: Duration,
+        connect_timeout: Duration,
         forward_queue_max: usize,
         gate: Arc<Gate>,
-    ) -> Result<Self, Error> {
-        let peers = peers
-            .iter()
-            .map(|peer| {
-                Ok((
-                    peer.id,
-                    PeerConnection::new(sender, peer, patience, forward_queue_max)?,
-                ))
-            })
-            .collect::<Result<_, Error>>()?;
-        Ok(Self { peers, gate })
+    ) -> Self {
+        Self {
+            peers: RwLock::default(),
+            addresses: watch::Sender::default(),
+            sender,
+            connect_timeout,
+            forward_queue_max,
+            gate,
+        }
+    }
+
+    /// Connects to exactly these peers from now on. A peer whose address stays keeps its connections.
+    pub fn set_peers(&self, addresses: Vec<PeerAddress>) -> Result<(), Error> {
+        let mut peers = BTreeMap::new();
+        for address in &addresses {
+            let is_known = self.addresses.borrow().contains(address);
+            let connection = match self.peer(address.id).ok().filter(|_| is_known) {
+                Some(known) => known,
+                None => Arc::new(PeerConnection::new(
+                    self.sender,
+                    address,
+                    self.connect_timeout,
+                    self.forward_queue_max,
+                )?),
+            };
+            peers.insert(address.id, connection);
+        }
+        *self.peers.write() = peers;
+        self.addresses.send_replace(addresses);
+        Ok(())
     }
 
     /// Introduces this node to a peer.
@@ -135,7 +152,7 @@ impl GrpcTransport {
     }
 
     /// A peer that has vouched for the memory of this node.
-    pub(super) fn member(&self, to: NodeId) -> Result<&PeerConnection, TransportError> {
+    pub(super) fn member(&self, to: NodeId) -> Result<Arc<PeerConnection>, TransportError> {
         if self.gate.lets(to) {
             return self.peer(to);
         }
@@ -145,11 +162,15 @@ impl GrpcTransport {
         })
     }
 
-    fn peer(&self, to: NodeId) -> Result<&PeerConnection, TransportError> {
-        self.peers.get(&to).ok_or(TransportError::Unreachable {
-            to,
-            why: "no such node in the configuration".into(),
-        })
+    pub(super) fn peer(&self, to: NodeId) -> Result<Arc<PeerConnection>, TransportError> {
+        self.peers
+            .read()
+            .get(&to)
+            .cloned()
+            .ok_or_else(|| TransportError::Unreachable {
+                to,
+                why: "it is not a member of the cluster".into(),
+            })
     }
 }
 
@@ -254,18 +275,6 @@ pub(super) async fn within<T>(
             to,
             why: "no answer in time".into(),
         }),
-    }
-}
-
-/// A boxed stream under a name of its own: the compiler cannot prove that a call with a bare
-/// trait object may move between threads.
-struct Messages<T>(BoxStream<T>);
-
-impl<T> Stream for Messages<T> {
-    type Item = T;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
-        self.0.as_mut().poll_next(context)
     }
 }
 
@@ -387,80 +396,5 @@ impl PeerTransport for GrpcTransport {
         }
         let sent = self.peer(to).map(|p| p.forwards.send(request));
         Box::pin(async move { sent?.await })
-    }
-}
-
-struct Heartbeats(Client);
-
-impl Carried for Heartbeats {
-    type Request = peer::Heartbeat;
-    type Reply = peer::HeartbeatResponse;
-    type RequestBatch = peer::HeartbeatBatch;
-    type ReplyBatch = peer::HeartbeatBatchResponse;
-
-    const BATCH_MAX: usize = limits::HEARTBEAT_QUEUE_MAX;
-
-    fn number(request: &mut peer::Heartbeat, id: u64) {
-        request.id = id;
-    }
-
-    fn bytes(_: &peer::Heartbeat) -> usize {
-        // A heartbeat carries no entries.
-        64
-    }
-
-    fn pack(heartbeats: Vec<peer::Heartbeat>) -> peer::HeartbeatBatch {
-        peer::HeartbeatBatch { heartbeats }
-    }
-
-    fn unpack(batch: peer::HeartbeatBatchResponse) -> Vec<(u64, peer::HeartbeatResponse)> {
-        batch.responses.into_iter().map(|r| (r.id, r)).collect()
-    }
-
-    fn open(
-        &self,
-        requests: Pin<Box<dyn Stream<Item = peer::HeartbeatBatch> + Send>>,
-    ) -> BoxFuture<Result<Streaming<peer::HeartbeatBatchResponse>, Status>> {
-        let mut client = self.0.clone();
-        Box::pin(async move { Ok(client.heartbeat(Messages(requests)).await?.into_inner()) })
-    }
-}
-
-struct Forwards(Client);
-
-impl Carried for Forwards {
-    type Request = peer::Forward;
-    type Reply = peer::ForwardReply;
-    type RequestBatch = peer::ForwardBatch;
-    type ReplyBatch = peer::ForwardReplyBatch;
-
-    const BATCH_MAX: usize = limits::FORWARD_BATCH_REQUESTS_MAX;
-
-    fn number(request: &mut peer::Forward, id: u64) {
-        request.id = id;
-    }
-
-    fn bytes(request: &peer::Forward) -> usize {
-        match &request.request {
-            Some(peer::forward::Request::Command(command)) => command.len(),
-            Some(peer::forward::Request::Leases(query)) => size_of_val(&query.ids[..]),
-            _ => 0,
-        }
-    }
-
-    fn pack(requests: Vec<peer::Forward>) -> peer::ForwardBatch {
-        peer::ForwardBatch { requests }
-    }
-
-    fn unpack(batch: peer::ForwardReplyBatch) -> Vec<(u64, peer::ForwardReply)> {
-        batch.replies.into_iter().map(|r| (r.id, r)).collect()
-    }
-
-    fn open(
-        &self,
-        requests: Pin<Box<dyn Stream<Item = peer::ForwardBatch> + Send>>,
-    ) -> BoxFuture<Result<Streaming<peer::ForwardReplyBatch>, Status>> {
-        let mut client = self.0.clone();
-        Box::pin(async move { Ok(client.forward(Messages(requests)).await?.into_inner()) })
     }
 }

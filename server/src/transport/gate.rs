@@ -3,7 +3,10 @@
 //! The gate starts closed. The introduction in `hello.rs` opens it when enough members have confirmed the node's data.
 //! An open gate admits only the members that have confirmed it.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use holdfast_consensus::raft::NodeId;
 use parking_lot::RwLock;
@@ -15,7 +18,8 @@ pub(super) const UNSURE: &str = "this node is not sure of its memory yet and tak
 /// Whether this node may promise anything, and to whom. Closed until it is sure of its memory.
 #[derive(Debug)]
 pub struct Gate {
-    pub(super) open: watch::Sender<bool>,
+    open: watch::Sender<bool>,
+    is_closed: AtomicBool,
     /// Members that know the memory of this session.
     pub(super) vouching: RwLock<BTreeSet<NodeId>>,
 }
@@ -24,6 +28,7 @@ impl Default for Gate {
     fn default() -> Self {
         Self {
             open: watch::Sender::new(false),
+            is_closed: AtomicBool::new(false),
             vouching: RwLock::default(),
         }
     }
@@ -35,12 +40,20 @@ impl Gate {
     pub(super) fn open_to(peers: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
             open: watch::Sender::new(true),
+            is_closed: AtomicBool::new(false),
             vouching: RwLock::new(peers.into_iter().collect()),
         }
     }
 
-    /// The node takes part no longer.
+    /// Opens the gate, unless it was closed.
+    pub(super) fn open(&self) {
+        self.open
+            .send_modify(|open| *open = !self.is_closed.load(Ordering::SeqCst));
+    }
+
+    /// The node takes part no longer. This is final.
     pub fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
         self.open.send_replace(false);
     }
 

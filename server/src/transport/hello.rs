@@ -1,7 +1,7 @@
 //! Introduces a node to its peers, to learn whether it may take part.
 //!
-//! A node with a new data directory waits until *every* other member has answered. Only then does it know that it has
-//! not voted in this cluster before.
+//! A founder with a new data directory waits until *every* other founder has answered. Only then does it know that it
+//! has not voted in this cluster before. A node that joins has a new id, so it knows.
 //!
 //! A node with a log asks the members whether its data matches their records. It gives no vote or acknowledgement to a
 //! member that has not confirmed this. It gives none at all until it forms a majority with the members that have; with
@@ -20,11 +20,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    pin::pin,
+    convert::Infallible,
     time::Duration,
 };
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use holdfast_consensus::{
     group::MemberVersions,
     raft::{NodeId, Reach, TransportError},
@@ -64,8 +64,6 @@ pub struct Introduction<'a> {
     pub data: &'a DataDir,
     /// Its zone.
     pub zone: &'a str,
-    /// All members, this node among them.
-    pub members: &'a [NodeId],
     /// What it knew when it began.
     pub memory: &'a Memory,
     /// What it knows now.
@@ -74,36 +72,60 @@ pub struct Introduction<'a> {
     pub versions: &'a MemberVersions,
 }
 
+/// Whether these peers, together with this node, are enough to take part.
+pub type IsEnough<'a> = &'a (dyn Fn(&BTreeSet<NodeId>) -> bool + Sync);
+
 impl Introduction<'_> {
-    /// Asks every other member whether it knows this node, until all have answered. A node with a
-    /// new directory must not go on before.
-    pub async fn before_anything(&self) -> Result<Option<LostMemory>, IdentityError> {
-        self.run(&Gate::default(), usize::MAX, &[]).await
+    /// Asks every other founder whether it knows this node, and returns all answers. A founder with a new directory
+    /// must not go on before.
+    pub async fn before_anything(
+        &self,
+    ) -> Result<Result<Vec<peer::HelloResponse>, LostMemory>, IdentityError> {
+        let gate = Gate::default();
+        let asking = self.asking(&gate);
+        let founders = self.transport.peer_ids().into_iter();
+        let mut asked: FuturesUnordered<_> = founders.map(|id| asking.first_answer(id)).collect();
+        let all_answers = async {
+            let mut answers = Vec::new();
+            while let Some(answer) = asked.next().await {
+                match answer? {
+                    Ok(answer) => answers.push(answer),
+                    Err(lost) => return Ok(Err(lost)),
+                }
+            }
+            Ok(Ok(answers))
+        };
+        tokio::select! {
+            answers = all_answers => answers,
+            never = asking.remind() => match never {},
+        }
     }
 
-    /// Introduces the node with the memory that it opened, until all members have answered or one
-    /// knows better. Opens `gate` on the way, but not before all of `required` have vouched.
+    /// Introduces the node to every present and future member, and opens `gate` once enough have confirmed its data.
+    /// Returns only if a member objects.
     pub async fn with_memory(
         &self,
         gate: &Gate,
-        required: &[NodeId],
-    ) -> Result<Option<LostMemory>, IdentityError> {
-        // This node is one of the majority.
-        self.run(gate, self.members.len() / 2, required).await
+        is_enough: IsEnough<'_>,
+    ) -> Result<LostMemory, IdentityError> {
+        let asking = self.asking(gate);
+        let objection = self
+            .transport
+            .for_each_peer(|peer| asking.ask(peer.id).map(Result::transpose));
+        let opening = async { tokio::join!(asking.open(is_enough), asking.remind()).1 };
+        tokio::select! {
+            objection = objection => objection,
+            never = opening => match never {},
+        }
     }
 
-    async fn run(
-        &self,
-        gate: &Gate,
-        needed: usize,
-        required: &[NodeId],
-    ) -> Result<Option<LostMemory>, IdentityError> {
+    fn asking<'a>(&'a self, gate: &'a Gate) -> Asking<'a> {
         let identity = self.data.identity();
-        let asking = Asking {
+        Asking {
             introduction: self,
             gate,
             request: peer::HelloRequest {
-                cluster_id: identity.cluster_id,
+                cluster_id: identity.founding_id,
                 node_id: identity.node_id,
                 incarnation: self.memory.incarnation,
                 zone: self.zone.to_string(),
@@ -115,36 +137,8 @@ impl Introduction<'_> {
                 dropped: dropped_to_wire(&self.memory.dropped),
                 version: holdfast_mvcc::VERSION,
             },
-            needed,
             progress: watch::Sender::default(),
             refusals: Mutex::default(),
-        };
-        let others: BTreeSet<NodeId> = self.members.iter().copied().collect();
-        let others = others.into_iter().filter(|id| *id != identity.node_id);
-        let mut missing: BTreeSet<NodeId> = others.collect();
-        let mut answers: FuturesUnordered<_> = missing.iter().map(|id| asking.ask(*id)).collect();
-        let mut opening = pin!(asking.open(missing.len(), required));
-        let mut opened = false;
-        let mut remind = pin!(tokio::time::sleep(REMIND_EVERY));
-        loop {
-            if missing.is_empty() && (opened || needed == usize::MAX) {
-                return Ok(None);
-            }
-            tokio::select! {
-                () = &mut opening, if !opened => opened = true,
-                answered = answers.next(), if !missing.is_empty() => match answered {
-                    Some(Ok(Ok(member))) => {
-                        missing.remove(&member);
-                    }
-                    Some(Ok(Err(lost))) => return Ok(Some(lost)),
-                    Some(Err(e)) => return Err(e),
-                    None => unreachable!("each member that is missing is being asked"),
-                },
-                () = &mut remind => {
-                    asking.remind(&missing);
-                    remind.as_mut().reset(tokio::time::Instant::now() + REMIND_EVERY);
-                }
-            }
         }
     }
 }
@@ -160,8 +154,6 @@ struct Asking<'a> {
     introduction: &'a Introduction<'a>,
     gate: &'a Gate,
     request: peer::HelloRequest,
-    /// Members that must vouch before the gate opens.
-    needed: usize,
     progress: watch::Sender<Progress>,
     /// What each member refused last, so that it is told once.
     refusals: Mutex<BTreeMap<NodeId, String>>,
@@ -169,43 +161,50 @@ struct Asking<'a> {
 
 impl Asking<'_> {
     /// Opens the gate once enough have vouched, and everybody else had a moment to object.
-    async fn open(&self, others: usize, required: &[NodeId]) {
+    async fn open(&self, is_enough: IsEnough<'_>) {
         let begun = tokio::time::Instant::now();
         let mut progress = self.progress.subscribe();
-        let enough = |p: &Progress| {
-            p.vouching.len() >= self.needed && required.iter().all(|id| p.vouching.contains(id))
-        };
-        // The sender lives in `self`.
-        let _ = progress.wait_for(enough).await;
+        // What is enough also changes without an answer: with the roster, and when the system group starts.
+        while !is_enough(&progress.borrow_and_update().vouching.clone()) {
+            let _ = tokio::time::timeout(ATTEMPT_EVERY, progress.changed()).await;
+        }
+        let peers = self.introduction.transport.peer_ids();
         tokio::select! {
-            _ = progress.wait_for(|p| p.tried.len() >= others) => {}
+            _ = progress.wait_for(|p| peers.iter().all(|id| p.tried.contains(id))) => {}
             () = tokio::time::sleep_until(begun + limits::HELLO_GRACE) => {}
         }
-        self.gate.open.send_replace(true);
+        self.gate.open();
     }
 
-    /// Asks one member until it vouches for this node, or knows better; then, once the node takes
-    /// part, tells it so.
-    async fn ask(&self, member: NodeId) -> Result<Result<NodeId, LostMemory>, IdentityError> {
-        if let Err(lost) = self.until_vouched(member, false).await? {
-            return Ok(Err(lost));
+    /// Asks one member until it vouches for this node or objects.
+    async fn first_answer(
+        &self,
+        member: NodeId,
+    ) -> Result<Result<peer::HelloResponse, LostMemory>, IdentityError> {
+        let answer = self.until_vouched(member, false).await?;
+        if answer.is_ok() {
+            self.gate.vouching.write().insert(member);
+            self.progress.send_modify(|progress| {
+                progress.vouching.insert(member);
+            });
         }
-        if self.needed == usize::MAX {
-            return Ok(Ok(member));
+        Ok(answer)
+    }
+
+    /// Like [`Self::first_answer`], and tells the member when the node takes part. Returns its objection.
+    async fn ask(&self, member: NodeId) -> Result<Option<LostMemory>, IdentityError> {
+        if let Err(lost) = self.first_answer(member).await? {
+            return Ok(Some(lost));
         }
-        self.gate.vouching.write().insert(member);
-        self.progress.send_modify(|progress| {
-            progress.vouching.insert(member);
-        });
         self.gate.opened().await;
-        self.until_vouched(member, true).await
+        Ok(self.until_vouched(member, true).await?.err())
     }
 
     async fn until_vouched(
         &self,
         member: NodeId,
         takes_part: bool,
-    ) -> Result<Result<NodeId, LostMemory>, IdentityError> {
+    ) -> Result<Result<peer::HelloResponse, LostMemory>, IdentityError> {
         let Introduction {
             transport,
             data,
@@ -222,6 +221,7 @@ impl Asking<'_> {
                 ..(*memory).clone()
             },
         };
+        let begun = tokio::time::Instant::now();
         loop {
             let told = known();
             let hello = transport.hello(
@@ -249,11 +249,14 @@ impl Asking<'_> {
                     data.record_peer(answer.node_id, answer.incarnation)?;
                     versions.heard(answer.node_id, answer.version);
                     if !answer.stays_out {
-                        return Ok(Ok(member));
+                        return Ok(Ok(answer));
                     }
                     ASK_AGAIN_EVERY
                 }
-                Ok(Err(TransportError::Refused { why, .. })) => {
+                // A member that has just joined is unknown to some peers for a moment.
+                Ok(Err(TransportError::Refused { why, .. }))
+                    if begun.elapsed() > ASK_AGAIN_EVERY =>
+                {
                     let before = self.refusals.lock().insert(member, why.clone());
                     if before.as_ref() != Some(&why) {
                         tracing::error!(member, why, "a member of the cluster refuses this node");
@@ -273,16 +276,25 @@ impl Asking<'_> {
         }
     }
 
-    fn remind(&self, missing: &BTreeSet<NodeId>) {
-        if self.gate.is_open() {
-            tracing::info!(?missing, "members that have not answered since the start");
-            return;
+    /// Logs the members that have not answered, again and again.
+    async fn remind(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(REMIND_EVERY).await;
+            let mut missing = self.introduction.transport.peer_ids();
+            missing.retain(|id| !self.progress.borrow().vouching.contains(id));
+            if missing.is_empty() {
+                continue;
+            }
+            if self.gate.is_open() {
+                tracing::info!(?missing, "members that have not answered since the start");
+                continue;
+            }
+            tracing::warn!(
+                ?missing,
+                "waiting for members to say that they know this node; it takes no part before. Start \
+                 them, or look whether their peer addresses can be reached"
+            );
         }
-        tracing::warn!(
-            ?missing,
-            "waiting for members to say that they know this node; it takes no part before. Start \
-             them, or look whether their peer addresses can be reached"
-        );
     }
 }
 

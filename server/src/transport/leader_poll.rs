@@ -23,7 +23,7 @@ use holdfast_keyspace::Keyspaces;
 use holdfast_proto::peer;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::{GrpcTransport, client::PeerAddress};
+use super::GrpcTransport;
 use crate::limits;
 
 /// The groups that this node leads, for a peer that asks.
@@ -50,19 +50,10 @@ pub(super) fn led_here(keyspaces: &Keyspaces) -> peer::LeadingResponse {
 }
 
 /// Keeps all groups told who leads them, for as long as it is polled.
-pub async fn follow(
-    me: NodeId,
-    transport: Arc<GrpcTransport>,
-    peers: Vec<PeerAddress>,
-    keyspaces: Arc<Keyspaces>,
-) {
-    let others = peers
-        .iter()
-        .map(|peer| follow_one(peer.id, &transport, &keyspaces));
-    tokio::join!(
-        look_here(me, &keyspaces),
-        futures_util::future::join_all(others)
-    );
+pub async fn follow(me: NodeId, transport: Arc<GrpcTransport>, keyspaces: Arc<Keyspaces>) {
+    let others =
+        transport.for_each_peer::<(), _>(|peer| follow_one(peer.id, &transport, &keyspaces));
+    tokio::join!(look_here(me, &keyspaces), others);
 }
 
 async fn look_here(me: NodeId, keyspaces: &Keyspaces) {
@@ -82,7 +73,7 @@ async fn look_here(me: NodeId, keyspaces: &Keyspaces) {
 }
 
 /// A peer that does not answer holds up nobody but itself.
-async fn follow_one(peer: NodeId, transport: &GrpcTransport, keyspaces: &Keyspaces) {
+async fn follow_one(peer: NodeId, transport: &GrpcTransport, keyspaces: &Keyspaces) -> Option<()> {
     let mut ticks = ticks();
     loop {
         ticks.tick().await;

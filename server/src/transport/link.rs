@@ -74,7 +74,7 @@ impl<C: Carried> Link<C> {
     pub(super) fn send(
         &self,
         request: C::Request,
-    ) -> impl Future<Output = Result<C::Reply, TransportError>> + Send + 'static {
+    ) -> impl Future<Output = Result<C::Reply, TransportError>> + Send + use<C> {
         let to = self.to;
         let (reply, answer) = oneshot::channel();
         let queued = self

@@ -5,7 +5,10 @@
 use std::{convert::Infallible, net::SocketAddr, sync::Arc};
 
 use holdfast_detector::Doorway;
-use holdfast_proto::{gathering::Gathering, peer::peer_server::PeerServer as PeerGrpc};
+use holdfast_proto::{
+    gathering::Gathering,
+    peer::{peer_server::PeerServer as PeerGrpc, rosters_server::RostersServer},
+};
 use http::{Request, Response};
 use tokio_stream::StreamExt;
 use tonic::{
@@ -16,7 +19,7 @@ use tonic::{
 };
 use tower::Service;
 
-use super::{Forwarded, PeerServer};
+use super::{Forwarded, PeerServer, rosters::Gossip};
 use crate::{
     limits,
     net::{
@@ -33,14 +36,14 @@ pub struct PeerPort {
 }
 
 impl PeerPort {
-    /// A port with the peer service alone.
-    pub fn new(server: PeerServer) -> Self {
+    /// A port with the services between nodes alone.
+    pub fn new(server: PeerServer, gossip: Arc<Gossip>) -> Self {
         let server = Arc::new(server);
         let service = PeerGrpc::from_arc(server.clone())
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX as usize)
             // Answers to forwarded writes may be larger. Everything else is bounded where it is made.
             .max_encoding_message_size(usize::MAX);
-        let routes = Routes::new(service);
+        let routes = Routes::new(service).add_service(RostersServer::from_arc(gossip));
         Self { server, routes }
     }
 

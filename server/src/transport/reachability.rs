@@ -88,15 +88,14 @@ impl Reachability {
     }
 }
 
-/// Tells the log which of these peers can be reached, for as long as it is polled.
-pub async fn watch(transport: Arc<GrpcTransport>, peers: Vec<PeerAddress>, heard: Arc<Heard>) {
-    let watches = peers
-        .iter()
-        .map(|peer| watch_one(&transport, peer, heard.as_ref()));
-    futures_util::future::join_all(watches).await;
+/// Tells the log which peers can be reached, for as long as it is polled.
+pub async fn watch(transport: Arc<GrpcTransport>, heard: Arc<Heard>) {
+    transport
+        .for_each_peer(|peer| watch_one(&transport, peer, &heard))
+        .await
 }
 
-async fn watch_one(transport: &GrpcTransport, peer: &PeerAddress, heard: &Heard) {
+async fn watch_one(transport: &GrpcTransport, peer: PeerAddress, heard: &Heard) -> Option<()> {
     let mut reachability = Reachability::default();
     let mut ticks = tokio::time::interval(limits::PEER_PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -112,7 +111,7 @@ async fn watch_one(transport: &GrpcTransport, peer: &PeerAddress, heard: &Heard)
             Err(_) => Some(Trouble::Silent),
         };
         if let Some(news) = reachability.seen(trouble, Instant::now()) {
-            tell(peer, news, answer.err());
+            tell(&peer, news, answer.err());
         }
     }
 }

@@ -9,6 +9,7 @@ use holdfast_consensus::{
 };
 use holdfast_keyspace::{
     Keyspaces,
+    members::Members,
     placement::{self, local_view::LocalView},
 };
 use holdfast_proto::{
@@ -40,7 +41,7 @@ pub struct PeerServer {
     keyspaces: Arc<Keyspaces>,
     here: Arc<LocalView>,
     versions: Arc<MemberVersions>,
-    members: Vec<NodeId>,
+    members: Arc<Members>,
     heard: Arc<Heard>,
     failover: Arc<Failover>,
     participation: Participation,
@@ -62,7 +63,7 @@ impl PeerServer {
         data: Arc<DataDir>,
         here: Arc<LocalView>,
         versions: Arc<MemberVersions>,
-        members: Vec<NodeId>,
+        members: Arc<Members>,
         heard: Arc<Heard>,
         failover: Arc<Failover>,
         participation: Participation,
@@ -81,7 +82,7 @@ impl PeerServer {
 
     /// Checks the signature of a call. Returns the id of the sender.
     fn check<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
-        let me = self.data.identity();
+        let (founding_id, me) = self.data.ids();
         let field = |name: &'static str| -> Result<u64, Status> {
             request
                 .metadata()
@@ -91,10 +92,10 @@ impl PeerServer {
                 .ok_or_else(|| Status::invalid_argument(format!("metadata {name} is missing")))
         };
         let cluster = field(metadata::CLUSTER_ID)?;
-        if cluster != me.cluster_id {
+        if cluster != founding_id {
             tracing::warn!(
                 theirs = cluster,
-                ours = me.cluster_id,
+                ours = founding_id,
                 "refused a peer of another cluster"
             );
             return Err(Status::failed_precondition(format!(
@@ -102,21 +103,21 @@ impl PeerServer {
                  {cluster:016x}. Whichever was given a wrong cluster.name, or a wrong id, zone or \
                  peer address of a member: correct its list of members and start it again. A node \
                  that has promised nothing yet founds its cluster anew with the corrected list",
-                me.node_id, me.cluster_id
+                me, founding_id
             )));
         }
         let to = field(metadata::TO_NODE)?;
-        if to != me.node_id {
+        if to != me {
             return Err(Status::failed_precondition(format!(
                 "the message is for node {to}, this is node {}",
-                me.node_id
+                me
             )));
         }
         let from = field(metadata::NODE_ID)?;
-        if !self.members.contains(&from) || from == me.node_id {
+        if self.members.now().node(from).is_none() || from == me {
             return Err(Status::permission_denied(format!(
                 "node {from} is not a peer of node {}",
-                me.node_id
+                me
             )));
         }
         if let Some(admission) = request.extensions().get::<Admission>() {
@@ -237,7 +238,7 @@ impl Peer for PeerServer {
             recorded_session_nonce: recorded.session.map_or(0, |session| session.nonce),
             promised: reaches_to_wire(&recorded.promised),
             stays_out: self.participation.stays_out.read().is_some(),
-            cluster_id: None,
+            cluster_id: Some(self.members.cluster_id()),
         }))
     }
 

@@ -202,14 +202,10 @@ async fn transport() -> GrpcTransport {
         incarnation: 1,
     };
     let peers = [PeerAddress { id: TO, url }];
-    GrpcTransport::new(
-        sender,
-        &peers,
-        Duration::from_secs(60),
-        16,
-        Arc::new(Gate::open_to([TO])),
-    )
-    .unwrap()
+    let gate = Arc::new(Gate::open_to([TO]));
+    let transport = GrpcTransport::new(sender, Duration::from_secs(60), 16, gate);
+    transport.set_peers(peers.to_vec()).unwrap();
+    transport
 }
 
 /// A request of half a mebibyte.

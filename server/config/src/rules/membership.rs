@@ -21,12 +21,15 @@ impl Rules {
 
     pub(super) fn node(&mut self, config: &Config) {
         let node = &config.node;
-        if node.id == 0 {
+        if node.id == 0 && config.cluster.join.is_empty() {
             self.refuse(
                 "node.id",
                 "",
-                "every node needs a number of 1 or more that no other node ever had: --id 1",
+                "a node that founds a cluster needs a number of 1 or more: --id 1; to join a cluster, use --join",
             );
+        }
+        if !node.name.is_empty() {
+            self.name("node.name", &node.name, "db-1");
         }
         if node.zone.is_empty() {
             self.refuse(
@@ -134,9 +137,26 @@ impl Rules {
         }
     }
 
+    fn join(&mut self, config: &Config) {
+        for url in &config.cluster.join {
+            self.url("cluster.join", url, "");
+        }
+        if config.node.id != 0 {
+            let remedy = "leave it out: the cluster gives a number to a node that joins";
+            self.refuse("node.id", config.node.id, remedy);
+        }
+        if let Some(member) = config.cluster.members.first() {
+            let remedy = "leave it out: a node either founds a cluster or joins one";
+            self.refuse("cluster.members", format!("{}, ...", member.id), remedy);
+        }
+    }
+
     pub(super) fn cluster(&mut self, config: &Config) {
         let (node, cluster) = (&config.node, &config.cluster);
         self.name("cluster.name", &cluster.name, "holdfast");
+        if !cluster.join.is_empty() {
+            return self.join(config);
+        }
         let mut seen: BTreeMap<String, (u64, &str)> = BTreeMap::new();
         for (at, member) in cluster.members.iter().enumerate() {
             let field = |name: &str| format!("cluster.members[{at}].{name}");
@@ -197,6 +217,10 @@ impl Rules {
             );
             return;
         };
+        // The list only founds a cluster. A node that has run before may have moved since.
+        if node.data_dir.join("identity.json").exists() {
+            return;
+        }
         for (field, own, listed_as, listed) in [
             ("node.zone", &node.zone, "zone", &member.zone),
             (
@@ -226,8 +250,15 @@ impl Rules {
     }
 }
 
+/// What is wrong with the name of a node, a zone or a cluster; `None` if nothing is.
+pub fn name_problem(name: &str) -> Option<&'static str> {
+    let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    let is_valid = (1..=64).contains(&name.len()) && name.chars().all(allowed);
+    (!is_valid).then_some("must be 1 to 64 letters, digits, '-', '_' or '.'")
+}
+
 /// What is wrong with the URL of a listener; `None` if nothing is.
-fn url_problem(url: &str) -> Option<&'static str> {
+pub fn url_problem(url: &str) -> Option<&'static str> {
     if url.is_empty() {
         return Some("is needed here");
     }

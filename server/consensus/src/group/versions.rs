@@ -13,7 +13,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU32, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -30,17 +33,34 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the members of the cluster have said.
-pub struct MemberVersions(watch::Sender<BTreeMap<NodeId, u32>>);
+pub struct MemberVersions {
+    said: watch::Sender<BTreeMap<NodeId, u32>>,
+    /// The latest version that the enabled features allow.
+    allowed: AtomicU32,
+}
 
 impl MemberVersions {
     /// Of the node `me`, which has heard of nobody yet.
     pub fn new(me: NodeId) -> Arc<Self> {
-        Arc::new(Self(watch::Sender::new(BTreeMap::from([(me, VERSION)]))))
+        Arc::new(Self {
+            said: watch::Sender::new(BTreeMap::from([(me, VERSION)])),
+            allowed: AtomicU32::new(VERSION),
+        })
+    }
+
+    /// Raises no state beyond this version. An older program could not run it any more.
+    pub fn allow(&self, version: u32) {
+        self.said
+            .send_if_modified(|_| self.allowed.swap(version, Ordering::Relaxed) != version);
+    }
+
+    fn allowed(&self) -> u32 {
+        self.allowed.load(Ordering::Relaxed).min(VERSION)
     }
 
     /// A member has said its version; 0 is what one says that has no such word.
     pub fn heard(&self, node: NodeId, version: u32) {
-        self.0.send_if_modified(|said| {
+        self.said.send_if_modified(|said| {
             let version = version.max(1);
             said.insert(node, version) != Some(version)
         });
@@ -49,7 +69,7 @@ impl MemberVersions {
     /// The latest version that all of these have said that they know, or those that have said
     /// nothing yet.
     fn common(&self, members: &[NodeId]) -> Result<u32, Vec<NodeId>> {
-        let said = self.0.borrow();
+        let said = self.said.borrow();
         let silent = members.iter().filter(|node| !said.contains_key(node));
         let silent: Vec<NodeId> = silent.copied().collect();
         if !silent.is_empty() {
@@ -96,12 +116,15 @@ impl Group {
     /// it waits for when it gives up.
     pub async fn raised_to(&self, version: u32, deadline: Instant) -> Result<(), String> {
         let mut published = self.raft.shared().watch();
-        let mut versions = self.raising.versions.0.subscribe();
+        let mut versions = self.raising.versions.said.subscribe();
         loop {
             if published.now().version >= version {
                 return Ok(());
             }
             versions.borrow_and_update();
+            if self.raising.versions.allowed() < version {
+                return Err("its feature is not enabled; see `holdfastctl feature list`".to_owned());
+            }
             let members = self.members();
             let in_the_way = match self.raising.versions.common(&members) {
                 Err(silent) => Some(format!("nodes {silent:?} have not said their version yet")),
@@ -137,7 +160,8 @@ impl Group {
             return None;
         }
         let common = self.raising.versions.common(&members).ok()?;
-        let version = Some(common.min(VERSION)).filter(|version| *version > known)?;
+        let version =
+            Some(common.min(self.raising.versions.allowed())).filter(|version| *version > known)?;
         let settings = match known {
             1 => self.raising.first_settings,
             // It has settings of its own.
@@ -175,7 +199,7 @@ impl Group {
 /// first membership. Only what was tried in vain is tried again after a while.
 pub(super) async fn raise(group: Weak<Group>) {
     let Some((mut leadership, mut versions, mut published)) = group.upgrade().map(|group| {
-        let versions = group.raising.versions.0.subscribe();
+        let versions = group.raising.versions.said.subscribe();
         (group.leadership(), versions, group.raft.shared().watch())
     }) else {
         return;

@@ -11,7 +11,7 @@ pub fn cluster_state() -> Arg {
     let only_new = |state: &str| match state {
         "new" => Ok(()),
         _ => Err(
-            "this version cannot add a node to a running cluster; to restart a member, leave this flag out",
+            "to add a node to a running cluster, use --join with a client URL of it; to restart a member, leave this flag out",
         ),
     };
     Arg::new("initial-cluster-state")

@@ -237,7 +237,7 @@ fn other_etcd_flags_are_refused_with_tips() {
             "--initial-cluster s1=http://127.0.0.1:2380",
             "etcd's NAME=PEER_URL",
         ),
-        ("--initial-cluster-state existing", "cannot add a node"),
+        ("--initial-cluster-state existing", "use --join"),
         ("--listen-client-urls https://127.0.0.1:2379", "TLS"),
         ("--advertise-client-urls http://a:1,http://b:1", "one URL"),
     ] {

@@ -18,6 +18,7 @@
 
 mod check;
 mod load;
+mod members;
 mod node;
 mod ports;
 mod runner;
@@ -40,6 +41,7 @@ use tokio::time::{sleep, timeout};
 
 pub use self::{
     load::Load,
+    members::never_rejoin,
     node::{Node, channel},
     ports::free_ports,
     runner::{run, run_alone},

@@ -1,5 +1,5 @@
 //! A voter comes back without its data. It may have voted and acknowledged what it no longer knows
-//! of, so it must not count again: it says so and stays out.
+//! of, so it must not count again: it says so and stays out. These nodes do not join again; see `healing.rs`.
 
 use std::time::Duration;
 
@@ -7,7 +7,9 @@ use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Request};
 
-use crate::harness::{Cluster, PATIENCE, copy_dir, default_group, run, until, within};
+use crate::harness::{
+    Cluster, PATIENCE, copy_dir, default_group, never_rejoin, run, until, within,
+};
 
 /// Many elections long.
 const WATCHED: Duration = Duration::from_secs(3);
@@ -15,7 +17,7 @@ const WATCHED: Duration = Duration::from_secs(3);
 #[test]
 fn a_voter_that_lost_its_data_stays_out_and_does_not_count() {
     run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
+        let mut cluster = Cluster::start_with(rng, never_rejoin).await;
         let mut history = cluster.load_of(64, 1_000).await.finish().await;
         let leader = cluster.leader().await;
         // The one that is wiped may have acknowledged what the leader has counted on.
@@ -117,7 +119,7 @@ async fn term(cluster: &Cluster, id: u64) -> u64 {
 #[test]
 fn a_directory_made_anew_is_told_from_the_old_one_after_a_restart_of_the_others() {
     run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
+        let mut cluster = Cluster::start_with(rng, never_rejoin).await;
         let history = cluster.load_of(64, 500).await.finish().await;
         let leader = cluster.leader().await;
         let wiped = cluster.others(leader)[0];
@@ -146,7 +148,7 @@ fn a_directory_made_anew_is_told_from_the_old_one_after_a_restart_of_the_others(
 #[test]
 fn a_node_that_lost_its_log_stays_out_until_the_log_is_back() {
     run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
+        let mut cluster = Cluster::start_with(rng, never_rejoin).await;
         cluster.node_mut(3).kill9();
         cluster.leader_among(&[1, 2]).await;
         let mut history = cluster.load_of(8, 200).await.finish().await;
@@ -212,7 +214,7 @@ fn a_node_that_lost_its_log_stays_out_until_the_log_is_back() {
 #[test]
 fn a_node_with_the_log_of_another_stays_out() {
     run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
+        let mut cluster = Cluster::start_with(rng, never_rejoin).await;
         let mut history = cluster.load_of(8, 100).await.finish().await;
         for node in &mut cluster.nodes {
             node.kill9();

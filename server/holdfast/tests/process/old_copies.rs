@@ -10,13 +10,14 @@ use std::{
 use holdfast_server::{config::Config, limits};
 use tokio::time::{Instant, sleep};
 
-use crate::harness::{Cluster, PATIENCE, copy_dir, default_group, run, until};
+use crate::harness::{Cluster, PATIENCE, copy_dir, default_group, never_rejoin, run, until};
 
 /// Longer than two elections with [`patient`] settings.
 const WATCHED: Duration = Duration::from_secs(12);
 
-/// Elections that a starved machine does not bring about.
+/// Elections that a starved machine does not bring about, and nodes that stay out for good.
 fn patient(config: &mut Config) {
+    never_rejoin(config);
     config.raft.heartbeat_interval_ms = 200;
     config.raft.election_timeout_min_ms = 1_500;
     config.raft.election_timeout_max_ms = 2_500;

@@ -9,7 +9,7 @@ use holdfast_placement::{KeyspaceId, Memory, Observed, explain};
 use holdfast_proto::{peer, v1};
 use parking_lot::Mutex;
 
-use super::placed_here;
+use super::{placed_here, topology};
 use crate::Keyspaces;
 
 /// What this node can tell. It belongs to the node and outlives each time that the controller works on it.
@@ -73,8 +73,8 @@ impl LocalView {
 
     /// What this node leads, and how far away the others are.
     pub fn placed(&self) -> peer::PlacedResponse {
-        let reports = self.reporter.report().into_iter();
-        let round_trips = reports.filter_map(|report| {
+        let reports = self.reporter.report();
+        let round_trips = reports.iter().filter_map(|report| {
             Some(peer::RoundTrip {
                 node_id: report.node,
                 round_trip_us: micros(report.round_trip?),
@@ -82,6 +82,7 @@ impl LocalView {
         });
         peer::PlacedResponse {
             round_trips: round_trips.collect(),
+            outages: Some(topology::outages(&reports)),
             ..placed_here(&self.keyspaces)
         }
     }

@@ -288,7 +288,7 @@ impl Controller {
     }
 
     /// Has the leader of a group change its members.
-    async fn ask_leader(
+    pub(super) async fn ask_leader(
         &self,
         leader: NodeId,
         request: peer::ChangeMembersRequest,
@@ -348,10 +348,11 @@ impl Controller {
         altered.map(drop).map_err(|e| e.to_string())
     }
 
-    fn new_member(&self, node: NodeId) -> Result<peer::NewMember, String> {
-        let mut members = self.observer.config.cluster.members.iter();
-        let member = members.find(|member| member.id == node);
-        let member = member.ok_or_else(|| format!("node {node} is not a member of the cluster"))?;
+    pub(super) fn new_member(&self, node: NodeId) -> Result<peer::NewMember, String> {
+        let roster = self.registry.members.now();
+        let member = roster
+            .node(node)
+            .ok_or_else(|| format!("node {node} is not a member of the cluster"))?;
         Ok(peer::NewMember {
             node_id: node,
             zone: member.zone.clone(),

@@ -9,26 +9,40 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use holdfast_config::Config;
+use holdfast_config::PlacementConfig;
 use holdfast_consensus::raft::NodeId;
 use holdfast_detector::Reporter;
 use holdfast_placement::{Cluster, Health, Observation, Observed, WritesRefused};
 use holdfast_proto::{peer, v1::Keyspace};
 
-use super::{PlacementPeers, placed_here};
-use crate::{Keyspaces, SYSTEM_GROUP, placement_spec};
+use super::{PlacementPeers, placed_here, topology};
+use crate::{Keyspaces, SYSTEM_GROUP, members::Members, placement_spec};
+
+/// The observer's time at the start of the node. Other nodes may report outages that began earlier.
+const EPOCH_AGE: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// Looks at the cluster from one node.
 pub struct Observer {
+    /// This node.
+    pub node: NodeId,
+    /// When nodes count as dead.
+    pub config: PlacementConfig,
     /// Who the members are.
-    pub config: Arc<Config>,
+    pub members: Arc<Members>,
     /// What the failure detector of this node sees of them.
     pub reporter: Reporter,
-    /// When time begins for what is observed.
-    pub epoch: Instant,
+    /// When the node started.
+    pub started: Instant,
 }
 
 impl Observer {
+    /// The members as this node sees them, without asking any other node.
+    pub fn cluster(&self) -> Cluster {
+        let (roster, reports) = (self.members.now(), self.reporter.report());
+        let now = EPOCH_AGE + self.started.elapsed();
+        topology::cluster(self.node, &roster, &self.config, &reports, now)
+    }
+
     /// What is seen now of the keyspaces that are `wanted`.
     pub async fn observe(
         &self,
@@ -36,21 +50,27 @@ impl Observer {
         keyspaces: &Keyspaces,
         peers: &dyn PlacementPeers,
     ) -> Observed {
-        let me = self.config.node.id;
-        let members = self.config.cluster.members.iter().map(|member| member.id);
-        let asked = members.map(|node| async move {
-            match node == me {
-                true => (node, Some(placed_here(keyspaces))),
-                false => (node, peers.placed(node).await.ok()),
+        let nodes: Vec<NodeId> = self.members.now().nodes().map(|member| member.id).collect();
+        let asked = nodes.into_iter().map(|node| async move {
+            if node != self.node {
+                return (node, peers.placed(node).await.ok());
             }
+            let outages = Some(topology::outages(&self.reporter.report()));
+            (
+                node,
+                Some(peer::PlacedResponse {
+                    outages,
+                    ..placed_here(keyspaces)
+                }),
+            )
         });
         let told = join_all(asked).await;
-        let reports = self.reporter.report();
-        let mut cluster = placement_spec::cluster(&self.config, &reports, self.epoch.elapsed());
+        let mut cluster = self.cluster();
         let told = told
             .into_iter()
             .filter_map(|(node, told)| Some((node, told?)));
         let told: BTreeMap<NodeId, peer::PlacedResponse> = told.collect();
+        topology::agree_on_outages(&mut cluster, &told);
         measure(&mut cluster, &told);
         spare(&mut cluster, &told);
         put_together(wanted, cluster, &told)

@@ -31,7 +31,7 @@ use super::{
     local_view::{LocalView, explanation, micros},
     observe::Observer,
 };
-use crate::{ChangeError, Registry, SYSTEM, SYSTEM_GROUP, limits, placement_spec};
+use crate::{ChangeError, Registry, limits, placement_spec};
 
 /// Why a question about placement has no answer.
 #[derive(Debug, thiserror::Error)]
@@ -112,16 +112,6 @@ impl Look {
     }
 }
 
-/// The keyspace that holds the registry, as if it were one of those in it.
-fn system(members: impl Iterator<Item = NodeId>) -> Keyspace {
-    Keyspace {
-        name: SYSTEM.to_owned(),
-        group_id: SYSTEM_GROUP,
-        voters: members.collect(),
-        ..Default::default()
-    }
-}
-
 /// Whether a keyspace was ever to survive anything: one for which nobody has asked it survives what its voters can,
 /// and that is nothing where there are fewer than three.
 fn promises_anything(keyspace: &Keyspace, cluster: &Cluster) -> bool {
@@ -139,9 +129,8 @@ impl Reports {
     async fn look(&self) -> Result<Look, ReportError> {
         let group = self.registry.system().ok_or(ChangeError::NotRunning)?;
         let contents = self.registry.local(&group).map_err(ChangeError::from)?;
-        let members = self.observer.config.cluster.members.iter();
         let mut keyspaces: Vec<Keyspace> = contents.keyspaces.values().cloned().collect();
-        keyspaces.push(system(members.map(|member| member.id)));
+        keyspaces.push(self.registry.system_keyspace());
         keyspaces.sort_by(|one, other| one.name.cmp(&other.name));
         let wanted: Vec<&Keyspace> = keyspaces.iter().collect();
         let mut observed = self
@@ -236,8 +225,9 @@ impl Reports {
 
     /// What would become of every keyspace without these zones and nodes.
     pub async fn what_if(&self, lost: &[String]) -> Result<WhatIfResponse, ReportError> {
-        let members = self.observer.config.cluster.members.iter();
-        let zones: BTreeMap<NodeId, &str> = members
+        let roster = self.registry.members.now();
+        let zones: BTreeMap<NodeId, &str> = roster
+            .nodes()
             .map(|member| (member.id, member.zone.as_str()))
             .collect();
         let lost = lost_nodes(lost, &zones).map_err(ReportError::NothingOfThatName)?;

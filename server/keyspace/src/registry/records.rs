@@ -7,6 +7,8 @@
 //!   registry/next-group      decimal number             id of the group that is made next
 //!   registry/dropped/ID      "from ID"                  groups that are to be dropped wherever they are left
 //!   registry/ending/NAME     KeyspaceRecord             a keyspace that was dropped, until nobody serves it
+//!   registry/members         Roster                     the members of the cluster
+//!   registry/pause           decimal number             end of the pause of automatic actions, in ms since 1970
 //! ```
 //!
 //! Ids in keys have 20 digits. Dropped groups with consecutive ids share one record. Its key has the last id, and its
@@ -27,7 +29,7 @@ use holdfast_proto::{
     },
     mvccpb::KeyValue,
     registry::KeyspaceRecord,
-    v1::{AutoCompaction, Keyspace, KeyspaceSettings},
+    v1::{AutoCompaction, Keyspace, KeyspaceSettings, Roster},
 };
 use holdfast_store::state::View;
 use holdfast_wal::DroppedGroups;
@@ -45,6 +47,8 @@ const DELETIONS: &str = "registry/ending/";
 /// Comes before the keyspaces, so that a home is known when its keyspace is read.
 const HOMES: &str = "registry/homes/";
 const NEXT_GROUP: &str = "registry/next-group";
+pub(super) const ROSTER: &str = "registry/members";
+pub(super) const PAUSE: &str = "registry/pause";
 const ALL: (&[u8], &[u8]) = (b"registry/", b"registry0");
 
 /// The first group that is neither the system's nor `default`'s.
@@ -61,6 +65,10 @@ pub struct Contents {
     pub ending: BTreeMap<String, Deletion>,
     /// Revision of the system keyspace.
     pub revision: i64,
+    /// The members, and the revision at which they were written. `None` until the feature `members` is enabled.
+    pub(crate) roster: Option<(Roster, i64)>,
+    /// When automatic actions resume, in milliseconds since 1970.
+    pub(crate) paused_until_ms: u64,
     /// Homes that were found, by group, until their keyspaces are read.
     pub(crate) homes: BTreeMap<GroupId, String>,
     /// The same for auto-compaction.
@@ -176,6 +184,12 @@ impl Contents {
             let number = number.and_then(|number| number.parse().ok());
             let number = number.ok_or_else(|| damaged("no number".to_owned()))?;
             self.next_group = (number, kv.mod_revision);
+        } else if key == ROSTER {
+            let roster = Roster::decode(kv.value.clone()).map_err(|e| damaged(e.to_string()))?;
+            self.roster = Some((roster, kv.mod_revision));
+        } else if key == PAUSE {
+            let until_ms = String::from_utf8_lossy(&kv.value).parse();
+            self.paused_until_ms = until_ms.map_err(|_| damaged("no number".to_owned()))?;
         }
         // Other keys are those of later programs.
         Ok(())
@@ -208,7 +222,7 @@ fn delete(key: impl Into<Bytes>) -> RequestOp {
     }
 }
 
-fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> RequestOp {
+pub(super) fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> RequestOp {
     let put = PutRequest {
         key: key.into(),
         value: value.into(),
@@ -220,7 +234,7 @@ fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> RequestOp {
 }
 
 /// That a key was written last at this revision; 0 for one that is not there.
-fn unchanged(key: impl Into<Bytes>, mod_revision: i64) -> Compare {
+pub(super) fn unchanged(key: impl Into<Bytes>, mod_revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),

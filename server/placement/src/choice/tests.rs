@@ -107,7 +107,7 @@ fn goal_zone_with_two_zones_is_refused_and_says_what_would_do() {
 fn goal_node_with_two_nodes_is_refused() {
     let text = refusal(&wish(Survive::Node, "a"), "a: 1, b: 2");
     assert!(
-        text.ends_with("there are 2; bring lost nodes back, or found the cluster with more"),
+        text.ends_with("there are 2; bring lost nodes back, or add nodes"),
         "{text}"
     );
 }

@@ -13,6 +13,7 @@ use crate::{
     index::{Index, State},
     order::rank,
     quorum::is_fit,
+    replacement::next_voters,
 };
 
 /// A step that was given out and does not show yet.
@@ -164,8 +165,9 @@ impl Record {
         let is_chosen = basis.changes.usable == changes.usable
             && basis.home.as_deref() == self.home(&observation.wish)
             && self.wish == observation.wish
-            && (self.target == observation.voters
-                || (basis.changes == changes && basis.voters == observation.voters));
+            // One replacement may be followed by the next.
+            && basis.voters == observation.voters
+            && (self.target == observation.voters || basis.changes == changes);
         if !is_chosen {
             let load = |node: NodeId| {
                 nodes
@@ -215,28 +217,27 @@ impl Record {
         index: &Index<'_>,
         load: &dyn Fn(NodeId) -> Load,
     ) -> (BTreeSet<NodeId>, Option<Swap>) {
-        let chosen = |voters: &BTreeSet<NodeId>| {
+        let ideal = |voters: &BTreeSet<NodeId>| {
             let question = self.question(keyspace, observation, voters);
             let picked = question.strict(index, load).ok();
-            let picked = picked.or_else(|| question.lenient(index, load));
-            picked.map_or_else(
-                || observation.voters.clone(),
-                |picked| picked.into_iter().map(|(node, _)| node).collect(),
-            )
+            let picked = picked.or_else(|| question.lenient(index, load))?;
+            Some(picked.into_iter().map(|(node, _)| node).collect())
         };
         if let Some(Swap { from, to }) = self.swap
             && observation.voters.contains(&from)
             && index.state(to) == State::Healthy
+            && index.is_usable(to)
         {
             let mut without = observation.voters.clone();
             without.remove(&to);
-            if chosen(&without) == without {
+            if ideal(&without).as_ref() == Some(&without) {
                 without.remove(&from);
                 without.insert(to);
                 return (without, self.swap);
             }
         }
-        (chosen(&observation.voters), None)
+        let voters = next_voters(ideal(&observation.voters), observation, index);
+        (voters, None)
     }
 
     pub(crate) fn question<'a>(

@@ -2,6 +2,16 @@ use holdfast_placement::Node;
 use holdfast_proto::v1::KeyspaceSettings;
 
 use super::*;
+use crate::{SYSTEM, SYSTEM_GROUP};
+
+fn system(voters: impl Iterator<Item = NodeId>) -> Keyspace {
+    Keyspace {
+        name: SYSTEM.to_owned(),
+        group_id: SYSTEM_GROUP,
+        voters: voters.collect(),
+        ..Default::default()
+    }
+}
 
 fn cluster(zones: &[&str]) -> Cluster {
     let nodes = (1..).zip(zones).map(|(id, zone)| {

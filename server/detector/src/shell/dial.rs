@@ -1,0 +1,79 @@
+//! Dials peers, and follows changes to the list of peers.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{
+    Bell, Dialed, Shell,
+    resolve::{Addresses, Resolver},
+    socket::Socket,
+};
+use crate::{NodeId, peer::ConnectionId, time::Time};
+
+/// Changes the peers that a running detector watches.
+#[derive(Clone)]
+pub struct PeerList(pub(super) Arc<Bell>);
+
+impl PeerList {
+    /// Replaces the peers and their URLs. What is known about a peer that stays is kept.
+    pub fn set(&self, peers: Vec<(NodeId, String)>) {
+        *self.0.new_peers.lock() = Some(peers);
+        self.0.ring();
+    }
+}
+
+impl Shell {
+    pub(super) fn update_peers(&mut self, now: Time) {
+        let Some(peers) = self.bell.new_peers.lock().take() else {
+            return;
+        };
+        let mut resolvers = BTreeMap::new();
+        for peer in &peers {
+            let known = self.resolvers.remove(&peer.0);
+            let known = known.filter(|_| self.watched.peers.contains(peer));
+            let resolver = known.or_else(|| Resolver::new(&peer.1));
+            resolvers.extend(resolver.map(|resolver| (peer.0, resolver)));
+        }
+        let ids: Vec<NodeId> = peers.iter().map(|(id, _)| *id).collect();
+        self.machine.set_peers(&ids, now);
+        self.measured.lock().retain(|id, _| ids.contains(id));
+        self.resolvers = resolvers;
+        self.watched.peers = peers;
+    }
+
+    pub(super) fn dial(&mut self, peer: NodeId, id: ConnectionId, now: Time) {
+        let addresses = match self.resolvers.get_mut(&peer) {
+            Some(resolver) => resolver.addresses(now, &self.bell),
+            None => Addresses::default(),
+        };
+        self.dial_next(peer, id, addresses, now);
+    }
+
+    /// Dials the next address of a peer that has not been tried.
+    fn dial_next(&mut self, peer: NodeId, id: ConnectionId, mut left: Addresses, now: Time) {
+        while let Some(address) = left.next() {
+            let token = self.new_token();
+            match Socket::dial(address, &self.poll, token, (id, peer), left.clone()) {
+                Ok(socket) => {
+                    self.sockets.insert(token, socket);
+                    self.tokens.insert(id, token);
+                    return;
+                }
+                Err(error) => left.failed(&error),
+            }
+        }
+        self.tokens.remove(&id);
+        self.machine.ended(id, left.failure(), now);
+    }
+
+    pub(super) fn dial_failed(
+        &mut self,
+        peer: NodeId,
+        id: ConnectionId,
+        error: &Dialed,
+        now: Time,
+    ) {
+        let mut left = error.left.clone();
+        left.failed(&error.error);
+        self.dial_next(peer, id, left, now);
+    }
+}

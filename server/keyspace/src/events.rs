@@ -1,0 +1,139 @@
+//! The history of what happened in the cluster: a queue on each node, and records in the system keyspace.
+//!
+//! ```text
+//!   events/TIME-NODE-NUMBER   ClusterEvent; TIME in milliseconds since 1970, 16 digits
+//! ```
+//!
+//! Recording never waits. While the system keyspace has no quorum, the queue keeps the latest events.
+
+use std::{
+    collections::VecDeque,
+    sync::atomic::{AtomicU32, Ordering},
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use holdfast_consensus::raft::NodeId;
+use holdfast_proto::v1::ClusterEvent;
+use parking_lot::Mutex;
+
+use crate::limits;
+
+pub(crate) const PREFIX: &str = "events/";
+/// The first key after all events.
+pub(crate) const END: &str = "events0";
+
+/// What an event is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A keyspace has a new leader.
+    Election,
+    /// A node is suspected, stalled, or back.
+    Suspicion,
+    /// The roster has changed.
+    Member,
+    /// The placement controller has made a step.
+    Placement,
+    /// A replica differs from the others, or was rebuilt.
+    Quarantine,
+    /// The cluster was recovered from a lost quorum.
+    Recovery,
+    /// A backup or a restore has ended.
+    Backup,
+    /// Automatic actions were paused or resumed.
+    Autopilot,
+    /// A feature was enabled.
+    Feature,
+}
+
+impl Kind {
+    /// The word for it in the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Election => "election",
+            Self::Suspicion => "suspicion",
+            Self::Member => "member",
+            Self::Placement => "placement",
+            Self::Quarantine => "quarantine",
+            Self::Recovery => "recovery",
+            Self::Backup => "backup",
+            Self::Autopilot => "autopilot",
+            Self::Feature => "feature",
+        }
+    }
+}
+
+/// The events of this node that are not yet in the system keyspace, each with its key.
+pub struct Events {
+    node: NodeId,
+    recorded: AtomicU32,
+    queue: Mutex<VecDeque<(String, ClusterEvent)>>,
+}
+
+impl Events {
+    pub(crate) fn new(node: NodeId) -> Self {
+        Self {
+            node,
+            recorded: AtomicU32::new(0),
+            queue: Mutex::default(),
+        }
+    }
+
+    /// Adds an event to the history. `subject` is a node or a keyspace. `text` says what happened and why.
+    pub fn record(&self, kind: Kind, subject: impl Into<String>, text: impl AsRef<str>) {
+        let event = ClusterEvent {
+            at_ms: wall_clock_ms(),
+            node_id: self.node,
+            kind: kind.name().to_owned(),
+            subject: subject.into(),
+            text: text
+                .as_ref()
+                .chars()
+                .take(limits::EVENT_CHARACTERS_MAX)
+                .collect(),
+        };
+        let number = self.recorded.fetch_add(1, Ordering::Relaxed);
+        let key = format!("{PREFIX}{:016}-{}-{number:010}", event.at_ms, self.node);
+        let mut queue = self.queue.lock();
+        if queue.len() == limits::EVENTS_QUEUED_MAX {
+            queue.pop_front();
+        }
+        queue.push_back((key, event));
+    }
+
+    /// The events that wait, oldest first.
+    pub(crate) fn queued(&self) -> Vec<(String, ClusterEvent)> {
+        self.queue.lock().iter().cloned().collect()
+    }
+
+    pub(crate) fn mark_written(&self, written: &[(String, ClusterEvent)]) {
+        self.queue.lock().retain(|queued| !written.contains(queued));
+    }
+}
+
+/// Milliseconds since 1970. No guarantee about data depends on this clock.
+pub(crate) fn wall_clock_ms() -> u64 {
+    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
+    u64::try_from(since_1970.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_queue_keeps_the_latest_events_and_a_write_removes_only_its_own() {
+        let events = Events::new(1);
+        for number in 0..=limits::EVENTS_QUEUED_MAX {
+            events.record(Kind::Member, number.to_string(), "x".repeat(2_000));
+        }
+        let written = events.queued();
+        assert_eq!(
+            (written.len(), &*written[0].1.subject),
+            (limits::EVENTS_QUEUED_MAX, "1")
+        );
+        assert_eq!(written[0].1.text.len(), limits::EVENT_CHARACTERS_MAX);
+        events.record(Kind::Member, "late", "");
+        events.mark_written(&written);
+        assert_eq!(events.queued().len(), 1);
+    }
+}

@@ -1,0 +1,290 @@
+//! The rules for changing a roster. They are pure: the caller checks health and quorums, and writes the result.
+//!
+//! ```text
+//!   reserve ─▶ not started ─┐                ┌─ drain ──▶ Draining ─ cancel ─▶ Active
+//!                           ├─ admit ─▶ Active ─ remove ─▶ Leaving ──┐
+//!   a new node ─────────────┘                └─ admit again ─▶ Replaced ─┴─ no group names it ─▶ gone
+//! ```
+//!
+//! - An id is given once. A node that has lost data gets a new one, so it has promised nothing under it.
+//! - Members that are not departing have different names and different peer URLs.
+
+use holdfast_config::{name_problem, url_problem};
+use holdfast_consensus::raft::NodeId;
+use holdfast_proto::v1::{JoinRequest, Member, MemberState, Roster};
+
+use crate::limits;
+
+/// Why a roster cannot change as asked.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RuleError {
+    /// A value of the request is malformed.
+    #[error("the {0} of the member {1}")]
+    Invalid(&'static str, &'static str),
+    /// No such member.
+    #[error("there is no member {0}; see `holdfastctl node list`")]
+    NotFound(NodeId),
+    /// Another member has the name or the peer URL.
+    #[error("member {id} already has this {what}")]
+    Taken {
+        /// `name` or `peer URL`.
+        what: &'static str,
+        /// That member.
+        id: NodeId,
+    },
+    /// The cluster is full.
+    #[error(
+        "a cluster has at most {} members; remove one first",
+        limits::MEMBERS_MAX
+    )]
+    TooMany,
+    /// The node asks for its own place, and has none.
+    #[error(
+        "the cluster has no member with the peer URL {0}: the node was removed, or another node has taken its \
+         place. To add it again, start it with --join and an empty data directory"
+    )]
+    NoFormerMember(String),
+    /// The last member that holds replicas must stay.
+    #[error("no other member could hold the replicas of member {0}; add a node first")]
+    LastMember(NodeId),
+}
+
+/// What became of a request to join.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// The node is a member with its data.
+    NotNeeded,
+    /// The node got this id earlier, and repeats its request.
+    Repeated(NodeId),
+    /// The node is new, and has this id.
+    Joined(NodeId),
+    /// The node takes the place of a member.
+    Replaces {
+        /// The former id.
+        old: NodeId,
+        /// The node's id from now on.
+        new: NodeId,
+    },
+}
+
+/// The name of a node that has none in its configuration.
+pub fn default_name(first_id: NodeId) -> String {
+    format!("node-{first_id}")
+}
+
+/// Gives a starting node its id. `founding_id` is that of the roster's cluster.
+pub fn admit(
+    roster: &mut Roster,
+    request: &JoinRequest,
+    founding_id: u64,
+) -> Result<Admission, RuleError> {
+    let node = request.member.clone().unwrap_or_default();
+    check_started(&node)?;
+    let with_incarnation = |incarnation: u64| {
+        roster
+            .nodes()
+            .find(|member| incarnation != 0 && member.incarnation == incarnation)
+    };
+    if let Some(member) = with_incarnation(node.incarnation) {
+        return Ok(Admission::Repeated(member.id));
+    }
+    let former = request.former.as_ref();
+    if former.is_some_and(|former| with_incarnation(former.incarnation).is_some()) {
+        return Ok(Admission::NotNeeded);
+    }
+    let at_same_url = staying(roster).find(|member| member.peer_url == node.peer_url);
+    let predecessor = match former {
+        // A name is no proof here: a replaced machine that wakes up has the name of its successor.
+        Some(former) => {
+            let is_former =
+                |member: &&Member| former.founding_id == founding_id && member.id == former.id;
+            let found = staying(roster).find(is_former).or(at_same_url);
+            Some(found.ok_or_else(|| RuleError::NoFormerMember(node.peer_url.clone()))?)
+        }
+        None => staying(roster)
+            .find(|member| !node.name.is_empty() && member.name == node.name)
+            .or(at_same_url),
+    };
+    let predecessor = predecessor.cloned();
+    check_unique(roster, predecessor.as_ref().map_or(0, |old| old.id), &node)?;
+    let (id, admission) = match &predecessor {
+        Some(reserved) if !reserved.has_started() => (reserved.id, Admission::Joined(reserved.id)),
+        Some(old) => {
+            member_mut(roster, old.id)?.set_state(MemberState::Replaced);
+            let new = append(roster)?;
+            (new, Admission::Replaces { old: old.id, new })
+        }
+        None => {
+            let id = append(roster)?;
+            (id, Admission::Joined(id))
+        }
+    };
+    let predecessor = predecessor.unwrap_or_else(|| Member {
+        first_id: id,
+        ..Member::default()
+    });
+    let name = [&node.name, &predecessor.name]
+        .into_iter()
+        .find(|name| !name.is_empty());
+    let name = name.cloned().unwrap_or_else(|| default_name(id));
+    *member_mut(roster, id)? = Member {
+        id,
+        name,
+        state: predecessor.state,
+        first_id: predecessor.first_id,
+        ..node
+    };
+    roster.has_changed = true;
+    Ok(admission)
+}
+
+/// Reserves an id for the node that will join with this peer URL.
+pub fn reserve(
+    roster: &mut Roster,
+    name: &str,
+    peer_url: &str,
+    state: MemberState,
+) -> Result<NodeId, RuleError> {
+    let reserved = Member {
+        name: name.to_owned(),
+        peer_url: peer_url.trim_end_matches('/').to_owned(),
+        state: state.into(),
+        ..Member::default()
+    };
+    check_values(&reserved)?;
+    check_unique(roster, 0, &reserved)?;
+    let id = append(roster)?;
+    *member_mut(roster, id)? = Member {
+        id,
+        first_id: id,
+        ..reserved
+    };
+    Ok(id)
+}
+
+/// Sets the state of a member. A member that never started is removed at once.
+pub fn set_state(roster: &mut Roster, id: NodeId, state: MemberState) -> Result<(), RuleError> {
+    let member = roster.member(id).ok_or(RuleError::NotFound(id))?;
+    if member.state() == state || member.state() == MemberState::Replaced {
+        return Ok(());
+    }
+    if !member.has_started() && state == MemberState::Leaving {
+        roster.members.retain(|member| member.id != id);
+        return Ok(());
+    }
+    if state == MemberState::Active {
+        check_unique(roster, id, member)?;
+    } else if !roster
+        .nodes()
+        .any(|other| other.id != id && other.state() == MemberState::Active)
+    {
+        return Err(RuleError::LastMember(id));
+    }
+    member_mut(roster, id)?.set_state(state);
+    roster.has_changed = true;
+    Ok(())
+}
+
+/// Changes the name, zone or URLs of a member.
+pub fn update(
+    roster: &mut Roster,
+    id: NodeId,
+    change: impl FnOnce(&mut Member),
+) -> Result<(), RuleError> {
+    let mut member = roster.member(id).ok_or(RuleError::NotFound(id))?.clone();
+    change(&mut member);
+    check_values(&member)?;
+    if !member.is_departing() {
+        check_unique(roster, id, &member)?;
+    }
+    *member_mut(roster, id)? = member;
+    Ok(())
+}
+
+fn staying(roster: &Roster) -> impl Iterator<Item = &Member> {
+    roster
+        .members
+        .iter()
+        .filter(|member| !member.is_departing())
+}
+
+fn member_mut(roster: &mut Roster, id: NodeId) -> Result<&mut Member, RuleError> {
+    let member = roster.members.iter_mut().find(|member| member.id == id);
+    member.ok_or(RuleError::NotFound(id))
+}
+
+/// Adds an empty member with the next id.
+fn append(roster: &mut Roster) -> Result<NodeId, RuleError> {
+    let members = roster.members.iter();
+    if members
+        .filter(|member| member.state() != MemberState::Replaced)
+        .count()
+        >= limits::MEMBERS_MAX
+    {
+        return Err(RuleError::TooMany);
+    }
+    let id = roster.next_id;
+    roster.next_id = id.checked_add(1).ok_or(RuleError::TooMany)?;
+    roster.members.push(Member {
+        id,
+        ..Member::default()
+    });
+    Ok(id)
+}
+
+/// Refuses a name or a peer URL that a member other than `except` has.
+fn check_unique(roster: &Roster, except: NodeId, member: &Member) -> Result<(), RuleError> {
+    for other in staying(roster).filter(|other| other.id != except) {
+        if other.peer_url == member.peer_url {
+            return Err(RuleError::Taken {
+                what: "peer URL",
+                id: other.id,
+            });
+        }
+        if !member.name.is_empty() && other.name == member.name {
+            return Err(RuleError::Taken {
+                what: "name",
+                id: other.id,
+            });
+        }
+    }
+    Ok(())
+}
+
+fn check_started(member: &Member) -> Result<(), RuleError> {
+    if !member.has_started() {
+        return Err(RuleError::Invalid("client URL", "is missing"));
+    }
+    if member.incarnation == 0 {
+        return Err(RuleError::Invalid("incarnation", "is missing"));
+    }
+    check_values(member)
+}
+
+fn check_values(member: &Member) -> Result<(), RuleError> {
+    let url_problem = |url: &str| {
+        let is_long = url.len() > limits::MEMBER_URL_CHARACTERS_MAX;
+        is_long
+            .then_some("is too long")
+            .or_else(|| url_problem(url))
+    };
+    let is_started = member.has_started();
+    let problems = [
+        (
+            "name",
+            name_problem(&member.name).filter(|_| !member.name.is_empty()),
+        ),
+        ("zone", name_problem(&member.zone).filter(|_| is_started)),
+        ("peer URL", url_problem(&member.peer_url)),
+        (
+            "client URL",
+            url_problem(&member.client_url).filter(|_| is_started),
+        ),
+    ];
+    let mut problems = problems.into_iter();
+    let first = problems.find_map(|(field, problem)| Some(RuleError::Invalid(field, problem?)));
+    first.map_or(Ok(()), Err)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,166 @@
+//! Who gets which id.
+
+use holdfast_proto::v1::FormerMember;
+
+use super::*;
+
+const FOUNDING_ID: u64 = 77;
+
+fn node(host: u64, incarnation: u64) -> Member {
+    Member {
+        zone: "a".into(),
+        peer_url: format!("http://host-{host}:2380"),
+        client_url: format!("http://host-{host}:2379"),
+        incarnation,
+        ..Member::default()
+    }
+}
+
+fn join(
+    roster: &mut Roster,
+    node: Member,
+    former: Option<(NodeId, u64)>,
+) -> Result<Admission, RuleError> {
+    let request = JoinRequest {
+        member: Some(node),
+        former: former.map(|(id, incarnation)| FormerMember {
+            id,
+            incarnation,
+            founding_id: FOUNDING_ID,
+            ..FormerMember::default()
+        }),
+        ..JoinRequest::default()
+    };
+    admit(roster, &request, FOUNDING_ID)
+}
+
+/// Members 1 to 3, on the hosts with these numbers and with these incarnations.
+fn three() -> Roster {
+    let mut roster = Roster {
+        next_id: 1,
+        ..Roster::default()
+    };
+    for id in 1..=3 {
+        assert_eq!(
+            join(&mut roster, node(id, id), None),
+            Ok(Admission::Joined(id))
+        );
+    }
+    roster
+}
+
+#[test]
+fn a_repeated_request_gets_the_same_id_and_a_removed_id_never_returns() {
+    let mut roster = three();
+    assert_eq!(
+        join(&mut roster, node(3, 3), None),
+        Ok(Admission::Repeated(3))
+    );
+    roster.members.pop();
+    assert_eq!(
+        join(&mut roster, node(3, 30), None),
+        Ok(Admission::Joined(4))
+    );
+}
+
+#[test]
+fn a_node_that_lost_its_data_keeps_its_name_and_its_state() {
+    let mut roster = three();
+    set_state(&mut roster, 2, MemberState::Draining).unwrap();
+    assert_eq!(
+        join(&mut roster, node(2, 20), Some((2, 2))),
+        Ok(Admission::NotNeeded)
+    );
+    // The second time, its configuration still says that it is node 2.
+    for (incarnation, old, new) in [(20, 2, 4), (21, 4, 5)] {
+        let admitted = join(&mut roster, node(2, incarnation), Some((2, 0)));
+        assert_eq!(admitted, Ok(Admission::Replaces { old, new }));
+        let member = roster.node(new).unwrap();
+        assert_eq!(
+            (&*member.name, member.first_id, member.state()),
+            ("node-2", 2, MemberState::Draining)
+        );
+        assert_eq!(roster.node(old), None);
+    }
+}
+
+#[test]
+fn a_replaced_or_removed_machine_does_not_take_its_place_back() {
+    let mut roster = three();
+    let named = |host, incarnation| Member {
+        name: "node-2".into(),
+        ..node(host, incarnation)
+    };
+    assert_eq!(
+        join(&mut roster, named(9, 90), None),
+        Ok(Admission::Replaces { old: 2, new: 4 })
+    );
+    set_state(&mut roster, 3, MemberState::Leaving).unwrap();
+    for (node, former) in [(named(2, 20), (2, 2)), (node(3, 30), (3, 0))] {
+        let refused = join(&mut roster, node, Some(former));
+        assert!(
+            matches!(refused, Err(RuleError::NoFormerMember(_))),
+            "{refused:?}"
+        );
+    }
+}
+
+#[test]
+fn a_node_with_a_wrong_id_cannot_replace_two_members() {
+    let refused = join(&mut three(), node(2, 20), Some((3, 0)));
+    assert_eq!(
+        refused,
+        Err(RuleError::Taken {
+            what: "peer URL",
+            id: 2
+        })
+    );
+}
+
+#[test]
+fn a_reserved_id_goes_to_the_node_with_its_peer_url() {
+    let mut roster = three();
+    assert_eq!(
+        reserve(&mut roster, "", "http://host-4:2380/", MemberState::Learner),
+        Ok(4)
+    );
+    assert_eq!(
+        join(&mut roster, node(5, 5), None),
+        Ok(Admission::Joined(5))
+    );
+    assert_eq!(
+        join(&mut roster, node(4, 4), None),
+        Ok(Admission::Joined(4))
+    );
+    assert_eq!(roster.node(4).unwrap().state(), MemberState::Learner);
+}
+
+#[test]
+fn malformed_values_the_last_member_and_a_full_cluster_are_refused() {
+    let mut roster = three();
+    let with_newline = Member {
+        name: "a\nb".into(),
+        ..node(4, 4)
+    };
+    assert!(matches!(
+        join(&mut roster, with_newline, None),
+        Err(RuleError::Invalid("name", _))
+    ));
+    set_state(&mut roster, 1, MemberState::Leaving).unwrap();
+    set_state(&mut roster, 2, MemberState::Draining).unwrap();
+    assert_eq!(
+        set_state(&mut roster, 3, MemberState::Leaving),
+        Err(RuleError::LastMember(3))
+    );
+    for id in 4..=limits::MEMBERS_MAX as u64 {
+        join(&mut roster, node(id, id), None).unwrap();
+    }
+    assert_eq!(
+        join(&mut roster, node(99, 99), None),
+        Err(RuleError::TooMany)
+    );
+    assert!(
+        join(&mut roster, node(3, 99), Some((3, 0))).is_ok(),
+        "a full cluster still heals"
+    );
+}

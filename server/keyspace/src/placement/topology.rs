@@ -1,0 +1,141 @@
+//! Describes the members and their health to `holdfast-placement`.
+//!
+//! A node is dead for good after a time that several failure detectors agree on. Every detector runs all the time, so
+//! a new controller continues the count. A broken link to one node makes no node dead.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use holdfast_config::PlacementConfig;
+use holdfast_consensus::raft::NodeId;
+use holdfast_detector::{Report, State};
+use holdfast_placement::{Cluster, Health, Node};
+use holdfast_planted::planted;
+use holdfast_proto::{
+    peer::{Outages, PlacedResponse},
+    v1::{MemberState, Roster},
+};
+
+use crate::limits;
+
+/// The cluster as node `me` sees it. `now` counts from any epoch that is longer ago than all reports.
+pub(super) fn cluster(
+    me: NodeId,
+    roster: &Roster,
+    config: &PlacementConfig,
+    reports: &[Report],
+    now: Duration,
+) -> Cluster {
+    let mut cluster = Cluster {
+        now,
+        ..Cluster::default()
+    };
+    cluster.policy.dead_after = config.dead_after();
+    cluster.policy.zone_dead_after = config.zone_dead_after();
+    planted!(LeaderReturnedLagging => cluster.policy = crate::planted::hasty());
+    let own_zone = roster.member(me).map(|member| &member.zone);
+    for member in roster.members.iter().filter(|member| member.has_started()) {
+        let report = reports.iter().find(|report| report.node == member.id);
+        let age = report.and_then(|report| report.since).unwrap_or_default();
+        let down = Health::Down {
+            since: now.saturating_sub(age),
+        };
+        let health = match report.map(|report| report.state) {
+            _ if member.state() == MemberState::Replaced => down,
+            Some(State::Suspected(_)) => down,
+            // A node that still answers is useless all the same if its disk never does.
+            Some(State::Sick(_)) if age >= config.dead_after() => down,
+            // A leader does not hand over for a short stall.
+            Some(State::Sick(_)) if age >= limits::SICK_AFTER => Health::Sick,
+            // Founders start together. A node that has just joined may not listen yet.
+            None | Some(State::NotMet) if !roster.founders.contains(&member.id) => down,
+            _ => Health::Healthy,
+        };
+        cluster.nodes.insert(
+            member.id,
+            Node {
+                zone: member.zone.clone(),
+                health,
+            },
+        );
+        if member.state() != MemberState::Active {
+            cluster.excluded.insert(member.id);
+        }
+        if let Some((zone, round_trip)) = own_zone.zip(report.and_then(|report| report.round_trip))
+        {
+            cluster.round_trips.set(zone, &member.zone, round_trip);
+        }
+    }
+    cluster
+}
+
+/// The nodes that one detector sees down or stalled.
+pub(super) fn outages(reports: &[Report]) -> Outages {
+    let unwell = reports.iter().filter(|report| report.state != State::Alive);
+    let ages = unwell.map(|report| {
+        let age = report.since.unwrap_or_default().as_millis();
+        (report.node, u64::try_from(age).unwrap_or(u64::MAX))
+    });
+    Outages {
+        down_ms: ages.collect(),
+    }
+}
+
+/// Replaces this node's count of each outage by the time that half of the answering nodes confirm.
+pub(super) fn agree_on_outages(cluster: &mut Cluster, told: &BTreeMap<NodeId, PlacedResponse>) {
+    let witnesses: Vec<&Outages> = told.values().flat_map(|told| &told.outages).collect();
+    for (id, node) in &mut cluster.nodes {
+        let Health::Down { since } = &mut node.health else {
+            continue;
+        };
+        // `None` if some node sees it work.
+        let ages: Option<Vec<u64>> = witnesses
+            .iter()
+            .map(|seen| seen.down_ms.get(id).copied())
+            .collect();
+        let mut ages = ages.unwrap_or_default();
+        ages.sort_unstable();
+        let median = ages.get(ages.len() / 2).copied().unwrap_or(0);
+        *since = cluster.now.saturating_sub(Duration::from_millis(median));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// For how long node 9 counts as down, if the other nodes report these times.
+    fn agreed_ms(reports: &[Option<u64>]) -> u128 {
+        let now = Duration::from_secs(100);
+        let node = Node {
+            zone: "a".into(),
+            health: Health::Down { since: now },
+        };
+        let mut cluster = Cluster {
+            now,
+            nodes: [(9, node)].into(),
+            ..Cluster::default()
+        };
+        let told = reports.iter().map(|ms| PlacedResponse {
+            outages: Some(Outages {
+                down_ms: ms.iter().map(|ms| (9, *ms)).collect(),
+            }),
+            ..PlacedResponse::default()
+        });
+        agree_on_outages(&mut cluster, &(1..).zip(told).collect());
+        let Health::Down { since } = cluster.nodes[&9].health else {
+            panic!("it stays down for this node");
+        };
+        (now - since).as_millis()
+    }
+
+    #[test]
+    fn an_outage_survives_the_restart_of_the_controller_and_ends_if_any_node_sees_the_node() {
+        assert_eq!(agreed_ms(&[Some(5), Some(9_000)]), 9_000);
+        assert_eq!(
+            agreed_ms(&[Some(5), Some(7), Some(9_000)]),
+            7,
+            "one broken link"
+        );
+        assert_eq!(agreed_ms(&[Some(9_000), Some(9_000), None]), 0);
+    }
+}

@@ -1,0 +1,153 @@
+//! The records about the cluster itself: its roster, the pause of automatic actions, and its events.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use holdfast_consensus::group::Group;
+use holdfast_proto::{
+    etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request},
+    mvccpb::KeyValue,
+    v1::{ClusterEvent, Keyspace, Roster},
+};
+use prost::Message;
+
+use super::{
+    ChangeError, ReadError, Registry,
+    records::{PAUSE, ROSTER, put, unchanged},
+};
+use crate::{
+    SYSTEM, SYSTEM_GROUP,
+    events::{self, wall_clock_ms},
+    limits,
+};
+
+impl Registry {
+    /// The system keyspace, described like the others. Its members are those that this node's replica knows.
+    pub fn system_keyspace(&self) -> Keyspace {
+        let status = self.system().map(|system| system.status());
+        let status = status.filter(|status| !status.voters.is_empty());
+        let (voters, learners) = status.map_or_else(
+            || (self.members.now().founders.clone(), Vec::new()),
+            |status| (status.voters, status.learners),
+        );
+        Keyspace {
+            name: SYSTEM.to_owned(),
+            group_id: SYSTEM_GROUP,
+            voters,
+            learners,
+            ..Default::default()
+        }
+    }
+
+    /// Writes the next version of the roster, unless the record was written after `read_at`. Returns whether it did.
+    ///
+    /// `read_at` is the record's revision, or 0 if there is no record.
+    pub(crate) async fn write_roster(
+        &self,
+        mut roster: Roster,
+        read_at: i64,
+        deadline: Instant,
+    ) -> Result<bool, ChangeError> {
+        roster.version += 1;
+        let change = TxnRequest {
+            compare: vec![unchanged(ROSTER, read_at)],
+            success: vec![put(ROSTER, roster.encode_to_vec())],
+            failure: Vec::new(),
+        };
+        let is_written = self.changed(change, deadline).await?;
+        if is_written {
+            self.members.adopt(&roster);
+        }
+        Ok(is_written)
+    }
+
+    /// The time until automatic actions resume, as far as this node knows. `None` if they are not paused.
+    pub fn paused_for(&self) -> Option<Duration> {
+        let left_ms = self
+            .known()?
+            .paused_until_ms
+            .saturating_sub(wall_clock_ms());
+        (left_ms > 0).then(|| Duration::from_millis(left_ms))
+    }
+
+    pub(crate) async fn pause(&self, time: Duration, deadline: Instant) -> Result<(), ChangeError> {
+        let until_ms = match u64::try_from(time.as_millis()).unwrap_or(u64::MAX) {
+            // On a node whose clock is behind, "now" would still be a pause.
+            0 => 0,
+            ms => wall_clock_ms().saturating_add(ms),
+        };
+        let change = TxnRequest {
+            success: vec![put(PAUSE, until_ms.to_string())],
+            ..Default::default()
+        };
+        self.changed(change, deadline).await?;
+        self.read(deadline).await.map(drop)
+    }
+
+    /// Writes this node's queued events, and removes the oldest beyond the bound. Safe to repeat.
+    pub(crate) async fn write_events(&self, deadline: Instant) -> Result<(), ChangeError> {
+        let queued = self.events.queued();
+        if queued.is_empty() {
+            return Ok(());
+        }
+        let system = self.system().ok_or(ChangeError::NotRunning)?;
+        let puts = queued
+            .iter()
+            .map(|(key, event)| put(key.clone(), event.encode_to_vec()));
+        let mut success: Vec<RequestOp> = puts.collect();
+        let stored = stored_events(&system, true)?;
+        let surplus = (stored.len() + queued.len()).saturating_sub(limits::EVENTS_MAX);
+        if let Some(oldest_kept) = stored.get(surplus).filter(|_| surplus > 0) {
+            // A transaction must not delete what it writes, and a clock may be far behind.
+            let keys = queued.iter().map(|(key, _)| Bytes::from(key.clone()));
+            let old = DeleteRangeRequest {
+                key: events::PREFIX.into(),
+                range_end: keys.fold(oldest_kept.key.clone(), Bytes::min),
+                ..Default::default()
+            };
+            success.push(RequestOp {
+                request: Some(Request::RequestDeleteRange(old)),
+            });
+        }
+        self.changed(
+            TxnRequest {
+                success,
+                ..Default::default()
+            },
+            deadline,
+        )
+        .await?;
+        self.events.mark_written(&queued);
+        Ok(())
+    }
+
+    /// The events that this node knows, with those that it could not write yet. Not ordered.
+    pub(crate) fn known_events(&self) -> Result<Vec<ClusterEvent>, ReadError> {
+        // The queue comes first. An event that is written meanwhile is then found twice, and not missed.
+        let mut queued = self.events.queued();
+        let stored = self.system().map(|system| stored_events(&system, false));
+        let mut events = Vec::new();
+        for kv in stored.transpose()?.unwrap_or_default() {
+            queued.retain(|(key, _)| kv.key != *key);
+            events.push(
+                ClusterEvent::decode(kv.value).map_err(|error| ReadError::Damaged {
+                    key: String::from_utf8_lossy(&kv.key).into_owned(),
+                    why: error.to_string(),
+                })?,
+            );
+        }
+        events.extend(queued.into_iter().map(|(_, event)| event));
+        Ok(events)
+    }
+}
+
+fn stored_events(system: &Group, keys_only: bool) -> Result<Vec<KeyValue>, ReadError> {
+    let (published, view, _pin) = system.read_pinned();
+    let all = RangeRequest {
+        key: events::PREFIX.into(),
+        range_end: events::END.into(),
+        keys_only,
+        ..Default::default()
+    };
+    Ok(holdfast_mvcc::range(&view, published.revisions, &all)?.kvs)
+}

@@ -1,0 +1,78 @@
+//! Turns the ideal voters of a keyspace into the voters that it should have next, when some of its voters must go.
+//!
+//! - Lost voters are replaced one at a time, so a keyspace copies its data to one node at a time.
+//! - A voter that is dead for good stays if no node can take its place. An outage never lowers the number of voters:
+//!   the dead node may return with data that the others lose next.
+//! - An excluded voter goes even without a replacement, because an operator asked for it.
+
+use std::collections::BTreeSet;
+
+use crate::{NodeId, Observation, Survive, index::Index};
+
+/// The next voters. `ideal` is `None` if fewer than three nodes are usable.
+pub(crate) fn next_voters(
+    ideal: Option<BTreeSet<NodeId>>,
+    observation: &Observation,
+    index: &Index<'_>,
+) -> BTreeSet<NodeId> {
+    let voters = &observation.voters;
+    let is_short = ideal
+        .as_ref()
+        .is_none_or(|ideal| ideal.len() < voters.len().min(wanted_count(observation, index)));
+    let joining: Vec<NodeId> = match &ideal {
+        Some(ideal) if !is_short => ideal.difference(voters).copied().collect(),
+        _ => spares(voters, index).collect(),
+    };
+    // With too few nodes, there is no ideal to move to. So every voter that must go takes the next spare.
+    let must_go = voters
+        .iter()
+        .copied()
+        .filter(|node| !index.is_usable(*node) && (is_short || !index.state(*node).votes()));
+    let pairs = must_go.flat_map(|old| joining.iter().map(move |new| (old, *new)));
+    let best = pairs.min_by_key(|&(old, new)| {
+        (
+            index.state(new),
+            !observation.learners.contains(&new),
+            index.state(old).votes(),
+            index.zone_of(old) != index.zone_of(new),
+        )
+    });
+    if let Some((old, new)) = best {
+        let staying = voters.iter().copied().filter(|node| *node != old);
+        return staying.chain([new]).collect();
+    }
+    ideal.filter(|_| !is_short).unwrap_or_else(|| {
+        let cluster = index.cluster;
+        let stays =
+            |node: &NodeId| cluster.nodes.contains_key(node) && !cluster.excluded.contains(node);
+        let staying: BTreeSet<NodeId> = voters.iter().copied().filter(stays).collect();
+        if staying.is_empty() {
+            voters.clone()
+        } else {
+            staying
+        }
+    })
+}
+
+/// How many voters the keyspace would get if no node were dead.
+fn wanted_count(observation: &Observation, index: &Index<'_>) -> usize {
+    let spec = &observation.wish;
+    let nodes = index.cluster.candidates().count();
+    let default = if spec.survive == Survive::Zone { 5 } else { 3 };
+    let count = spec.replicas.unwrap_or(default).min(nodes);
+    // An even number survives no more losses than one fewer.
+    count.saturating_sub(1 - count % 2)
+}
+
+fn spares<'a>(
+    voters: &'a BTreeSet<NodeId>,
+    index: &'a Index<'_>,
+) -> impl Iterator<Item = NodeId> + 'a {
+    let usable = index.nodes.iter().filter(|node| node.is_usable);
+    usable
+        .map(|node| node.id)
+        .filter(|node| !voters.contains(node))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,89 @@
+//! Gives a data directory a new identity, and moves the files of the former one to `set-aside/`.
+//!
+//! ```text
+//!   replace_identity   empty set-aside/ ─▶ copy the old identity there ─▶ write the new one, marked
+//!   the next open      move the other files ─▶ remove the mark
+//! ```
+//!
+//! A crash at any point is safe: a marked identity never runs with the old files. Only the latest former identity is
+//! kept. Files that Holdfast did not write stay where they are.
+
+use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
+
+use super::files::{IDENTITY, Identity, IdentityError, PEERS};
+
+const SET_ASIDE: &str = "set-aside";
+/// These may be disks of their own.
+const DIRECTORIES: [&str; 3] = ["log", "state", "incoming"];
+/// The beginnings of the names of the other files of a node.
+const FILES: [&str; 3] = [PEERS, "groups.json", "refused-by-"];
+
+/// Writes the new identity. The caller holds the lock of the directory.
+pub fn replace_identity(dir: &Path, mut next: Identity) -> Result<(), IdentityError> {
+    let prepare = || {
+        for parent in DIRECTORIES.into_iter().chain([""]) {
+            unless_missing(fs::remove_dir_all(dir.join(parent).join(SET_ASIDE)))?;
+        }
+        fs::create_dir(dir.join(SET_ASIDE))
+    };
+    prepare().map_err(|source| failed(dir, source))?;
+    // The old identity may be missing or unreadable. It is kept only for inspection.
+    let _ = fs::copy(dir.join(IDENTITY), dir.join(SET_ASIDE).join(IDENTITY));
+    next.sets_aside = true;
+    next.write(dir)
+}
+
+/// Moves the files of the former identity.
+pub(super) fn finish(dir: &Path, identity: &mut Identity) -> Result<(), IdentityError> {
+    move_files(dir).map_err(|source| failed(dir, source))?;
+    // Refused if the directory was new, and nothing was moved.
+    if fs::remove_dir(dir.join(SET_ASIDE)).is_err() {
+        tracing::warn!(
+            dir = %dir.join(SET_ASIDE).display(),
+            "the former files of this node were set aside; delete them when you no longer need them"
+        );
+    }
+    identity.sets_aside = false;
+    identity.write(dir)
+}
+
+fn move_files(dir: &Path) -> io::Result<()> {
+    let device = fs::metadata(dir)?.dev();
+    let is_file_of_node = |name: &str| FILES.iter().any(|start| name.starts_with(start));
+    for name in DIRECTORIES {
+        let path = dir.join(name);
+        if path.is_dir() && (path.is_symlink() || fs::metadata(&path)?.dev() != device) {
+            move_entries(&path, |name| ![SET_ASIDE, "lost+found"].contains(&name))?;
+        } else {
+            move_entries(dir, |found| found == name)?;
+        }
+    }
+    move_entries(dir, is_file_of_node)
+}
+
+/// Moves some entries of a directory to its `set-aside/`, durably.
+fn move_entries(dir: &Path, is_moved: impl Fn(&str) -> bool) -> io::Result<()> {
+    let target = dir.join(SET_ASIDE);
+    fs::create_dir_all(&target)?;
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        if name.to_str().is_some_and(&is_moved) {
+            fs::rename(dir.join(&name), target.join(&name))?;
+        }
+    }
+    fs::File::open(dir)?.sync_all()
+}
+
+fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| match error.kind() {
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => Ok(()),
+        _ => Err(error),
+    })
+}
+
+fn failed(dir: &Path, source: io::Error) -> IdentityError {
+    IdentityError::Io {
+        path: dir.join(SET_ASIDE),
+        source,
+    }
+}

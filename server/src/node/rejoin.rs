@@ -1,0 +1,157 @@
+//! What a node does when it cannot prove what it has acknowledged: it stays out, and joins again with a new id.
+//!
+//! ```text
+//!   a peer objects, the log is gone or damaged ─▶ stay out ─▶ ask for an id ─▶ new identity ─▶ restart
+//!   no peer admits the node ─────────────────────────────────▶ ┘
+//! ```
+//!
+//! The old id never votes again. The new id has promised nothing, and placement replaces the old id with it. A node
+//! that no peer admits may have an empty or foreign directory, or may only be early. The cluster can tell which.
+
+use holdfast_config::Rejoin;
+use holdfast_host::Cause;
+use holdfast_keyspace::members::features;
+use holdfast_proto::v1::FormerMember;
+
+use super::{
+    Inner, NodeFailure,
+    admission::{Answer, Applicant},
+    error::RunError,
+    members::connected_peers,
+};
+use crate::{limits, transport::rosters::Contact};
+
+impl Inner {
+    /// Handles the error that ended the node's attempt to take part.
+    pub(super) async fn give_up(&self, error: RunError) {
+        match &error {
+            RunError::StaysOut(why) => return self.stay_out_after_loss(why).await,
+            error if error.is_damage() && self.may_rejoin() => {
+                self.stay_out_after_loss(&error.to_string()).await;
+                tokio::time::sleep(limits::REJOIN_AFTER_DAMAGE_MAX).await;
+            }
+            _ => {}
+        }
+        self.fail(&error);
+    }
+
+    fn may_rejoin(&self) -> bool {
+        let roster = self.context.registry.members.now();
+        self.context.config.node.rejoin == Rejoin::Auto
+            && roster.has_feature(features::MEMBERS)
+            && roster.nodes().count() > 1
+    }
+
+    async fn stay_out_after_loss(&self, loss: &str) {
+        let remedy = match self.context.config.node.rejoin {
+            Rejoin::Auto => "The node asks the cluster for a new member id",
+            Rejoin::Never => {
+                "Put the data directory back as it last was, with its log, or start with --rejoin auto"
+            }
+        };
+        let why = format!(
+            "{loss}. A voter that lost its data must not vote again: what it acknowledged could be lost. {remedy}; \
+             until then the others go on without it"
+        );
+        self.stay_out(loss, why).await;
+    }
+
+    pub(super) async fn stay_out_as_removed(&self) {
+        let id = self.context.config.node.id;
+        let why = format!("member {id} was removed from the cluster, or has been replaced");
+        self.stay_out(&why, why.clone()).await;
+    }
+
+    /// From now on the node neither votes nor acknowledges anything. The first reason is the one that it reports.
+    async fn stay_out(&self, loss: &str, why: String) {
+        self.gate.close();
+        self.stall_monitor.stay_out();
+        if self.loss.borrow().is_none() {
+            tracing::error!("this node stays out of the cluster: {why}");
+            *self.context.stays_out.write() = Some(why);
+            self.loss.send_replace(Some(loss.to_owned()));
+        }
+        self.stop_groups().await;
+    }
+
+    /// Asks for a new member id whenever the node takes no part. Once it has one, the node must restart.
+    pub(super) async fn rejoin_if_needed(&self) {
+        let context = &self.context;
+        if context.config.node.rejoin == Rejoin::Never {
+            return;
+        }
+        let mut applicant = Applicant::new(&context.config);
+        let (mut losses, mut claims) = (self.loss.subscribe(), context.gossip.claim.subscribe());
+        let (mut pause, mut reported) = (limits::GOSSIP_INTERVAL, String::new());
+        loop {
+            let _ = tokio::time::timeout(pause, losses.changed()).await;
+            if self.gate.is_open() {
+                // The senders live in `self`.
+                tokio::select! {
+                    _ = losses.wait_for(Option::is_some) => {}
+                    _ = claims.wait_for(Option::is_some) => {}
+                }
+            }
+            let loss = losses.borrow_and_update().clone();
+            let claim = claims.borrow().clone();
+            let roster = claim.map_or_else(|| context.registry.members.now(), Into::into);
+            for peer in connected_peers(&context.config, &roster) {
+                let contact = Contact::Peer(peer.url);
+                if !applicant.contacts.contains(&contact) {
+                    applicant.contacts.push(contact);
+                }
+            }
+            let identity = context.data.identity();
+            let former = FormerMember {
+                id: identity.node_id,
+                founding_id: identity.founding_id,
+                incarnation: if loss.is_some() {
+                    0
+                } else {
+                    identity.incarnation
+                },
+                reason: loss.clone().unwrap_or_else(|| {
+                    "its data directory is empty or of another cluster".to_owned()
+                }),
+            };
+            let why;
+            (pause, why) = match applicant.ask(Some(former)).await {
+                Answer::Admitted(next) => return self.restart_as(*next).await,
+                Answer::NotNeeded => (limits::JOIN_REFUSED_INTERVAL, None),
+                Answer::NotYet(why) => (limits::JOIN_RETRY_INTERVAL, Some(why)),
+                Answer::Refused(why) => (limits::JOIN_REFUSED_INTERVAL, Some(why)),
+            };
+            if let Some(why) = why.filter(|why| loss.is_some() && *why != reported) {
+                self.report_waiting(&why);
+                reported = why;
+            }
+        }
+    }
+
+    /// Adds to the reason for staying out why there is no new id yet.
+    fn report_waiting(&self, why: &str) {
+        const WAITS: &str = ". It has no new member id yet: ";
+        tracing::warn!(why, "this node waits for a new member id");
+        if let Some(text) = &mut *self.context.stays_out.write() {
+            text.truncate(text.find(WAITS).unwrap_or(text.len()));
+            text.push_str(WAITS);
+            text.push_str(why);
+        }
+    }
+
+    async fn restart_as(&self, next: crate::identity::Identity) {
+        let why = format!(
+            "member {} has been replaced by member {}",
+            self.context.config.node.id, next.node_id
+        );
+        self.stay_out(&why, why.clone()).await;
+        match tokio::task::block_in_place(|| self.context.data.replace(next)) {
+            Ok(()) => self.end_with(NodeFailure {
+                cause: Cause::Other,
+                why,
+                needs_restart: true,
+            }),
+            Err(error) => self.fail(&error.into()),
+        }
+    }
+}
