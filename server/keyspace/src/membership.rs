@@ -11,6 +11,8 @@
 
 mod error;
 mod overview;
+#[cfg(test)]
+mod simulation;
 
 use std::{
     sync::Arc,

@@ -23,7 +23,7 @@ mod members;
 pub mod observe;
 pub mod reports;
 pub(crate) mod system;
-mod topology;
+pub(crate) mod topology;
 
 use std::{
     collections::BTreeMap,

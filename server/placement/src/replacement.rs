@@ -5,7 +5,7 @@
 //!   the dead node may return with data that the others lose next.
 //! - An excluded voter goes even without a replacement, because an operator asked for it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{NodeId, Observation, Survive, index::Index};
 
@@ -57,9 +57,17 @@ pub(crate) fn next_voters(
 /// How many voters the keyspace would get if no node were dead.
 fn wanted_count(observation: &Observation, index: &Index<'_>) -> usize {
     let spec = &observation.wish;
-    let nodes = index.cluster.candidates().count();
-    let default = if spec.survive == Survive::Zone { 5 } else { 3 };
-    let count = spec.replicas.unwrap_or(default).min(nodes);
+    let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
+    for (_, node) in index.cluster.candidates() {
+        *zones.entry(&node.zone).or_default() += 1;
+    }
+    let can_spread_five = zones.values().map(|nodes| *nodes.min(&2)).sum::<usize>() >= 5;
+    let default = if spec.survive == Survive::Zone && can_spread_five {
+        5
+    } else {
+        3
+    };
+    let count = spec.replicas.unwrap_or(default).min(zones.values().sum());
     // An even number survives no more losses than one fewer.
     count.saturating_sub(1 - count % 2)
 }

@@ -13,8 +13,8 @@ use crate::{
 };
 
 pub(super) struct Overview {
-    keyspaces: Vec<Keyspace>,
-    observed: Observed,
+    pub(super) keyspaces: Vec<Keyspace>,
+    pub(super) observed: Observed,
 }
 
 impl Membership {
@@ -135,7 +135,7 @@ impl Overview {
         Ok(())
     }
 
-    fn is_settled(&self, roster: &Roster) -> bool {
+    pub(super) fn is_settled(&self, roster: &Roster) -> bool {
         let is_settled = |(keyspace, seen): (&Keyspace, &Observation)| {
             let id = keyspace.group_id;
             let has_its_learners = if id == SYSTEM_GROUP {

@@ -28,7 +28,7 @@ use crate::{Contents, DEFAULT, SYSTEM_GROUP, events::Kind, limits, members::feat
 
 /// What a controller remembers about the system group.
 #[derive(Default)]
-pub(super) struct SystemGroup {
+pub(crate) struct SystemGroup {
     /// The learners that placement wants to promote.
     candidates: Mutex<BTreeSet<NodeId>>,
     /// Held during a change of the group's members, because Raft allows one at a time.
@@ -37,12 +37,23 @@ pub(super) struct SystemGroup {
 
 impl SystemGroup {
     /// Makes the observation of the system group look like that of any keyspace.
-    pub(super) fn prepare(&self, observed: &mut Observed) {
+    pub(crate) fn prepare(&self, observed: &mut Observed) {
         let candidates = self.candidates.lock();
         if let Some(seen) = observed.keyspaces.get_mut(&SYSTEM_GROUP) {
             seen.learners.retain(|node| candidates.contains(node));
         }
         settle_home(observed);
+    }
+
+    /// Notes a step of placement that was made. A step about a learner needs nothing else.
+    pub(crate) fn note(&self, action: &Action) {
+        let mut candidates = self.candidates.lock();
+        match action {
+            Action::AddLearner(node) => candidates.extend([node]),
+            Action::RemoveLearner(node) => candidates.retain(|other| other != node),
+            Action::ChangeVoters(_) => candidates.clear(),
+            Action::TransferLeader { .. } => {}
+        }
     }
 }
 
@@ -206,8 +217,7 @@ impl Controller {
         action: &Action,
     ) -> Outcome {
         match action {
-            Action::AddLearner(node) => drop(state.candidates.lock().insert(*node)),
-            Action::RemoveLearner(node) => drop(state.candidates.lock().remove(node)),
+            Action::AddLearner(_) | Action::RemoveLearner(_) => {}
             Action::TransferLeader { from, to } => {
                 return self.hand_over(SYSTEM_GROUP, *from, *to).await;
             }
@@ -220,9 +230,9 @@ impl Controller {
                 if let Err(why) = self.change_system(state, system, change).await {
                     return Outcome::Failed(why);
                 }
-                state.candidates.lock().clear();
             }
         }
+        state.note(action);
         Outcome::Done
     }
 

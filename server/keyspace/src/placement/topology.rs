@@ -18,7 +18,7 @@ use holdfast_proto::{
 use crate::limits;
 
 /// The cluster as node `me` sees it. `now` counts from any epoch that is longer ago than all reports.
-pub(super) fn cluster(
+pub(crate) fn cluster(
     me: NodeId,
     roster: &Roster,
     config: &PlacementConfig,

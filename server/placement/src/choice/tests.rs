@@ -161,7 +161,8 @@ fn a_node_that_is_dead_for_good_counts_for_nothing() {
     node.health = Health::Down { since: secs(800) };
     let asked = wish(Survive::Zone, "a");
     assert!(chosen(&asked, &cluster).is_ok(), "down is not dead");
-    cluster.now = secs(1_100);
+    // Its whole zone is down, which has a longer time.
+    cluster.now = secs(2_600);
     let unmet = chosen(&asked, &cluster).unwrap_err();
     assert_eq!(
         unmet,

@@ -118,24 +118,29 @@ fn a_zone_that_is_gone_for_good_costs_the_goal_but_not_the_next_node() {
     world.seen(7).leader = Some(3);
     world.down(1);
     world.down(2);
+    world.observed.cluster.policy.zone_dead_after = secs(300);
     let taken = world.run(secs(310));
-    assert_eq!(taken, ["310 s: 7: change voters to 3, 4 and 5"]);
+    // One spare replaces one voter. The other dead voter stays.
+    assert_eq!(
+        taken,
+        [
+            "310 s: 7: add learner 6",
+            "310 s: 7: change voters to 2, 3, 4, 5 and 6"
+        ]
+    );
     world.health(1, Health::Healthy);
     world.health(2, Health::Healthy);
     let taken = world.run(secs(60));
-    assert_eq!(
-        taken[..3],
-        [
-            "320 s: 7: add learner 1",
-            "320 s: 7: add learner 2",
-            "320 s: 7: change voters to 1, 2, 3, 4 and 5",
-        ]
-    );
+    assert_eq!(taken[0], "320 s: 7: add learner 1");
     assert!(
-        taken[3].starts_with("331 s: 7: transfer leadership from 3 to "),
+        taken[1].starts_with("320 s: 7: change voters to 1, 2, 3, "),
         "{taken:?}"
     );
-    assert_eq!(taken.len(), 4);
+    assert!(
+        taken[2].starts_with("330 s: 7: transfer leadership from 3 to "),
+        "{taken:?}"
+    );
+    assert_eq!(taken.len(), 3);
 }
 
 #[test]

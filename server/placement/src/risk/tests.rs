@@ -68,7 +68,7 @@ fn a_lost_quorum_a_sick_voter_and_a_goal_that_cannot_be_met_are_told() {
     world.down(2);
     world.down(3);
     world.health(1, Health::Sick);
-    world.observed.cluster.now = secs(400);
+    world.observed.cluster.now = secs(1_900);
     let texts = texts(&world);
     assert_eq!(
         texts[0],
