@@ -17,6 +17,7 @@ const ETCD_FILES: &[&str] = &[
 const HOLDFAST_FILES: &[&str] = &[
     "holdfast/admin.proto",
     "holdfast/command.proto",
+    "holdfast/integrity.proto",
     "holdfast/keyspaces.proto",
     "holdfast/membership.proto",
     "holdfast/peer.proto",

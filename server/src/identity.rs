@@ -29,6 +29,7 @@ mod log_owner;
 mod peers;
 mod session;
 mod set_aside;
+pub mod stopped;
 
 use std::{
     collections::BTreeMap,

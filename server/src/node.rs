@@ -24,6 +24,7 @@ use holdfast_consensus::{
 };
 use holdfast_detector::{Detector, Suspicions, Watched};
 use holdfast_host::{Cause, StallMonitor, disk_space::DiskSpace};
+use holdfast_integrity::Integrity;
 use holdfast_keyspace::{
     Keyspaces, Registry,
     members::{Members, features},
@@ -59,14 +60,17 @@ mod lifecycle;
 mod lost_files;
 mod members;
 mod opening;
+mod quarantine;
 mod refusals;
 mod rejoin;
 mod starting;
 mod stop_tasks;
+mod stopped;
 mod stopping;
 mod surroundings;
 
 pub use self::error::{NodeFailure, StartError};
+pub use self::stopped::StoppedNode;
 use self::{assigned::Assigned, error::RunError, groups::OpenState, starting::Starts};
 
 /// A running node.
@@ -188,7 +192,9 @@ impl Node {
                 placement: placement.clone(),
             }),
         });
+        let integrity = Integrity::open(identity.node_id, keyspaces.clone(), data.path());
         let context = Arc::new(ServiceContext {
+            integrity: Arc::new(integrity.map_err(StartError::Quarantine)?),
             config,
             data: data.clone(),
             keyspaces,

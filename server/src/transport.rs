@@ -23,6 +23,7 @@ mod forward;
 mod fuzz;
 mod gate;
 mod hello;
+mod integrity;
 pub mod leader_poll;
 mod link;
 mod placement;

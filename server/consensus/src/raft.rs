@@ -15,6 +15,7 @@
 mod acked;
 mod acks;
 mod append_stream;
+mod barrier;
 mod codec;
 mod election;
 mod install;

@@ -18,6 +18,7 @@ use holdfast_server::config::settings::{SETTINGS, Setting};
 use holdfast_server::config::{self, Config, Given};
 
 use crate::dev::DevArgs;
+use crate::verify::{AlterKeyArgs, VerifyArgs};
 
 /// What a command line asks for.
 #[derive(Debug)]
@@ -31,6 +32,10 @@ pub enum Invocation {
     },
     /// Run three zones on this machine.
     Dev(DevArgs),
+    /// Check the files of a stopped node.
+    Verify(VerifyArgs),
+    /// Make the replica of a stopped node differ, for a test.
+    AlterKey(AlterKeyArgs),
     /// Write the completions of a shell to standard output.
     Completions(clap_complete::Shell),
 }
@@ -45,6 +50,17 @@ pub fn command() -> Command {
         .arg_required_else_help(true)
         .subcommand(start_command())
         .subcommand(dev_command())
+        .subcommand(help::with_samples(
+            VerifyArgs::augment_args(Command::new("verify")),
+            help::VERIFY_SAMPLES,
+        ))
+        .subcommand(
+            Command::new("debug")
+                .about("Damage a stopped node on purpose, for tests")
+                .hide(true)
+                .subcommand_required(true)
+                .subcommand(AlterKeyArgs::augment_args(Command::new("alter-key"))),
+        )
         .subcommand(
             help::with_samples(Command::new("completions"), help::COMPLETIONS_SAMPLES)
                 .about("Print a shell completion script")
@@ -83,6 +99,11 @@ pub fn parse(
                 })?;
             Ok(Invocation::Dev(args))
         }
+        Some(("verify", verify)) => Ok(Invocation::Verify(VerifyArgs::from_arg_matches(verify)?)),
+        Some(("debug", debug)) => {
+            let (_, args) = debug.subcommand().expect("its one subcommand is required");
+            Ok(Invocation::AlterKey(AlterKeyArgs::from_arg_matches(args)?))
+        }
         Some(("completions", completions)) => {
             let shell = completions
                 .get_one::<clap_complete::Shell>("shell")
@@ -91,10 +112,7 @@ pub fn parse(
                 shell.expect("the shell is a required argument"),
             ))
         }
-        other => unreachable!(
-            "the commands are start, dev and completions, not {:?}",
-            other.map(|(name, _)| name)
-        ),
+        other => unreachable!("there is no command {:?}", other.map(|(name, _)| name)),
     }
 }
 

@@ -16,6 +16,7 @@ mod cli;
 mod dev;
 mod logging;
 mod stop;
+mod verify;
 
 /// Small, short-lived allocations on many threads are what a request is made of.
 #[global_allocator]
@@ -49,11 +50,21 @@ fn main() -> ExitCode {
             Ok(false) => ExitCode::from(EXIT_FAILED),
             Err(error) => fail(EXIT_FAILED, format!("{error:#}")),
         },
+        Invocation::Verify(args) => finish_offline(verify::run(&args)),
+        Invocation::AlterKey(args) => finish_offline(run(Some(1), verify::alter_key(args))),
         Invocation::Completions(shell) => {
             let mut text = Vec::new();
             clap_complete::generate(shell, &mut cli::command(), "holdfast", &mut text);
             print(&text)
         }
+    }
+}
+
+/// The exit code of a command that has worked on a stopped node.
+fn finish_offline(outcome: anyhow::Result<()>) -> ExitCode {
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => fail(exit_code(verify::cause(&error)), chain(&error)),
     }
 }
 

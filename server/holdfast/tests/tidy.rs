@@ -80,6 +80,7 @@ impl Text {
             "consensus",
             "detector",
             "host",
+            "integrity",
             "keyspace",
             "store",
             "wal",

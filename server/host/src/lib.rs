@@ -3,6 +3,7 @@
 //! This crate classifies disk errors and repeats reads. It also watches free space, lost files and stalled work.
 
 mod cause;
+pub mod cpu_time;
 pub mod disk_space;
 mod durations;
 pub mod file_id;

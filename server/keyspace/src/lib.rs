@@ -85,6 +85,8 @@ pub struct Keyspaces {
 struct Running {
     by_id: HashMap<GroupId, Arc<Group>>,
     by_name: HashMap<String, Arc<Group>>,
+    /// Groups that must not serve clients until they have started again.
+    withdrawn: HashSet<GroupId>,
 }
 
 impl Keyspaces {
@@ -99,6 +101,7 @@ impl Keyspaces {
         let name = group.keyspace().to_owned();
         let mut running = self.running.write();
         running.by_id.insert(group.id(), group.clone());
+        running.withdrawn.remove(&group.id());
         if serves {
             running.by_name.insert(name.clone(), group);
         }
@@ -122,12 +125,26 @@ impl Keyspaces {
         let Some(group) = running.by_id.get(&id).cloned() else {
             return;
         };
+        if serves && running.withdrawn.contains(&id) {
+            return;
+        }
         match serves {
             true => running.by_name.insert(group.keyspace().to_owned(), group),
             false => running.by_name.remove(group.keyspace()),
         };
         drop(running);
         self.changes.send_modify(|changes| *changes += 1);
+    }
+
+    /// Hides a group from clients until it has started again. Their requests go to other nodes meanwhile.
+    pub fn withdraw(&self, id: GroupId) {
+        let Some(group) = self.by_id(id) else {
+            return;
+        };
+        // First, so that the keyspace is known all the time.
+        self.stopped.write().insert(group.keyspace().to_owned());
+        self.running.write().withdrawn.insert(id);
+        self.serve(id, false);
     }
 
     /// Takes a group away that is about to stop and is to start again.

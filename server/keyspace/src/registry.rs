@@ -90,6 +90,11 @@ impl Registry {
         Ok(contents)
     }
 
+    /// Forgets what was read last, because the replica of the system keyspace may have been rebuilt.
+    pub fn forget_cached(&self) {
+        *self.last.lock() = None;
+    }
+
     /// The registry as far as this node knows it, without a question to anybody; `None` if it cannot tell.
     pub fn known(&self) -> Option<Arc<Contents>> {
         let system = self.system()?;

@@ -40,7 +40,7 @@ impl Lease {
         Write::put(record_key(id), value.freeze())
     }
 
-    fn decode(key: &[u8], mut value: &[u8]) -> Result<Self, Corrupt> {
+    pub(crate) fn decode(key: &[u8], mut value: &[u8]) -> Result<Self, Corrupt> {
         let corrupt = || Corrupt::new(key, "bad record of a lease");
         let mut number = || decode_varint(&mut value).map_err(|_| corrupt());
         let lease = Lease {

@@ -41,6 +41,7 @@
 mod attachment;
 mod compare;
 mod deferred;
+pub mod digest;
 mod error;
 mod execution;
 mod gc;

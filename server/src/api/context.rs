@@ -14,6 +14,7 @@ use bytes::Bytes;
 use holdfast_config::Config;
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_detector::Reporter;
+use holdfast_integrity::Integrity;
 use holdfast_keyspace::{
     Contents, Keyspaces, Lifecycle, Registry, membership::Membership, placement::reports::Reports,
 };
@@ -102,12 +103,14 @@ pub struct ServiceContext {
     pub forwarder: Forwarder,
     /// Bounds watches, whichever port they come through.
     pub watches: WatchBudget,
+    /// Compares replicas, and knows which of them are quarantined.
+    pub integrity: Arc<Integrity>,
 }
 
 holdfast_consensus::thread_safe! {
     ServiceContext {
         config, data, keyspaces, stays_out, reporter, stopping, lifecycle, registry, placement, membership,
-        gossip, started, reads, metrics, forwarder, watches
+        gossip, started, reads, metrics, forwarder, watches, integrity
     }
 }
 
@@ -206,14 +209,18 @@ impl ServiceContext {
         let me = self.config.node.id;
         let is_elsewhere = |contents: &Contents| {
             let keyspace = contents.keyspaces.get(name)?;
-            (!keyspace.voters.contains(&me)).then(|| {
-                let mut refusal = status::not_served(format_args!(
+            let mut refusal = if !keyspace.voters.contains(&me) {
+                status::not_served(format_args!(
                     "keyspace {name:?} is on nodes {:?}, and this is node {me}; ask one of them",
                     keyspace.voters
-                ));
-                refusal.set_source(Arc::new(Elsewhere::new(name, headers.clone())));
-                refusal
-            })
+                ))
+            } else if keyspace.voters.len() > 1 && self.does_not_run(name) {
+                self.unknown_keyspace(name)
+            } else {
+                return None;
+            };
+            refusal.set_source(Arc::new(Elsewhere::new(name, headers.clone())));
+            Some(refusal)
         };
         // What this node knows will do: whoever is asked in vain knows better.
         let known = self.registry.known();
@@ -282,7 +289,7 @@ impl ServiceContext {
         self.keyspaces.is_awaited(name) || self.keyspaces.is_stopped(name)
     }
 
-    fn unknown_keyspace(&self, name: &str) -> Status {
+    pub(super) fn unknown_keyspace(&self, name: &str) -> Status {
         if let Some(why) = self.stays_out.read().as_deref() {
             return status::not_served(format_args!("this node stays out: {why}"));
         }

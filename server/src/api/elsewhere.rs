@@ -1,4 +1,4 @@
-//! Marks a refusal whose cause is that the keyspace has no replica on this node.
+//! Marks a refusal whose cause is that the keyspace has no running replica on this node.
 //!
 //! The mark is the source of the [`Status`]. It keeps the request's metadata, so that the caller can forward the
 //! request. A client never sees it.

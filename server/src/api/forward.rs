@@ -172,6 +172,9 @@ impl ServiceContext {
             return Err(status::group(&GroupError::Overloaded));
         };
         let kind = Kind::of(path, &frame);
+        if kind == Kind::Near && self.will_answer_stale_reads(elsewhere.keyspace()) {
+            return Err(self.unknown_keyspace(elsewhere.keyspace()));
+        }
         if kind == Kind::Write {
             self.count_forwarded(elsewhere.keyspace());
         }
@@ -232,6 +235,17 @@ impl ServiceContext {
                 });
             }
         }
+    }
+
+    /// Whether this node is a voter whose replica is about to run. Serializable reads from one voter never go back, so
+    /// a replica that may be ahead of it must not answer them. A quarantine makes no such promise.
+    fn will_answer_stale_reads(&self, keyspace: &str) -> bool {
+        let contents = self.registry.known();
+        let keyspace = contents.as_ref().and_then(|c| c.keyspaces.get(keyspace));
+        keyspace.is_some_and(|keyspace| {
+            keyspace.voters.contains(&self.config.node.id)
+                && !self.integrity.quarantined.contains(keyspace.group_id)
+        })
     }
 
     /// Counts a write of a client: where a keyspace is written from says where it should be at home.

@@ -158,6 +158,11 @@ impl Maintenance for MaintenanceService {
             (AlarmAction::Get, Some(group)) => known_alarms(self.context.config.node.id, &group),
             _ => Vec::new(),
         };
+        if asked.action() == AlarmAction::Get {
+            let alarm = AlarmType::Corrupt.into();
+            let corrupt = self.context.integrity.corrupt_nodes().into_iter();
+            alarms.extend(corrupt.map(|member_id| AlarmMember { member_id, alarm }));
+        }
         if asked.alarm() != AlarmType::None {
             alarms.retain(|alarm| alarm.alarm == asked.alarm);
         }

@@ -223,6 +223,7 @@ pub fn serve_forwarded(port: PeerPort, context: &Arc<ServiceContext>) -> PeerPor
         .with_forwarded(Paced(leases))
         .with_forwarded(Paced(sessions))
         .with_forwarded(Paced(hashes))
+        .with_integrity(context.integrity.clone())
 }
 
 /// A service whose large answers go out in slices.

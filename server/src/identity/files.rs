@@ -36,6 +36,12 @@ pub enum IdentityError {
         /// The directory.
         path: PathBuf,
     },
+    /// A tool needs a stopped node.
+    #[error("data directory {path} is in use by another process; stop the node first")]
+    Running {
+        /// The directory.
+        path: PathBuf,
+    },
     /// It belongs to another node.
     #[error(
         "data directory {path} belongs to node {found}, but node.id is {expected}; set node.id to {found}, or choose another node.data_dir"

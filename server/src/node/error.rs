@@ -25,6 +25,9 @@ pub enum StartError {
     /// A vote in the log does not decode.
     #[error("the log: {0}")]
     Vote(#[from] DecodeError),
+    /// The records of quarantined replicas cannot be read.
+    #[error("the directory quarantine/ in the data directory: {0}")]
+    Quarantine(std::io::Error),
     /// Its failure detector does not run.
     #[error(transparent)]
     Detector(#[from] DetectorError),
@@ -42,6 +45,7 @@ impl StartError {
         match self {
             Self::Identity(error) => error.cause(),
             Self::Log(error) => error.into(),
+            Self::Quarantine(error) => Cause::of(error),
             Self::Detector(_)
             | Self::Serve(_)
             | Self::Peers(_)

@@ -171,10 +171,14 @@ impl Inner {
             Some(store) => store,
             None => self.open_store(&surroundings.database, id)?,
         };
+        let is_quarantined = self.prepare_rebuild(id, &keyspace, &store);
         self.restore(id, &store, &log, surroundings, start, until)
             .await?;
         if !start.is_wanted() {
             return Ok(());
+        }
+        if is_quarantined {
+            self.finish_rebuild(id, &keyspace);
         }
         let permit = surroundings.starting.acquire().await;
         let _permit = permit.expect("nobody closes it");
@@ -283,11 +287,14 @@ impl Inner {
         start: &Start,
         until: Option<Instant>,
     ) -> Result<(), RunError> {
-        let Some(purged) = log.state().purged.map(|pos| pos.index) else {
+        // The new state must cover every entry that went into a quarantined one.
+        let differs = self.context.integrity.quarantined.contains(group);
+        let purged = log.state().purged.map(|pos| pos.index);
+        let Some(purged) = purged.max(differs.then(|| store.applied_index())) else {
             return Ok(());
         };
         planted!(LogPurgedPastDurable => if store.applied_record().is_some() { return Ok(()) });
-        if store.applied_record().is_some() && store.applied_index() >= purged {
+        if !differs && store.applied_record().is_some() && store.applied_index() >= purged {
             return Ok(());
         }
         if self.transport.peer_ids().is_empty() {
@@ -295,11 +302,12 @@ impl Inner {
         }
         let spool = format!("group-{group}.restore");
         let spool = surroundings.incoming_dir.join(spool);
-        tracing::warn!(
-            group,
-            purged,
-            "the state is behind the log; fetching it from a peer"
-        );
+        let why = if differs {
+            "is quarantined"
+        } else {
+            "is behind the log"
+        };
+        tracing::warn!(group, purged, "the state {why}; fetching it from a peer");
         loop {
             for peer in &self.transport.peer_ids() {
                 let sent = async {

@@ -52,6 +52,7 @@ impl Inner {
         });
         beside.spawn(self.keep_log_within(opened.log.clone()));
         beside.spawn(self.clone().keep_promises());
+        beside.spawn(self.clone().keep_replicas_equal());
         let reconciler = Reconciler::new(
             self.context.config.node.id,
             self.context.registry.clone(),

@@ -263,8 +263,11 @@ impl Inner {
         Ok(assigned.remove(groups)?)
     }
 
-    /// Removes what was received of the states of groups.
+    /// Removes what was received of the states of groups, and ends their quarantine.
     pub(super) fn forget_received(&self, groups: &[GroupId]) -> Result<(), RunError> {
+        for group in groups {
+            self.context.integrity.quarantined.release(*group);
+        }
         let dir = self.incoming_dir();
         let io = |source| RunError::Directory {
             path: dir.clone(),

@@ -27,6 +27,7 @@ use super::{
     Inner,
     error::{RunError, failed},
     leave,
+    lifecycle::Owned,
     stop_tasks::{Step, Stop, Stops},
     surroundings::Surroundings,
 };
@@ -45,12 +46,7 @@ impl Inner {
         let owned = &mut *self.change().await?;
         owned.check_known(&groups)?;
         for &id in &groups {
-            if !owned.stops.0.contains_key(&id) && self.is_in_use(id) {
-                let (steps, step) = watch::channel(Step::Start);
-                let stopped = self.clone().stop(id, owned.surroundings.clone(), steps);
-                let task = Some(tokio::spawn(stopped));
-                owned.stops.0.insert(id, Stop { step, task });
-            }
+            self.begin_stop(owned, id);
         }
         let deadline = Instant::now() + limits::GROUP_CHANGE_MAX;
         let mut first = Ok(());
@@ -58,6 +54,45 @@ impl Inner {
             first = first.and(self.until_stopped(&mut owned.stops, id, deadline).await);
         }
         first
+    }
+
+    fn begin_stop(self: &Arc<Self>, owned: &mut Owned, id: GroupId) {
+        if !owned.stops.0.contains_key(&id) && self.is_in_use(id) {
+            let (steps, step) = watch::channel(Step::Start);
+            let stopped = self.clone().stop(id, owned.surroundings.clone(), steps);
+            let task = Some(tokio::spawn(stopped));
+            owned.stops.0.insert(id, Stop { step, task });
+        }
+    }
+
+    /// Stops a quarantined group, which may be `system`, and starts it again. The start waits for a new state for as
+    /// long as it takes.
+    pub(super) async fn restart_if_quarantined(
+        self: &Arc<Self>,
+        id: GroupId,
+    ) -> Result<(), LifecycleError> {
+        let mut owned = self.change_and_start().await?;
+        let is_quarantined = self.context.integrity.quarantined.contains(id);
+        let Some(group) = self.context.keyspaces.by_id(id).filter(|_| is_quarantined) else {
+            return Ok(());
+        };
+        let assignment = owned.assigned.get(id).cloned().unwrap_or(Assignment {
+            id,
+            keyspace: group.keyspace().to_owned(),
+            voters: group.status().voters,
+        });
+        drop(group);
+        self.begin_stop(&mut owned, id);
+        loop {
+            let deadline = Instant::now() + limits::GROUP_CHANGE_MAX;
+            match self.until_stopped(&mut owned.stops, id, deadline).await {
+                Err(LifecycleError::Stopping { .. }) => {}
+                stopped => break stopped?,
+            }
+        }
+        let starting = self.start_all(&owned.surroundings, vec![assignment], None);
+        drop(owned);
+        self.until_running(starting).await
     }
 
     /// Starts groups that were stopped, side by side.

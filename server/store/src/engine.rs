@@ -113,6 +113,54 @@ pub trait OpenEngine: Send + Sync {
     /// not help. [`EngineError::Io`] is a failure of the environment (permission, space, a lock held by another
     /// process). It says nothing about the contents.
     fn open(&self, dir: &Path) -> Result<Box<dyn Engine>, EngineError>;
+
+    /// Verifies all of the database in `dir`, and opens it for reading. No file in `dir` changes.
+    ///
+    /// By default, this opens a copy in the empty directory `scratch` and reads every record.
+    fn open_verified(
+        &self,
+        dir: &Path,
+        scratch: &Path,
+        progress: Progress<'_>,
+    ) -> Result<Box<dyn Engine>, EngineError> {
+        let total = allocated_bytes(dir).map_err(|error| EngineError::io(dir, error))?;
+        let mut done = 0;
+        copy_dir(dir, scratch, &mut |bytes| {
+            done += bytes;
+            progress(done.min(total), total);
+        })?;
+        let read_all = |engine: Box<dyn Engine>| {
+            // Keys begin with the id of a group, which is far below this.
+            let read = engine.scan(&[], &[0xff]).try_for_each(|r| r.map(drop));
+            read.map(|()| engine)
+        };
+        let opened = self.open(scratch).and_then(read_all);
+        opened.map_err(|error| match error {
+            EngineError::Corrupt { reason, .. } | EngineError::Panicked { reason, .. } => {
+                let path = dir.to_path_buf();
+                EngineError::Corrupt { path, reason }
+            }
+            error => error,
+        })
+    }
+}
+
+/// Is told how much of some work is done, and how much there is in all.
+pub type Progress<'a> = &'a mut dyn FnMut(u64, u64);
+
+fn copy_dir(from: &Path, to: &Path, copied: &mut dyn FnMut(u64)) -> Result<(), EngineError> {
+    std::fs::create_dir_all(to).map_err(|error| EngineError::io(to, error))?;
+    for entry in std::fs::read_dir(from).map_err(|error| EngineError::io(from, error))? {
+        let entry = entry.map_err(|error| EngineError::io(from, error))?;
+        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        if source.is_dir() {
+            copy_dir(&source, &target, copied)?;
+        } else {
+            let bytes = std::fs::copy(&source, &target);
+            copied(bytes.map_err(|error| EngineError::io(&target, error))?);
+        }
+    }
+    Ok(())
 }
 
 /// A failure of an engine. Each is fatal for the store, and a retry does not help.

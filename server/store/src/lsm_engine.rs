@@ -34,6 +34,7 @@ mod plan;
 mod size;
 mod stem_filters;
 mod tree;
+mod verify;
 
 #[cfg(test)]
 mod file_tests;
@@ -57,7 +58,9 @@ use parking_lot::Mutex;
 use self::{compaction::Compactor, levels::Levels, load::TreeLoad, tree::Tree};
 use super::{
     clock,
-    engine::{Batch, Change, Engine, EngineError, Load, OpenEngine, Scan, allocated_bytes},
+    engine::{
+        Batch, Change, Engine, EngineError, Load, OpenEngine, Progress, Scan, allocated_bytes,
+    },
     panic_guard::guarded,
 };
 use crate::limits;
@@ -99,6 +102,18 @@ impl OpenEngine for Lsm {
     fn open(&self, dir: &Path) -> Result<Box<dyn Engine>, EngineError> {
         Ok(Box::new(LsmEngine::open(dir, self)?))
     }
+
+    fn open_verified(
+        &self,
+        dir: &Path,
+        _scratch: &Path,
+        progress: Progress<'_>,
+    ) -> Result<Box<dyn Engine>, EngineError> {
+        verify::tables(dir, progress)?;
+        Ok(Box::new(LsmEngine::open_with(dir, || {
+            Tree::read(dir, self)
+        })?))
+    }
 }
 
 /// One open tree.
@@ -117,9 +132,16 @@ pub(crate) struct LsmEngine {
 impl LsmEngine {
     /// Opens or creates the tree in `dir`.
     pub fn open(dir: &Path, options: &Lsm) -> Result<Self, EngineError> {
+        Self::open_with(dir, || Tree::open(dir, options))
+    }
+
+    fn open_with(
+        dir: &Path,
+        open: impl FnOnce() -> Result<Tree, EngineError>,
+    ) -> Result<Self, EngineError> {
         clock::check(dir)?;
         guarded(dir, || {
-            let tree = Arc::new(Tree::open(dir, options)?);
+            let tree = Arc::new(open()?);
             let compactor = Compactor::start(tree.clone()).map_err(|e| EngineError::io(dir, e))?;
             Ok(LsmEngine {
                 compactor,

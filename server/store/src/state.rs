@@ -34,6 +34,7 @@ mod gc;
 mod generation;
 mod health;
 mod import;
+mod inspect;
 mod loader;
 mod shared;
 mod stall;
@@ -78,6 +79,7 @@ pub use self::database::Database;
 use self::directory::MovedAside;
 use self::health::Health;
 pub use self::health::StoreFailure;
+pub use self::inspect::{StoredState, engine_of, inspect};
 pub use self::loader::{Replacement, Staged};
 pub use self::view::View;
 

@@ -209,6 +209,11 @@ impl Log {
         recovery::stored_id(dir, files)
     }
 
+    /// Verifies the log in `dir` as opening does, but changes nothing. If there is no log, the report says `created`.
+    pub fn verify(dir: &Path) -> Result<Recovery, OpenError> {
+        recovery::verify(dir)
+    }
+
     /// The log of one group. The first call with an id creates the group. The id must not be 0.
     pub fn group(&self, id: u64) -> Result<GroupLog, GroupDropped> {
         assert_ne!(id, 0, "group 0 stands for the log itself");

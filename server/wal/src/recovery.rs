@@ -20,16 +20,17 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::end::{End, find_end};
+use super::dropped_groups::DroppedGroups;
 use super::error::OpenError;
-use super::files::Files;
-use super::format::{Invalid, SEGMENT_HEADER_BYTES, TERMINATOR_BYTES};
+use super::files::{Files, ReadOnlyFiles};
+use super::format::{Invalid, SEGMENT_HEADER_BYTES, SegmentEnd, TERMINATOR_BYTES};
 use super::group_view::Group;
 use super::options::LogOptions;
 use super::replay::{Replay, retrack};
 use super::segment::{Directory, Name, Segment, SegmentPool, parse_name};
 use super::segment_scan::{Found, Walk, corrupt};
 use super::writer::Tail;
-use super::written_state::ReferenceCounts;
+use super::written_state::{ReferenceCounts, WrittenState};
 
 /// What opening a log found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,16 +91,38 @@ pub(super) fn stored_id(dir: &Path, files: &dyn Files) -> Result<Option<u64>, Op
     Ok(Some(found.place.log_id))
 }
 
-/// Opens or creates the log in `dir`.
-pub(super) fn recover(
-    dir: &Path,
-    options: &LogOptions,
-    files: Arc<dyn Files>,
-) -> Result<Recovered, OpenError> {
-    let started = Instant::now();
-    files
-        .create_dir(dir)
-        .map_err(OpenError::io(dir, "create the directory"))?;
+/// A log that was read and verified. No file has changed yet.
+struct Verified {
+    report: Recovery,
+    directory: Directory,
+    next_segment: u64,
+    last: Option<(Found, Bytes, Walk, Vec<SegmentEnd>)>,
+    /// The segments before the last one, and where they end.
+    used: Vec<Found>,
+    older: BTreeMap<u64, SegmentEnd>,
+    unneeded: Vec<Found>,
+    free: Vec<PathBuf>,
+    unfinished: Vec<PathBuf>,
+    groups: HashMap<u64, Arc<Group>>,
+    tracked: BTreeMap<u64, WrittenState>,
+    ref_counts: ReferenceCounts,
+    dropped: DroppedGroups,
+}
+
+/// Verifies the log in `dir`. Changes nothing.
+pub(super) fn verify(dir: &Path) -> Result<Recovery, OpenError> {
+    let files = Arc::new(ReadOnlyFiles);
+    if stored_id(dir, &*files)?.is_none() {
+        let created = true;
+        return Ok(Recovery {
+            created,
+            ..Recovery::default()
+        });
+    }
+    Ok(read(dir, &LogOptions::default(), files)?.report)
+}
+
+fn read(dir: &Path, options: &LogOptions, files: Arc<dyn Files>) -> Result<Verified, OpenError> {
     let mut found = Vec::new();
     let (mut free, mut unfinished) = (Vec::new(), Vec::new());
     for name in files
@@ -191,6 +214,58 @@ pub(super) fn recover(
             }),
         );
     }
+    let torn = last.as_ref().and_then(|(last, bytes, walk, _)| {
+        let found = walk.torn(bytes)?;
+        Some((last.path.clone(), walk.stop, found))
+    });
+    report.torn = torn.or(torn_head).map(|(file, offset, found)| TornTail {
+        file,
+        offset: offset as u64,
+        found,
+    });
+    report.segments = used.len() + 1;
+    Ok(Verified {
+        report,
+        directory,
+        next_segment,
+        last,
+        used,
+        older,
+        unneeded,
+        free,
+        unfinished,
+        groups,
+        tracked,
+        ref_counts,
+        dropped: replay.dropped,
+    })
+}
+
+/// Opens or creates the log in `dir`.
+pub(super) fn recover(
+    dir: &Path,
+    options: &LogOptions,
+    files: Arc<dyn Files>,
+) -> Result<Recovered, OpenError> {
+    let started = Instant::now();
+    files
+        .create_dir(dir)
+        .map_err(OpenError::io(dir, "create the directory"))?;
+    let Verified {
+        mut report,
+        directory,
+        next_segment,
+        last,
+        used,
+        older,
+        unneeded,
+        mut free,
+        unfinished,
+        groups,
+        tracked,
+        mut ref_counts,
+        dropped,
+    } = read(dir, options, files.clone())?;
 
     // Everything is verified: from here on files change.
     for path in &unfinished {
@@ -204,15 +279,6 @@ pub(super) fn recover(
     }
     let (active, position, next_batch) = match last {
         Some((last, bytes, walk, _)) => {
-            let torn = walk
-                .torn(&bytes)
-                .map(|found| (last.path.clone(), walk.stop, found));
-            let torn = torn.or(torn_head);
-            report.torn = torn.map(|(file, offset, found)| TornTail {
-                file,
-                offset: offset as u64,
-                found,
-            });
             let next_batch = walk
                 .batches
                 .last()
@@ -222,11 +288,6 @@ pub(super) fn recover(
             (last.into_segment(), walk.stop as u64, next_batch)
         }
         None => {
-            report.torn = torn_head.map(|(file, offset, found)| TornTail {
-                file,
-                offset: offset as u64,
-                found,
-            });
             let first = directory
                 .prepare(next_segment, 0, None)
                 .map_err(OpenError::io(dir, "create a segment in"))?;
@@ -242,7 +303,6 @@ pub(super) fn recover(
         .map(|found| (found.place.segment, found.into_segment()))
         .collect();
     segments.insert(active.sequence(), active.clone());
-    report.segments = segments.len();
     let segment_pool = SegmentPool::new(directory, free, options.free_segments);
     for found in unneeded {
         segment_pool.discard(found.into_segment());
@@ -256,7 +316,7 @@ pub(super) fn recover(
         next_segment,
         groups: tracked,
         ref_counts,
-        dropped: replay.dropped,
+        dropped,
         older,
     };
     Ok(Recovered {

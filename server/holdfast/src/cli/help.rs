@@ -52,6 +52,11 @@ Examples:
   holdfast dev --rtt zone-a:zone-b=60ms -- --cache-bytes 128MiB
 ";
 
+pub const VERIFY_SAMPLES: &str = "\
+Examples:
+  holdfast verify --data-dir node-1
+";
+
 pub const COMPLETIONS_SAMPLES: &str = "\
 Examples:
   holdfast completions bash

@@ -223,6 +223,7 @@ pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
         storage(&mut families, group);
     }
     node(&mut families, context);
+    families.0.extend(context.integrity.metrics());
     for (name, help, value) in process::gauges() {
         families.gauge(name, help, value);
     }

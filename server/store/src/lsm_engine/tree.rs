@@ -49,6 +49,13 @@ pub(super) struct Tree {
 impl Tree {
     /// Opens or creates the tree. If a file is damaged or too new, nothing is changed.
     pub(super) fn open(dir: &Path, options: &Lsm) -> Result<Self, EngineError> {
+        let tree = Self::read(dir, options)?;
+        remove_unlisted(dir, tree.lists.lock()[0], &tree.levels())?;
+        Ok(tree)
+    }
+
+    /// Like [`Self::open`], but an existing tree stays as it is, with the files that a crash has left.
+    pub(super) fn read(dir: &Path, options: &Lsm) -> Result<Self, EngineError> {
         let (number, list) = match list::read(dir)? {
             Some(found) => found,
             None => {
@@ -89,7 +96,6 @@ impl Tree {
         let next = |of: fn(&Table) -> u64| levels.tables().map(of).max().map_or(0, |last| last + 1);
         *tree.sequence.lock() = next(Table::get_highest_seqno);
         tree.next_table.store(next(Table::id), Ordering::Relaxed);
-        remove_unlisted(dir, number, &levels)?;
         *tree.levels.write() = Arc::new(levels);
         Ok(tree)
     }

@@ -256,7 +256,7 @@ fn spawn(
 }
 
 /// Reads the catalogue and looks at the mark of every group.
-fn read(dir: &Path, engine: &dyn Engine) -> Result<Catalogue, StateError> {
+pub(super) fn read(dir: &Path, engine: &dyn Engine) -> Result<Catalogue, StateError> {
     let damaged = |reason| {
         StateError::Engine(EngineError::Corrupt {
             path: dir.to_path_buf(),

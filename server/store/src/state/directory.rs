@@ -25,7 +25,7 @@ use super::{
     file_ops::{at, remove_dir, sync_dir},
     import,
 };
-use crate::engine::{Engine, OpenEngine};
+use crate::engine::{Engine, EngineError, OpenEngine};
 
 pub(super) const CURRENT: &str = "CURRENT";
 const CURRENT_NEW: &str = "CURRENT.new";
@@ -293,6 +293,27 @@ impl Directory {
 
     fn marker(&self, number: u64) -> PathBuf {
         self.dir.join(format!("db-{number}.{BUILDING}"))
+    }
+}
+
+/// The directory of the current database and the name of its engine; `None` if there is none. Changes nothing.
+pub(super) fn current(dir: &Path) -> Result<Option<(PathBuf, String)>, StateError> {
+    if !dir.try_exists().map_err(at(dir))? {
+        return Ok(None);
+    }
+    let mut existing = BTreeSet::new();
+    for entry in fs::read_dir(dir).map_err(at(dir))? {
+        let name = entry.map_err(at(dir))?.file_name();
+        existing.extend(name.to_str().and_then(parse_database));
+    }
+    match Directory::find_current(dir, &existing)? {
+        Present::Nothing => Ok(None),
+        Present::Current { number, engine } => Ok(Some((dir.join(format!("db-{number}")), engine))),
+        Present::Unusable(reason) => {
+            let marked = Some(dir.join(DAMAGED)).filter(|mark| mark.exists());
+            let path = marked.unwrap_or_else(|| dir.join(CURRENT));
+            Err(EngineError::Corrupt { path, reason }.into())
+        }
     }
 }
 

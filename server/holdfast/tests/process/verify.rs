@@ -1,0 +1,124 @@
+//! `holdfast verify` checks a stopped node, changes nothing, and names a damaged file.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use holdfast_server::config::EngineName;
+
+use crate::{
+    harness::{Cluster, run},
+    integrity::alter_key,
+};
+
+#[derive(Debug)]
+pub struct Verified {
+    pub code: i32,
+    pub output: String,
+    pub errors: String,
+}
+
+pub fn verify(data_dir: &Path) -> Verified {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+    let ended = command
+        .args(["verify", "--data-dir"])
+        .arg(data_dir)
+        .output()
+        .unwrap();
+    Verified {
+        code: ended.status.code().unwrap(),
+        output: String::from_utf8(ended.stdout).unwrap(),
+        errors: String::from_utf8(ended.stderr).unwrap(),
+    }
+}
+
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            found.extend(files(&path));
+        } else {
+            found.insert(path.clone(), fs::read(path).unwrap());
+        }
+    }
+    found
+}
+
+/// The revision and the hash of `default`.
+fn summary(data_dir: &Path) -> (String, String) {
+    let before = files(data_dir);
+    let verified = verify(data_dir);
+    assert_eq!(verified.code, 0, "{verified:?}");
+    assert!(files(data_dir) == before, "a file has changed");
+    let line = verified
+        .output
+        .lines()
+        .find(|line| line.contains(" default "));
+    let fields: Vec<&str> = line.unwrap().split_whitespace().collect();
+    (fields[2].to_owned(), fields[4].to_owned())
+}
+
+#[test]
+fn equal_replicas_have_equal_hashes_and_every_damaged_file_is_named() {
+    run(async |rng| {
+        let mut cluster = Cluster::start_with(rng, |config| {
+            config.storage.log_segment_bytes = holdfast_server::limits::LOG_SEGMENT_BYTES_MIN;
+            config.limits.request_bytes_max = 64 << 10;
+            if config.node.id == 3 {
+                config.storage.engine = EngineName::Sled;
+            }
+        })
+        .await;
+        let client = cluster.client(1).await;
+        for number in 0..20 {
+            client.put(format!("key-{number}"), "value").await.unwrap();
+        }
+        cluster.until_caught_up(&[1, 2, 3]).await;
+        let dirs = [1, 2, 3].map(|id| cluster.node(id).data_dir().to_owned());
+        let running = verify(&dirs[0]);
+        assert!(
+            running.code == 1 && running.errors.contains("stop the node first"),
+            "{running:?}"
+        );
+        for node in &mut cluster.nodes {
+            node.term().await;
+        }
+        let (revision, hash) = summary(&dirs[0]);
+        assert_eq!(revision, "21");
+        for dir in &dirs[1..] {
+            assert_eq!(summary(dir), (revision.clone(), hash.clone()));
+            alter_key(dir, "default", "key-3");
+            assert_ne!(summary(dir).1, hash);
+        }
+
+        let mut damaged = 0;
+        for (path, bytes) in files(&dirs[0]) {
+            let is_segment = path.extension().is_some_and(|ending| ending == "log");
+            // The rest of a segment is empty, and so is a segment that is prepared.
+            let at = if is_segment { 200 } else { bytes.len() / 2 };
+            if bytes.is_empty() || (is_segment && bytes[100..].iter().all(|byte| *byte == 0)) {
+                continue;
+            }
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1;
+            fs::write(&path, flipped).unwrap();
+            let verified = verify(&dirs[0]);
+            let is_named = verified.errors.contains(path.to_str().unwrap());
+            assert!(verified.code != 0 && is_named, "{path:?}: {verified:?}");
+            fs::write(&path, bytes).unwrap();
+            damaged += 1;
+        }
+        assert!(damaged >= 8, "only {damaged} files");
+
+        let nowhere = verify(&cluster.dir().join("nowhere"));
+        assert!(
+            nowhere.errors.contains("not the data directory of a node"),
+            "{nowhere:?}"
+        );
+        assert!(!cluster.dir().join("nowhere").exists());
+    });
+}

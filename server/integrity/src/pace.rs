@@ -1,0 +1,47 @@
+//! Keeps the checks within their share of CPU.
+//!
+//! Every piece of work adds to the time for which the node must rest. A leader starts its next check only after every
+//! node that took part in the last one has rested. So the share also holds for a node that many leaders ask.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::limits;
+
+/// The time until which this node rests.
+#[derive(Default)]
+pub(crate) struct Pace(Mutex<Option<Instant>>);
+
+impl Pace {
+    /// Counts CPU time that was used. Returns how long the node must rest.
+    pub(crate) fn charge(&self, cpu: Duration) -> Duration {
+        self.charge_at(cpu, Instant::now())
+    }
+
+    fn charge_at(&self, cpu: Duration, now: Instant) -> Duration {
+        let mut until = self.0.lock();
+        let owed = until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now));
+        let rest = owed + cpu * limits::REST_PER_WORK;
+        *until = Some(now + rest);
+        rest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_leaders_together_keep_to_the_share() {
+        let (pace, start) = (Pace::default(), Instant::now());
+        let (work, end) = (Duration::from_millis(3), start + Duration::from_secs(600));
+        let mut leaders = [start; 7];
+        let mut used = Duration::ZERO;
+        while let Some(next) = leaders.iter_mut().min().filter(|next| **next < end) {
+            *next += pace.charge_at(work, *next);
+            used += work;
+        }
+        assert!((5.9..6.1).contains(&used.as_secs_f64()), "{used:?}");
+    }
+}

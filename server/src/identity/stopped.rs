@@ -1,0 +1,36 @@
+//! Verifies the identity files of a stopped node, without changing them.
+
+use std::{
+    fs::{File, TryLockError},
+    io,
+    path::Path,
+};
+
+use super::{
+    FORMAT, IDENTITY, Identity, IdentityError, LOCK, LOG, LogOwner, PEERS, log_owner, peers,
+    read_json,
+};
+
+/// Locks the directory and reads its identity. A copy of a directory may lack the lock file.
+pub fn open(path: &Path) -> Result<(Option<File>, Identity), IdentityError> {
+    let lock = File::open(path.join(LOCK)).ok();
+    if let Some(Err(TryLockError::WouldBlock)) = lock.as_ref().map(File::try_lock) {
+        return Err(IdentityError::Running { path: path.into() });
+    }
+    peers::read(&path.join(PEERS))?;
+    Ok((lock, identity(path)?))
+}
+
+/// Fails unless the log with the id `stored`, or the lack of one, is what the node has used.
+pub fn check_log(path: &Path, stored: Option<u64>) -> Result<(), IdentityError> {
+    let dir = path.join(LOG);
+    let mismatch = log_owner::mismatch(&identity(path)?, &dir, stored, LogOwner::read(&dir)?);
+    mismatch.map_or(Ok(()), |why| Err(IdentityError::Damaged { path: dir, why }))
+}
+
+fn identity(path: &Path) -> Result<Identity, IdentityError> {
+    let path = path.join(IDENTITY);
+    let why = "the file is missing, so this is not the data directory of a node";
+    let source = io::Error::new(io::ErrorKind::NotFound, why);
+    read_json(&path, FORMAT)?.ok_or(IdentityError::Io { path, source })
+}
