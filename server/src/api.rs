@@ -17,6 +17,7 @@ mod connections;
 mod contenders;
 mod context;
 mod deadline;
+mod degraded;
 mod election;
 mod elsewhere;
 mod fast_path;

@@ -15,6 +15,7 @@
 //! - Everything in flight is bounded. At the bound, a request is refused at once.
 
 mod admission;
+mod degraded;
 mod disk_space;
 mod failover;
 mod forward;
@@ -157,6 +158,7 @@ pub struct Group {
     suspicions: watch::Receiver<Arc<Suspicions>>,
     /// This node leads and hears no quorum.
     powerless: AtomicBool,
+    degraded: degraded::Degraded,
     /// Writes that were asked for on this node.
     writes: AtomicU64,
     /// In which order voters should lead, by placement. Held for a copy only.
@@ -185,7 +187,7 @@ crate::thread_safe! {
     Group {
         keyspace, node_id, raft, log, transport, suspicions, powerless, writes, election_order, raising, admission,
         quota, leases, read_confirmation, index_batcher, read_batcher, confirmation, freshness, leader_silence_max,
-        proof_age_max, uses_reserve, collected, watch_hub
+        proof_age_max, uses_reserve, collected, watch_hub, degraded
     }
 }
 
@@ -224,6 +226,7 @@ impl Group {
                 transport,
                 suspicions,
                 powerless: AtomicBool::new(false),
+                degraded: Default::default(),
                 writes: AtomicU64::new(0),
                 election_order: RwLock::new(Arc::from([])),
                 raising,
@@ -239,7 +242,7 @@ impl Group {
                     let weak = weak.clone();
                     async move {
                         match weak.upgrade() {
-                            Some(group) => group.read_round().await,
+                            Some(group) => group.read_round_unless_degraded().await,
                             // The group is gone; so are those who wait.
                             None => std::future::pending().await,
                         }

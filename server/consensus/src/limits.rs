@@ -163,5 +163,14 @@ pub const WELL_STALL_MAX: Duration = Duration::from_millis(300);
 pub const SICK_OVERDUE_AFTER: Duration = Duration::from_millis(1_600);
 /// Shortest interval between two attempts to transfer a leadership because of a stall.
 pub const SICK_HAND_OVER_EVERY: Duration = Duration::from_secs(2);
+/// A peer counts as not healthy for this long after its stall has ended.
+pub const STALL_REMEMBERED: Duration = Duration::from_millis(500);
+/// A replica is degraded after a stall of this length. That is before its leader hands over, so no write is waiting on
+/// a node that cannot learn of its successor.
+pub const DEGRADED_AFTER_STALL: Duration = Duration::from_millis(400);
+/// A follower is degraded if it has not applied what was committed this long ago.
+pub const DEGRADED_AFTER_LAG: Duration = Duration::from_secs(2);
+/// A replica stays degraded for this long after its last symptom.
+pub const DEGRADED_HOLD: Duration = Duration::from_secs(1);
 /// Interval between two checks of an ongoing stall.
 pub const SICK_LOOK_EVERY: Duration = Duration::from_millis(100);

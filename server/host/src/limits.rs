@@ -18,3 +18,9 @@ pub const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
 pub const APPLIES_WATCHED_MAX: usize = 64;
 /// A leader transfers its leadership when a part of its node has been stalled for this long.
 pub const SICK_AFTER: Duration = Duration::from_millis(800);
+/// A sync of the log that takes this long is slow.
+pub const SLOW_SYNC_MIN: Duration = Duration::from_millis(300);
+/// Slow syncs in a row after which the disk counts as stalled.
+pub const SLOW_SYNCS_MIN: u64 = 4;
+/// Time without a sync after which a slow disk no longer counts as stalled.
+pub const SLOW_IDLE_MAX: Duration = Duration::from_secs(5);

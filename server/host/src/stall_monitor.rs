@@ -2,6 +2,8 @@
 //!
 //! A part reports when it starts and ends work that may hang. The failure detector reads from its own thread how long
 //! that work has lasted. No call blocks or allocates.
+//!
+//! A disk that is slow but makes progress counts too. Several slow syncs in a row are one stall, until a sync is fast.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -34,6 +36,11 @@ pub struct StallMonitor {
     epoch: Instant,
     /// When the write or the sync under way began. A node has one log, and that one writer.
     syncs: Places<1>,
+    /// Slow syncs in a row.
+    slow_syncs: AtomicU64,
+    /// When there were enough of them to count as a stall, and when the last one ended.
+    slow_since: AtomicU64,
+    slow_until: AtomicU64,
     /// When the state machines at work began. One that finds no place is not watched.
     applies: Places<{ limits::APPLIES_WATCHED_MAX }>,
     /// When the event loop ran last.
@@ -47,6 +54,9 @@ impl Default for StallMonitor {
         Self {
             epoch: Instant::now(),
             syncs: Places::default(),
+            slow_syncs: AtomicU64::new(0),
+            slow_since: AtomicU64::new(0),
+            slow_until: AtomicU64::new(0),
             applies: Places::default(),
             beat: AtomicU64::new(0),
             stays_out: AtomicBool::new(false),
@@ -59,6 +69,36 @@ impl StallMonitor {
     pub fn while_the_log_works<T>(&self, work: impl FnOnce() -> T) -> T {
         let _working = self.syncs.take(self.time(Instant::now()));
         work()
+    }
+
+    /// Like [`Self::while_the_log_works`], and notes whether the sync was slow. Only the writer of the log calls this.
+    pub fn while_the_log_syncs<T>(&self, sync: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        let result = self.while_the_log_works(sync);
+        self.synced(began, Instant::now());
+        result
+    }
+
+    fn synced(&self, began: Instant, ended: Instant) {
+        if ended.saturating_duration_since(began) < limits::SLOW_SYNC_MIN {
+            self.slow_syncs.store(0, Ordering::Relaxed);
+            self.slow_since.store(0, Ordering::Relaxed);
+            return;
+        }
+        let in_a_row = self.slow_syncs.fetch_add(1, Ordering::Relaxed) + 1;
+        if in_a_row >= limits::SLOW_SYNCS_MIN && self.slow(began).is_none() {
+            self.slow_since.store(self.time(ended), Ordering::Relaxed);
+        }
+        self.slow_until.store(self.time(ended), Ordering::Relaxed);
+    }
+
+    /// Since when the disk counts as slow. An idle disk cannot show that it has recovered, so that is forgotten.
+    fn slow(&self, now: Instant) -> Option<u64> {
+        let idle = self
+            .time(now)
+            .saturating_sub(self.slow_until.load(Ordering::Relaxed));
+        let since = self.slow_since.load(Ordering::Relaxed);
+        (since != 0 && Duration::from_nanos(idle) < limits::SLOW_IDLE_MAX).then_some(since)
     }
 
     /// Reports that a state machine starts to apply. Dropping the result reports the end.
@@ -91,7 +131,7 @@ impl StallMonitor {
     pub fn worst(&self, now: Instant) -> Option<(Part, Duration)> {
         let ages = Part::ALL.into_iter().filter_map(|part| {
             let since = match part {
-                Part::LogSync => self.syncs.oldest(),
+                Part::LogSync => self.syncs.oldest().into_iter().chain(self.slow(now)).min(),
                 Part::Apply => self.applies.oldest(),
                 Part::EventLoop => match self.beat.load(Ordering::Relaxed) {
                     0 => None,
@@ -167,6 +207,28 @@ mod tests {
             assert_eq!(monitor.worst(later).unwrap().0, Part::LogSync);
         });
         assert_eq!(monitor.worst(later), None);
+    }
+
+    #[test]
+    fn slow_syncs_in_a_row_are_one_stall_until_a_sync_is_fast_or_the_disk_is_idle() {
+        let monitor = StallMonitor::default();
+        let (slow, mut now) = (limits::SLOW_SYNC_MIN, monitor.epoch);
+        let mut sync = |took| {
+            now += took;
+            monitor.synced(now - took, now);
+            monitor.worst(now).map(|(_, age)| age)
+        };
+        for _ in 0..2 {
+            for _ in 1..limits::SLOW_SYNCS_MIN {
+                assert_eq!(sync(slow), None);
+            }
+            assert_eq!(sync(slow), Some(Duration::ZERO));
+            assert_eq!(sync(slow), Some(slow));
+            assert_eq!(sync(slow / 2), None);
+        }
+        let stalls = (0..limits::SLOW_SYNCS_MIN).map(|_| sync(slow));
+        assert_eq!(stalls.flatten().count(), 1);
+        assert_eq!(monitor.worst(now + limits::SLOW_IDLE_MAX), None);
     }
 
     #[test]

@@ -54,8 +54,22 @@ impl Checker {
         }
     }
 
-    /// Works until it is dropped.
-    pub async fn run(mut self) {
+    /// Compares replicas and clocks until it is dropped.
+    pub async fn run(self) {
+        let (integrity, peers) = (self.integrity.clone(), self.peers.clone());
+        let suspicions = self.suspicions.clone();
+        let compare_clocks = async {
+            loop {
+                tokio::time::sleep(limits::CLOCK_COMPARISON_INTERVAL).await;
+                let mut nodes: Vec<NodeId> = suspicions.borrow().heard().collect();
+                nodes.retain(|node| *node != integrity.node);
+                integrity.compare_clocks(&*peers, &nodes).await;
+            }
+        };
+        tokio::join!(self.compare_replicas(), compare_clocks);
+    }
+
+    async fn compare_replicas(mut self) {
         loop {
             self.notice_returned_peers();
             let due = self.due_groups();

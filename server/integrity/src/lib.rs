@@ -13,9 +13,11 @@
 //! - Only a majority of the voters can quarantine a replica. So a quarantine never costs a quorum that agrees.
 //! - The work of a node for all groups stays within a share of one core.
 //!
-//! [`offline`] checks the files of a stopped node. The network is behind [`IntegrityPeers`].
+//! [`offline`] checks the files of a stopped node, and [`clocks`] compares wall clocks. The network is behind
+//! [`IntegrityPeers`].
 
 mod checker;
+pub mod clocks;
 mod inspection;
 pub mod limits;
 mod metrics;
@@ -66,6 +68,9 @@ pub trait IntegrityPeers: Send + Sync {
         node: NodeId,
         request: QuarantineRequest,
     ) -> BoxFuture<Result<(), TransportError>>;
+
+    /// Reads the wall clock of a node, as [`clocks::unix_micros`] gives it.
+    fn clock(&self, node: NodeId) -> BoxFuture<Result<i64, TransportError>>;
 }
 
 /// Why a replica gave no answer. The leader asks again in a later pass.
@@ -94,6 +99,8 @@ pub struct Integrity {
     positions: Mutex<BTreeMap<GroupId, Bytes>>,
     /// In groups that this node leads: the nodes that differed, until a pass finds all replicas equal.
     mismatches: Mutex<BTreeMap<GroupId, BTreeSet<NodeId>>>,
+    /// The seconds by which the clock of each peer is ahead.
+    clock_offsets: Mutex<BTreeMap<NodeId, f64>>,
 }
 
 impl Integrity {
@@ -107,6 +114,7 @@ impl Integrity {
             metrics: Metrics::default(),
             positions: Mutex::default(),
             mismatches: Mutex::default(),
+            clock_offsets: Mutex::default(),
         })
     }
 
@@ -194,8 +202,11 @@ impl Integrity {
     /// The metrics of the checks.
     pub fn metrics(&self) -> Vec<MetricFamily> {
         let mismatched = self.mismatches.lock().len();
-        self.metrics
-            .collect(self.quarantined.groups().len(), mismatched)
+        let mut families = self
+            .metrics
+            .collect(self.quarantined.groups().len(), mismatched);
+        families.extend(metrics::clock_offsets(&self.clock_offsets.lock()));
+        families
     }
 
     fn running(&self, id: GroupId) -> Result<Arc<Group>, Unanswered> {

@@ -31,3 +31,8 @@ pub const PASS_PAUSE_MAX: Duration = Duration::from_secs(600);
 pub const COPY_BYTES_MAX: usize = 64 << 20;
 /// Copies that a node keeps. The oldest are removed.
 pub const COPIES_MAX: usize = 4;
+
+/// The time between two comparisons of the wall clocks.
+pub const CLOCK_COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
+/// A node warns if its clock differs by more from those of most peers.
+pub const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(1);

@@ -1,6 +1,10 @@
-//! The metrics `holdfast_integrity_*`.
+//! The metrics `holdfast_integrity_*`, and the offsets of clocks.
 
-use prometheus::{Counter, IntCounter, IntGauge, core::Collector, proto::MetricFamily};
+use std::collections::BTreeMap;
+
+use prometheus::{
+    Counter, GaugeVec, IntCounter, IntGauge, Opts, core::Collector, proto::MetricFamily,
+};
 
 const VALID: &str = "the names of metrics are constant and valid";
 
@@ -60,4 +64,17 @@ impl Metrics {
         ];
         families.into_iter().flatten().collect()
     }
+}
+
+pub(crate) fn clock_offsets(offsets: &BTreeMap<u64, f64>) -> Vec<MetricFamily> {
+    let help = "Seconds by which the wall clock of another node is ahead, beyond the round trip.";
+    let gauges = GaugeVec::new(
+        Opts::new("holdfast_peer_clock_offset_seconds", help),
+        &["node"],
+    );
+    let gauges = gauges.expect(VALID);
+    for (node, offset) in offsets {
+        gauges.with_label_values(&[node.to_string()]).set(*offset);
+    }
+    gauges.collect()
 }

@@ -157,6 +157,7 @@ impl ServiceContext {
         // A node of etcd forgets its leader after an election timeout, so a proof of that age will do:
         // clients that send this with every request do not cost a round of the leader each.
         if wants_leader(headers)
+            && !group.is_degraded()
             && !group.led_within(limits::LEADER_PROOF_AGE_MAX)
             && self.leader(&group).await.is_none()
         {

@@ -31,7 +31,6 @@ use holdfast_proto::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE};
 use http_body::{Frame, SizeHint};
-use http_body_util::{BodyExt, Limited};
 use prost::Message;
 use tonic::{Status, body::Body, codegen::StdError};
 use tower::Service;
@@ -44,7 +43,6 @@ use super::{
     kv::KvService,
     protocol,
     read_shape::ReadShape,
-    status,
 };
 use crate::limits;
 
@@ -165,9 +163,19 @@ where
                 Err(answer) => return Ok(answer),
             },
         };
+        let mut request = request.map(Body::new);
+        if let Some(elsewhere) = self.context.around_degraded(&request) {
+            let diverted = self
+                .context
+                .divert(request, elsewhere, self.message_max, deadline);
+            request = match Box::pin(diverted).await {
+                Ok(request) => request,
+                Err(answer) => return Ok(answer.map(Answer::Library)),
+            };
+        }
         let mut library = self.library.clone();
         std::future::poll_fn(|cx| library.poll_ready(cx)).await?;
-        let answer = library.call(request.map(Body::new)).await?;
+        let answer = library.call(request).await?;
         Ok(answer.map(Answer::Library))
     }
 
@@ -206,17 +214,8 @@ where
         let Some(elsewhere) = Elsewhere::of(&refusal) else {
             return Err(refuse(refusal));
         };
-        let frame = Limited::new(Body::new(body), PREFIX_BYTES + self.message_max);
-        let frame = match frame.collect().await {
-            Ok(frame) => frame.to_bytes(),
-            // It is too large, or broke off: then nobody hears of it.
-            Err(_) => {
-                return Err(refuse(status::invalid(mvcc::validate::Invalid::TooLarge {
-                    bytes: self.message_max,
-                    max: self.context.request_bytes_max(),
-                })));
-            }
-        };
+        let frame = self.context.whole_frame(Body::new(body), self.message_max);
+        let frame = frame.await.map_err(refuse)?;
         let path = parts.uri.path();
         let answer = self.context.forward(path, elsewhere, frame, deadline).await;
         Err(answer.map(Answer::Library))
@@ -234,7 +233,7 @@ where
             + Unpin
             + 'static,
     {
-        let mut seen = Seen::default();
+        let (mut seen, mut frame) = (Seen::default(), None);
         if let Some(message) = seen.message(request.body_mut(), self.message_max).await {
             match self.served(call, message, request).await {
                 Ok(Ok(answer)) => return Ok(answer),
@@ -242,11 +241,18 @@ where
                     let refused = self.refused(call, refusal, seen.frame(), deadline);
                     return Ok(Box::pin(refused).await.map(Answer::Library));
                 }
-                Err(for_library) => request = for_library,
+                Err(for_library) => (request, frame) = (for_library, seen.frame()),
             }
         }
         let request = request.map(|rest| Replayed { seen, rest });
-        Box::pin(self.by_library(request, deadline)).await
+        let Ok(mut answer) = Box::pin(self.by_library(request, deadline)).await;
+        // The replica may have become degraded while a large read was waiting.
+        let refusal = answer.extensions_mut().remove::<Status>();
+        if let Some(refusal) = refusal.filter(|refusal| Elsewhere::of(refusal).is_some()) {
+            let refused = self.refused(call, refusal, frame, deadline);
+            answer = Box::pin(refused).await.map(Answer::Library);
+        }
+        Ok(answer)
     }
 
     /// The refusal of the service as an answer, or that of a node which has the keyspace if this one has not.

@@ -37,7 +37,7 @@ use holdfast_proto::{
 };
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::{Frame, SizeHint};
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, Limited};
 use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status, body::Body};
@@ -72,7 +72,7 @@ pub(super) fn is_forwarded(path: &str) -> bool {
 
 /// What a request asks of whoever answers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+pub(super) enum Kind {
     /// It may be stale: the nearest replica will do.
     Near,
     /// It changes nothing that counts, and is sent again at will.
@@ -83,7 +83,7 @@ enum Kind {
 
 impl Kind {
     /// Of a call with this message, in its frame.
-    fn of(path: &str, frame: &Bytes) -> Self {
+    pub(super) fn of(path: &str, frame: &Bytes) -> Self {
         // A message that is compressed is not looked into.
         let plain = frame.first() == Some(&0) && frame.len() >= PREFIX_BYTES;
         let message = plain.then(|| frame.slice(PREFIX_BYTES..));
@@ -148,6 +148,25 @@ fn settles_doubt(answer: &Response<Body>) -> bool {
 }
 
 impl ServiceContext {
+    /// The one message of a call, in its frame.
+    pub(super) async fn whole_frame(
+        &self,
+        body: Body,
+        message_max: usize,
+    ) -> Result<Bytes, Status> {
+        match Limited::new(body, PREFIX_BYTES + message_max)
+            .collect()
+            .await
+        {
+            Ok(frame) => Ok(frame.to_bytes()),
+            // It is too large, or broke off: then nobody hears of it.
+            Err(_) => Err(status::invalid(mvcc::validate::Invalid::TooLarge {
+                bytes: message_max,
+                max: self.request_bytes_max(),
+            })),
+        }
+    }
+
     /// Has a node with a replica answer a call: `frame` is its message as it came. It ends with the client's
     /// patience; without a deadline the search for a node does, and the answer takes its time.
     pub(super) async fn forward(

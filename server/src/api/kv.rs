@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status, codegen::BoxStream};
 use self::listing::Pinned;
 use super::{
     context::{self, ServiceContext},
+    degraded,
     read_shape::ReadShape,
     reads::{self, Held, LargeReads, Reading, WalkError, Walked},
     staleness, status,
@@ -58,6 +59,9 @@ impl KvService {
         let retry_id = context::retry_id(request.metadata())?;
         let deadline = context::deadline(request.metadata());
         if request.extensions().get::<Forwarded>().is_none() {
+            if group.is_degraded() {
+                return Err(degraded::refusal(&group, &request));
+            }
             group.took_write();
         }
         self.propose(&group, retry_id, op(request.into_inner()), deadline)
@@ -121,10 +125,14 @@ impl KvService {
         if shape.is_serializable() {
             beside.staleness = staleness::settle(&group, request.metadata()).await?;
         } else {
-            group
+            match group
                 .linearizable(context::deadline(request.metadata()))
                 .await
-                .map_err(|e| status::group(&e))?;
+            {
+                Ok(()) => {}
+                Err(_) if group.is_degraded() => return Err(degraded::refusal(&group, &request)),
+                Err(error) => return Err(status::group(&error)),
+            }
         }
         let request = request.into_inner();
         let term = group.leadership().borrow().term;

@@ -1,11 +1,12 @@
-//! Sends and serves the messages with which replicas are compared.
+//! Sends and serves the messages with which replicas and clocks are compared.
 
 use std::sync::Arc;
 
 use holdfast_consensus::raft::{NodeId, TransportError, transport::BoxFuture};
-use holdfast_integrity::{Integrity, IntegrityPeers, Unanswered, limits::ANSWER_WAIT_MAX};
+use holdfast_integrity::{Integrity, IntegrityPeers, Unanswered, clocks, limits::ANSWER_WAIT_MAX};
 use holdfast_proto::peer::{
-    DigestRequest, DigestResponse, QuarantineRequest, QuarantineResponse,
+    ClockRequest, ClockResponse, DigestRequest, DigestResponse, QuarantineRequest,
+    QuarantineResponse,
     integrity_client::IntegrityClient,
     integrity_server::{self, IntegrityServer},
 };
@@ -38,6 +39,17 @@ impl IntegrityPeers for GrpcTransport {
             let mut client = client?;
             let answer = within(node, ANSWER_WAIT_MAX, client.quarantine(request));
             answer.await.map(drop)
+        })
+    }
+
+    fn clock(&self, node: NodeId) -> BoxFuture<Result<i64, TransportError>> {
+        let client = self
+            .member(node)
+            .map(|p| IntegrityClient::new(p.calls.clone()));
+        Box::pin(async move {
+            let mut client = client?;
+            let answer = within(node, ANSWER_WAIT_MAX, client.clock(ClockRequest {}));
+            Ok(answer.await?.unix_micros)
         })
     }
 }
@@ -74,5 +86,10 @@ impl integrity_server::Integrity for Service {
     ) -> Result<Response<QuarantineResponse>, Status> {
         tokio::task::block_in_place(|| self.0.quarantine(request.into_inner())).map_err(status)?;
         Ok(Response::new(QuarantineResponse {}))
+    }
+
+    async fn clock(&self, _: Request<ClockRequest>) -> Result<Response<ClockResponse>, Status> {
+        let unix_micros = clocks::unix_micros();
+        Ok(Response::new(ClockResponse { unix_micros }))
     }
 }

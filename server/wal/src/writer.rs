@@ -385,7 +385,7 @@ impl Writer {
     fn sync(&mut self) -> Result<(), Failure> {
         let (file, monitor) = (&self.tail.active.file, &self.shared.options.stall_monitor);
         let began = Instant::now();
-        let synced = monitor.while_the_log_works(|| file.sync());
+        let synced = monitor.while_the_log_syncs(|| file.sync());
         self.shared.counters.sync_durations.record(began.elapsed());
         synced.map_err(|error| Failure::of_sync("sync a batch", &error))?;
         self.shared.counters.syncs.fetch_add(1, Ordering::Relaxed);

@@ -34,7 +34,7 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::AtomicBool},
     time::{Duration, Instant},
 };
 
@@ -66,6 +66,10 @@ pub struct Failover {
     groups: Mutex<BTreeMap<GroupId, Watched>>,
     /// Never locked before `groups`.
     peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// Never locked together with another lock.
+    recent_stalls: Mutex<degraded::RecentStalls>,
+    /// Whether a replica on this node was degraded at the last look.
+    was_degraded: AtomicBool,
     /// Woken when there is something to look at.
     stirred: Notify,
     campaigns: Semaphore,
@@ -123,6 +127,8 @@ impl Failover {
             round_trips,
             groups: Mutex::default(),
             peers: Mutex::default(),
+            recent_stalls: Mutex::default(),
+            was_degraded: AtomicBool::new(false),
             stirred: Notify::new(),
             campaigns: Semaphore::new(limits::CAMPAIGNS_MAX),
             hand_overs: Semaphore::new(limits::HAND_OVERS_MAX),
@@ -244,9 +250,10 @@ impl Failover {
 
     /// Looks at every group, polls those whose leader is suspected, and tells when to look again.
     fn look(self: &Arc<Self>) -> Instant {
-        let suspicions = self.suspicions.borrow().clone();
         let now = Instant::now();
+        let suspicions = self.suspicions_with_recent_stalls(now);
         let mut next = now + limits::FAILOVER_LOOK_EVERY;
+        let mut degraded_replicas = 0;
         let mut asked = Vec::new();
         self.measure();
         {
@@ -283,8 +290,13 @@ impl Failover {
                 let check = self.check_power(watched, &group, &suspicions, &surroundings, now);
                 next = next.min(check.unwrap_or(next));
                 self.hand_over_if_sick(watched, &group, &suspicions, now);
+                if group.judge_degraded(&suspicions, &surroundings.voters, now) {
+                    degraded_replicas += 1;
+                    next = next.min(now + limits::DEGRADED_HOLD / 2);
+                }
             }
         }
+        self.log_degraded(degraded_replicas);
         if let Some(at) = degraded::next_look(&suspicions, now) {
             next = next.min(at);
         }

@@ -3,7 +3,10 @@
 #[cfg(feature = "planted-bugs")]
 mod planted;
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use holdfast_planted::planted;
 use holdfast_proto::peer::{self, forward, forward_error::Kind, forward_reply};
@@ -183,10 +186,31 @@ impl Group {
         }
     }
 
+    /// Since when this replica lacks an entry that the leader has reported as committed.
+    pub(super) fn behind_since(&self) -> Option<Instant> {
+        let (index, since) = self.confirmation.lock().behind?;
+        (self.raft.shared().applied_index() < Some(index)).then_some(since)
+    }
+
+    /// A round of reads that ends when the replica is degraded, so that the reads can go to another node.
+    pub(super) async fn read_round_unless_degraded(self: Arc<Self>) -> Result<(), GroupError> {
+        if !self.is_degraded() {
+            let group = self.clone();
+            let mut round = Box::pin(async move { group.read_round().await });
+            tokio::select! {
+                biased;
+                done = &mut round => return done,
+                // The round goes on, because openraft logs an error for every question that is abandoned.
+                () = self.until_degraded() => drop(tokio::spawn(round)),
+            }
+        }
+        Err(GroupError::Stopped("its replica is degraded".into()))
+    }
+
     /// One round of reads: an index from the leader, then that index applied here. It goes on
     /// until it succeeds, finds a queue on its way full, or has gone on for longer than any of
     /// its callers waits.
-    pub(super) async fn read_round(&self) -> Result<(), GroupError> {
+    async fn read_round(&self) -> Result<(), GroupError> {
         let deadline = Instant::now() + limits::READ_ROUND_MAX;
         let mut retry = self.leader_retry(deadline);
         loop {

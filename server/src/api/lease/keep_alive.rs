@@ -126,7 +126,8 @@ impl Keyspace {
     }
 
     async fn has_leader(&self) -> bool {
-        if let Some(group) = self.context.keyspaces.by_name(&self.name) {
+        let group = self.context.keyspaces.by_name(&self.name);
+        if let Some(group) = group.filter(|group| !group.is_degraded()) {
             return !group.leader_is_lost();
         }
         let known = self.context.registry.known();
@@ -165,10 +166,15 @@ impl Keyspace {
             }
         };
         match group {
-            Ok(group) => self.renew_here(&group, ids.to_vec(), deadline).await,
-            Err(refusal) if Elsewhere::of(&refusal).is_none() => Err(refusal),
-            Err(_) => Box::pin(self.renew_elsewhere(ids, false, deadline)).await,
+            Ok(group) => tokio::select! {
+                biased;
+                () = group.until_degraded() => {}
+                answers = self.renew_here(&group, ids.to_vec(), deadline) => return answers,
+            },
+            Err(refusal) if Elsewhere::of(&refusal).is_none() => return Err(refusal),
+            Err(_) => {}
         }
+        Box::pin(self.renew_elsewhere(ids, false, deadline)).await
     }
 
     async fn renew_here(

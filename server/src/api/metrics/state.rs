@@ -25,6 +25,7 @@ struct Replica {
     has_leader: bool,
     is_leader: bool,
     is_learner: bool,
+    is_degraded: bool,
     term: u64,
     committed: u64,
     applied: u64,
@@ -56,6 +57,7 @@ impl Replica {
             has_leader: leader.is_some(),
             is_leader: leader == Some(me),
             is_learner: status.learners.contains(&me),
+            is_degraded: group.is_degraded(),
             term: status.leadership.term,
             committed: status.committed_index,
             applied: published.index.unwrap_or(0),
@@ -97,6 +99,12 @@ const GAUGES: &[Gauge] = &[
         &["etcd_server_is_learner"],
         "1 if this replica does not vote yet.",
         |r| Some(r.is_learner.into()),
+    ),
+    (
+        "is_degraded",
+        &[],
+        "1 if other nodes answer the clients of this replica.",
+        |r| Some(r.is_degraded.into()),
     ),
     ("term", &[], "Raft term.", |r| Some(r.term as f64)),
     (

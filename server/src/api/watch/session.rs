@@ -113,7 +113,7 @@ impl Session {
         requests: &mut Requests,
         output: &mpsc::Sender<Vec<Outgoing>>,
     ) -> Interrupted {
-        let mut lost = source.lost(&self.target.context);
+        let mut lost = source.lost(&self.target);
         let mut ticks = every(bounds::WATCH_PROGRESS_INTERVAL);
         let mut leader_checks = every(bounds::WATCH_LEADER_CHECK_INTERVAL);
         let mut was_leaderless = false;

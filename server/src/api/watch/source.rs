@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::future::BoxFuture;
 use holdfast_consensus::{
     group::Group,
     raft::GroupId,
@@ -53,6 +53,15 @@ pub(in crate::api) async fn replica_lost(context: Arc<ServiceContext>, group: Ar
     }
 }
 
+/// The replica on this node, if it serves clients and is not degraded.
+fn healthy_replica(context: &ServiceContext, id: GroupId) -> Option<Arc<Group>> {
+    let group = context
+        .keyspaces
+        .by_name(context.keyspaces.by_id(id)?.keyspace())?;
+    let runs = group.id() == id && group.leadership().borrow().stopped.is_none();
+    (runs && !group.is_degraded()).then_some(group)
+}
+
 /// Why a source gives no more updates.
 pub(super) enum Interrupted {
     /// Another source can go on with the watches.
@@ -80,10 +89,7 @@ impl Target {
             if *context.stopping.borrow() {
                 return Err(status::not_served("this node is stopping"));
             }
-            if let Some(group) = context.keyspaces.by_name(&self.keyspace)
-                && group.id() == self.group_id
-                && group.leadership().borrow().stopped.is_none()
-            {
+            if let Some(group) = healthy_replica(context, self.group_id) {
                 let feed = Feed::new(group.watch_hub(), context.watches.history_reads.clone());
                 return Ok(Source::Local { feed, group });
             }
@@ -108,15 +114,29 @@ impl Target {
 
 impl Source {
     /// Resolves when the source must be given up.
-    pub fn lost(&self, context: &Arc<ServiceContext>) -> BoxFuture<'static, ()> {
-        let context = context.clone();
+    pub fn lost(&self, target: &Target) -> BoxFuture<'static, ()> {
+        let (context, id) = (target.context.clone(), target.group_id);
         let node = match self {
-            Source::Local { group, .. } => return replica_lost(context, group.clone()).boxed(),
+            Source::Local { group, .. } => {
+                let group = group.clone();
+                return Box::pin(async move {
+                    tokio::select! {
+                        () = replica_lost(context, group.clone()) => {}
+                        () = group.until_degraded() => {}
+                    }
+                });
+            }
             Source::Relay(relay) => relay.node,
         };
         Box::pin(async move {
             let mut stopping = context.stopping.subscribe();
+            let replica_is_back = async {
+                while healthy_replica(&context, id).is_none() {
+                    tokio::time::sleep(limits::watch::WATCH_LEADER_CHECK_INTERVAL).await;
+                }
+            };
             tokio::select! {
+                () = replica_is_back => {}
                 () = context.reporter.suspected(node) => {}
                 _ = stopping.wait_for(|stopping| *stopping) => {}
             }

@@ -1,18 +1,20 @@
 //! Moves leaderships away from a degraded node.
 //!
-//! A node reports itself as degraded when its log does not sync, or its state machine or event loop stalls. It is
-//! also degraded when other nodes hear it but it hears no majority of the voters.
+//! A node reports itself as degraded when its log syncs slowly or not at all, or its state machine or event loop
+//! stalls. It is also degraded when other nodes hear it but it hears no majority of the voters.
 //!
 //! A stalled leader transfers its leadership to the healthy voter with the longest log, if there is one. If the
 //! transfer does not happen, the others campaign as if the leader had failed. They do so only if a majority of the
 //! voters is healthy without it. So no leader moves when a disk that all nodes share stalls.
 
 use std::{
-    sync::Arc,
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
-use holdfast_detector::Suspicions;
+use holdfast_detector::{Stall, Suspicions};
+use holdfast_host::Part;
 
 use super::{Failover, Watched};
 use crate::{
@@ -40,7 +42,50 @@ pub(super) fn next_look(suspicions: &Suspicions, now: Instant) -> Option<Instant
     next.into_iter().chain(due.filter(|due| *due > now)).min()
 }
 
+/// The stalled part of each peer that was not healthy a moment ago, and when that was last seen.
+pub(super) type RecentStalls = BTreeMap<NodeId, (Part, Instant)>;
+
 impl Failover {
+    /// What the detector reports, but a peer counts as healthy only a moment after its stall. The stalls of a shared
+    /// disk never end at exactly the same time, and the last node must not be taken for the only sick one.
+    pub(super) fn suspicions_with_recent_stalls(&self, now: Instant) -> Arc<Suspicions> {
+        let mut suspicions = self.suspicions.borrow().clone();
+        let mut recent = self.recent_stalls.lock();
+        let peers: Vec<NodeId> = suspicions.heard().filter(|node| *node != self.me).collect();
+        recent.retain(|node, (_, seen)| {
+            peers.contains(node) && now < *seen + limits::STALL_REMEMBERED
+        });
+        // A stall of this age is too long for a healthy node, and too short for a campaign against it.
+        let since = now.checked_sub(limits::WELL_STALL_MAX).unwrap_or(now);
+        for node in peers {
+            if let Some(stall) = suspicions
+                .stalled(node)
+                .filter(|stall| stall.since <= since)
+            {
+                recent.insert(node, (stall.part, now));
+            } else if let Some(&(part, _)) = recent.get(&node) {
+                let stall = Stall { part, since };
+                suspicions = Arc::new(Suspicions::clone(&suspicions).with_stall(node, stall));
+            }
+        }
+        suspicions
+    }
+
+    /// Logs one line for the node, because a disk degrades hundreds of replicas at once.
+    pub(super) fn log_degraded(&self, replicas: usize) {
+        match (
+            self.was_degraded.swap(replicas > 0, Ordering::Relaxed),
+            replicas > 0,
+        ) {
+            (false, true) => tracing::warn!(
+                replicas,
+                "replicas on this node are degraded, so other nodes answer their clients"
+            ),
+            (true, false) => tracing::info!("no replica on this node is degraded any more"),
+            _ => {}
+        }
+    }
+
     /// Hands the leadership of a group over if this node leads it and is sick.
     pub(super) fn hand_over_if_sick(
         self: &Arc<Self>,
@@ -83,7 +128,7 @@ impl Failover {
     }
 }
 
-fn tell(group: &Group, part: holdfast_host::Part, done: Result<NodeId, HandOverError>) {
+fn tell(group: &Group, part: Part, done: Result<NodeId, HandOverError>) {
     let group = group.id();
     match done {
         Ok(leader) => tracing::warn!(
@@ -105,6 +150,7 @@ fn tell(group: &Group, part: holdfast_host::Part, done: Result<NodeId, HandOverE
 /// Checked by the compiler: a stall is told before it counts, and there is time to hand over.
 const _: () = {
     assert!(limits::WELL_STALL_MAX.as_millis() < limits::SICK_AFTER.as_millis());
+    assert!(limits::DEGRADED_AFTER_STALL.as_millis() < limits::SICK_AFTER.as_millis());
     assert!(limits::SICK_AFTER.as_millis() < limits::SICK_OVERDUE_AFTER.as_millis());
     assert!(Duration::ZERO.as_millis() < limits::SICK_LOOK_EVERY.as_millis());
 };

@@ -416,6 +416,34 @@ async fn a_leader_whose_log_does_not_sync_hands_over_to_one_that_is_well() {
     scripted::until("transfer", || *world.others.transfers.lock() == [THIRD]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_node_to_recover_from_a_shared_stall_is_degraded_only_if_its_stall_goes_on() {
+    let world = World::leading().await;
+    let stall = Stall {
+        part: Part::LogSync,
+        since: Instant::now() - limits::SICK_AFTER,
+    };
+    let only_me = Suspicions::new(ME).with_word(LEADER, 2).with_word(THIRD, 3);
+    let only_me = only_me.with_stall(ME, stall);
+    let all = only_me.clone().with_stall(LEADER, stall);
+    world
+        .suspicions
+        .send_replace(Arc::new(all.with_stall(THIRD, stall)));
+    tokio::time::sleep(A_WHILE).await;
+    assert!(!world.group.is_degraded(), "no other node would do better");
+
+    let recovered = Instant::now();
+    world.suspicions.send_replace(Arc::new(only_me));
+    world.group.until_degraded().await;
+    assert!(recovered.elapsed() >= limits::STALL_REMEMBERED / 4);
+    let read = world.group.linearizable(group_tests::late()).await;
+    assert!(read.unwrap_err().to_string().contains("degraded"));
+
+    let well = Suspicions::new(ME).with_word(LEADER, 2).with_word(THIRD, 3);
+    world.suspicions.send_replace(Arc::new(well));
+    scripted::until("recovery", || !world.group.is_degraded()).await;
+}
+
 /// What it sends arrives: its heartbeats hold the others' leases, and it can commit nothing.
 #[test]
 fn a_leader_that_says_that_it_hears_no_majority_counts_as_dead() {

@@ -1,0 +1,79 @@
+//! Compares the wall clock of this node with those of its peers, and warns if it is far off.
+//!
+//! Elections, leases and reads do not use the wall clock, so the node goes on. Only the times in logs and histories
+//! are wrong.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
+
+use futures_util::future::join_all;
+use holdfast_consensus::raft::NodeId;
+
+use crate::{Integrity, IntegrityPeers, limits};
+
+/// The wall clock, in microseconds since 1970.
+pub fn unix_micros() -> i64 {
+    let micros = |time: Duration| i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
+    match SystemTime::now().duration_since(UNIX_EPOCH) {
+        Ok(after) => micros(after),
+        Err(before) => -micros(before.duration()),
+    }
+}
+
+/// The seconds by which a peer's clock is ahead, at least. It was read at some time during the round trip, so a
+/// slow answer shows no offset.
+fn offset(asked_micros: i64, round_trip: Duration, peer_micros: i64) -> f64 {
+    let ahead = peer_micros.saturating_sub(asked_micros) as f64 / 1e6;
+    ahead - ahead.clamp(0.0, round_trip.as_secs_f64())
+}
+
+/// Whether most peers disagree with this node. One wrong clock of three or more makes only its own node warn.
+fn is_far_off(offsets: &BTreeMap<NodeId, f64>) -> bool {
+    let is_far = |offset: &&f64| offset.abs() > limits::CLOCK_OFFSET_MAX.as_secs_f64();
+    2 * offsets.values().filter(is_far).count() > offsets.len()
+}
+
+impl Integrity {
+    /// Measures the offsets to these peers. A peer that does not answer has none.
+    pub(crate) async fn compare_clocks(&self, peers: &dyn IntegrityPeers, nodes: &[NodeId]) {
+        let asked = nodes.iter().map(|node| async move {
+            let (began, asked) = (Instant::now(), unix_micros());
+            let told = peers.clock(*node).await.ok()?;
+            Some((*node, offset(asked, began.elapsed(), told)))
+        });
+        let offsets: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
+        let before = std::mem::replace(&mut *self.clock_offsets.lock(), offsets.clone());
+        match (is_far_off(&before), is_far_off(&offsets)) {
+            (false, true) => tracing::warn!(
+                "the clock of this node is far off, so its times in logs and histories are wrong; the seconds by \
+                 which its peers are ahead: {offsets:.1?}"
+            ),
+            (true, false) if !offsets.is_empty() => {
+                tracing::info!("the clock of this node agrees with its peers again");
+            }
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_answer_is_no_offset() {
+        let round_trip = Duration::from_secs(2);
+        let offsets =
+            [7, 10, 11, 12, 15].map(|peer| offset(10_000_000, round_trip, peer * 1_000_000));
+        assert_eq!(offsets, [-3.0, 0.0, 0.0, 0.0, 3.0]);
+    }
+
+    #[test]
+    fn only_the_node_with_the_wrong_clock_warns() {
+        assert!(is_far_off(&[(2, -60.0), (3, -60.0)].into()));
+        assert!(!is_far_off(&[(1, 60.0), (3, 0.0)].into()));
+        assert!(!is_far_off(&BTreeMap::new()));
+    }
+}
