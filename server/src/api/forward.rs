@@ -37,7 +37,7 @@ use holdfast_proto::{
 };
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::{Frame, SizeHint};
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, Limited};
 use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status, body::Body};
@@ -72,7 +72,7 @@ pub(super) fn is_forwarded(path: &str) -> bool {
 
 /// What a request asks of whoever answers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+pub(super) enum Kind {
     /// It may be stale: the nearest replica will do.
     Near,
     /// It changes nothing that counts, and is sent again at will.
@@ -83,7 +83,7 @@ enum Kind {
 
 impl Kind {
     /// Of a call with this message, in its frame.
-    fn of(path: &str, frame: &Bytes) -> Self {
+    pub(super) fn of(path: &str, frame: &Bytes) -> Self {
         // A message that is compressed is not looked into.
         let plain = frame.first() == Some(&0) && frame.len() >= PREFIX_BYTES;
         let message = plain.then(|| frame.slice(PREFIX_BYTES..));
@@ -148,6 +148,25 @@ fn settles_doubt(answer: &Response<Body>) -> bool {
 }
 
 impl ServiceContext {
+    /// The one message of a call, in its frame.
+    pub(super) async fn whole_frame(
+        &self,
+        body: Body,
+        message_max: usize,
+    ) -> Result<Bytes, Status> {
+        match Limited::new(body, PREFIX_BYTES + message_max)
+            .collect()
+            .await
+        {
+            Ok(frame) => Ok(frame.to_bytes()),
+            // It is too large, or broke off: then nobody hears of it.
+            Err(_) => Err(status::invalid(mvcc::validate::Invalid::TooLarge {
+                bytes: message_max,
+                max: self.request_bytes_max(),
+            })),
+        }
+    }
+
     /// Has a node with a replica answer a call: `frame` is its message as it came. It ends with the client's
     /// patience; without a deadline the search for a node does, and the answer takes its time.
     pub(super) async fn forward(
@@ -172,6 +191,9 @@ impl ServiceContext {
             return Err(status::group(&GroupError::Overloaded));
         };
         let kind = Kind::of(path, &frame);
+        if kind == Kind::Near && self.will_answer_stale_reads(elsewhere.keyspace()) {
+            return Err(self.unknown_keyspace(elsewhere.keyspace()));
+        }
         if kind == Kind::Write {
             self.count_forwarded(elsewhere.keyspace());
         }
@@ -232,6 +254,17 @@ impl ServiceContext {
                 });
             }
         }
+    }
+
+    /// Whether this node is a voter whose replica is about to run. Serializable reads from one voter never go back, so
+    /// a replica that may be ahead of it must not answer them. A quarantine makes no such promise.
+    fn will_answer_stale_reads(&self, keyspace: &str) -> bool {
+        let contents = self.registry.known();
+        let keyspace = contents.as_ref().and_then(|c| c.keyspaces.get(keyspace));
+        keyspace.is_some_and(|keyspace| {
+            keyspace.voters.contains(&self.config.node.id)
+                && !self.integrity.quarantined.contains(keyspace.group_id)
+        })
     }
 
     /// Counts a write of a client: where a keyspace is written from says where it should be at home.
