@@ -16,6 +16,7 @@ const ETCD_FILES: &[&str] = &[
 
 const HOLDFAST_FILES: &[&str] = &[
     "holdfast/admin.proto",
+    "holdfast/backup.proto",
     "holdfast/command.proto",
     "holdfast/keyspaces.proto",
     "holdfast/membership.proto",

@@ -76,6 +76,7 @@
 //!
 //! The tracing target `holdfast_client` tells what the background tasks find out.
 
+mod backup;
 mod breaker;
 mod budget;
 mod builder;
@@ -104,6 +105,7 @@ mod txn;
 mod verdict;
 mod watch;
 
+pub use backup::SnapshotStream;
 pub use breaker::BreakerState;
 pub use builder::{ClientBuilder, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT};
 pub use bytes::Bytes;

@@ -16,14 +16,16 @@ use holdfast_proto::{
         request_op::Request as Op,
     },
     v1::{
-        AlterKeyspaceRequest, AlterKeyspaceResponse, CreateKeyspaceRequest, CreateKeyspaceResponse,
+        AlterKeyspaceRequest, AlterKeyspaceResponse, BackupLocationRequest, BackupLocationResponse,
+        BeginRestoreRequest, BeginRestoreResponse, CreateKeyspaceRequest, CreateKeyspaceResponse,
         DebugCreateGroupsRequest, DebugCreateGroupsResponse, DebugDropGroupsRequest,
         DebugDropGroupsResponse, DescribeKeyspaceRequest, DescribeKeyspaceResponse,
         DropKeyspaceRequest, DropKeyspaceResponse, ExplainRequest, ExplainResponse, GroupsRequest,
-        GroupsResponse, ListKeyspacesRequest, ListKeyspacesResponse, NodesRequest, NodesResponse,
-        OverviewRequest, OverviewResponse, PeersRequest, PeersResponse, PlacementHistoryRequest,
-        PlacementHistoryResponse, RegisterRequest, RegisterResponse, TransferLeaderRequest,
-        TransferLeaderResponse, WhatIfRequest, WhatIfResponse, admin_client::AdminClient,
+        GroupsResponse, ListKeyspacesRequest, ListKeyspacesResponse, LoadRequest, LoadResponse,
+        NodesRequest, NodesResponse, OverviewRequest, OverviewResponse, PeersRequest,
+        PeersResponse, PlacementHistoryRequest, PlacementHistoryResponse, RegisterRequest,
+        RegisterResponse, TransferLeaderRequest, TransferLeaderResponse, WhatIfRequest,
+        WhatIfResponse, admin_client::AdminClient, backups_client::BackupsClient,
         keyspaces_client::KeyspacesClient, placement_client::PlacementClient,
         sessions_client::SessionsClient,
     },
@@ -131,6 +133,10 @@ rpc!(PeersRequest => PeersResponse, AdminClient.peers, |_| Class::Read);
 // An id that nobody uses gives way by itself.
 rpc!(RegisterRequest => RegisterResponse, SessionsClient.register, |_| Class::Read);
 rpc!(TransferLeaderRequest => TransferLeaderResponse, AdminClient.transfer_leader, |_| Class::Once);
+rpc!(BeginRestoreRequest => BeginRestoreResponse, BackupsClient.begin_restore, |begin| if begin.check_only { Class::Read } else { Class::Once });
+// A repeat writes the same records.
+rpc!(LoadRequest => LoadResponse, BackupsClient.load, |_| Class::Read);
+rpc!(BackupLocationRequest => BackupLocationResponse, BackupsClient.location, |_| Class::Read);
 
 /// A transaction that only reads may be repeated like any read.
 fn class_of_txn(txn: &TxnRequest) -> Class {

@@ -11,6 +11,7 @@
 mod admin;
 mod auth;
 mod authority_fixup;
+mod backup;
 mod client_port;
 mod cluster;
 mod connections;

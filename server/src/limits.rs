@@ -57,6 +57,8 @@ pub const METADATA_WIRE_BYTES_MAX: u32 = MIB as u32;
 pub const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(10);
 /// A request for a keyspace that exists and does not run on the node yet waits so long. Beyond: refused.
 pub const KEYSPACE_START_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Bytes by which a restored key with its value may exceed the largest request. Beyond: the restore is refused.
+pub const RESTORE_RECORD_OVERHEAD_BYTES: u64 = 64;
 /// Names of zones and nodes whose loss is played through at once. Beyond: refused.
 pub const WHAT_IF_LOST_MAX: usize = 256;
 /// Longest time that a leadership is handed over in on request. At the bound: the request fails.

@@ -26,6 +26,7 @@ use holdfast_detector::{Detector, Suspicions, Watched};
 use holdfast_host::{Cause, StallMonitor, disk_space::DiskSpace};
 use holdfast_keyspace::{
     Keyspaces, Registry,
+    backup::Backups,
     members::{Members, features},
     membership::Membership,
     placement::{local_view::LocalView, observe::Observer, reports::Reports},
@@ -159,6 +160,7 @@ impl Node {
             keyspaces.clone(),
             members.clone(),
         ));
+        let backups = Backups::new(&config.backup, keyspaces.clone(), registry.clone())?;
         let here = LocalView::new(identity.node_id, keyspaces.clone(), detector.reporter());
         let here = Arc::new(here);
         let started = Instant::now();
@@ -205,6 +207,7 @@ impl Node {
             metrics: Default::default(),
             forwarder: Forwarder::new(transport.clone()),
             watches: WatchBudget::default(),
+            backups,
         });
         let participation = Participation {
             gate: gate.clone(),

@@ -16,6 +16,8 @@ use crate::{
         maintenance::{AlarmCommand, EndpointArgs, Targets},
         mirror::MirrorArgs,
         placement::PlacementCommand,
+        restore::{self, RestoreArgs},
+        snapshot::{self, SnapshotCommand},
         txn::TxnArgs,
         watch::WatchArgs,
         what_if::WhatIfArgs,
@@ -119,6 +121,15 @@ pub enum Command {
     /// compares all keys again.
     #[command(after_help = examples::MIRROR, alias = "make-mirror")]
     Mirror(MirrorArgs),
+    /// Save keyspaces to a file, check the file, and restore it
+    #[command(subcommand, after_help = snapshot::EXAMPLES)]
+    Snapshot(SnapshotCommand),
+    /// Restore a keyspace from continuous or scheduled backups, as it was at a time or revision
+    ///
+    /// This command reads the backups itself. For S3 it needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. A keyspace
+    /// serves no client while it is loaded. If the command is interrupted, run it again.
+    #[command(after_help = restore::EXAMPLES)]
+    Restore(RestoreArgs),
     /// Create, list, alter and drop keyspaces
     #[command(after_help = examples::KEYSPACE)]
     #[command(subcommand)]
@@ -172,6 +183,8 @@ impl Command {
             Self::Status(_)
             | Self::Members
             | Self::Keyspace(_)
+            | Self::Snapshot(_)
+            | Self::Restore(_)
             | Self::Placement(_)
             | Self::WhatIf(_) => Format::of_state(),
             _ => Format::Plain,

@@ -13,6 +13,8 @@ pub mod mirror;
 mod naming;
 mod peers;
 pub mod placement;
+pub mod restore;
+pub mod snapshot;
 pub mod status;
 pub mod txn;
 pub mod watch;

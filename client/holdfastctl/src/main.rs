@@ -90,6 +90,8 @@ async fn dispatch(args: Args) -> Result<Code, Failure> {
         }
         Command::Endpoint(args) => maintenance::endpoint(&global, &args, &mut screen).await,
         Command::Defrag(targets) => maintenance::defrag(&global, &targets, &mut screen).await,
+        Command::Snapshot(command) => commands::snapshot::run(&global, command, &mut screen).await,
+        Command::Restore(args) => commands::restore::run(&global, args, &mut screen).await,
         command => {
             let is_check = command.is_check();
             let run = async |client: &Client| execute(client, &global, command, &mut screen).await;
@@ -150,6 +152,8 @@ async fn execute(
         Command::Txn(_)
         | Command::Endpoint(_)
         | Command::Defrag(_)
+        | Command::Snapshot(_)
+        | Command::Restore(_)
         | Command::Bench(_)
         | Command::Completions { .. } => {
             unreachable!("these commands start without a client")

@@ -16,6 +16,7 @@
 //! does not start. All broken rules are reported together, each with its field, value and remedy.
 
 mod address;
+mod backup;
 mod compaction;
 mod environment;
 mod error;
@@ -30,6 +31,7 @@ mod sections;
 pub mod settings;
 mod warnings;
 
+pub use backup::{BackupConfig, BackupKeep, BackupMode};
 pub use compaction::{CompactionConfig, CompactionMode};
 pub use error::{ConfigError, Origin, Problem};
 pub use load::{Given, load, load_with_warnings};

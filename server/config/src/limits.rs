@@ -97,3 +97,8 @@ pub const CACHE_BYTES_MIN: u64 = 4 * MIB;
 /// Bytes that stay free on the disk, and at most a quarter of it. At the bound: writes that grow the data are
 /// refused. Acknowledged data is still flushed, and deletions and compactions are accepted.
 pub const RESERVE_BYTES_DEFAULT: u64 = 256 * MIB;
+
+// ---- backup -------------------------------------------------------------------------------------
+
+/// Smallest value that `backup.interval_ms` accepts.
+pub const BACKUP_INTERVAL_MS_MIN: u64 = 1_000;

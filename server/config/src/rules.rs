@@ -108,6 +108,9 @@ fn problems(config: &Config) -> Vec<Problem> {
     if let Err(remedy) = config.compaction.policy() {
         rules.refuse("compaction.retention", &config.compaction.retention, remedy);
     }
+    for (field, value, remedy) in config.backup.problems() {
+        rules.refuse(field, &value, remedy);
+    }
     rules.log(config);
     rules.problems
 }

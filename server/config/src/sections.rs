@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_settings::value;
 use serde::{Deserialize, Serialize};
 
-use super::{CompactionConfig, node_section::NodeConfig, quantity};
+use super::{BackupConfig, CompactionConfig, node_section::NodeConfig, quantity};
 use crate::limits;
 
 /// The configuration of a node. After [`Config::resolve`]:
@@ -32,6 +32,8 @@ pub struct Config {
     pub placement: PlacementConfig,
     /// How much history keyspaces keep by default.
     pub compaction: CompactionConfig,
+    /// Scheduled and continuous backup.
+    pub backup: BackupConfig,
     /// What the process writes to standard error.
     pub log: LogConfig,
 }

@@ -168,6 +168,7 @@ fn heading(section: &'static str) -> &'static str {
         "limits" => "Limits [limits]",
         "storage" => "Storage [storage]",
         "placement" => "Replica placement [placement]",
+        "backup" => "Backups [backup]",
         "log" => "Log output [log]",
         other => other,
     }

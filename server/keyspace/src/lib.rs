@@ -7,10 +7,12 @@
 //! - [`members`] knows the nodes of the cluster, and [`membership`] changes them.
 //! - [`events`] is the history of what happened.
 //! - [`AutoCompactor`] removes old history.
+//! - [`backup`] makes snapshots and continuous backups, and restores them.
 //!
 //! The network is behind [`placement::PlacementPeers`]. The owner of the groups is behind [`Lifecycle`].
 
 mod auto_compaction;
+pub mod backup;
 mod deletion;
 mod event_recorder;
 pub mod events;
@@ -97,6 +99,7 @@ impl Keyspaces {
     /// Adds a group that runs on this node, and whether clients reach it here.
     pub fn add(&self, group: Arc<Group>, serves: bool) {
         let name = group.keyspace().to_owned();
+        self.announce_end_of_restore(&group);
         let mut running = self.running.write();
         running.by_id.insert(group.id(), group.clone());
         if serves {
@@ -107,6 +110,17 @@ impl Keyspaces {
         self.awaited.write().remove(&name);
         self.stopped.write().remove(&name);
         self.changes.send_modify(|changes| *changes += 1);
+    }
+
+    /// Wakes the requests that wait for a group when its restore ends.
+    fn announce_end_of_restore(&self, group: &Group) {
+        if group.raft().shared().awaits_restore() {
+            let (mut published, changes) = (group.raft().shared().watch(), self.changes.clone());
+            tokio::spawn(async move {
+                let _ = published.until(|now| now.revisions.current > 1).await;
+                changes.send_modify(|changes| *changes += 1);
+            });
+        }
     }
 
     /// Says whether clients reach a group here, if it runs.
@@ -186,7 +200,8 @@ impl Keyspaces {
 
     /// The group of a keyspace, if clients reach it here.
     pub fn by_name(&self, name: &str) -> Option<Arc<Group>> {
-        self.running.read().by_name.get(name).cloned()
+        let group = self.running.read().by_name.get(name).cloned();
+        group.filter(|group| !group.raft().shared().awaits_restore())
     }
 
     /// A group by its id, as peers name it.
@@ -209,6 +224,7 @@ impl Keyspaces {
     /// The groups that clients reach here, by id.
     pub fn served(&self) -> Vec<Arc<Group>> {
         let mut groups: Vec<_> = self.running.read().by_name.values().cloned().collect();
+        groups.retain(|group| !group.raft().shared().awaits_restore());
         groups.sort_unstable_by_key(|group| group.id());
         groups
     }

@@ -12,6 +12,13 @@ pub struct Assignment {
     pub keyspace: String,
     /// The nodes that vote in it from the first. This one need not be among them.
     pub voters: Vec<NodeId>,
+    /// As in the registry. It is kept here because the node's copy of the registry can be behind after a restart.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub restored_revision: i64,
+}
+
+fn is_zero(revision: &i64) -> bool {
+    *revision == 0
 }
 
 /// Why a group did not start, or was not dropped.

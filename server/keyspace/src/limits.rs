@@ -3,8 +3,11 @@
 //! Each comment says what happens at the bound: the producer waits, the request is refused, or the work is cut into
 //! batches.
 
+mod backup;
+
 use std::time::Duration;
 
+pub use self::backup::*;
 pub(crate) use holdfast_consensus::limits::REQUEST_TIMEOUT_DEFAULT;
 pub(crate) use holdfast_host::limits::SICK_AFTER;
 

@@ -76,6 +76,7 @@ fn compare(contents: &Contents, me: NodeId, assigned: &[Assignment]) -> Work {
         id: keyspace.group_id,
         keyspace: keyspace.name.clone(),
         voters: keyspace.founders.clone(),
+        restored_revision: keyspace.restored_revision,
     });
     let left = contents.keyspaces.values();
     let left = left.filter(|keyspace| !runs(keyspace, me) && here.contains(&keyspace.group_id));
@@ -299,6 +300,7 @@ mod tests {
             id,
             keyspace: format!("k{id}"),
             voters: vec![1, 2, 3],
+            restored_revision: 0,
         }
     }
 

@@ -15,6 +15,7 @@
 //!   registry that lags, or was lost and not restored, also seems to have fewer keyspaces.
 //! - The name of a keyspace is reused only when no quorum can serve the old keyspace (`deletion.rs`).
 
+mod backup;
 mod cluster;
 mod error;
 mod records;

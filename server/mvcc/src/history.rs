@@ -38,6 +38,13 @@ impl History {
         }
     }
 
+    /// Skips the changes before this one.
+    #[must_use]
+    pub fn starting_at(self, change: Revision) -> Self {
+        let start = key::index_in(&mut BytesMut::new(), change);
+        History { start, ..self }
+    }
+
     /// Their changes, in order. Those before the compact revision may be missing.
     pub fn changes<'a, R: Reader>(
         &'a self,

@@ -32,7 +32,10 @@ pub struct Lease {
 }
 
 impl Lease {
-    fn write(self, id: i64) -> Write {
+    /// `granted_at` of a restored lease that only runs out. A failed keep-alive tells its holder that history was cut.
+    pub const NOT_RENEWABLE: u64 = u64::MAX;
+
+    pub(crate) fn write(self, id: i64) -> Write {
         let mut value = BytesMut::new();
         for number in [self.ttl_seconds, self.granted_at, self.remaining_seconds] {
             encode_varint(number, &mut value);

@@ -27,6 +27,7 @@
 //! | `10 00` | `01` (format), current revision (8), compact revision (8) |
 //! | `10 01` | number of clients evicted from the retry table (8) |
 //! | `10 02` | encoded `Settings`; none in a state of version 1 |
+//! | `10 10` | revision at which an unfinished restore will continue (8) |
 //! | `20` escape(user key) !main (8) !sub (8) | flags (1: bit 0 tombstone); unless a tombstone: create revision, version, lease (varints), value |
 //! | `30` main (8) sub (8) | kind (1: 0 put, 1 delete), user key |
 //! | `40` escape(client id) `FF` | index at which the client registered (varint) |
@@ -58,6 +59,7 @@ pub mod planted;
 mod range;
 mod reader;
 mod record;
+mod restore;
 mod retained;
 mod retry;
 pub mod validate;
@@ -78,14 +80,14 @@ pub use lease::{
     LEASE_TTL_SECONDS_MAX, LEASE_TTL_SECONDS_MIN, Lease, lease, lease_written, leases, leases_span,
 };
 pub use machine::{Applied, StateMachine};
-pub use meta::{REVISIONS, Revisions};
+pub use meta::{RESTORED_REVISION_MAX, REVISIONS, Revisions};
 pub use range::{Listing, range};
 pub use reader::{Reader, gaps::Gaps, key_counts::KeyCounts};
 pub use record::{Counters, Newest, version_written};
 pub use retained::{snapshot_versions, unversioned};
 pub use retry::{ANSWER_BYTES_MAX, CLIENT_ID_BYTES_MAX, Limits, SLOTS_PER_CLIENT};
 pub use version::{
-    BATCHES, LEASES, REGISTRATION, Unknown, VERSION, decode, decode_entry, encode_entry, needed,
-    should_share,
+    BATCHES, LEASES, REGISTRATION, RESTORE, Unknown, VERSION, decode, decode_entry, encode_entry,
+    needed, should_share,
 };
 pub use write::Write;

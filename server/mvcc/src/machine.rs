@@ -2,8 +2,8 @@
 
 use holdfast_proto::{
     command::{
-        self, Answer, Command, LeaseCheckpointed, Register, Registered, Settings,
-        answer::Result as Outcome, command::Op,
+        self, Answer, Command, LeaseCheckpointed, Register, Registered, Restore, Restored,
+        Settings, answer::Result as Outcome, command::Op,
     },
     etcdserverpb::{
         CompactionRequest, CompactionResponse, LeaseGrantResponse, LeaseRevokeResponse,
@@ -16,7 +16,7 @@ use crate::{
     Deferred, Reader, Revisions, StateError, Write,
     error::{Fail, Refusal},
     execution::Execution,
-    lease, meta, record,
+    lease, meta, record, restore,
     retry::{Admission, Limits, RetryTable},
     version::{self, REGISTRATION, Unknown},
 };
@@ -40,6 +40,8 @@ pub struct StateMachine {
     /// 1 for a state without settings.
     version: u32,
     retries: RetryTable,
+    /// The revision at which an unfinished restore will continue.
+    restoring: Option<i64>,
 }
 
 impl StateMachine {
@@ -53,6 +55,7 @@ impl StateMachine {
             revisions,
             version: settings.map_or(1, |settings| settings.version),
             retries,
+            restoring: restore::load_unfinished(reader)?,
         })
     }
 
@@ -64,6 +67,19 @@ impl StateMachine {
     /// The revisions after the last applied command.
     pub fn revisions(&self) -> Revisions {
         self.revisions
+    }
+
+    /// Whether a restore has begun and is not finished.
+    pub fn is_restoring(&self) -> bool {
+        self.restoring.is_some()
+    }
+
+    /// The revisions for [`crate::snapshot_versions`]. They include the keys of an unfinished restore.
+    pub fn snapshot_revisions(&self) -> Revisions {
+        Revisions {
+            current: self.restoring.unwrap_or(self.revisions.current),
+            ..self.revisions
+        }
     }
 
     /// Applies a command of the entry at a log index, which is not lower than any before it, and higher than
@@ -117,6 +133,7 @@ impl StateMachine {
         let (mut applied, revisions) = match &command.op {
             Some(Op::Register(request)) => (self.register(index, *request), self.revisions),
             Some(Op::SetSettings(settings)) => (self.set(*settings), self.revisions),
+            Some(Op::Restore(request)) => self.restore(index, request),
             op => match self.execute(reader, index, op.as_ref(), deferred) {
                 Ok(done) => done,
                 Err(Fail::Refused(refusal)) => {
@@ -175,6 +192,17 @@ impl StateMachine {
         }
     }
 
+    fn restore(&mut self, index: u64, request: &Restore) -> (Applied, Revisions) {
+        match restore::step(self.revisions, self.restoring, index, request) {
+            Ok(step) => {
+                self.restoring = step.unfinished;
+                let outcome = Outcome::Restore(Restored {});
+                (Applied::of(outcome, step.writes), step.revisions)
+            }
+            Err(refusal) => (Applied::unchanged(refused(refusal)), self.revisions),
+        }
+    }
+
     fn execute<R: Reader>(
         &self,
         reader: &R,
@@ -182,6 +210,9 @@ impl StateMachine {
         op: Option<&Op>,
         deferred: Option<&mut Deferred>,
     ) -> Result<(Applied, Revisions), Fail<R::Error>> {
+        if self.is_restoring() {
+            return Err(Refusal::Malformed("the keyspace is being restored").into());
+        }
         let mut execution = Execution::new(reader, self.revisions, deferred);
         let outcome = match op {
             Some(Op::Put(request)) => Outcome::Put(execution.put(request)?),
@@ -218,7 +249,7 @@ impl StateMachine {
                 return Ok((Applied::of(outcome, writes), self.revisions));
             }
             // None is of the contents, and the caller has dealt with them.
-            Some(Op::Register(_) | Op::SetSettings(_) | Op::Batch(_)) | None => {
+            Some(Op::Register(_) | Op::SetSettings(_) | Op::Batch(_) | Op::Restore(_)) | None => {
                 return Err(StateError::from(Unknown::Operation).into());
             }
         };

@@ -16,6 +16,8 @@ pub const REVISIONS: [u8; 2] = [key::META, 0x00];
 const EVICTIONS: [u8; 2] = [key::META, 0x01];
 const SETTINGS: [u8; 2] = [key::META, 0x02];
 const FORMAT: u8 = 1;
+/// The highest revision at which a restored keyspace may continue. It leaves room for all later writes.
+pub const RESTORED_REVISION_MAX: i64 = 1 << 62;
 
 /// Where a keyspace stands: published by whoever applies, so that reads run beside it.
 ///

@@ -17,6 +17,7 @@
 //! | 2 | settings in the state; clients register, and a request of one that is not known is refused |
 //! | 3 | several commands in one entry of the log |
 //! | 4 | leases |
+//! | 5 | restoring a backup |
 //!
 //! What applying depends on is either in the state, as [`Settings`](holdfast_proto::command::Settings),
 //! or a constant of this crate. To change such a constant is to make a new version.
@@ -29,13 +30,15 @@ use holdfast_proto::{
 use prost::Message;
 
 /// The version of the state machine in this program.
-pub const VERSION: u32 = 4;
+pub const VERSION: u32 = 5;
 /// From this version of the state on, clients are known because they registered.
 pub const REGISTRATION: u32 = 2;
 /// From this version of the state on, commands share entries of the log.
 pub const BATCHES: u32 = 3;
 /// From this version of the state on, there are leases.
 pub const LEASES: u32 = 4;
+/// From this version of the state on, a backup can be restored.
+pub const RESTORE: u32 = 5;
 
 /// A command, or a state, that this program does not know. It must not be skipped: the group stops
 /// on this node.
@@ -81,6 +84,7 @@ pub fn needed(op: &Op) -> u32 {
         Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) | Op::LeaseCheckpoint(_) => {
             LEASES
         }
+        Op::Restore(_) => RESTORE,
     }
 }
 
@@ -129,7 +133,7 @@ fn may_share(op: &Op) -> bool {
         Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) | Op::LeaseCheckpoint(_) => {
             true
         }
-        Op::Register(_) | Op::SetSettings(_) | Op::Batch(_) => false,
+        Op::Register(_) | Op::SetSettings(_) | Op::Batch(_) | Op::Restore(_) => false,
     }
 }
 

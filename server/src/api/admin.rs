@@ -224,6 +224,7 @@ impl Admin for AdminService {
                 true => roster.nodes().map(|member| member.id).collect(),
                 false => group.voters,
             },
+            restored_revision: 0,
         });
         let created = self.lifecycle()?.create(groups.collect());
         created.await.map_err(lifecycle_failed)?;

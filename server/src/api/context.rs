@@ -15,7 +15,8 @@ use holdfast_config::Config;
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_detector::Reporter;
 use holdfast_keyspace::{
-    Contents, Keyspaces, Lifecycle, Registry, membership::Membership, placement::reports::Reports,
+    Contents, Keyspaces, Lifecycle, Registry, backup::Backups, membership::Membership,
+    placement::reports::Reports,
 };
 use holdfast_planted::planted;
 use holdfast_proto::{
@@ -102,12 +103,14 @@ pub struct ServiceContext {
     pub forwarder: Forwarder,
     /// Bounds watches, whichever port they come through.
     pub watches: WatchBudget,
+    /// Snapshots, the archive and restores.
+    pub backups: Arc<Backups>,
 }
 
 holdfast_consensus::thread_safe! {
     ServiceContext {
         config, data, keyspaces, stays_out, reporter, stopping, lifecycle, registry, placement, membership,
-        gossip, started, reads, metrics, forwarder, watches
+        gossip, started, reads, metrics, forwarder, watches, backups
     }
 }
 
@@ -237,6 +240,11 @@ impl ServiceContext {
         }
         let started = self.started_group(name, deadline).await;
         started.ok_or_else(|| {
+            if contents.keyspaces[name].restored_revision > 0 {
+                return status::not_served(format_args!(
+                    "keyspace {name:?} is being restored; if the restore was interrupted, run it again"
+                ));
+            }
             status::not_served(format_args!(
                 "keyspace {name:?} exists and does not run on this node yet"
             ))

@@ -178,7 +178,10 @@ where
             || self
                 .context
                 .named(request.headers(), request.extensions())
-                .is_ok_and(|name| self.context.keyspaces.by_name(name).is_some())
+                .is_ok_and(|name| {
+                    self.context.keyspaces.by_name(name).is_some()
+                        || self.context.restores_here(request.uri().path(), name)
+                })
     }
 
     /// The answer to a request whose group does not run here, or the request again, if the group does now.

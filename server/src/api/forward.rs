@@ -54,6 +54,9 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 const HASH: &str = "/etcdserverpb.Maintenance/Hash";
 const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
+const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+const BEGIN_RESTORE: &str = "/holdfast.v1.Backups/BeginRestore";
+const LOAD: &str = "/holdfast.v1.Backups/Load";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const REGISTER: &str = "/holdfast.v1.Sessions/Register";
 const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
@@ -66,7 +69,10 @@ pub(super) fn is_forwarded(path: &str) -> bool {
     path.starts_with("/etcdserverpb.KV/")
         || path.starts_with("/v3lockpb.Lock/")
         || path.starts_with("/v3electionpb.Election/")
-        || matches!(path, REGISTER | HASH | HASH_KV)
+        || matches!(
+            path,
+            REGISTER | HASH | HASH_KV | SNAPSHOT | BEGIN_RESTORE | LOAD
+        )
         || (path.starts_with("/etcdserverpb.Lease/") && path != KEEP_ALIVE)
 }
 
@@ -101,7 +107,7 @@ impl Kind {
                 let txn = txn.filter(mvcc::is_read_only);
                 txn.map_or(Kind::Write, |txn| read(ReadShape::of_txn(&txn)))
             }
-            HASH | HASH_KV => Kind::Read,
+            HASH | HASH_KV | SNAPSHOT | LOAD => Kind::Read,
             // An id that nobody uses gives way by itself.
             REGISTER => Kind::Read,
             LEASE_TIME_TO_LIVE | LEASE_LEASES | KEEP_ALIVE => Kind::Read,
@@ -148,6 +154,15 @@ fn settles_doubt(answer: &Response<Body>) -> bool {
 }
 
 impl ServiceContext {
+    /// Whether a call is a step of a restore that this node takes, although the keyspace does not serve here.
+    pub(super) fn restores_here(&self, path: &str, keyspace: &str) -> bool {
+        matches!(path, BEGIN_RESTORE | LOAD)
+            && self.registry.known().is_none_or(|contents| {
+                let keyspace = contents.keyspaces.get(keyspace);
+                keyspace.is_none_or(|it| it.voters.contains(&self.config.node.id))
+            })
+    }
+
     /// Has a node with a replica answer a call: `frame` is its message as it came. It ends with the client's
     /// patience; without a deadline the search for a node does, and the answer takes its time.
     pub(super) async fn forward(

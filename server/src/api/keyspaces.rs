@@ -32,7 +32,7 @@ impl KeyspacesService {
     }
 
     /// The nodes as this one sees them.
-    fn cluster(&self) -> holdfast_placement::Cluster {
+    pub(super) fn cluster(&self) -> holdfast_placement::Cluster {
         self.context.placement.observer.cluster()
     }
 
@@ -43,7 +43,11 @@ impl KeyspacesService {
 
     /// Waits until a keyspace that was dropped is over and its name free. If that takes long, tells which nodes may
     /// serve it still.
-    async fn until_free(&self, name: &str, deadline: Instant) -> Result<Vec<NodeId>, ChangeError> {
+    pub(super) async fn until_free(
+        &self,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<Vec<NodeId>, ChangeError> {
         let ServiceContext {
             config,
             keyspaces,

@@ -1,6 +1,6 @@
-//! etcd's Maintenance service: status, alarms, hashes and leadership.
+//! etcd's Maintenance service: status, alarms, hashes, snapshots and leadership.
 //!
-//! Status and alarms describe the node that is asked. A node without a replica forwards a hash to one that has it.
+//! Status and alarms describe the node that is asked. A node without a replica forwards a hash or a snapshot.
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
@@ -12,13 +12,14 @@ use holdfast_mvcc as mvcc;
 use holdfast_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
-    MoveLeaderRequest, MoveLeaderResponse, ResponseHeader, StatusRequest, StatusResponse,
-    alarm_request::AlarmAction, downgrade_request::DowngradeAction,
+    MoveLeaderRequest, MoveLeaderResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
+    StatusRequest, StatusResponse, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
     maintenance_server::Maintenance,
 };
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, codegen::BoxStream};
 
 use super::{
+    backup,
     context::{self, ServiceContext},
     elsewhere::Elsewhere,
     reads::{self, LargeReads},
@@ -284,6 +285,13 @@ impl Maintenance for MaintenanceService {
             compact_revision: revisions.compact,
             hash_revision,
         }))
+    }
+
+    async fn snapshot(
+        &self,
+        request: Request<SnapshotRequest>,
+    ) -> Result<Response<BoxStream<SnapshotResponse>>, Status> {
+        backup::snapshot(&self.context, request).await
     }
 
     async fn move_leader(

@@ -19,6 +19,7 @@ use holdfast_proto::{
     gathering::Gathering,
     v1::{
         admin_server::{self, AdminServer},
+        backups_server::{self, BackupsServer},
         keyspaces_server::{self, KeyspacesServer},
         membership_server::{self, MembershipServer},
         placement_server::{self, PlacementServer},
@@ -43,6 +44,7 @@ use super::{
     admin::AdminService,
     auth::AuthService,
     authority_fixup::AuthorityStream,
+    backup::BackupsService,
     client_port::ClientPort,
     cluster::ClusterService,
     connections,
@@ -84,6 +86,7 @@ const CLIENT_SERVICES: Served = &[
     maintenance_server::SERVICE_NAME,
     auth_server::SERVICE_NAME,
     admin_server::SERVICE_NAME,
+    backups_server::SERVICE_NAME,
     keyspaces_server::SERVICE_NAME,
     membership_server::SERVICE_NAME,
     placement_server::SERVICE_NAME,
@@ -122,6 +125,11 @@ fn lock_server(context: &Arc<ServiceContext>) -> LockServer<LockService> {
 
 fn election_server(context: &Arc<ServiceContext>) -> ElectionServer<ElectionService> {
     let server = ElectionServer::new(ElectionService(context.clone()));
+    compressed!(server.max_decoding_message_size(message_max(context)))
+}
+
+fn backups_server(context: &Arc<ServiceContext>) -> BackupsServer<BackupsService> {
+    let server = BackupsServer::new(BackupsService(context.clone()));
     compressed!(server.max_decoding_message_size(message_max(context)))
 }
 
@@ -184,6 +192,7 @@ pub async fn serve_clients(
     ))))
     .add_service(with_own_body(watch_server(&context)))
     .add_service(lock_server(&context))
+    .add_service(backups_server(&context))
     .add_service(election_server(&context))
     .add_service(compressed!(AuthServer::new(AuthService(context.clone()))))
     .add_service(compressed!(health_service))
@@ -219,6 +228,7 @@ pub fn serve_forwarded(port: PeerPort, context: &Arc<ServiceContext>) -> PeerPor
     port.with_forwarded(Paced(with_own_body(watch_server(context))))
         .with_forwarded(Paced(lock_server(context)))
         .with_forwarded(Paced(election_server(context)))
+        .with_forwarded(Paced(backups_server(context)))
         .with_forwarded(Paced(kv))
         .with_forwarded(Paced(leases))
         .with_forwarded(Paced(sessions))

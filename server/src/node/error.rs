@@ -34,6 +34,9 @@ pub enum StartError {
     /// The cluster refuses to admit the node.
     #[error("cannot join the cluster: {0}")]
     NotAdmitted(String),
+    /// The place for backups is wrong, or its credentials are missing.
+    #[error("backup.to: {0}")]
+    Backup(#[from] holdfast_keyspace::backup::BackupError),
 }
 
 impl StartError {
@@ -46,6 +49,7 @@ impl StartError {
             | Self::Serve(_)
             | Self::Peers(_)
             | Self::Vote(_)
+            | Self::Backup(_)
             | Self::NotAdmitted(_) => Cause::Other,
         }
     }

@@ -163,6 +163,7 @@ impl Inner {
             id,
             keyspace,
             voters,
+            restored_revision,
         } = assignment;
         let config = &self.context.config;
         let log = surroundings.log.group(id)?;
@@ -237,6 +238,7 @@ impl Inner {
                 },
             },
         );
+        group.raft().shared().expect_restore(restored_revision);
         self.context.registry.brief_new(&group);
         if let Err(e) = self.take_part(&group, &voters).await {
             // It is not to run where nobody knows of it.

@@ -74,6 +74,8 @@ impl Inner {
             reporter: self.context.reporter.clone(),
         };
         beside.spawn(recorder.run());
+        let (cluster_id, node) = data.ids();
+        beside.spawn(self.context.backups.clone().run(node, cluster_id));
         beside.spawn(Arc::new(self.controller()).run());
         self.run_groups(opened).await?;
         std::future::pending().await

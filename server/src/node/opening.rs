@@ -33,6 +33,7 @@ impl Inner {
             id,
             keyspace: keyspace.to_owned(),
             voters,
+            restored_revision: 0,
         }
     }
 

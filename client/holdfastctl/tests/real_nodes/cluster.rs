@@ -54,12 +54,19 @@ pub struct Cluster {
     /// Each node has its own runtime, so that none of its tasks outlives it.
     nodes: Vec<(Node, Runtime)>,
     dir: TempDir,
+    has_backup: bool,
 }
 
 impl Cluster {
     /// Starts one node for each entry, with ids from 1, and waits until nothing is at risk.
     pub fn start(zones: &[&str]) -> Self {
+        Self::start_with_backup(zones, false)
+    }
+
+    /// The same, with a continuous backup to a directory if `has_backup` is set.
+    pub fn start_with_backup(zones: &[&str], has_backup: bool) -> Self {
         let mut cluster = Self {
+            has_backup,
             members: Vec::new(),
             reserved: Vec::new(),
             nodes: Vec::new(),
@@ -107,6 +114,9 @@ impl Cluster {
                 "[[cluster.members]]\nid = {id}\nzone = '{zone}'\n\
                  client_url = 'http://{client}'\npeer_url = 'http://{peer}'\n"
             );
+        }
+        if self.has_backup {
+            text += &format!("[backup]\nto = {:?}\n", self.dir.path().join("backups"));
         }
         let config = Config::from_toml(&text).unwrap().resolve().unwrap();
         let runtime = Runtime::new().unwrap();

@@ -26,7 +26,7 @@ fn run_examples(cluster: &Cluster, command: &str) -> bool {
 
 #[test]
 fn every_example_runs() {
-    let cluster = Cluster::start(&THREE_ZONES);
+    let cluster = Cluster::start_with_backup(&THREE_ZONES, true);
     run_examples(&cluster, "holdfastctl");
     // The example of the last command writes this file.
     cluster.output("test -s holdfastctl.bash");

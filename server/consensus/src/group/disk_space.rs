@@ -37,6 +37,11 @@ fn grows(command: Bytes) -> bool {
     }
 }
 
+/// A restore needs disk space. The keyspace's own limit does not stop it half way.
+fn is_restore(command: Bytes) -> bool {
+    Command::decode(command).is_ok_and(|command| matches!(command.op, Some(Op::Restore(_))))
+}
+
 fn is_grant(command: Bytes) -> bool {
     Command::decode(command).is_ok_and(|command| matches!(command.op, Some(Op::LeaseGrant(_))))
 }
@@ -69,7 +74,7 @@ impl Group {
         if !self.uses_reserve
             && !short.is_empty()
             && !a_quorum_has_space(&self.raft.voters(), &short)
-            && grows(command.clone())
+            && (grows(command.clone()) || is_restore(command.clone()))
         {
             return Err(GroupError::NoSpace);
         }

@@ -452,7 +452,7 @@ async fn a_forwarded_command_of_a_later_version_is_refused_before_it_is_appended
     match now(node.group.handle_forward(forwarded)).await.reply {
         Some(Reply::Error(error)) => {
             assert_eq!(error.kind(), Kind::Unsupported, "{error:?}");
-            assert!(error.message.contains("needs version 5"), "{error:?}");
+            assert!(error.message.contains("needs version 6"), "{error:?}");
         }
         other => panic!("{other:?}"),
     }

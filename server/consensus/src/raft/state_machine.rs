@@ -236,7 +236,7 @@ impl GroupStateMachine {
         let (published, view) = self.shared.read();
         Ok(LiveSnapshot {
             _pin: self.shared.pin(published.revisions.compact),
-            revisions: published.revisions,
+            revisions: self.machine.snapshot_revisions(),
             unversioned: mvcc::unversioned(&view).map_err(io::Error::other)?,
             applied_record: self.applied_record(),
             view,

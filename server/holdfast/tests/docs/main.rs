@@ -31,6 +31,8 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("docker ", "it needs a container engine and a registry"),
     ("server/holdfast/benches/", "it measures for minutes"),
     ("holdfast dev --demo --trials", "it measures for minutes"),
+    ("holdfastctl restore", "it needs a continuous backup"),
+    ("HOLDFAST_TEST_BACKUP_KEYS=", "it measures for minutes"),
     ("holdfast-jepsen suite", "it runs for minutes"),
     ("holdfast-jepsen run --nemesis zone", "it runs for a minute"),
     ("holdfast-jepsen run --cluster netns", "it needs root"),

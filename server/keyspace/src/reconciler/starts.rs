@@ -193,6 +193,7 @@ mod tests {
             id,
             keyspace: format!("k{id}"),
             voters: vec![1, 2, 3],
+            restored_revision: 0,
         }
     }
 

@@ -4,6 +4,7 @@
 //!   registry/keyspace/NAME   KeyspaceRecord             a keyspace
 //!   registry/homes/ID        name of a zone             home that was found by the writes of a group's keyspace
 //!   registry/compaction/ID   AutoCompaction             how much history a group's keyspace keeps
+//!   registry/backup-id       hexadecimal number         tells this cluster from others in a backup archive
 //!   registry/next-group      decimal number             id of the group that is made next
 //!   registry/dropped/ID      "from ID"                  groups that are to be dropped wherever they are left
 //!   registry/ending/NAME     KeyspaceRecord             a keyspace that was dropped, until nobody serves it
@@ -14,6 +15,7 @@
 //! Ids in keys have 20 digits. Dropped groups with consecutive ids share one record. Its key has the last id, and its
 //! value has the first. A record with any other value covers only the group in its key.
 
+pub(super) mod backup;
 mod compaction;
 
 use std::collections::BTreeMap;
@@ -145,6 +147,7 @@ impl Contents {
                 founders: record.founders,
                 create_revision: kv.create_revision,
                 mod_revision: kv.mod_revision,
+                restored_revision: record.restored_revision,
             };
             self.keyspaces.insert(name.to_owned(), keyspace);
         } else if let Some(id) = key.strip_prefix(DROPPED) {
@@ -257,6 +260,7 @@ fn record(keyspace: &Keyspace) -> Vec<u8> {
             false => keyspace.voters.clone(),
         },
         learners: keyspace.learners.clone(),
+        restored_revision: keyspace.restored_revision,
     };
     record.encode_to_vec()
 }

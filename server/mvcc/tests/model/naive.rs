@@ -476,7 +476,7 @@ impl Model {
             events: vec![],
         };
         let outcome = match op {
-            Some(Op::Register(_) | Op::SetSettings(_) | Op::Batch(_)) | None => {
+            Some(Op::Register(_) | Op::SetSettings(_) | Op::Batch(_) | Op::Restore(_)) | None => {
                 unreachable!("the model draws operations on the contents")
             }
             Some(Op::LeaseGrant(request)) => work.grant(index, request),

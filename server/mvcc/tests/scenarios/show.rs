@@ -61,6 +61,7 @@ pub fn answer(answer: &Answer) -> String {
         ),
         Outcome::LeaseRevoke(response) => format!("revoke rev={}\n", revision(&response.header)),
         Outcome::LeaseCheckpoint(_) => "checkpoint\n".to_owned(),
+        Outcome::Restore(_) => "restore\n".to_owned(),
         Outcome::Compact(response) => format!("compact rev={}\n", revision(&response.header)),
     }
 }

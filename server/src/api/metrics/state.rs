@@ -223,6 +223,7 @@ pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
         storage(&mut families, group);
     }
     node(&mut families, context);
+    backups(&mut families, context);
     for (name, help, value) in process::gauges() {
         families.gauge(name, help, value);
     }
@@ -272,6 +273,30 @@ fn storage(families: &mut Families, group: &Group) {
         "1 if free space is below the reserve.",
         Some(group.raft().room().is_short().into()),
     );
+}
+
+fn backups(families: &mut Families, context: &ServiceContext) {
+    let archived = context.backups.archived();
+    families.gauges(
+        "holdfast_backup_lag_seconds",
+        "Age of the oldest write that is not backed up. The leader reports it.",
+        ["keyspace"],
+        archived
+            .iter()
+            .map(|it| ([it.keyspace.clone()], it.lag.as_secs_f64())),
+    );
+    families.gauges(
+        "holdfast_backup_revision",
+        "Last revision that is backed up. The leader reports it.",
+        ["keyspace"],
+        archived
+            .iter()
+            .map(|it| ([it.keyspace.clone()], it.revision as f64)),
+    );
+    if let Some(failures) = context.backups.failures() {
+        let help = "Failed attempts to write or prune backups.";
+        families.counter("holdfast_backup_failures_total", help, failures as f64);
+    }
 }
 
 fn node(families: &mut Families, context: &ServiceContext) {

@@ -90,9 +90,16 @@ impl Target {
             if self.is_relayed {
                 return Err(status::not_served("the keyspace has left this node"));
             }
-            if context.registry.known().is_some()
+            if let Some(contents) = context.registry.known()
                 && group_id(context, &self.keyspace) != Some(self.group_id)
             {
+                let successor = contents.keyspaces.get(&self.keyspace);
+                if successor.is_some_and(|keyspace| keyspace.restored_revision > 0) {
+                    // The client resumes its watches, and learns that their history is compacted.
+                    return Err(status::not_served(
+                        "the keyspace was restored from a backup",
+                    ));
+                }
                 return Err(status::unknown_keyspace(&self.keyspace));
             }
             if let Some(relay) = Relay::open(context, &self.keyspace).await {

@@ -12,6 +12,7 @@ fn fuzz_assigned_groups() {
         id: 3,
         keyspace: "orders".to_owned(),
         voters: Default::default(),
+        restored_revision: 0,
     };
     assigned.add(&[group]).unwrap();
     let path = dir.path().join(FILE);

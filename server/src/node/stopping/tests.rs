@@ -53,6 +53,7 @@ fn assignment(id: GroupId) -> Assignment {
         id,
         keyspace: format!("extra-{id}"),
         voters: vec![1],
+        restored_revision: 0,
     }
 }
 

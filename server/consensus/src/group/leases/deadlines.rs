@@ -167,6 +167,10 @@ impl Deadlines {
                 renewed.times.push(Time::default());
                 continue;
             };
+            if entry.granted_at == Lease::NOT_RENEWABLE {
+                renewed.times.push(Time::default());
+                continue;
+            }
             renewed.times.push(Time {
                 granted_seconds: entry.ttl_seconds as i64,
                 remaining_seconds: entry.ttl_seconds as i64,

@@ -42,6 +42,7 @@ pub(in crate::group) async fn run(group: Weak<Group>) {
             biased;
             changed = leadership.changed() => changed.is_ok(),
             None = lead(&group, now.term), if now.leader == Some(me) => false,
+            Some(()) = restore_begins(&group), if now.leader == Some(me) => true,
         };
         let Some(group) = group.upgrade() else {
             return;
@@ -55,11 +56,22 @@ pub(in crate::group) async fn run(group: Weak<Group>) {
     }
 }
 
+/// Returns when a restore begins, so that the time of its leases starts only at its end. `None` if none can begin.
+async fn restore_begins(group: &Weak<Group>) -> Option<()> {
+    let mut published = group.upgrade()?.raft.shared().watch();
+    if published.now().is_restoring {
+        return None;
+    }
+    let decided = published.until(|now| now.is_restoring || now.revisions.current > 1);
+    decided.await.ok()?.is_restoring.then_some(())
+}
+
 /// Keeps the time during one term. Returns only when the group is gone.
 async fn lead(group: &Weak<Group>, term: u64) -> Option<()> {
     let mut published = group.upgrade()?.raft.shared().watch();
     // After this, all checkpoints of earlier leaders are in the state.
-    published.until(|now| now.term >= term).await.ok()?;
+    let is_ready = published.until(|now| now.term >= term && !now.is_restoring);
+    is_ready.await.ok()?;
     let leases = loop {
         let shared = group.upgrade()?.raft.shared().clone();
         match load(&shared, term).await? {

@@ -8,7 +8,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicI64, AtomicU64, Ordering},
     },
 };
 
@@ -30,6 +30,8 @@ pub struct Published {
     pub revisions: mvcc::Revisions,
     /// Version that the state has been raised to.
     pub version: u32,
+    /// A restore has begun and is not finished.
+    pub is_restoring: bool,
 }
 
 impl Published {
@@ -39,6 +41,7 @@ impl Published {
             term: applied.map_or(0, |id| id.leader_id.term),
             revisions: machine.revisions(),
             version: machine.version(),
+            is_restoring: machine.is_restoring(),
         }
     }
 }
@@ -80,6 +83,8 @@ pub struct SharedState {
     pub(super) snapshots_installed: AtomicU64,
     /// Learns of granted and ended leases while this node leads.
     pub leases: LeaseObserver,
+    /// The revision that the state must reach before clients may see it; 0 once it has.
+    restored_revision: AtomicI64,
 }
 
 impl SharedState {
@@ -91,6 +96,7 @@ impl SharedState {
             pins: Mutex::default(),
             snapshots_installed: AtomicU64::new(0),
             leases: LeaseObserver::default(),
+            restored_revision: AtomicI64::new(0),
         }
     }
 
@@ -110,6 +116,24 @@ impl SharedState {
         let pin = self.pin(self.read().0.revisions.compact);
         let (published, view) = self.read();
         (published, view, pin)
+    }
+
+    /// Says that the group was created for a restore, which ends at this revision.
+    pub fn expect_restore(&self, revision: i64) {
+        self.restored_revision.store(revision, Ordering::Relaxed);
+    }
+
+    /// Whether this replica still lacks the end of its restore. Clients must not see it before.
+    pub fn awaits_restore(&self) -> bool {
+        let revision = self.restored_revision.load(Ordering::Acquire);
+        if revision == 0 {
+            return false;
+        }
+        let awaits = self.published.borrow().revisions.current < revision;
+        if !awaits {
+            self.restored_revision.store(0, Ordering::Release);
+        }
+        awaits
     }
 
     /// Version that the state has been raised to.
@@ -187,6 +211,7 @@ mod tests {
             term: 1,
             revisions: mvcc::Revisions::default(),
             version: 1,
+            is_restoring: false,
         };
         let shared = Arc::new(SharedState::new(scripted::open_state(dir.path()), at(0)));
         let read = Arc::new(AtomicBool::new(false));

@@ -519,7 +519,7 @@ async fn a_command_that_this_node_does_not_know_stops_the_group_and_is_never_ski
     // Field 100 is an operation that does not exist yet; the other bytes are no message.
     let (future, torn) = (&[0xa2, 0x06, 0x00][..], &[0x52, 0x7f, 0x00][..]);
     for (command, what) in [
-        (later.encode_to_vec(), "needs version 5"),
+        (later.encode_to_vec(), "needs version 6"),
         (future.to_vec(), "no operation"),
         (torn.to_vec(), "does not decode"),
     ] {

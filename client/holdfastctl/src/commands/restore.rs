@@ -1,0 +1,197 @@
+//! `restore`: brings keyspaces back from the archive of scheduled and continuous backups.
+
+pub(super) mod load;
+pub(super) mod progress;
+
+use std::io;
+
+use clap::Args as ClapArgs;
+use holdfast_backup::{
+    Error, Location, Source,
+    archive::{self, Archive, At, History},
+    time,
+};
+use holdfast_client::DEFAULT_KEYSPACE;
+use serde_json::{Value, json};
+
+use self::load::Options;
+use crate::{
+    args::Global,
+    exit::{Code, Failure},
+    output::{Format, Screen},
+};
+
+pub const EXAMPLES: &str = "\
+Examples:
+  holdfastctl restore --list
+  holdfastctl restore --at \"$(date -u +%FT%TZ)\" --as earlier
+  holdfastctl keyspace drop earlier --confirm earlier --force";
+
+#[derive(Debug, ClapArgs)]
+pub struct RestoreArgs {
+    /// A directory, or s3://BUCKET/PREFIX [default: backup.to of the cluster]
+    #[arg(long, value_name = "LOCATION")]
+    from: Option<String>,
+    /// A revision, a time such as 2026-03-01T12:00:00Z, or an age such as 15m [default: the newest]
+    #[arg(long, value_parser = point, value_name = "TIME|REVISION")]
+    at: Option<At>,
+    /// Restore every keyspace in the archive, also those that were dropped
+    #[arg(long, conflicts_with_all = ["name", "history"])]
+    all: bool,
+    /// Use this history from --list [default: the newest that has the state]
+    #[arg(long, value_name = "ID")]
+    history: Option<String>,
+    /// Only show which revisions and times can be restored
+    #[arg(long, conflicts_with_all = ["at", "history", "name", "replace"])]
+    list: bool,
+    #[command(flatten)]
+    options: Options,
+}
+
+fn point(text: &str) -> Result<At, String> {
+    let text = text.trim();
+    match (text.parse(), humantime::parse_duration(text)) {
+        (Ok(revision @ 1..), _) => Ok(At::Revision(revision)),
+        (Err(_), Ok(age)) => {
+            let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+            Ok(At::Time(time::now_ms().saturating_sub(age_ms)))
+        }
+        _ => time::parse(text).map(At::Time).ok_or_else(|| {
+            "expected a revision, a time with its zone such as 2026-03-01T12:00:00Z, or an age such as 15m".into()
+        }),
+    }
+}
+
+pub async fn run(global: &Global, args: RestoreArgs, screen: &mut Screen) -> Result<Code, Failure> {
+    let at = args.at.unwrap_or(At::Latest);
+    if args.all && matches!(at, At::Revision(_)) {
+        return Err(Failure::usage(
+            "each keyspace has its own revisions; give a time with --all",
+        ));
+    }
+    let from = match &args.from {
+        Some(from) => Some(from.clone()),
+        None => global.client().connect().await?.backup_location().await?,
+    };
+    let from = from.ok_or_else(|| {
+        Failure::usage("the cluster has no backup.to; say where the backups are with --from")
+    })?;
+    let failed = |error| match error {
+        Error::Location(why) => Failure::usage(format!("{from}: {why}")),
+        error => Failure::Io(io::Error::other(format!("{from}: {error}"))),
+    };
+    let location: Location = from.parse().map_err(failed)?;
+    let archive = Archive::open(&location, false).await.map_err(failed)?;
+    let names = match &global.keyspace {
+        Some(name) if !args.all => vec![name.clone()],
+        None if !args.all && !args.list => vec![DEFAULT_KEYSPACE.to_owned()],
+        _ => archive.keyspaces().await.map_err(failed)?,
+    };
+    if args.list {
+        return show(&periods(&archive, &names).await.map_err(failed)?, screen);
+    }
+    let mut plans = Vec::new();
+    for name in &names {
+        if args.all && !archive.has(name, at).await.map_err(failed)? {
+            crate::exit::warn(format_args!(
+                "{name:?} has no backup from that time; skipped"
+            ));
+            continue;
+        }
+        let point = archive.find(name, args.history.as_deref(), at).await;
+        let source = Source::from(point.map_err(failed)?);
+        let contents = load::check(&source).await.map_err(failed)?;
+        plans.push(load::plan(source, contents, None, &args.options)?);
+    }
+    if plans.is_empty() {
+        return Err(failed(Error::Missing("there is no backup".into())));
+    }
+    let client = global.client().connect().await?;
+    load::run(&client, &plans, &args.options, screen).await
+}
+
+/// Consecutive revisions that can all be restored, with the times of the first and the last.
+struct Period {
+    keyspace: String,
+    history: String,
+    revisions: [i64; 2],
+    times_ms: [u64; 2],
+}
+
+async fn periods(archive: &Archive, names: &[String]) -> Result<Vec<Period>, Error> {
+    let mut all = Vec::new();
+    for name in names {
+        for history in archive.histories(name).await? {
+            all.extend(periods_of(name, &history).await?);
+        }
+    }
+    all.sort_by_key(|period| (period.keyspace.clone(), period.times_ms));
+    Ok(all)
+}
+
+async fn periods_of(keyspace: &str, history: &History) -> Result<Vec<Period>, Error> {
+    let bases = history.bases().await?;
+    let changes = history.changes_after(0).await?;
+    let mut periods = Vec::<Period>::new();
+    for base in bases {
+        if periods
+            .last()
+            .is_some_and(|it| it.revisions[1] >= base.through)
+        {
+            continue;
+        }
+        let end = archive::chain(base.through, &changes).pop();
+        let end = end.as_ref().unwrap_or(&base);
+        periods.push(Period {
+            keyspace: keyspace.to_owned(),
+            history: history.id().to_owned(),
+            revisions: [base.through, end.through],
+            times_ms: [base.time_ms, end.time_ms],
+        });
+    }
+    Ok(periods)
+}
+
+fn show(periods: &[Period], screen: &mut Screen) -> Result<Code, Failure> {
+    if screen.format == Format::Json {
+        let periods = periods.iter().map(|it| {
+            json!({
+                "keyspace": it.keyspace,
+                "history": it.history,
+                "first_revision": it.revisions[0],
+                "last_revision": it.revisions[1],
+                "first_time": time::show(it.times_ms[0]),
+                "last_time": time::show(it.times_ms[1]),
+            })
+        });
+        screen.json(&json!({ "backups": periods.collect::<Value>() }))?;
+    } else {
+        let rows = periods.iter().map(|it| {
+            [
+                it.keyspace.clone(),
+                it.history.clone(),
+                format!("{} to {}", it.revisions[0], it.revisions[1]),
+                time::show(it.times_ms[0]),
+                time::show(it.times_ms[1]),
+            ]
+        });
+        screen.rows(&["keyspace", "history", "revisions", "from", "to"], rows)?;
+    }
+    Ok(Code::Ok)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_is_a_revision_a_time_or_an_age() {
+        assert_eq!(point("42"), Ok(At::Revision(42)));
+        assert_eq!(point("1970-01-01T00:00:01Z\r"), Ok(At::Time(1000)));
+        let recent = time::now_ms() - 900_000..time::now_ms() - 800_000;
+        assert!(matches!(point("15m"), Ok(At::Time(ms)) if recent.contains(&ms)));
+        for bad in ["0", "-1", "2026-03-01T12:00:00", "yesterday", ""] {
+            assert!(point(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! Sends a checked backup to the cluster. `snapshot restore` and `restore` share this.
+//!
+//! ```text
+//!   check the backup ─▶ ask whether every keyspace would be accepted ─▶ for each: begin ─▶ load … ─▶ finish
+//! ```
+
+use std::{collections::HashMap, io, time::Duration};
+
+use clap::Args as ClapArgs;
+use futures_util::{StreamExt, TryStreamExt, stream::FuturesUnordered};
+use holdfast_backup::{Contents, Error, Source, format::Part, limits::CHUNK_BYTES, time};
+use holdfast_client::{
+    BoxFuture, Client,
+    proto::v1::{BackupRecords, BeginRestoreRequest, BeginRestoreResponse, LoadRequest},
+};
+use prost::Message;
+use serde_json::{Value, json};
+
+use super::progress::Progress;
+use crate::{
+    exit::{self, Code, Failure},
+    output::{Format, Screen},
+};
+
+/// Requests in flight. A few keep the log busy; more would only delay other keyspaces.
+const LOADS_RUNNING_MAX: usize = 4;
+/// The time for one request with its retries. It outlasts an election.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, ClapArgs)]
+pub struct Options {
+    /// Restore under this name, beside the present keyspace
+    #[arg(long = "as", value_name = "NAME")]
+    name: Option<String>,
+    /// Delete the present data of the keyspace first
+    #[arg(long)]
+    replace: bool,
+    /// Let holders renew the restored leases [default: keep-alives fail, and the leases run out]
+    #[arg(long)]
+    keep_leases: bool,
+    /// Continue N revisions above the backup [default: above every revision that a client can have seen]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
+    revision_bump: Option<i64>,
+    /// Ignore the keyspace's settings in the backup, such as its home zone
+    #[arg(long)]
+    default_settings: bool,
+}
+
+/// What is restored from one source.
+pub struct Plan {
+    source: Source,
+    /// By their names in the source: the name in the cluster, and the contents.
+    keyspaces: HashMap<String, (String, Contents)>,
+}
+
+/// Reads and checks a whole source.
+pub async fn check(source: &Source) -> Result<Vec<Contents>, Error> {
+    let mut progress = Progress::default();
+    let show = |keys| progress.show(|| format!("checked {keys} keys"));
+    source.check(show).await
+}
+
+/// Chooses the keyspaces of a source and their names. `chosen` is `--keyspace`.
+pub fn plan(
+    source: Source,
+    mut contents: Vec<Contents>,
+    chosen: Option<&str>,
+    options: &Options,
+) -> Result<Plan, Failure> {
+    let names: Vec<String> = contents.iter().map(|it| it.header.name.clone()).collect();
+    // etcd has no keyspaces, so `chosen` can only mean where its keys go.
+    if let Some(chosen) = chosen.filter(|_| !source.is_of_etcd()) {
+        contents.retain(|it| it.header.name == chosen);
+    }
+    if contents.is_empty() || (contents.len() > 1 && options.name.is_some()) {
+        return Err(Failure::usage(format!(
+            "the backup has the keyspaces {names:?}; choose one with --keyspace, and give it a new name with --as"
+        )));
+    }
+    let keyspaces = contents.into_iter().map(|contents| {
+        let old = contents.header.name.clone();
+        let new = options.name.as_deref().or(chosen).unwrap_or(&old);
+        (old.clone(), (new.to_owned(), contents))
+    });
+    Ok(Plan {
+        keyspaces: keyspaces.collect(),
+        source,
+    })
+}
+
+impl Options {
+    fn request(&self, contents: &Contents, check_only: bool) -> BeginRestoreRequest {
+        let settings = contents.header.settings.clone();
+        BeginRestoreRequest {
+            settings: settings.filter(|_| !self.default_settings),
+            backup_revision: contents.header.revision,
+            revision_bump: self.revision_bump.unwrap_or(0),
+            replace: self.replace,
+            record_bytes_max: contents.record_bytes_max,
+            check_only,
+        }
+    }
+}
+
+pub async fn run(
+    client: &Client,
+    plans: &[Plan],
+    options: &Options,
+    screen: &mut Screen,
+) -> Result<Code, Failure> {
+    let client = client.with_timeout(REQUEST_TIMEOUT);
+    for (name, contents) in plans.iter().flat_map(|plan| plan.keyspaces.values()) {
+        let request = options.request(contents, true);
+        client.keyspace(name)?.begin_restore(request).await?;
+    }
+    let mut restored = Vec::new();
+    let mut report = |loader: &Loader<'_>| {
+        let (name, header) = (loader.name, &loader.contents.header);
+        let (keys, leases) = (loader.contents.keys, loader.contents.leases);
+        let time = (header.time_ms > 0).then(|| time::show(header.time_ms));
+        restored.push(json!({
+            "keyspace": name,
+            "keys": keys,
+            "leases": leases,
+            "backup_revision": header.revision,
+            "backup_time": time,
+            "revision": loader.begun.revision,
+        }));
+        if screen.format != Format::Json {
+            let time = time.map(|time| format!(" ({time})")).unwrap_or_default();
+            // A closed pipe must not stop the remaining keyspaces.
+            let _ = screen.line(format!(
+                "restored {name}: {keys} keys and {leases} leases of revision {}{time}; it continues at revision {}",
+                header.revision, loader.begun.revision
+            ));
+            let _ = screen.flush();
+        }
+    };
+    for plan in plans {
+        if let Err(failure) = restore(&client, plan, options, &mut report).await {
+            exit::warn(failure);
+            exit::warn("the restore is unfinished, and its keyspace may not serve; run it again");
+            return Ok(Code::EffectUnknown);
+        }
+    }
+    if screen.format == Format::Json {
+        screen.json(&json!({ "keyspaces": Value::from(restored) }))?;
+    }
+    Ok(Code::Ok)
+}
+
+fn changed() -> Failure {
+    io::Error::other("the backup has changed since it was checked").into()
+}
+
+async fn restore(
+    client: &Client,
+    plan: &Plan,
+    options: &Options,
+    report: &mut impl FnMut(&Loader<'_>),
+) -> Result<(), Failure> {
+    let (mut parts, mut loader) = (plan.source.parts(), None::<Loader<'_>>);
+    let mut finished = 0;
+    loop {
+        let part = parts.try_next().await.map_err(io::Error::other)?;
+        if let Some(Part::Records(records)) = part {
+            if let Some(loader) = &mut loader {
+                loader.add(records).await?;
+            }
+            continue;
+        }
+        if let Some(mut loader) = loader.take() {
+            loader.finish().await?;
+            report(&loader);
+            finished += 1;
+        }
+        let header = match part {
+            Some(Part::Keyspace(header)) => header,
+            None if finished == plan.keyspaces.len() => return Ok(()),
+            _ => return Err(changed()),
+        };
+        if let Some((name, contents)) = plan.keyspaces.get(&header.name) {
+            if header != contents.header {
+                return Err(changed());
+            }
+            let client = client.keyspace(name)?;
+            let begun = client.begin_restore(options.request(contents, false));
+            loader = Some(Loader {
+                begun: begun.await?,
+                client,
+                name,
+                contents,
+                keep_leases: options.keep_leases,
+                chunk: BackupRecords::default(),
+                chunk_bytes: 0,
+                keys: 0,
+                running: FuturesUnordered::new(),
+                progress: Progress::default(),
+            });
+        }
+    }
+}
+
+/// Loads one keyspace.
+struct Loader<'a> {
+    client: Client,
+    name: &'a str,
+    contents: &'a Contents,
+    begun: BeginRestoreResponse,
+    keep_leases: bool,
+    /// The records of the next request.
+    chunk: BackupRecords,
+    chunk_bytes: usize,
+    keys: u64,
+    running: FuturesUnordered<BoxFuture<Result<(), Failure>>>,
+    progress: Progress,
+}
+
+impl Loader<'_> {
+    async fn add(&mut self, records: BackupRecords) -> Result<(), Failure> {
+        for lease in records.leases {
+            self.make_room(&lease).await?;
+            self.chunk.leases.push(lease);
+        }
+        for kv in records.keys {
+            self.make_room(&kv).await?;
+            self.chunk.keys.push(kv);
+            self.keys += 1;
+        }
+        let (name, keys, all) = (self.name, self.keys, self.contents.keys);
+        let percent = 100 * keys / all.max(1);
+        let line = || format!("restoring {name}: {keys} of {all} keys ({percent} %)");
+        self.progress.show(line);
+        Ok(())
+    }
+
+    async fn make_room(&mut self, record: &impl Message) -> Result<(), Failure> {
+        // The field number and the length come before a record.
+        let bytes = record.encoded_len() + 5;
+        let bytes_max = CHUNK_BYTES.min(self.begun.load_bytes_max as usize);
+        if self.chunk_bytes > 0 && self.chunk_bytes + bytes > bytes_max {
+            self.wait_for(LOADS_RUNNING_MAX - 1).await?;
+            self.send(false);
+        }
+        self.chunk_bytes += bytes;
+        Ok(())
+    }
+
+    fn send(&mut self, finish: bool) {
+        self.chunk_bytes = 0;
+        let request = LoadRequest {
+            group_id: self.begun.group_id,
+            records: Some(std::mem::take(&mut self.chunk)),
+            keep_leases: self.keep_leases,
+            finish,
+        };
+        let client = self.client.clone();
+        // As a task, the request makes progress while the backup is read.
+        let task = tokio::spawn(async move { client.load(request).await });
+        let done = async { Ok(task.await.map_err(io::Error::other)??) };
+        self.running.push(Box::pin(done));
+    }
+
+    /// Waits until at most so many requests are in flight.
+    async fn wait_for(&mut self, running_max: usize) -> Result<(), Failure> {
+        while self.running.len() > running_max {
+            self.running.next().await.transpose()?;
+        }
+        Ok(())
+    }
+
+    async fn finish(&mut self) -> Result<(), Failure> {
+        if self.keys != self.contents.keys {
+            return Err(changed());
+        }
+        self.send(false);
+        self.wait_for(0).await?;
+        self.send(true);
+        self.wait_for(0).await
+    }
+}

@@ -1,0 +1,259 @@
+//! An archive: the scheduled and continuous backups of a cluster, in a directory or on S3.
+//!
+//! ```text
+//!   KEYSPACE/HISTORY/bases/REVISION-TIME             a snapshot
+//!   KEYSPACE/HISTORY/changes/THROUGH-AFTER-TIME      the events of the revisions AFTER + 1 ..= THROUGH
+//! ```
+//!
+//! A history is the life of one keyspace in one cluster. A restored keyspace starts a new one.
+//!
+//! - An object appears whole or not at all, and is never changed.
+//! - An object holds only committed revisions. So two leaders that write at the same time cannot contradict each other.
+//!   Their objects may overlap, and a reader skips what it has seen.
+//! - Pruning deletes only what lies before a complete base.
+
+mod replay;
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, buffered::BufWriter, path::Path};
+use tokio::io::AsyncWriteExt;
+
+pub use self::replay::{At, Point};
+use crate::{
+    Error, Location,
+    format::{self, Parts},
+    limits,
+};
+
+const BASES: &str = "bases";
+const CHANGES: &str = "changes";
+
+/// The backups in one location.
+#[derive(Clone)]
+pub struct Archive(Arc<dyn ObjectStore>);
+
+/// The backups of one keyspace of one cluster.
+#[derive(Clone)]
+pub struct History {
+    store: Arc<dyn ObjectStore>,
+    path: Path,
+}
+
+/// A base, or a set of changes. It leads from the revision `after` to the revision `through`; a base leads from 0.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Object {
+    /// The last revision before it.
+    pub after: i64,
+    /// Its last revision.
+    pub through: i64,
+    /// A time by which `through` was written.
+    pub time_ms: u64,
+    /// Its size; 0 before it is written.
+    pub bytes: u64,
+}
+
+/// Which bases are kept, each with the changes after it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keep {
+    /// All that a restore to any time within this period needs.
+    Period(Duration),
+    /// So many of the newest.
+    Bases(usize),
+}
+
+/// An object that is being written. It does not exist before [`Upload::finish`].
+pub struct Upload(BufWriter);
+
+impl Archive {
+    /// Opens an archive. `create` makes a missing directory.
+    pub async fn open(location: &Location, create: bool) -> Result<Self, Error> {
+        let location = location.clone();
+        let store = tokio::task::spawn_blocking(move || location.open(create)).await;
+        Ok(Self(store.map_err(std::io::Error::other)??))
+    }
+
+    /// One history of a keyspace. It may be empty.
+    pub fn history(&self, keyspace: &str, id: &str) -> History {
+        History {
+            store: self.0.clone(),
+            path: Path::from_iter([keyspace, id]),
+        }
+    }
+
+    /// The names of the keyspaces, sorted.
+    pub async fn keyspaces(&self) -> Result<Vec<String>, Error> {
+        self.folders(None).await
+    }
+
+    /// All histories of a keyspace.
+    pub async fn histories(&self, keyspace: &str) -> Result<Vec<History>, Error> {
+        let ids = self.folders(Some(&Path::from_iter([keyspace]))).await?;
+        Ok(ids.iter().map(|id| self.history(keyspace, id)).collect())
+    }
+
+    async fn folders(&self, parent: Option<&Path>) -> Result<Vec<String>, Error> {
+        let folders = self.0.list_with_delimiter(parent).await?.common_prefixes;
+        let names = folders.iter().filter_map(Path::filename);
+        let mut names: Vec<String> = names.map(str::to_owned).collect();
+        names.sort();
+        Ok(names)
+    }
+}
+
+impl Object {
+    fn is_base(&self) -> bool {
+        self.after == 0
+    }
+
+    /// The names sort by the last revision.
+    fn name(&self) -> String {
+        let (through, after, time_ms) = (self.through, self.after, self.time_ms);
+        if self.is_base() {
+            format!("{through:020}-{time_ms}")
+        } else {
+            format!("{through:020}-{after:020}-{time_ms}")
+        }
+    }
+
+    /// `None` for a file that no node wrote.
+    fn of(meta: &ObjectMeta) -> Option<Self> {
+        let name = meta.location.filename()?;
+        let (through, rest) = name.split_once('-')?;
+        let (after, time_ms) = rest.split_once('-').unwrap_or(("0", rest));
+        let object = Self {
+            after: after.parse().ok()?,
+            through: through.parse().ok()?,
+            time_ms: time_ms.parse().ok()?,
+            bytes: meta.size,
+        };
+        (object.name() == name && object.after < object.through).then_some(object)
+    }
+}
+
+/// Of `changes`, in order, those that continue from `revision` without a gap.
+pub fn chain(mut revision: i64, changes: &[Object]) -> Vec<Object> {
+    let continues = |object: &&Object| {
+        let continues = object.after <= revision && revision < object.through;
+        if continues {
+            revision = object.through;
+        }
+        continues
+    };
+    changes.iter().filter(continues).cloned().collect()
+}
+
+impl History {
+    /// Its name among the histories of its keyspace.
+    pub fn id(&self) -> &str {
+        self.path.filename().unwrap_or_default()
+    }
+
+    /// The bases, oldest first.
+    pub async fn bases(&self) -> Result<Vec<Object>, Error> {
+        self.list(BASES, 0).await
+    }
+
+    /// The sets of changes that end after `revision`, ordered by their ends.
+    pub async fn changes_after(&self, revision: i64) -> Result<Vec<Object>, Error> {
+        self.list(CHANGES, revision).await
+    }
+
+    async fn list(&self, folder: &str, after: i64) -> Result<Vec<Object>, Error> {
+        let is_base = folder == BASES;
+        let folder = self.path.clone().join(folder);
+        let offset = folder.clone().join(format!("{after:020}"));
+        let mut listing = self.store.list_with_offset(Some(&folder), &offset);
+        let mut objects = Vec::new();
+        while let Some(meta) = listing.try_next().await? {
+            let object = Object::of(&meta);
+            objects.extend(object.filter(|it| it.is_base() == is_base && it.through > after));
+        }
+        objects.sort_by_key(|object| (object.through, object.after, object.time_ms));
+        Ok(objects)
+    }
+
+    fn path_of(&self, object: &Object) -> Path {
+        let folder = if object.is_base() { BASES } else { CHANGES };
+        self.path.clone().join(folder).join(object.name())
+    }
+
+    /// Begins to write an object.
+    pub fn upload(&self, object: &Object) -> Upload {
+        let writer = BufWriter::new(self.store.clone(), self.path_of(object));
+        Upload(writer.with_max_concurrency(2))
+    }
+
+    fn read(&self, object: &Object) -> Parts {
+        let (store, path, bytes) = (self.store.clone(), self.path_of(object), object.bytes);
+        let name = path.to_string();
+        let starts = stream::iter((0..bytes).step_by(limits::READ_BYTES_MAX as usize));
+        // A short request fits into the store's timeout, however slowly the reader goes on.
+        let pieces = starts.then(move |start| {
+            let (store, path) = (store.clone(), path.clone());
+            let range = start..bytes.min(start + limits::READ_BYTES_MAX);
+            async move { Ok(store.get_range(&path, range).await?) }
+        });
+        let named = move |error| Error::Object {
+            name: name.clone(),
+            error: Box::new(error),
+        };
+        format::decode(pieces).map_err(named).boxed()
+    }
+
+    /// Deletes what `keep` does not need. The newest base always stays.
+    pub async fn prune(&self, keep: Keep, now_ms: u64) -> Result<(), Error> {
+        let bases = self.bases().await?;
+        let first_kept = match keep {
+            Keep::Bases(count) => bases.len().saturating_sub(count.max(1)),
+            Keep::Period(period) => {
+                let age =
+                    |base: &Object| Duration::from_millis(now_ms.saturating_sub(base.time_ms));
+                let old = bases.iter().take_while(|base| age(base) >= period);
+                old.count().saturating_sub(1)
+            }
+        };
+        if first_kept == 0 {
+            return Ok(());
+        }
+        // The changes go first. If this is interrupted, the old bases make the next call go on.
+        let mut changes = self.changes_after(0).await?;
+        changes.retain(|object| object.through <= bases[first_kept].through);
+        self.delete(&changes).await?;
+        self.delete(&bases[..first_kept]).await
+    }
+
+    async fn delete(&self, objects: &[Object]) -> Result<(), Error> {
+        let paths: Vec<_> = objects.iter().map(|it| Ok(self.path_of(it))).collect();
+        let mut deleted = self.store.delete_stream(stream::iter(paths).boxed());
+        while let Some(result) = deleted.next().await {
+            match result {
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Upload {
+    /// Adds bytes. It waits while the store is behind.
+    pub async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
+        Ok(self.0.put(bytes).await?)
+    }
+
+    /// Makes the object durable and visible.
+    pub async fn finish(mut self) -> Result<(), Error> {
+        Ok(self.0.shutdown().await?)
+    }
+
+    /// Removes what was sent so far, if the store can be reached.
+    pub async fn abort(mut self) {
+        let _ = self.0.abort().await;
+    }
+}
+
+#[cfg(test)]
+mod tests;

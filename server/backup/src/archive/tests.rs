@@ -1,0 +1,179 @@
+//! Archives of a made-up history. Revision N is written at the time 100 * N.
+
+use std::collections::BTreeMap;
+
+use holdfast_proto::{
+    mvccpb::{Event, KeyValue, event::EventType},
+    v1::{BackupChanges, BackupHeader, BackupRecords, BackupTimes, backup_times::Mark},
+};
+use tempfile::TempDir;
+
+use super::*;
+use crate::{
+    Source,
+    format::{Encoder, Part},
+};
+
+fn event(revision: i64) -> Event {
+    let kind = if revision % 4 == 0 {
+        EventType::Delete
+    } else {
+        EventType::Put
+    };
+    let kv = KeyValue {
+        key: format!("key-{}", revision * 5 % 7).into(),
+        value: revision.to_string().into(),
+        create_revision: revision,
+        mod_revision: revision,
+        version: 1,
+        lease: revision % 3,
+    };
+    Event {
+        r#type: kind.into(),
+        kv: Some(kv),
+        prev_kv: None,
+    }
+}
+
+fn keys_at(revision: i64) -> Vec<KeyValue> {
+    let last = (2..=revision).map(event);
+    let last: BTreeMap<_, _> = last.map(|it| (it.kv.clone().unwrap().key, it)).collect();
+    let live = last
+        .into_values()
+        .filter(|it| it.r#type() == EventType::Put);
+    live.filter_map(|event| event.kv).collect()
+}
+
+async fn write(history: &History, after: i64, through: i64) {
+    let time_ms = 100 * through as u64;
+    let mut parts = Vec::new();
+    if after == 0 {
+        parts.push(Part::Keyspace(BackupHeader {
+            name: "orders".into(),
+            settings: None,
+            revision: through,
+            time_ms,
+        }));
+        parts.extend(keys_at(through).chunks(2).map(|keys| {
+            let (keys, leases) = (keys.to_vec(), Vec::new());
+            Part::Records(BackupRecords { keys, leases })
+        }));
+    } else {
+        let marks = (after + 1..=through).map(|revision| Mark {
+            revision,
+            time_ms: 100 * revision as u64,
+        });
+        let marks = marks.collect();
+        parts.push(Part::Times(BackupTimes { marks }));
+        parts.push(Part::Changes(BackupChanges {
+            events: (after + 1..=through).map(event).collect(),
+            leases: Vec::new(),
+        }));
+    }
+    let object = Object {
+        after,
+        through,
+        time_ms,
+        bytes: 0,
+    };
+    let (mut upload, mut encoder) = (history.upload(&object), Encoder::default());
+    for part in parts {
+        upload.write(encoder.encode(part)).await.unwrap();
+    }
+    upload.write(encoder.finish()).await.unwrap();
+    upload.finish().await.unwrap();
+}
+
+async fn archive(objects: &[(i64, i64)]) -> (TempDir, Archive, History) {
+    let dir = TempDir::new().unwrap();
+    let location = dir.path().to_str().unwrap().parse().unwrap();
+    let archive = Archive::open(&location, true).await.unwrap();
+    let history = archive.history("orders", "first");
+    for (after, through) in objects {
+        write(&history, *after, *through).await;
+    }
+    (dir, archive, history)
+}
+
+/// Returns the revision that was found, after it has compared the keys.
+async fn restored(archive: &Archive, at: At) -> Result<i64, String> {
+    let point = archive.find("orders", None, at).await;
+    let source = Source::from(point.map_err(|error| error.to_string())?);
+    let contents = source.check(drop).await.map_err(|it| it.to_string())?;
+    let revision = contents[0].header.revision;
+    let mut keys = Vec::new();
+    for part in source.parts().try_collect::<Vec<_>>().await.unwrap() {
+        if let Part::Records(records) = part {
+            keys.extend(records.keys);
+        }
+    }
+    assert_eq!(keys, keys_at(revision), "{at:?}");
+    Ok(revision)
+}
+
+#[tokio::test]
+async fn every_revision_and_time_is_restored_although_two_leaders_overlap() {
+    let objects = [(0, 5), (5, 9), (5, 7), (7, 12), (9, 20), (0, 15), (20, 30)];
+    let (_dir, archive, _) = archive(&objects).await;
+    for revision in 5..=30 {
+        assert_eq!(
+            restored(&archive, At::Revision(revision)).await,
+            Ok(revision)
+        );
+        let time = At::Time(100 * revision as u64 + 99);
+        assert_eq!(restored(&archive, time).await, Ok(revision));
+    }
+    assert_eq!(restored(&archive, At::Latest).await, Ok(30));
+    for at in [At::Revision(4), At::Revision(31), At::Time(499)] {
+        let refused = restored(&archive, at).await.unwrap_err();
+        assert!(refused.contains("there is no backup"), "{refused}");
+    }
+}
+
+#[tokio::test]
+async fn a_missing_or_damaged_object_is_never_passed_over() {
+    let (dir, archive, history) = archive(&[(0, 5), (5, 9), (12, 20)]).await;
+    let refused = restored(&archive, At::Latest).await.unwrap_err();
+    assert!(
+        refused.contains("after revision 9 are missing"),
+        "{refused}"
+    );
+    assert_eq!(restored(&archive, At::Revision(9)).await, Ok(9));
+    write(&history, 9, 12).await;
+    assert_eq!(restored(&archive, At::Latest).await, Ok(20));
+    let last = history.changes_after(12).await.unwrap().remove(0);
+    let path = dir.path().join(history.path_of(&last).as_ref());
+    let bytes = std::fs::read(&path).unwrap();
+    std::fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
+    let refused = restored(&archive, At::Latest).await.unwrap_err();
+    assert!(refused.ends_with("-2000: it is cut short"), "{refused}");
+    assert_eq!(restored(&archive, At::Revision(12)).await, Ok(12));
+}
+
+#[tokio::test]
+async fn pruning_keeps_all_that_the_period_needs() {
+    let objects = [
+        (0, 5),
+        (5, 9),
+        (0, 10),
+        (9, 12),
+        (12, 20),
+        (0, 20),
+        (20, 22),
+    ];
+    let (_dir, archive, history) = archive(&objects).await;
+    let ends = async || {
+        let mut objects = history.bases().await.unwrap();
+        objects.extend(history.changes_after(0).await.unwrap());
+        objects.iter().map(|it| it.through).collect::<Vec<_>>()
+    };
+    let period = Keep::Period(Duration::from_millis(1100));
+    history.prune(period, 2099).await.unwrap();
+    assert_eq!(ends().await, [5, 10, 20, 9, 12, 20, 22]);
+    history.prune(period, 2200).await.unwrap();
+    assert_eq!(ends().await, [10, 20, 12, 20, 22]);
+    assert_eq!(restored(&archive, At::Time(1100)).await, Ok(11));
+    history.prune(Keep::Bases(1), 2200).await.unwrap();
+    history.prune(period, u64::MAX).await.unwrap();
+    assert_eq!(ends().await, [20, 22]);
+}

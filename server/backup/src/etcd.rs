@@ -1,0 +1,123 @@
+//! Reads the live keys and the leases from a snapshot of etcd.
+//!
+//! | bucket | key | value |
+//! | --- | --- | --- |
+//! | `key` | main revision (8), `_`, sub-revision (8), and `t` for a deletion | `KeyValue` |
+//! | `lease` | id (8) | id, time to live, remaining time |
+//! | `meta` | `finishedCompactRev`, `scheduledCompactRev` | a revision |
+//!
+//! The bucket `key` is ordered by revision. One walk finds the last version of each key. Only the keys stay in memory;
+//! their values are read again in the order of the keys.
+
+pub(crate) mod bbolt;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use holdfast_proto::{command::LeaseRecord, mvccpb::KeyValue};
+use prost::Message;
+use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+
+use self::bbolt::{Database, ReadAt};
+use crate::{Error, format::BLOCK_BYTES, limits};
+
+const REVISION_BYTES: usize = 17;
+
+/// The contents of a snapshot.
+pub(crate) struct Snapshot<R> {
+    file: R,
+    pub revision: i64,
+    pub leases: Vec<LeaseRecord>,
+    /// Position, length and CRC32C of the `KeyValue` of each live key, in the order of the keys.
+    live: Vec<(u64, usize, u32)>,
+}
+
+/// Checks the SHA-256 that `etcdctl snapshot save` leaves at the end of a file of `length` bytes.
+pub(crate) fn check_hash(file: &impl ReadAt, length: u64) -> Result<(), Error> {
+    if length % BLOCK_BYTES != SHA256_OUTPUT_LEN as u64 {
+        return Err(Error::NoChecksum);
+    }
+    let end = length - SHA256_OUTPUT_LEN as u64;
+    let mut hash = Context::new(&SHA256);
+    for position in (0..end).step_by(limits::CHUNK_BYTES) {
+        let length = (end - position).min(limits::CHUNK_BYTES as u64);
+        hash.update(&file.read_at(position, length as usize)?);
+    }
+    if file.read_at(end, SHA256_OUTPUT_LEN)? != hash.finish().as_ref() {
+        return Err(Error::damaged("its SHA-256 is wrong"));
+    }
+    Ok(())
+}
+
+fn main_revision(bytes: &[u8]) -> Result<i64, Error> {
+    let main = bytes
+        .first_chunk()
+        .filter(|_| bytes.len() >= REVISION_BYTES);
+    let main = main.ok_or_else(|| Error::damaged("a revision is too short"))?;
+    Ok(i64::from_be_bytes(*main))
+}
+
+impl<R: ReadAt> Snapshot<R> {
+    /// Reads the whole database. It blocks.
+    pub fn open(file: R, length: u64) -> Result<Self, Error> {
+        let database = Database::open(&file, length)?;
+        let (mut revision, mut live) = (1, BTreeMap::new());
+        let has_keys = database.walk_bucket("key", |entry| {
+            revision = revision.max(main_revision(&entry.key)?);
+            let place = (
+                entry.position,
+                entry.value.len(),
+                crc32c::crc32c(&entry.value),
+            );
+            let kv = KeyValue::decode(entry.value).map_err(Error::damaged)?;
+            if entry.key[REVISION_BYTES..] == *b"t" {
+                live.remove(&kv.key[..]);
+            } else {
+                live.insert(Box::<[u8]>::from(&kv.key[..]), place);
+            }
+            Ok(())
+        })?;
+        if !has_keys {
+            return Err(Error::NotABackup);
+        }
+        // A compaction can remove the last change, if that was a deletion.
+        database.walk_bucket("meta", |entry| {
+            if entry.key == "finishedCompactRev" || entry.key == "scheduledCompactRev" {
+                revision = revision.max(main_revision(&entry.value)?);
+            }
+            Ok(())
+        })?;
+        let mut leases = Vec::new();
+        database.walk_bucket("lease", |entry| {
+            // etcd's message has the same fields.
+            leases.push(LeaseRecord::decode(entry.value).map_err(Error::damaged)?);
+            Ok(())
+        })?;
+        Ok(Self {
+            file,
+            revision,
+            leases,
+            live: live.into_values().collect(),
+        })
+    }
+
+    /// A chunk of the live keys, without the first `skipped` ones. It is empty at the end. It blocks.
+    pub fn keys(&self, skipped: usize) -> Result<Vec<KeyValue>, Error> {
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        for &(position, length, checksum) in &self.live[skipped..] {
+            let record: Bytes = self.file.read_at(position, length)?;
+            if crc32c::crc32c(&record) != checksum {
+                return Err(Error::damaged("it was changed while it was read"));
+            }
+            keys.push(KeyValue::decode(record).map_err(Error::damaged)?);
+            bytes += length;
+            if bytes >= limits::CHUNK_BYTES {
+                break;
+            }
+        }
+        Ok(keys)
+    }
+}
+
+#[cfg(test)]
+mod tests;

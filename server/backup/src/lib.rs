@@ -1,0 +1,24 @@
+//! Backups of keyspaces: their format, and the places where they are kept.
+//!
+//! ```text
+//!   node ── format ──▶ snapshot file ────────────────────┐
+//!        └─ format ──▶ archive: bases and changes ─ replay ─┼─▶ Source ─▶ keys and leases, for a restore
+//!   etcd ────────────▶ bbolt file ─────────────── etcd ──┘
+//! ```
+//!
+//! This crate knows neither consensus nor gRPC. The node writes backups with it, and `holdfastctl` reads them.
+
+pub mod archive;
+mod error;
+mod etcd;
+pub mod format;
+pub mod limits;
+mod location;
+mod source;
+pub mod time;
+
+pub use self::{
+    error::Error,
+    location::Location,
+    source::{Contents, Source},
+};

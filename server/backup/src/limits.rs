@@ -1,0 +1,22 @@
+//! Bounds of backups. Each comment says what happens at the bound.
+
+use std::time::Duration;
+
+const MIB: usize = 1 << 20;
+
+/// Bytes of one frame. It holds one chunk and the largest value that a node accepts. Beyond: the backup is refused.
+pub const FRAME_BYTES_MAX: usize = 32 * MIB;
+/// Bytes of keys and values that are handled together. At the bound: the next chunk begins.
+pub const CHUNK_BYTES: usize = MIB / 4;
+/// Leases that are handled together. At the bound: the next chunk begins.
+pub const CHUNK_LEASES_MAX: usize = 8192;
+/// Bytes of one page of an etcd snapshot, with its overflow. Beyond: the snapshot is refused.
+pub const ETCD_PAGE_BYTES_MAX: u64 = 256 * MIB as u64;
+/// Bytes that one request reads from an archive. Larger objects take several requests.
+pub const READ_BYTES_MAX: u64 = 4 * MIB as u64;
+/// Objects with changes that a restore downloads at the same time. At the bound: the next one waits.
+pub const READS_RUNNING_MAX: usize = 16;
+/// Repeats of a request to S3. At the bound: the request fails.
+pub const STORE_RETRIES_MAX: usize = 3;
+/// Time after which a request to S3 is not repeated any more.
+pub const STORE_RETRY_TIME_MAX: Duration = Duration::from_secs(15);

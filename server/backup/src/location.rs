@@ -1,0 +1,217 @@
+//! The place of an archive: a directory, or a bucket of an S3-compatible store.
+//!
+//! ```text
+//!   /var/backups/holdfast
+//!   s3://bucket/prefix?endpoint=https://s3.example.com&region=eu-west-1
+//! ```
+//!
+//! Credentials come from `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Without them, the S3 library would ask the
+//! metadata service of the machine. That is allowed only with `credentials=role`.
+
+use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt, path::PathBuf, str::FromStr, sync::Arc};
+
+use object_store::{
+    ObjectStore, RetryConfig, aws::AmazonS3Builder, local::LocalFileSystem, path::Path,
+    prefix::PrefixStore,
+};
+
+use crate::{Error, limits};
+
+/// Where an archive is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Location(Place);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Place {
+    Directory(PathBuf),
+    S3(Bucket),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Bucket {
+    name: String,
+    prefix: Path,
+    endpoint: Option<String>,
+    region: Option<String>,
+    uses_role: bool,
+}
+
+fn refused(why: impl Into<String>) -> Error {
+    Error::Location(why.into())
+}
+
+fn environment(name: &str) -> Option<String> {
+    // A file of variables that was saved with CRLF leaves a carriage return.
+    let value = std::env::var(name).ok()?.trim().to_owned();
+    Some(value).filter(|value| !value.is_empty())
+}
+
+impl FromStr for Location {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let place = match text.split_once("://") {
+            Some(("s3", rest)) => Place::S3(Bucket::parse(rest)?),
+            Some(("file", path)) if path.starts_with('/') => Place::Directory(path.into()),
+            None if !text.is_empty() => Place::Directory(text.into()),
+            _ => return Err(refused("it must be a directory or s3://BUCKET/PREFIX")),
+        };
+        Ok(Self(place))
+    }
+}
+
+impl Location {
+    /// Checks that the credentials are there. It sends no request.
+    pub fn check(&self) -> Result<(), Error> {
+        match &self.0 {
+            Place::Directory(_) => Ok(()),
+            Place::S3(bucket) => bucket.builder(environment).map(drop),
+        }
+    }
+
+    /// It blocks. `create` makes a missing directory.
+    pub(crate) fn open(&self, create: bool) -> Result<Arc<dyn ObjectStore>, Error> {
+        match &self.0 {
+            Place::Directory(path) => {
+                if create {
+                    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+                }
+                // The store would take an unreadable directory for an empty one.
+                std::fs::read_dir(path)?;
+                Ok(Arc::new(
+                    LocalFileSystem::new_with_prefix(path)?.with_fsync(true),
+                ))
+            }
+            Place::S3(bucket) => {
+                // This fails only if a provider is already installed.
+                #[allow(deprecated, reason = "the other provider needs a much longer build")]
+                let _ = rustls::crypto::ring::default_provider().install_default();
+                let store = bucket.builder(environment)?.build()?;
+                Ok(Arc::new(PrefixStore::new(store, bucket.prefix.clone())))
+            }
+        }
+    }
+}
+
+impl Bucket {
+    fn parse(text: &str) -> Result<Self, Error> {
+        let (path, options) = text.split_once('?').unwrap_or((text, ""));
+        let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+        if name.is_empty() || !name.chars().all(is_allowed) {
+            return Err(refused("s3:// must be followed by the name of a bucket"));
+        }
+        let mut bucket = Self {
+            name: name.to_owned(),
+            prefix: Path::parse(prefix).map_err(|error| refused(error.to_string()))?,
+            ..Self::default()
+        };
+        for option in options.split('&').filter(|option| !option.is_empty()) {
+            match option.split_once('=') {
+                Some(("endpoint", url)) => bucket.endpoint = Some(url.to_owned()),
+                Some(("region", region)) => bucket.region = Some(region.to_owned()),
+                Some(("credentials", "role")) => bucket.uses_role = true,
+                _ => {
+                    return Err(refused(
+                        "the options after ? are endpoint=URL, region=NAME and credentials=role",
+                    ));
+                }
+            }
+        }
+        Ok(bucket)
+    }
+
+    fn builder(&self, variable: impl Fn(&str) -> Option<String>) -> Result<AmazonS3Builder, Error> {
+        let keys = variable("AWS_ACCESS_KEY_ID").zip(variable("AWS_SECRET_ACCESS_KEY"));
+        let mut builder = if self.uses_role {
+            AmazonS3Builder::from_env()
+        } else if let Some((id, secret)) = keys {
+            let builder = AmazonS3Builder::new()
+                .with_access_key_id(id)
+                .with_secret_access_key(secret);
+            match variable("AWS_SESSION_TOKEN") {
+                Some(token) => builder.with_token(token),
+                None => builder,
+            }
+        } else {
+            return Err(refused(
+                "S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or add the option \
+                 credentials=role to use the role of this machine or pod",
+            ));
+        };
+        let endpoint = self.endpoint.clone();
+        if let Some(url) = endpoint.or_else(|| variable("AWS_ENDPOINT_URL")) {
+            let is_plain = url.starts_with("http://");
+            // The library panics on a URL that does not parse.
+            let is_url = reqwest::Url::parse(&url).is_ok() && !url.contains(char::is_whitespace);
+            if !is_url || !(is_plain || url.starts_with("https://")) {
+                return Err(refused(
+                    "the endpoint must be a URL with http:// or https://",
+                ));
+            }
+            builder = builder.with_endpoint(url).with_allow_http(is_plain);
+        }
+        if let Some(region) = self.region.clone().or_else(|| variable("AWS_REGION")) {
+            if region.is_empty()
+                || !region
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || c == '-')
+            {
+                return Err(refused("the region must be a name such as eu-west-1"));
+            }
+            builder = builder.with_region(region);
+        }
+        Ok(builder
+            .with_bucket_name(&self.name)
+            .with_retry(RetryConfig {
+                max_retries: limits::STORE_RETRIES_MAX,
+                retry_timeout: limits::STORE_RETRY_TIME_MAX,
+                ..RetryConfig::default()
+            }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_location_is_a_directory_or_a_bucket() {
+        let parse = |text: &str| text.parse::<Location>().ok();
+        assert_eq!(parse("file:///a/b"), parse("/a/b"));
+        let bucket = Bucket::parse("b/x/y/?region=r&endpoint=http://127.0.0.1:1").unwrap();
+        assert_eq!((&*bucket.name, bucket.prefix.as_ref()), ("b", "x/y"));
+        assert_eq!(bucket.endpoint.unwrap(), "http://127.0.0.1:1");
+        for bad in [
+            "",
+            "gs://b",
+            "s3://",
+            "s3://id:secret@b",
+            "s3://b?key=1",
+            "s3://b/../x",
+        ] {
+            assert_eq!(parse(bad), None, "{bad}");
+        }
+    }
+
+    /// Only builders are made here, so no request can be sent.
+    #[test]
+    fn a_bucket_needs_both_keys_and_a_valid_endpoint() {
+        let refusal = |text, set: &[&str]| {
+            let variable = |name: &str| set.contains(&name).then(|| "value".to_owned());
+            let builder = Bucket::parse(text).unwrap().builder(variable);
+            builder.err().map(|error| error.to_string())
+        };
+        let keys = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+        let local = "b?endpoint=http://127.0.0.1:1";
+        assert_eq!(refusal(local, &keys), None);
+        for set in [&[][..], &keys[..1], &keys[1..]] {
+            assert!(refusal(local, set).unwrap().contains("needs credentials"));
+        }
+        assert!(
+            refusal("b?endpoint=127.0.0.1:1", &keys)
+                .unwrap()
+                .contains("URL")
+        );
+    }
+}

@@ -1,0 +1,186 @@
+//! A backup that can be restored: a snapshot file of Holdfast or etcd, or a point in an archive.
+//!
+//! A restore reads its source twice. The first pass checks all of it, before anything in the cluster changes.
+
+use std::{fs::File, io::Read, path::Path, sync::Arc};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_proto::{
+    mvccpb::KeyValue,
+    v1::{BackupHeader, BackupRecords},
+};
+use prost::Message;
+
+use crate::{
+    Error,
+    archive::Point,
+    etcd::{self, bbolt::ReadAt},
+    format::{self, Part, Parts},
+    limits,
+};
+
+/// A backup of one or more keyspaces.
+pub struct Source(Kind);
+
+enum Kind {
+    Holdfast { file: Arc<File>, length: u64 },
+    Etcd(Arc<etcd::Snapshot<File>>),
+    Archive(Arc<Point>),
+}
+
+/// What a backup holds of one keyspace.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Contents {
+    /// Name, settings, revision and time.
+    pub header: BackupHeader,
+    /// The number of keys.
+    pub keys: u64,
+    /// The number of leases.
+    pub leases: u64,
+    /// The size of all keys and values.
+    pub bytes: u64,
+    /// The size of the largest key with its value.
+    pub record_bytes_max: u64,
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(std::io::Error::other)?
+}
+
+impl From<Point> for Source {
+    fn from(point: Point) -> Self {
+        Self(Kind::Archive(Arc::new(point)))
+    }
+}
+
+impl Source {
+    /// Opens a snapshot file. `skip_hash_check` accepts a database of etcd that has no checksum.
+    pub async fn open(path: &Path, skip_hash_check: bool) -> Result<Self, Error> {
+        let path = path.to_owned();
+        blocking(move || {
+            if !std::fs::metadata(&path)?.is_file() {
+                return Err(std::io::Error::other("it is not a regular file").into());
+            }
+            let file = File::open(&path)?;
+            let length = file.metadata()?.len();
+            let mut start = Vec::new();
+            (&file).take(64).read_to_end(&mut start)?;
+            if start.starts_with(format::MAGIC) || format::MAGIC.starts_with(&start) {
+                let file = Arc::new(file);
+                return Ok(Self(Kind::Holdfast { file, length }));
+            }
+            if !etcd::bbolt::is_database(&start) {
+                return Err(Error::NotABackup);
+            }
+            match etcd::check_hash(&file, length) {
+                Err(Error::NoChecksum) if skip_hash_check => {}
+                checked => checked?,
+            }
+            let snapshot = etcd::Snapshot::open(file, length)?;
+            Ok(Self(Kind::Etcd(Arc::new(snapshot))))
+        })
+        .await
+    }
+
+    /// Whether etcd wrote it. Its one keyspace is called `default` then.
+    pub fn is_of_etcd(&self) -> bool {
+        matches!(self.0, Kind::Etcd(_))
+    }
+
+    /// Reads it from the start: each keyspace, followed by its records.
+    pub fn parts(&self) -> Parts {
+        match &self.0 {
+            Kind::Holdfast { file, length } => parts_of_file(file.clone(), *length),
+            Kind::Etcd(snapshot) => parts_of_etcd(snapshot.clone()),
+            Kind::Archive(point) => point.clone().parts(),
+        }
+    }
+
+    /// Reads and checks all of it. `progress` is told the number of keys so far.
+    pub async fn check(&self, mut progress: impl FnMut(u64)) -> Result<Vec<Contents>, Error> {
+        let (mut all, mut previous, mut keys) = (Vec::<Contents>::new(), KeyValue::default(), 0);
+        let mut names = std::collections::HashSet::new();
+        let mut parts = self.parts();
+        while let Some(part) = parts.try_next().await? {
+            match (part, all.last_mut()) {
+                (Part::Keyspace(header), _) if names.insert(header.name.clone()) => {
+                    previous = KeyValue::default();
+                    all.push(Contents {
+                        header,
+                        ..Contents::default()
+                    });
+                }
+                (Part::Records(records), Some(contents)) => {
+                    keys += records.keys.len() as u64;
+                    contents.add(records, &mut previous)?;
+                    progress(keys);
+                }
+                _ => return Err(Error::damaged("its frames are not those of a snapshot")),
+            }
+        }
+        Ok(all)
+    }
+}
+
+impl Contents {
+    /// Refuses all that the state machine would refuse in the middle of a restore.
+    fn add(&mut self, records: BackupRecords, previous: &mut KeyValue) -> Result<(), Error> {
+        if records.leases.iter().any(|lease| lease.id == 0) {
+            return Err(Error::damaged("a lease has the id 0"));
+        }
+        self.leases += records.leases.len() as u64;
+        for kv in records.keys {
+            let is_possible = kv.key > previous.key
+                && (2..=kv.mod_revision).contains(&kv.create_revision)
+                && kv.mod_revision <= self.header.revision
+                && (1..=self.header.revision).contains(&kv.version);
+            if !is_possible {
+                let key = kv.key[..kv.key.len().min(100)].escape_ascii();
+                return Err(Error::damaged(format!(
+                    "the key \"{key}\" is out of order or has impossible revisions"
+                )));
+            }
+            self.keys += 1;
+            self.bytes += (kv.key.len() + kv.value.len()) as u64;
+            self.record_bytes_max = self.record_bytes_max.max(kv.encoded_len() as u64);
+            *previous = kv;
+        }
+        Ok(())
+    }
+}
+
+fn parts_of_file(file: Arc<File>, length: u64) -> Parts {
+    let positions = stream::iter((0..length).step_by(limits::CHUNK_BYTES));
+    let read = move |position: u64| {
+        let (file, length) = (
+            file.clone(),
+            (length - position).min(limits::CHUNK_BYTES as u64),
+        );
+        blocking(move || Ok(ReadAt::read_at(&*file, position, length as usize)?))
+    };
+    format::decode(positions.map(read).buffered(2))
+}
+
+fn parts_of_etcd(snapshot: Arc<etcd::Snapshot<File>>) -> Parts {
+    let header = Part::Keyspace(BackupHeader {
+        name: "default".to_owned(),
+        revision: snapshot.revision,
+        ..Default::default()
+    });
+    let leases = Part::Records(BackupRecords {
+        keys: Vec::new(),
+        leases: snapshot.leases.clone(),
+    });
+    let keys = stream::try_unfold(0, move |skipped| {
+        let snapshot = snapshot.clone();
+        blocking(move || {
+            let keys = snapshot.keys(skipped)?;
+            let (next, leases) = (skipped + keys.len(), Vec::new());
+            Ok((next > skipped).then_some((Part::Records(BackupRecords { keys, leases }), next)))
+        })
+    });
+    stream::iter([Ok(header), Ok(leases)]).chain(keys).boxed()
+}

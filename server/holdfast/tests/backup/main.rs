@@ -1,0 +1,17 @@
+//! Backups and restores of real nodes, through `holdfastctl`.
+
+#![allow(
+    clippy::unwrap_used,
+    reason = "clippy knows test functions, not the functions that they share"
+)]
+
+#[allow(dead_code, unused_imports, reason = "the other tests use the rest")]
+#[path = "../harness/mod.rs"]
+mod harness;
+
+mod archive;
+mod files;
+mod needs_etcd;
+mod needs_s3;
+mod speed;
+mod tool;

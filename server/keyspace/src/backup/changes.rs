@@ -1,0 +1,93 @@
+//! Writes the events of consecutive revisions, chunk by chunk. It reads them from the store, as a slow watcher does.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use holdfast_backup::{
+    format::{Encoder, Part},
+    limits::CHUNK_BYTES,
+};
+use holdfast_mvcc::{self as mvcc, History, Revision};
+use holdfast_proto::v1::{BackupChanges, BackupTimes, backup_times::Mark};
+use prost::Message;
+
+use super::{BackupError, blocking, export::lease_record, pinned::Pinned};
+
+/// The part of a set of changes that is not written yet.
+pub(super) struct Changes {
+    /// The revision before the first.
+    pinned: Pinned,
+    through: i64,
+    /// `None` once they are written.
+    marks: Option<Vec<Mark>>,
+    /// `None` at the end.
+    next: Option<Revision>,
+    /// The revision of the last event so far.
+    reached: i64,
+    encoder: Encoder,
+}
+
+impl Changes {
+    /// The revisions after `pinned`, up to `through`.
+    pub fn new(pinned: Pinned, through: i64, marks: Vec<Mark>) -> Self {
+        let reached = pinned.revision();
+        Self {
+            pinned,
+            through,
+            marks: Some(marks),
+            next: Some(Revision {
+                main: reached + 1,
+                sub: 0,
+            }),
+            reached,
+            encoder: Encoder::default(),
+        }
+    }
+
+    /// The next bytes, and what is left after them.
+    pub async fn next(mut self) -> Result<(Bytes, Option<Self>), BackupError> {
+        if let Some(marks) = self.marks.take() {
+            let bytes = self.encoder.encode(Part::Times(BackupTimes { marks }));
+            return Ok((bytes, Some(self)));
+        }
+        let Some(next) = self.next.take() else {
+            return Ok((self.encoder.finish(), None));
+        };
+        blocking(move || {
+            let part = Part::Changes(self.read(next)?);
+            Ok((self.encoder.encode(part), Some(self)))
+        })
+        .await
+    }
+
+    fn read(&mut self, first: Revision) -> Result<BackupChanges, BackupError> {
+        let gap = || BackupError::Interrupted("a revision is missing in the history");
+        let view = self.pinned.view()?;
+        let history = History::new(first.main, self.through).starting_at(first);
+        let (mut chunk, mut bytes) = (BackupChanges::default(), 0);
+        let mut lease_ids = BTreeSet::new();
+        for change in history.changes(&view) {
+            let change = change?;
+            if bytes >= CHUNK_BYTES {
+                self.next = Some(change.revision);
+                break;
+            }
+            if change.revision.main > self.reached + 1 {
+                return Err(gap());
+            }
+            self.reached = change.revision.main;
+            let event = change.event(&view, false)?;
+            lease_ids.extend(event.kv.iter().map(|kv| kv.lease).filter(|id| *id != 0));
+            bytes += event.encoded_len();
+            chunk.events.push(event);
+        }
+        if self.next.is_none() && self.reached != self.through {
+            return Err(gap());
+        }
+        for id in lease_ids {
+            let lease = mvcc::lease(&view, id)?;
+            chunk.leases.extend(lease.map(|it| lease_record(id, it)));
+        }
+        Ok(chunk)
+    }
+}

@@ -1,0 +1,143 @@
+//! Writes a snapshot of a keyspace, chunk by chunk, while writes go on.
+//!
+//! The keys are read at one pinned revision. Leases have no revisions, so they are read just after it. If a lease ends
+//! in between, its keys get a lease with the shortest time to live.
+
+use std::{collections::HashSet, sync::Arc, time::Instant};
+
+use bytes::Bytes;
+use holdfast_backup::{
+    format::{Encoder, Part},
+    limits::{CHUNK_BYTES, CHUNK_LEASES_MAX},
+    time,
+};
+use holdfast_consensus::group::Group;
+use holdfast_mvcc::{self as mvcc, Lease, Listing, Revisions};
+use holdfast_proto::{
+    command::LeaseRecord,
+    etcdserverpb::RangeRequest,
+    v1::{BackupHeader, BackupRecords},
+};
+use holdfast_store::state::StateError;
+use tokio::sync::Mutex;
+
+use super::{BackupError, blocking, pinned::Pinned};
+use crate::{Registry, limits};
+
+/// The part of a snapshot that is not written yet.
+pub(super) struct Export {
+    pinned: Pinned,
+    header: BackupHeader,
+    is_begun: bool,
+    unwritten_leases: Vec<LeaseRecord>,
+    lease_ids: HashSet<i64>,
+    listing: Listing,
+    encoder: Encoder,
+    pace: Arc<Mutex<()>>,
+}
+
+pub(super) fn lease_record(id: i64, lease: Lease) -> LeaseRecord {
+    LeaseRecord {
+        id,
+        ttl_seconds: lease.ttl_seconds,
+        remaining_seconds: lease.remaining_seconds,
+    }
+}
+
+impl Export {
+    /// Begins a snapshot of what this replica has applied.
+    pub async fn begin(
+        group: &Arc<Group>,
+        registry: &Registry,
+        pace: Arc<Mutex<()>>,
+    ) -> Result<Self, BackupError> {
+        let settings = registry.known().and_then(|contents| {
+            let keyspace = contents.keyspaces.get(group.keyspace())?;
+            keyspace.settings.clone()
+        });
+        let group = group.clone();
+        blocking(move || {
+            let pinned = Pinned::now(&group);
+            let header = BackupHeader {
+                name: group.keyspace().to_owned(),
+                settings,
+                revision: pinned.revision(),
+                time_ms: time::now_ms(),
+            };
+            let mut leases = Vec::new();
+            for lease in mvcc::leases(&pinned.view()?) {
+                let (id, lease) = lease?;
+                leases.push(lease_record(id, lease));
+            }
+            let revisions = Revisions {
+                current: header.revision,
+                compact: header.revision,
+            };
+            let all = RangeRequest {
+                key: Bytes::from_static(b"\0"),
+                range_end: Bytes::from_static(b"\0"),
+                ..Default::default()
+            };
+            Ok(Self {
+                pinned,
+                header,
+                is_begun: false,
+                lease_ids: leases.iter().map(|lease| lease.id).collect(),
+                unwritten_leases: leases,
+                listing: Listing::new::<StateError>(revisions, &all)?,
+                encoder: Encoder::default(),
+                pace,
+            })
+        })
+        .await
+    }
+
+    pub fn header(&self) -> &BackupHeader {
+        &self.header
+    }
+
+    pub fn pinned(&self) -> &Pinned {
+        &self.pinned
+    }
+
+    /// The next bytes, and what is left after them.
+    pub async fn next(mut self) -> Result<(Bytes, Option<Self>), BackupError> {
+        if self.listing.is_done() {
+            return Ok((self.encoder.finish(), None));
+        }
+        let _turn = self.pace.clone().lock_owned().await;
+        let begun = Instant::now();
+        let read = blocking(move || {
+            let part = self.next_part()?;
+            Ok((self.encoder.encode(part), Some(self)))
+        });
+        let read = read.await;
+        // On a busy machine a chunk takes longer, and so the pause grows.
+        let pause = begun.elapsed() * limits::SNAPSHOT_PAUSE_FACTOR;
+        tokio::time::sleep(pause.min(limits::SNAPSHOT_PAUSE_MAX)).await;
+        read
+    }
+
+    fn next_part(&mut self) -> Result<Part, BackupError> {
+        if !std::mem::replace(&mut self.is_begun, true) {
+            return Ok(Part::Keyspace(self.header.clone()));
+        }
+        let mut records = BackupRecords::default();
+        if self.unwritten_leases.is_empty() {
+            records.keys = self.listing.next_chunk(&self.pinned.view()?, CHUNK_BYTES)?;
+        } else {
+            let first = self.unwritten_leases.len().saturating_sub(CHUNK_LEASES_MAX);
+            records.leases = self.unwritten_leases.split_off(first);
+        }
+        for kv in &records.keys {
+            if kv.lease != 0 && self.lease_ids.insert(kv.lease) {
+                records.leases.push(LeaseRecord {
+                    id: kv.lease,
+                    ttl_seconds: mvcc::LEASE_TTL_SECONDS_MIN,
+                    remaining_seconds: 0,
+                });
+            }
+        }
+        Ok(Part::Records(records))
+    }
+}

@@ -1,0 +1,42 @@
+//! Bounds of backups and restores.
+
+use std::time::Duration;
+
+/// Snapshots that one node streams to clients. At the bound: the request is refused at once.
+pub const SNAPSHOTS_RUNNING_MAX: usize = 8;
+/// Longest wait for a client to read the next piece of a snapshot. At the bound: the stream ends with an error.
+pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
+/// After each chunk of a snapshot, all snapshots of the node pause so many times as long as the chunk took.
+pub const SNAPSHOT_PAUSE_FACTOR: u32 = 3;
+/// Longest such pause.
+pub const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Interval at which a node looks which keyspaces it leads, and so archives.
+pub const BACKUP_TICK: Duration = Duration::from_millis(500);
+/// Shortest interval between two sets of changes, unless the archive is far behind.
+pub const BACKUP_CHANGES_EVERY: Duration = Duration::from_secs(1);
+/// Shortest interval at which the time of a revision is noted. A restore to a time can lack the writes of one interval.
+pub const BACKUP_MARK_EVERY: Duration = Duration::from_millis(20);
+/// Noted times that wait for the archive. At the bound: every second one is forgotten.
+pub const BACKUP_MARKS_MAX: usize = 4096;
+/// Revisions in one set of changes. At the bound: the next set follows at once.
+pub const BACKUP_REVISIONS_MAX: i64 = 200_000;
+/// Listings and uploads of changes that one node runs at the same time. At the bound: the next one waits.
+pub const BACKUP_UPLOADS_MAX: usize = 16;
+/// Sets of changes after a base. At the bound: a new base is written.
+pub const BACKUP_CHANGE_OBJECTS_MAX: usize = 20_000;
+/// A new base is written when the changes are larger than the last base and than this.
+pub const BACKUP_CHANGE_BYTES_MIN: u64 = 256 << 20;
+/// Longest wait for one step of an upload. At the bound: the upload fails.
+pub const BACKUP_STALL_MAX: Duration = Duration::from_secs(120);
+/// Pause after a failure.
+pub const BACKUP_RETRY_AFTER: Duration = Duration::from_secs(2);
+/// Pause after a failed base while an earlier base exists.
+pub const BACKUP_BASE_RETRY_AFTER: Duration = Duration::from_secs(30);
+/// Time by which a backup may be overdue. Beyond: a warning, which is repeated at this interval.
+pub const BACKUP_LAG_MAX: Duration = Duration::from_secs(60);
+
+/// Revisions that a restore skips above a keyspace that it replaces, for the writes until that has stopped.
+pub const RESTORE_REVISION_MARGIN: i64 = 10_000_000;
+/// Longest wait of a restore for its group to start on this node. At the bound: the client tries again.
+pub const RESTORE_START_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -1,0 +1,38 @@
+//! The transactions of backups and restores.
+
+use holdfast_proto::{
+    etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op::Request},
+    v1::Keyspace,
+};
+
+use super::{Contents, create, delete, drop, key_of, put, unchanged};
+
+const BACKUP_ID: &str = "registry/backup-id";
+
+/// Creates a keyspace, and drops the one that has its name. So clients never find the name missing.
+pub(in crate::registry) fn put_in_place(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
+    let mut change = create(contents, keyspace);
+    if let Some(present) = contents.keyspaces.get(&keyspace.name) {
+        let (key, mut dropping) = (key_of(&keyspace.name), drop(contents, present));
+        change.compare.retain(|compare| compare.key != key);
+        dropping.success.retain(|op| *op != delete(key.clone()));
+        change.compare.append(&mut dropping.compare);
+        change.success.append(&mut dropping.success);
+    }
+    change
+}
+
+/// Writes the backup id if there is none, and reads it otherwise.
+pub(in crate::registry) fn draw_id(drawn: u64) -> TxnRequest {
+    let read = Request::RequestRange(RangeRequest {
+        key: BACKUP_ID.into(),
+        ..Default::default()
+    });
+    TxnRequest {
+        compare: vec![unchanged(BACKUP_ID, 0)],
+        success: vec![put(BACKUP_ID, format!("{drawn:016x}"))],
+        failure: vec![RequestOp {
+            request: Some(read),
+        }],
+    }
+}

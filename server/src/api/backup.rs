@@ -1,0 +1,118 @@
+//! The Backups service, and the stream of `Maintenance.Snapshot`. `holdfast_keyspace::backup` does the work.
+
+use std::sync::Arc;
+
+use futures_util::{StreamExt, TryStreamExt};
+use holdfast_keyspace::{
+    ChangeError,
+    backup::{BackupError, RestoreError},
+};
+use holdfast_proto::{
+    etcdserverpb::{SnapshotRequest, SnapshotResponse},
+    v1::{
+        BackupLocationRequest, BackupLocationResponse, BeginRestoreRequest, BeginRestoreResponse,
+        LoadRequest, LoadResponse, backups_server::Backups,
+    },
+};
+use tonic::{Request, Response, Status, codegen::BoxStream};
+
+use super::{
+    context::{self, ServiceContext},
+    keyspaces::{self, KeyspacesService},
+    status, version,
+};
+use crate::limits;
+
+/// Serves restores.
+pub(super) struct BackupsService(pub Arc<ServiceContext>);
+
+fn not_saved(error: BackupError) -> Status {
+    match error {
+        BackupError::Group(error) => status::group(&error),
+        error => Status::unavailable(format!("holdfast: the snapshot has failed: {error}")),
+    }
+}
+
+fn not_restored(error: RestoreError) -> Status {
+    match error {
+        RestoreError::Invalid(why) => keyspaces::invalid(why),
+        RestoreError::InUse(..) => Status::already_exists(format!("holdfast: {error}")),
+        RestoreError::Registry(error) => keyspaces::refused(error),
+        RestoreError::Group(error) => status::group(&error),
+    }
+}
+
+/// Answers `Maintenance.Snapshot`.
+pub(super) async fn snapshot(
+    context: &ServiceContext,
+    request: Request<SnapshotRequest>,
+) -> Result<Response<BoxStream<SnapshotResponse>>, Status> {
+    let group = context.group(&request).await?;
+    let deadline = context::deadline(request.metadata());
+    let snapshot = context.backups.snapshot(&group, deadline).await;
+    let (revision, pieces) = snapshot.map_err(not_saved)?;
+    let header = Some(context.header(revision, group.leadership().borrow().term));
+    let responses = pieces.map_ok(move |(blob, is_last)| SnapshotResponse {
+        header,
+        remaining_bytes: u64::from(!is_last),
+        blob,
+        version: version::ETCD_SERVER.to_owned(),
+    });
+    Ok(Response::new(responses.map_err(not_saved).fuse().boxed()))
+}
+
+#[tonic::async_trait]
+impl Backups for BackupsService {
+    async fn begin_restore(
+        &self,
+        request: Request<BeginRestoreRequest>,
+    ) -> Result<Response<BeginRestoreResponse>, Status> {
+        let (context, asked) = (&self.0, request.get_ref());
+        let name = context.named(request.metadata().as_ref(), request.extensions())?;
+        let deadline = context::deadline(request.metadata());
+        let bytes_max = context.request_bytes_max() as u64;
+        // The revisions of a key take some bytes that its put did not have.
+        if asked.record_bytes_max > bytes_max + limits::RESTORE_RECORD_OVERHEAD_BYTES {
+            return Err(keyspaces::invalid(format_args!(
+                "the backup has a key of {} bytes with its value; raise limits.request_bytes_max, which is {bytes_max}",
+                asked.record_bytes_max
+            )));
+        }
+        let service = KeyspacesService::new(context.clone());
+        // Two groups must never serve one name.
+        let until_over = || async {
+            let left = service.until_free(name, deadline).await;
+            if left.map_err(keyspaces::refused)?.is_empty() {
+                return Ok(());
+            }
+            Err(keyspaces::refused(ChangeError::Deletion(name.to_owned())))
+        };
+        until_over().await?;
+        let cluster = service.cluster();
+        let begun = (context.backups).begin_restore(name, asked, &cluster, deadline);
+        let keyspace = begun.await.map_err(not_restored)?;
+        until_over().await?;
+        Ok(Response::new(BeginRestoreResponse {
+            group_id: keyspace.group_id,
+            revision: keyspace.restored_revision,
+            load_bytes_max: bytes_max,
+        }))
+    }
+
+    async fn load(&self, request: Request<LoadRequest>) -> Result<Response<LoadResponse>, Status> {
+        let (metadata, extensions, load) = request.into_parts();
+        let name = self.0.named(metadata.as_ref(), &extensions)?;
+        let deadline = context::deadline(&metadata);
+        let loaded = self.0.backups.load(name, load, deadline).await;
+        loaded.map_err(not_restored)?;
+        Ok(Response::new(LoadResponse {}))
+    }
+
+    async fn location(
+        &self,
+        _: Request<BackupLocationRequest>,
+    ) -> Result<Response<BackupLocationResponse>, Status> {
+        let location = self.0.config.backup.to.trim().to_owned();
+        Ok(Response::new(BackupLocationResponse { location }))
+    }
+}
