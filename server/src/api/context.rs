@@ -16,7 +16,8 @@ use holdfast_consensus::group::{Group, GroupError};
 use holdfast_detector::Reporter;
 use holdfast_integrity::Integrity;
 use holdfast_keyspace::{
-    Contents, Keyspaces, Lifecycle, Registry, membership::Membership, placement::reports::Reports,
+    Contents, Keyspaces, Lifecycle, Registry, backup::Backups, membership::Membership,
+    placement::reports::Reports,
 };
 use holdfast_planted::planted;
 use holdfast_proto::{
@@ -105,12 +106,14 @@ pub struct ServiceContext {
     pub watches: WatchBudget,
     /// Compares replicas, and knows which of them are quarantined.
     pub integrity: Arc<Integrity>,
+    /// Snapshots, the archive and restores.
+    pub backups: Arc<Backups>,
 }
 
 holdfast_consensus::thread_safe! {
     ServiceContext {
         config, data, keyspaces, stays_out, reporter, stopping, lifecycle, registry, placement, membership,
-        gossip, started, reads, metrics, forwarder, watches, integrity
+        gossip, started, reads, metrics, forwarder, watches, integrity, backups
     }
 }
 
@@ -245,6 +248,11 @@ impl ServiceContext {
         }
         let started = self.started_group(name, deadline).await;
         started.ok_or_else(|| {
+            if contents.keyspaces[name].restored_revision > 0 {
+                return status::not_served(format_args!(
+                    "keyspace {name:?} is being restored; if the restore was interrupted, run it again"
+                ));
+            }
             status::not_served(format_args!(
                 "keyspace {name:?} exists and does not run on this node yet"
             ))
