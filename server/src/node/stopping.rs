@@ -80,6 +80,7 @@ impl Inner {
             id,
             keyspace: group.keyspace().to_owned(),
             voters: group.status().voters,
+            restored_revision: 0,
         });
         drop(group);
         self.begin_stop(&mut owned, id);
