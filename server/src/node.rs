@@ -184,6 +184,8 @@ impl Node {
         let gossip = Arc::new(Gossip {
             sender,
             peer_url: config.node.advertise_peer_url.clone(),
+            former_founding_ids: identity.former_founding_ids.clone(),
+            is_superseded: watch::Sender::default(),
             is_url_recorded: false.into(),
             claim: watch::Sender::default(),
             transport: transport.clone(),

@@ -174,3 +174,6 @@ pub const DEGRADED_AFTER_LAG: Duration = Duration::from_secs(2);
 pub const DEGRADED_HOLD: Duration = Duration::from_secs(1);
 /// Interval between two checks of an ongoing stall.
 pub const SICK_LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// Entries that a recovery appends to a log at once. At the bound: the rest follows in the next batch.
+pub const RECOVERY_APPEND_ENTRIES_MAX: usize = 1_024;

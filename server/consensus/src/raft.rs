@@ -24,6 +24,7 @@ mod log_store;
 mod members;
 mod messages;
 mod network;
+pub mod offline;
 mod propose;
 mod read_index;
 mod reconcile;

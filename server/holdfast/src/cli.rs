@@ -18,6 +18,7 @@ use holdfast_server::config::settings::{SETTINGS, Setting};
 use holdfast_server::config::{self, Config, Given};
 
 use crate::dev::DevArgs;
+use crate::recover::RecoverArgs;
 use crate::verify::{AlterKeyArgs, VerifyArgs};
 
 /// What a command line asks for.
@@ -32,6 +33,8 @@ pub enum Invocation {
     },
     /// Run three zones on this machine.
     Dev(DevArgs),
+    /// Recover a cluster from a lost quorum.
+    Recover(RecoverArgs),
     /// Check the files of a stopped node.
     Verify(VerifyArgs),
     /// Make the replica of a stopped node differ, for a test.
@@ -53,6 +56,10 @@ pub fn command() -> Command {
         .subcommand(help::with_samples(
             VerifyArgs::augment_args(Command::new("verify")),
             help::VERIFY_SAMPLES,
+        ))
+        .subcommand(help::with_samples(
+            RecoverArgs::augment_args(Command::new("recover")),
+            help::RECOVER_SAMPLES,
         ))
         .subcommand(
             Command::new("debug")
@@ -98,6 +105,9 @@ pub fn parse(
                     command.error(clap::error::ErrorKind::ValueValidation, message)
                 })?;
             Ok(Invocation::Dev(args))
+        }
+        Some(("recover", recover)) => {
+            Ok(Invocation::Recover(RecoverArgs::from_arg_matches(recover)?))
         }
         Some(("verify", verify)) => Ok(Invocation::Verify(VerifyArgs::from_arg_matches(verify)?)),
         Some(("debug", debug)) => {

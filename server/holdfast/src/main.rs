@@ -15,6 +15,7 @@ use stop::StopWatch;
 mod cli;
 mod dev;
 mod logging;
+mod recover;
 mod stop;
 mod verify;
 
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
             Ok(false) => ExitCode::from(EXIT_FAILED),
             Err(error) => fail(EXIT_FAILED, format!("{error:#}")),
         },
+        Invocation::Recover(args) => finish_offline(run(Some(1), recover::run(args))),
         Invocation::Verify(args) => finish_offline(verify::run(&args)),
         Invocation::AlterKey(args) => finish_offline(run(Some(1), verify::alter_key(args))),
         Invocation::Completions(shell) => {

@@ -80,19 +80,8 @@ impl Events {
 
     /// Adds an event to the history. `subject` is a node or a keyspace. `text` says what happened and why.
     pub fn record(&self, kind: Kind, subject: impl Into<String>, text: impl AsRef<str>) {
-        let event = ClusterEvent {
-            at_ms: wall_clock_ms(),
-            node_id: self.node,
-            kind: kind.name().to_owned(),
-            subject: subject.into(),
-            text: text
-                .as_ref()
-                .chars()
-                .take(limits::EVENT_CHARACTERS_MAX)
-                .collect(),
-        };
         let number = self.recorded.fetch_add(1, Ordering::Relaxed);
-        let key = format!("{PREFIX}{:016}-{}-{number:010}", event.at_ms, self.node);
+        let (key, event) = stamp(self.node, number, kind, subject.into(), text.as_ref());
         let mut queue = self.queue.lock();
         if queue.len() == limits::EVENTS_QUEUED_MAX {
             queue.pop_front();
@@ -108,6 +97,27 @@ impl Events {
     pub(crate) fn mark_written(&self, written: &[(String, ClusterEvent)]) {
         self.queue.lock().retain(|queued| !written.contains(queued));
     }
+}
+
+/// An event that happens now, and its key in the system keyspace. `number` tells the events of one node apart.
+pub fn stamp(
+    node: NodeId,
+    number: u32,
+    kind: Kind,
+    subject: String,
+    text: &str,
+) -> (String, ClusterEvent) {
+    let event = ClusterEvent {
+        at_ms: wall_clock_ms(),
+        node_id: node,
+        kind: kind.name().to_owned(),
+        subject,
+        text: text.chars().take(limits::EVENT_CHARACTERS_MAX).collect(),
+    };
+    (
+        format!("{PREFIX}{:016}-{node}-{number:010}", event.at_ms),
+        event,
+    )
 }
 
 /// Milliseconds since 1970. No guarantee about data depends on this clock.

@@ -54,6 +54,17 @@ pub(crate) fn step(
         revisions,
         unfinished,
     };
+    if request.only_skip {
+        if unfinished.is_none()
+            && (revisions.current + 1..=crate::RESTORED_REVISION_MAX).contains(&revision)
+        {
+            step.revisions = Revisions {
+                current: revision,
+                compact: revision,
+            };
+        }
+        return Ok(step);
+    }
     if revisions.current > 1 {
         let is_repeat = request.finish && revisions.compact >= revision;
         if is_repeat && request.keys.is_empty() && request.leases.is_empty() {

@@ -158,6 +158,9 @@ pub struct Identity {
     /// Follows from the configuration that founded the cluster. Nodes send it with each message.
     #[serde(rename = "cluster_id")]
     pub founding_id: u64,
+    /// The founding ids from before each recovery. Nodes that still use one are told to stay out.
+    #[serde(default)]
+    pub former_founding_ids: Vec<u64>,
     /// The node's member id.
     pub node_id: NodeId,
     /// If the cluster gave the node its id: the id that the node had first. 0 for a founder.
@@ -195,6 +198,7 @@ impl Identity {
             cluster_name: cluster_name.to_string(),
             founding_id,
             node_id,
+            former_founding_ids: Vec::new(),
             first_id: 0,
             roster: None,
             incarnation: rand::random(),

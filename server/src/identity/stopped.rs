@@ -1,14 +1,17 @@
-//! Verifies the identity files of a stopped node, without changing them.
+//! Verifies the identity files of a stopped node. Only a recovery changes them.
 
 use std::{
+    collections::BTreeMap,
     fs::{File, TryLockError},
     io,
     path::Path,
 };
 
+use holdfast_proto::v1::Roster;
+
 use super::{
     FORMAT, IDENTITY, Identity, IdentityError, LOCK, LOG, LogOwner, PEERS, log_owner, peers,
-    read_json,
+    read_json, write_json,
 };
 
 /// Locks the directory and reads its identity. A copy of a directory may lack the lock file.
@@ -33,4 +36,25 @@ fn identity(path: &Path) -> Result<Identity, IdentityError> {
     let why = "the file is missing, so this is not the data directory of a node";
     let source = io::Error::new(io::ErrorKind::NotFound, why);
     read_json(&path, FORMAT)?.ok_or(IdentityError::Io { path, source })
+}
+
+/// Makes the node a member of a recovered cluster, in which no peer has acknowledged anything yet.
+pub fn refound(
+    path: &Path,
+    founding_id: u64,
+    former_founding_ids: &[u64],
+    roster: &Roster,
+) -> Result<(), IdentityError> {
+    write_json(path, PEERS, &BTreeMap::<u64, u64>::new())?;
+    let old = identity(path)?;
+    let mut identity = Identity {
+        founding_id,
+        former_founding_ids: former_founding_ids.to_vec(),
+        first_id: roster
+            .member(old.node_id)
+            .map_or(old.node_id, |member| member.first_id),
+        roster: Some(roster.clone()),
+        ..old
+    };
+    identity.write(path)
 }

@@ -48,6 +48,7 @@ impl Inner {
             self.store_rosters(),
             self.context.gossip.run(),
             self.find_moved_peers(),
+            self.stay_out_if_superseded(),
             self.record_own_addresses(),
         );
     }

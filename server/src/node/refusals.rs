@@ -13,8 +13,16 @@ use std::{
 
 use holdfast_consensus::raft::NodeId;
 
+const PREFIX: &str = "refused-by-";
+
 fn path(data_dir: &Path, member: NodeId) -> PathBuf {
-    data_dir.join(format!("refused-by-{member}"))
+    data_dir.join(format!("{PREFIX}{member}"))
+}
+
+/// Whether any member refuses the directory.
+pub(super) fn exist(data_dir: &Path) -> bool {
+    let mut entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
+    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
 }
 
 /// Records a refusal durably. Blocks.

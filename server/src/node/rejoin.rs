@@ -62,6 +62,15 @@ impl Inner {
         self.stay_out(&why, why.clone()).await;
     }
 
+    /// Nodes that were given up for dead may be a quorum of the former cluster. They must not serve its clients.
+    pub(super) async fn stay_out_if_superseded(&self) {
+        let mut is_superseded = self.context.gossip.is_superseded.subscribe();
+        // The sender lives in `self`.
+        let _ = is_superseded.wait_for(|is| *is).await;
+        let why = "its cluster was recovered without this data directory";
+        self.stay_out(why, why.to_owned()).await;
+    }
+
     /// From now on the node neither votes nor acknowledges anything. The first reason is the one that it reports.
     async fn stay_out(&self, loss: &str, why: String) {
         self.gate.close();

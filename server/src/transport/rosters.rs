@@ -33,6 +33,10 @@ use crate::{limits, net::listener::Admission};
 pub struct Gossip {
     /// This node.
     pub sender: Sender,
+    /// The founding ids of this cluster from before each recovery.
+    pub former_founding_ids: Vec<u64>,
+    /// Set once a peer says that the cluster of this node was recovered without it.
+    pub is_superseded: watch::Sender<bool>,
     /// The peer URL of this start.
     pub peer_url: String,
     /// Set once the record of the members has that URL. From then on the record counts.
@@ -122,6 +126,7 @@ impl Gossip {
             version: roster.version,
             roster: (roster.version > their_version).then(|| (*roster).clone()),
             features: features::names(),
+            is_superseded: false,
         }
     }
 
@@ -134,6 +139,9 @@ impl Gossip {
     }
 
     fn learn(&self, news: &RosterNews) {
+        if news.is_superseded {
+            self.is_superseded.send_replace(true);
+        }
         if let Some(roster) = &news.roster {
             self.members().adopt(roster);
             let own = self.members().now();
@@ -154,6 +162,14 @@ impl Gossip {
 impl Rosters for Gossip {
     async fn exchange(&self, request: Request<RosterNews>) -> Result<Response<RosterNews>, Status> {
         let news = request.get_ref();
+        if news.founding_id != self.sender.cluster_id
+            && self.former_founding_ids.contains(&news.founding_id)
+        {
+            return Ok(Response::new(RosterNews {
+                is_superseded: true,
+                ..RosterNews::default()
+            }));
+        }
         if news.founding_id != self.sender.cluster_id {
             return Err(Status::failed_precondition(
                 "etcdserver: cluster ID mismatch",

@@ -20,16 +20,23 @@ use holdfast_store::state::StateStore;
 use holdfast_wal::{GroupLog, LogPos};
 use openraft::storage::RaftLogStorage;
 
-use super::{codec::log_id, log_store::LogStore, state_machine::decode_applied};
+use super::{
+    codec::log_id, log_store::LogStore, state_machine::decode_applied, type_config::LogId,
+};
 
 /// Brings the log in line with the state. Returns when that is durable.
 pub(super) async fn reconcile(log: &GroupLog, store: &StateStore) -> io::Result<()> {
     let Some(record) = store.applied_record() else {
         return Ok(());
     };
-    let Some(applied) = decode_applied(&record)?.applied else {
-        return Ok(());
-    };
+    match decode_applied(&record)?.applied {
+        Some(applied) => align(log, applied).await,
+        None => Ok(()),
+    }
+}
+
+/// Brings the log in line with a state that has applied this entry.
+pub(super) async fn align(log: &GroupLog, applied: LogId) -> io::Result<()> {
     let applied = LogPos {
         term: applied.leader_id.term,
         index: applied.index,

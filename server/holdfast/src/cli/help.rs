@@ -57,6 +57,11 @@ Examples:
   holdfast verify --data-dir node-1
 ";
 
+pub const RECOVER_SAMPLES: &str = "\
+Examples:
+  holdfast recover --data-dir node-1 --data-dir node-4 --dry-run
+";
+
 pub const COMPLETIONS_SAMPLES: &str = "\
 Examples:
   holdfast completions bash

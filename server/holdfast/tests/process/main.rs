@@ -44,6 +44,7 @@ mod old_directories;
 mod placement;
 mod placement_reports;
 mod protocol;
+mod recovery;
 mod refusals;
 mod retry_table;
 mod stale_reads;

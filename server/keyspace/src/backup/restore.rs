@@ -176,6 +176,7 @@ impl Backups {
                 leases: records.leases,
                 keep_leases: request.keep_leases,
                 finish: request.finish,
+                only_skip: false,
             })),
             ..Default::default()
         };

@@ -17,6 +17,7 @@
 
 pub(super) mod backup;
 mod compaction;
+mod recovery;
 
 use std::collections::BTreeMap;
 
@@ -92,18 +93,31 @@ impl Contents {
         revisions: mvcc::Revisions,
         members: &[NodeId],
     ) -> Result<Self, ReadError> {
-        let all = RangeRequest {
+        let kvs = mvcc::range(view, revisions, &Self::all_records())?.kvs;
+        Self::from_records(&kvs, revisions.current, members)
+    }
+
+    /// The request for all records.
+    pub fn all_records() -> RangeRequest {
+        RangeRequest {
             key: Bytes::from_static(ALL.0),
             range_end: Bytes::from_static(ALL.1),
             ..Default::default()
-        };
-        let kvs = mvcc::range(view, revisions, &all)?.kvs;
+        }
+    }
+
+    /// The registry that has these records at this revision.
+    pub fn from_records(
+        kvs: &[KeyValue],
+        revision: i64,
+        members: &[NodeId],
+    ) -> Result<Self, ReadError> {
         let mut contents = Self {
-            revision: revisions.current,
+            revision,
             next_group: (FIRST_GROUP, 0),
             ..Self::default()
         };
-        for kv in &kvs {
+        for kv in kvs {
             contents.take(kv)?;
         }
         if !contents.dropped.contains(DEFAULT_GROUP) && !contents.keyspaces.contains_key(DEFAULT) {

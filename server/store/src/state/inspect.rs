@@ -16,6 +16,8 @@ pub struct StoredState {
     prefix: Prefix,
     /// The index of the last entry whose effect is on disk. Later entries are in the log.
     pub applied_index: u64,
+    /// What consensus stored with that entry.
+    pub applied_record: Option<Bytes>,
 }
 
 /// The engine that made the database in `dir`; `None` if there is no database.
@@ -52,7 +54,8 @@ pub fn inspect(
         let state = StoredState {
             engine: engine.clone(),
             prefix,
-            applied_index: mark.map_or(0, |mark| mark.index),
+            applied_index: mark.as_ref().map_or(0, |mark| mark.index),
+            applied_record: mark.map(|mark| mark.record),
         };
         states.insert(group, state);
     }

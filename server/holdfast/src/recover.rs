@@ -1,0 +1,93 @@
+//! `holdfast recover`: shows what a lost quorum costs, asks for a confirmation, and recovers the cluster.
+
+use std::{
+    io::{IsTerminal, Write},
+    path::PathBuf,
+};
+
+use anyhow::{Context, bail};
+use holdfast_recovery::Plan;
+
+const CONFIRMATION: &str = "accept the loss";
+
+/// Recover a cluster that has lost its quorum for good
+///
+/// Stop every surviving node, and give all their data directories. The command says what each keyspace may lose, asks
+/// for a confirmation, and gives the cluster a new id. Then start the survivors as before. Nodes that are not given
+/// here can return only without their data.
+///
+/// If the lost nodes can come back with their data, start them instead: that loses nothing.
+#[derive(Debug, clap::Args)]
+pub struct RecoverArgs {
+    /// The data directory of a surviving node. Repeat it for each of them
+    #[arg(long, value_name = "DIR", required = true)]
+    data_dir: Vec<PathBuf>,
+    /// Only say what would be lost; change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask; the words must be "accept the loss"
+    #[arg(long, value_name = "WORDS", conflicts_with = "dry_run")]
+    confirm: Option<String>,
+}
+
+/// Runs the command. The plan goes to standard output, progress and the question to standard error.
+pub async fn run(args: RecoverArgs) -> anyhow::Result<()> {
+    let progress = |dir: &PathBuf| _ = writeln!(std::io::stderr(), "reading {}", dir.display());
+    let plan = Plan::make(&args.data_dir, progress).await?;
+    // An operator who cannot see the plan must not confirm it.
+    describe(&plan).context("cannot print the plan")?;
+    if args.dry_run {
+        let _ = writeln!(
+            std::io::stdout(),
+            "Nothing was changed. To recover, run the command without --dry-run."
+        );
+        return Ok(());
+    }
+    let words = args.confirm.map_or_else(ask, Ok)?;
+    if !words.trim().eq_ignore_ascii_case(CONFIRMATION) {
+        bail!(
+            "nothing was changed; to recover, answer \"{CONFIRMATION}\" or add --confirm \"{CONFIRMATION}\""
+        );
+    }
+    let cluster_id = plan
+        .run()
+        .await
+        .context("the recovery is unfinished; start no node, and repeat the command")?;
+    let _ = writeln!(
+        std::io::stdout(),
+        "Recovered as cluster {cluster_id:016x}. Start the survivors, and restart all clients."
+    );
+    Ok(())
+}
+
+fn describe(plan: &Plan) -> std::io::Result<()> {
+    let mut out = std::io::stdout().lock();
+    let lost = if plan.lost_members.is_empty() {
+        "none".to_owned()
+    } else {
+        plan.lost_members.join(", ")
+    };
+    writeln!(
+        out,
+        "Cluster {:016x}; members that are given up: {lost}",
+        plan.former_cluster_id
+    )?;
+    for outcome in &plan.outcomes {
+        writeln!(out, "  {}: {}", outcome.keyspace, outcome.loss)?;
+    }
+    out.flush()
+}
+
+fn ask() -> anyhow::Result<String> {
+    if std::io::stdin().is_terminal() {
+        let _ = write!(
+            std::io::stderr(),
+            "This cannot be undone. Type \"{CONFIRMATION}\" to recover: "
+        );
+    }
+    let mut words = String::new();
+    std::io::stdin()
+        .read_line(&mut words)
+        .context("cannot read the confirmation")?;
+    Ok(words)
+}

@@ -1,0 +1,200 @@
+//! A majority is lost for good. `holdfast recover` says what that may cost, and the cluster continues.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::PathBuf,
+    process::{Command, Stdio},
+    sync::Arc,
+};
+
+use holdfast_client::{Get, proto::v1::KeyspaceSettings};
+use parking_lot::Mutex;
+use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
+
+use crate::{
+    data_directory::walk,
+    harness::{Cluster, PATIENCE, run, until},
+};
+
+const CONFIRM: [&str; 2] = ["--confirm", "accept the loss"];
+
+/// Returns whether the command succeeded, and all that it printed.
+fn recover(cluster: &Cluster, survivors: &[u64], flags: &[&str]) -> (bool, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+    command.arg("recover").args(flags).stdin(Stdio::null());
+    for id in survivors {
+        command.arg("--data-dir").arg(cluster.node(*id).data_dir());
+    }
+    let output = command.output().unwrap();
+    (
+        output.status.success(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
+}
+
+fn files(cluster: &Cluster, id: u64) -> Vec<(PathBuf, Option<Vec<u8>>)> {
+    let paths = walk(cluster.node(id).data_dir()).into_iter();
+    paths
+        .map(|path| (path.clone(), fs::read(path).ok()))
+        .collect()
+}
+
+/// Kills nodes in a random order under load, and recovers from those that died first.
+///
+/// Returns the number of acknowledged writes that were lost.
+async fn trial(rng: &mut StdRng, nodes: u64) -> usize {
+    let mut cluster =
+        Cluster::start_of(rng, nodes, |config| config.storage.flush_interval_ms = 200).await;
+    let acknowledged = Arc::new(Mutex::new(BTreeMap::new()));
+    let mut writers = tokio::task::JoinSet::new();
+    for writer in 1..=nodes {
+        let (client, acknowledged) = (cluster.client(writer).await, acknowledged.clone());
+        writers.spawn(async move {
+            for number in 0.. {
+                let key = format!("w/{writer}/{number}");
+                if let Ok(put) = client.put(key.clone(), "").await {
+                    acknowledged
+                        .lock()
+                        .insert(put.header.unwrap().revision, key);
+                }
+            }
+        });
+    }
+    let mut order: Vec<u64> = (1..=nodes).collect();
+    order.shuffle(rng);
+    let survivors = order[..rng.random_range(1..=order.len() / 2)].to_vec();
+    for (dead, id) in order.iter().enumerate() {
+        let more = if dead <= order.len() / 2 && (dead == 0 || rng.random()) {
+            rng.random_range(1..60)
+        } else {
+            0
+        };
+        let goal = acknowledged.lock().len() + more;
+        until("more writes", PATIENCE, async || {
+            (acknowledged.lock().len() >= goal)
+                .then_some(())
+                .ok_or(String::new())
+        })
+        .await;
+        cluster.node_mut(*id).kill9();
+    }
+    writers.shutdown().await;
+
+    let before = files(&cluster, survivors[0]);
+    let (is_ok, plan) = recover(&cluster, &survivors, &["--dry-run"]);
+    assert!(is_ok, "{plan}");
+    let (is_ok, refusal) = recover(&cluster, &survivors, &[]);
+    assert!(
+        !is_ok && refusal.contains("nothing was changed"),
+        "{refusal}"
+    );
+    assert!(
+        files(&cluster, survivors[0]) == before,
+        "a dry run changed a file"
+    );
+    let (_, stated) = plan.split_once("default: revisions after ").expect(&plan);
+    let safe: i64 = stated.split(' ').next().unwrap().parse().unwrap();
+    let (is_ok, done) = recover(&cluster, &survivors, &CONFIRM);
+    assert!(is_ok, "{done}");
+
+    survivors
+        .iter()
+        .for_each(|id| cluster.node_mut(*id).start());
+    let found = cluster
+        .client(survivors[0])
+        .await
+        .range(Get::new("w/").prefix())
+        .await
+        .unwrap();
+    let revision = found.header.unwrap().revision;
+    let found: BTreeMap<i64, &[u8]> = found
+        .kvs
+        .iter()
+        .map(|kv| (kv.mod_revision, &kv.key[..]))
+        .collect();
+    let acknowledged = acknowledged.lock().clone();
+    let lost = acknowledged
+        .iter()
+        .filter(|(at, key)| found.get(at) != Some(&key.as_bytes()));
+    let lost: Vec<i64> = lost.map(|(at, _)| *at).collect();
+    assert!(
+        lost.iter().all(|at| *at > safe),
+        "{plan}: but {lost:?} are lost"
+    );
+    assert!(
+        acknowledged.keys().all(|at| *at < revision),
+        "revisions went back to {revision}"
+    );
+    cluster.same_hash(&survivors).await;
+    println!(
+        "{} of {nodes} survive: stated after {safe}, first lost {:?}",
+        survivors.len(),
+        lost.first()
+    );
+    lost.len()
+}
+
+/// `HOLDFAST_TEST_RECOVERIES` sets the number of trials.
+#[test]
+fn the_stated_loss_contains_the_real_loss() {
+    let trials = std::env::var("HOLDFAST_TEST_RECOVERIES").map_or(1, |text| text.parse().unwrap());
+    run(async |rng| {
+        let mut with_loss = 0;
+        for number in 0..trials {
+            with_loss += usize::from(trial(rng, [5, 3][number % 2]).await > 0);
+        }
+        println!("{trials} trials, {with_loss} with lost writes, 0 outside the stated range");
+    });
+}
+
+#[test]
+fn the_dead_return_as_new_members_of_the_recovered_cluster() {
+    run(async |rng| {
+        let mut cluster = Cluster::start(rng).await;
+        let client = cluster.client(1).await;
+        client
+            .create_keyspace("orders", KeyspaceSettings::default())
+            .await
+            .unwrap();
+        client
+            .keyspace("orders")
+            .unwrap()
+            .put("order", "1")
+            .await
+            .unwrap();
+        let mut history = cluster.load_of(8, 100).await.finish().await;
+        cluster.groups += 1;
+        cluster.until_caught_up(&[1, 2, 3]).await;
+        let former_id = cluster.node(1).members().await.unwrap().cluster_id;
+        let (is_ok, refusal) = recover(&cluster, &[1], &CONFIRM);
+        assert!(!is_ok, "the node runs: {refusal}");
+        cluster.nodes.iter_mut().for_each(|node| node.kill9());
+        let (_, plan) = recover(&cluster, &[1, 2], &["--dry-run"]);
+        assert!(
+            plan.contains("orders: nothing is lost") && plan.contains("given up: node-3"),
+            "{plan}"
+        );
+        // An operator repeats the command if it is unclear whether it has finished.
+        for _ in 0..2 {
+            let (is_ok, done) = recover(&cluster, &[1], &CONFIRM);
+            assert!(is_ok, "{done}");
+        }
+        cluster.node_mut(1).start();
+        assert_ne!(cluster.until_voters(1, &[1]).await.cluster_id, former_id);
+        cluster
+            .node(1)
+            .until_event("recovery", "from members [1]")
+            .await;
+
+        // Together they are a quorum of the former cluster.
+        cluster.node_mut(2).start();
+        cluster.node_mut(3).start();
+        cluster.until_voters(1, &[1, 104, 105]).await;
+        history.extend(cluster.load_of(8, 100).await.finish().await);
+        history.assert_no_failures();
+        let orders = cluster.client(2).await.keyspace("orders").unwrap();
+        assert_eq!(orders.get("order").await.unwrap().kvs.len(), 1);
+        cluster.same_hash(&[1, 2, 3]).await;
+    });
+}

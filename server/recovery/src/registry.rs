@@ -1,0 +1,207 @@
+//! Brings the registry in line with the replicas that have survived, and says what each keyspace may lose.
+
+use std::{collections::BTreeMap, fmt};
+
+use holdfast_consensus::raft::NodeId;
+use holdfast_keyspace::{
+    Contents, SYSTEM_GROUP,
+    events::{self, Kind},
+};
+use holdfast_proto::{
+    command::{Command, command::Op},
+    etcdserverpb::PutRequest,
+    v1::{Keyspace, Roster},
+};
+use prost::Message;
+
+use crate::{error::RecoveryError, replay::Replay, survivor::Survivor};
+
+/// Keyspaces with a loss that get an event of their own. The history is bounded.
+const EVENTS_MAX: usize = 100;
+
+/// What a keyspace may lose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// The survivors are a quorum.
+    Nothing,
+    /// Acknowledged writes after a revision.
+    After {
+        /// Every write up to this revision is kept.
+        safe: i64,
+        /// The survivor's log ends at this revision. Above `safe`, it may differ from what clients were told.
+        kept: i64,
+        /// The revision after the recovery.
+        continues_at: i64,
+    },
+    /// No survivor has a replica.
+    Everything,
+    /// The system keyspace may lack its latest records.
+    LatestSettings,
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nothing => write!(f, "nothing is lost"),
+            Self::After {
+                safe,
+                kept,
+                continues_at,
+            } => write!(
+                f,
+                "revisions after {safe} may be lost; the longest log ends at {kept}; it continues at {continues_at}"
+            ),
+            Self::Everything => write!(
+                f,
+                "everything is lost, and the keyspace is dropped: no survivor has a replica"
+            ),
+            Self::LatestSettings => {
+                write!(f, "the latest changes of keyspaces and members may be lost")
+            }
+        }
+    }
+}
+
+/// What becomes of one keyspace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// Its name.
+    pub keyspace: String,
+    /// What it may lose.
+    pub loss: Loss,
+}
+
+/// The system keyspace, and the commands that the recovery adds to it.
+pub(crate) struct Records<'a> {
+    replay: Replay<'a>,
+    commands: Vec<Command>,
+}
+
+fn unusable(error: impl ToString) -> RecoveryError {
+    RecoveryError::Registry(error.to_string())
+}
+
+impl<'a> Records<'a> {
+    pub fn new(replay: Replay<'a>) -> Self {
+        Self {
+            replay,
+            commands: Vec::new(),
+        }
+    }
+
+    pub fn read(&self, founders: &[NodeId]) -> Result<Contents, RecoveryError> {
+        let revisions = self.replay.revisions();
+        let records = holdfast_mvcc::range(&self.replay.state, revisions, &Contents::all_records())
+            .map_err(unusable)?;
+        Contents::from_records(&records.kvs, revisions.current, founders).map_err(unusable)
+    }
+
+    fn add(&mut self, op: Op) -> Result<(), RecoveryError> {
+        let command = Command {
+            op: Some(op),
+            ..Command::default()
+        };
+        self.replay.apply(&command).map_err(unusable)?;
+        self.commands.push(command);
+        Ok(())
+    }
+
+    /// The keyspaces to recover. A survivor may run one that is newer than the surviving registry.
+    pub fn keyspaces(
+        &mut self,
+        founders: &[NodeId],
+        survivors: &[Survivor],
+    ) -> Result<Vec<Keyspace>, RecoveryError> {
+        let contents = self.read(founders)?;
+        let mut newest: BTreeMap<&String, Keyspace> = BTreeMap::new();
+        for survivor in survivors {
+            let unknown = survivor
+                .node
+                .keyspaces
+                .iter()
+                .filter(|(id, _)| **id >= contents.next_group() && survivor.holds(**id));
+            for (&group_id, name) in unknown {
+                let known = newest.entry(name).or_default();
+                if known.group_id < group_id {
+                    *known = Keyspace {
+                        name: name.clone(),
+                        group_id,
+                        ..Keyspace::default()
+                    };
+                }
+                if known.group_id == group_id {
+                    known.voters.push(survivor.node.node_id);
+                }
+            }
+        }
+        for keyspace in newest.values() {
+            if let Some(replaced) = contents.keyspaces.get(&keyspace.name) {
+                self.add(Op::Txn(self.read(founders)?.abandon_keyspace(replaced)))?;
+            }
+            // The first voters matter only to a node that would found the group. It exists already.
+            let keyspace = Keyspace {
+                founders: keyspace.voters.clone(),
+                ..keyspace.clone()
+            };
+            self.add(Op::Txn(contents.recover_keyspace(&keyspace)))?;
+        }
+        Ok(self.read(founders)?.keyspaces.into_values().collect())
+    }
+
+    /// Records the voters that a keyspace has from now on, or drops it.
+    pub fn settle(
+        &mut self,
+        keyspace: &Keyspace,
+        loss: Loss,
+        founders: &[NodeId],
+    ) -> Result<(), RecoveryError> {
+        match loss {
+            Loss::Everything => self.add(Op::Txn(self.read(founders)?.abandon_keyspace(keyspace))),
+            Loss::After { .. } => self.add(Op::Txn(Contents::default().recover_keyspace(keyspace))),
+            Loss::Nothing | Loss::LatestSettings => Ok(()),
+        }
+    }
+
+    /// Adds the roster and the events of the recovery. Returns all commands.
+    pub fn finish(
+        mut self,
+        roster: &Roster,
+        survivors: &[Survivor],
+        outcomes: &[Outcome],
+    ) -> Result<Vec<Command>, RecoveryError> {
+        let groups = survivors.iter().flat_map(|survivor| {
+            survivor
+                .log
+                .groups()
+                .into_iter()
+                .chain(survivor.log.dropped().last())
+        });
+        let last_group = groups.max().unwrap_or(SYSTEM_GROUP);
+        self.add(Op::Txn(
+            self.read(&roster.founders)?
+                .recover_cluster(roster, last_group),
+        ))?;
+        let ids: Vec<NodeId> = survivors
+            .iter()
+            .map(|survivor| survivor.node.node_id)
+            .collect();
+        let summary = (
+            "cluster".to_owned(),
+            format!("an operator recovered the cluster from members {ids:?}"),
+        );
+        let losses = outcomes
+            .iter()
+            .filter(|outcome| outcome.loss != Loss::Nothing)
+            .take(EVENTS_MAX);
+        let losses = losses.map(|outcome| (outcome.keyspace.clone(), outcome.loss.to_string()));
+        for (number, (subject, text)) in (0..).zip([summary].into_iter().chain(losses)) {
+            let (key, event) = events::stamp(0, number, Kind::Recovery, subject, &text);
+            self.add(Op::Put(PutRequest {
+                key: key.into(),
+                value: event.encode_to_vec().into(),
+                ..PutRequest::default()
+            }))?;
+        }
+        Ok(self.commands)
+    }
+}
