@@ -14,6 +14,7 @@ use holdfast_consensus::{
     raft::{GroupId, NodeId, Status},
 };
 use holdfast_detector::Suspicions;
+use holdfast_keyspace::{Registry, events::Kind};
 use holdfast_mvcc::digest;
 use holdfast_proto::peer::{DigestRequest, QuarantineRequest};
 use tokio::sync::watch;
@@ -31,6 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Checks the groups that this node leads.
 pub struct Checker {
     integrity: Arc<Integrity>,
+    registry: Arc<Registry>,
     peers: Arc<dyn IntegrityPeers>,
     suspicions: watch::Receiver<Arc<Suspicions>>,
     schedules: BTreeMap<GroupId, Schedule>,
@@ -42,11 +44,13 @@ impl Checker {
     /// A checker that skips the peers which the failure detector suspects.
     pub fn new(
         integrity: Arc<Integrity>,
+        registry: Arc<Registry>,
         peers: Arc<dyn IntegrityPeers>,
         suspicions: watch::Receiver<Arc<Suspicions>>,
     ) -> Self {
         Self {
             integrity,
+            registry,
             peers,
             suspicions,
             schedules: BTreeMap::new(),
@@ -215,18 +219,24 @@ impl Checker {
             .insert(group.id(), others.clone());
         if majority.is_empty() {
             if known.as_ref() != Some(&others) {
-                tracing::error!(
-                    keyspace,
+                let news = format!(
                     "the replicas on the nodes {others:?} differ, and no majority of the voters agrees, so none is \
-                     quarantined: {text}. See docs/integrity.md"
+                     quarantined: {text}"
                 );
+                tracing::error!(keyspace, "{news}. See docs/integrity.md");
+                self.registry
+                    .events
+                    .record(Kind::Quarantine, keyspace, news);
             }
             return;
         }
-        tracing::warn!(
-            keyspace,
-            "the replicas on the nodes {others:?} differ from those on {majority:?}: {text}"
+        let news = format!(
+            "the replicas on the nodes {others:?} differ from those on {majority:?}, and are quarantined: {text}"
         );
+        tracing::warn!(keyspace, "{news}");
+        self.registry
+            .events
+            .record(Kind::Quarantine, keyspace, news);
         let order = QuarantineRequest {
             group_id: group.id(),
             reason: format!("it differs from the replicas on the nodes {majority:?}; {text}"),

@@ -27,6 +27,8 @@ pub const PASS_PAUSE_MIN: Duration = Duration::from_secs(2);
 /// The pause between two passes over a group that does not change.
 pub const PASS_PAUSE_MAX: Duration = Duration::from_secs(600);
 
+/// How long a rebuild waits for a quorum to tell whether automatic actions are paused. Then the local copy decides.
+pub const PAUSE_LOOKUP_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Bytes of the copy of a quarantined replica. The rest is left out.
 pub const COPY_BYTES_MAX: usize = 64 << 20;
 /// Copies that a node keeps. The oldest are removed.

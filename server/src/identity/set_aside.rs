@@ -16,7 +16,7 @@ const SET_ASIDE: &str = "set-aside";
 /// These may be disks of their own.
 const DIRECTORIES: [&str; 3] = ["log", "state", "incoming"];
 /// The beginnings of the names of the other files of a node.
-const FILES: [&str; 3] = [PEERS, "groups.json", "refused-by-"];
+const FILES: [&str; 4] = [PEERS, "groups.json", "quarantine", "refused-by-"];
 
 /// Writes the new identity. The caller holds the lock of the directory.
 pub fn replace_identity(dir: &Path, mut next: Identity) -> Result<(), IdentityError> {

@@ -172,7 +172,7 @@ impl Inner {
             Some(store) => store,
             None => self.open_store(&surroundings.database, id)?,
         };
-        let is_quarantined = self.prepare_rebuild(id, &keyspace, &store);
+        let is_quarantined = self.prepare_rebuild(id, &keyspace, &store, start).await;
         self.restore(id, &store, &log, surroundings, start, until)
             .await?;
         if !start.is_wanted() {

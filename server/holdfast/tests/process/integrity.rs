@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command, time::Duration};
 
 use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, RangeRequest};
-use holdfast_proto::v1::KeyspaceSettings;
+use holdfast_proto::v1::{KeyspaceSettings, PauseAutopilotRequest};
 
 use crate::{
     harness::{Cluster, Node, PATIENCE, default_group, run, until, within},
@@ -84,16 +84,16 @@ fn a_replica_that_differs_serves_nothing_stays_quarantined_and_is_rebuilt() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         write_keys(&cluster).await;
+        let mut autopilot = cluster.node(1).membership();
+        let pause = |for_ms| PauseAutopilotRequest { for_ms };
+        autopilot.pause_autopilot(pause(600_000)).await.unwrap();
         let load = cluster.load(1).await;
         cluster.node_mut(3).term().await;
         let dir = cluster.node(3).data_dir().to_owned();
         alter_key(&dir, "default", "key-17");
-        // While this is in the way, no new state can be received.
-        let obstacle = dir.join("incoming/group-2.restore");
-        fs::create_dir(&obstacle).unwrap();
         cluster.node_mut(3).start();
         let range = r#"is from key "key-17" at revision 9 to before key "key-18" at revision 10"#;
-        let lines = [range, "restoring the state failed"];
+        let lines = [range, "waits until the autopilot resumes"];
         cluster.until_logged(3, 0, &lines).await;
         load.stop().await.assert_no_failures();
         let copy = fs::read_to_string(dir.join("quarantine/group-2.txt")).unwrap();
@@ -123,8 +123,10 @@ fn a_replica_that_differs_serves_nothing_stays_quarantined_and_is_rebuilt() {
         assert_eq!(total(&cluster, "quarantined_replicas").await, 1.0);
         until_corrupt(node, &[3]).await;
 
-        fs::remove_dir(&obstacle).unwrap();
-        cluster.until_logged(3, 0, &[REBUILT]).await;
+        autopilot.pause_autopilot(pause(0)).await.unwrap();
+        for text in [range, "on node 3 was rebuilt"] {
+            cluster.node(1).until_event("quarantine", text).await;
+        }
         cluster.until_leaders().await;
         cluster.make_leader(3).await;
         assert_eq!(value_at(cluster.node(3), "key-17").await.unwrap(), "good");
