@@ -216,7 +216,7 @@ impl Backups {
     }
 
     /// Archives the keyspaces that `node` leads, until this is dropped.
-    pub async fn run(self: Arc<Self>, node: NodeId, cluster_id: u64) {
+    pub async fn run(self: Arc<Self>, node: NodeId) {
         let Some(target) = &self.target else {
             return;
         };
@@ -235,7 +235,7 @@ impl Backups {
                     .remove(&group.id())
                     .filter(|task| !task.is_finished());
                 let task = task.unwrap_or_else(|| {
-                    let archiver = Archiver::new(&self, target.clone(), &group, cluster_id);
+                    let archiver = Archiver::new(&self, target.clone(), &group);
                     let progress = archiver.progress();
                     self.archived.lock().insert(group.id(), progress);
                     tasks.spawn(archiver.run())

@@ -75,9 +75,8 @@ impl Inner {
             reporter: self.context.reporter.clone(),
         };
         beside.spawn(recorder.run());
-        let node = self.context.config.node.id;
-        let cluster_id = self.context.registry.members.cluster_id();
-        beside.spawn(self.context.backups.clone().run(node, cluster_id));
+        let backups = self.context.backups.clone();
+        beside.spawn(backups.run(self.context.config.node.id));
         beside.spawn(Arc::new(self.controller()).run());
         self.run_groups(opened).await?;
         std::future::pending().await

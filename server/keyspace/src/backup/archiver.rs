@@ -38,7 +38,6 @@ pub(super) struct Archiver {
     backups: Arc<Backups>,
     target: Arc<Target>,
     group: Weak<Group>,
-    cluster_id: u64,
     progress: Arc<Progress>,
     /// The number and the bytes of the sets of changes since the last base. A restore must read them all.
     since_base: Mutex<(usize, u64)>,
@@ -80,17 +79,11 @@ where
 }
 
 impl Archiver {
-    pub fn new(
-        backups: &Arc<Backups>,
-        target: Arc<Target>,
-        group: &Arc<Group>,
-        cluster_id: u64,
-    ) -> Self {
+    pub fn new(backups: &Arc<Backups>, target: Arc<Target>, group: &Arc<Group>) -> Self {
         Self {
             backups: backups.clone(),
             target,
             group: Arc::downgrade(group),
-            cluster_id,
             progress: Arc::new(Progress::new(group.keyspace())),
             since_base: Mutex::default(),
         }
@@ -138,6 +131,12 @@ impl Archiver {
         if let Some((base, changes)) = self.newest(&history).await? {
             let changes = archive::chain(base.through, &changes);
             let end = changes.last().unwrap_or(&base).through;
+            if end > running(&self.group)?.read().0.revisions.current {
+                // Either another node leads now, or a copy of this cluster writes to the same place.
+                return Err(BackupError::Interrupted(
+                    "the archive is ahead of this replica",
+                ));
+            }
             *self.since_base.lock() = (changes.len(), changes.iter().map(|it| it.bytes).sum());
             self.progress.archived(end);
             if !self.target.is_continuous {
@@ -184,8 +183,12 @@ impl Archiver {
         let (archive, backup_id) = self.target.opened.get_or_try_init(open).await?;
         let group = running(&self.group)?;
         group.linearizable(deadline).await?;
-        // A cluster that is founded again can have the old cluster id. One that is recovered has the old backup id.
-        let id = format!("{:016x}-{}", backup_id ^ self.cluster_id, group.id());
+        // A recovered cluster has the old backup id, but may have lost revisions. Its cluster id is new.
+        let cluster_id = self.backups.registry.members.cluster_id();
+        if cluster_id == 0 {
+            return Err(BackupError::Interrupted("the cluster has no id yet"));
+        }
+        let id = format!("{:016x}-{}", backup_id ^ cluster_id, group.id());
         Ok(archive.history(group.keyspace(), &id))
     }
 
