@@ -237,20 +237,22 @@ impl Cluster {
                 endpoint.reconnect(sighting.kind, &self.settings.transport);
             }
         }
+        for endpoint in &endpoints {
+            // The address tells the id until the node itself has answered, and after the node has got a new id.
+            let known = sighting.node(endpoint.id());
+            let has_answered = Arc::ptr_eq(endpoint, from) && sighting.answering != 0;
+            if !has_answered
+                && known.is_none_or(|node| node.url.as_ref() == Some(&endpoint.url))
+                && let Some(node) = sighting.newest_at(&endpoint.url)
+            {
+                endpoint.node_id.store(node.id, Ordering::Relaxed);
+            }
+        }
         let mut added = Vec::new();
         if self.settings.discover {
             added = self.merge(&mut endpoints, from, sighting);
         }
         for endpoint in &endpoints {
-            // The address alone tells whose it is, until the node itself has answered.
-            if endpoint.id() == 0
-                && let Some(node) = sighting
-                    .nodes
-                    .iter()
-                    .find(|n| n.url.as_ref() == Some(&endpoint.url))
-            {
-                endpoint.node_id.store(node.id, Ordering::Relaxed);
-            }
             let node = sighting.node(endpoint.id());
             *endpoint.zone.lock() = node.and_then(|node| node.zone.clone());
         }
@@ -272,6 +274,9 @@ impl Cluster {
     ///
     /// A seed stands for its node only while it answers: a node that is silent there may have moved, and is then
     /// found where the others say that it is.
+    ///
+    /// An endpoint that is not listed stays while it serves. The list may come from a node that was removed or cut
+    /// off, and that does not know the newer members.
     fn merge(
         &self,
         endpoints: &mut Vec<Arc<Endpoint>>,
@@ -284,13 +289,16 @@ impl Cluster {
         let seeds = endpoints.iter().filter(|e| e.seed && answers(e));
         let seed_ids: Vec<u64> = seeds.map(|e| e.id()).collect();
         endpoints.retain(|e| {
-            let listed = sighting.node(e.id());
-            let is_listed = listed.is_some_and(|node| node.url.as_ref() == Some(&e.url));
-            e.seed || (!seed_ids.contains(&e.id()) && is_listed)
+            let is_current = match sighting.node(e.id()) {
+                Some(node) => node.url.as_ref() == Some(&e.url),
+                None => !e.is_foreign() && e.breaker.lock().state() == BreakerState::Closed,
+            };
+            e.seed || (!seed_ids.contains(&e.id()) && is_current)
         });
         let mut added = Vec::new();
         for node in &sighting.nodes {
             let Some(url) = &node.url else { continue };
+            let node = sighting.newest_at(url).unwrap_or(node);
             let is_known = |e: &Arc<Endpoint>| e.url == *url || (!e.seed && e.id() == node.id);
             if seed_ids.contains(&node.id) || endpoints.iter().any(is_known) {
                 continue;
@@ -437,8 +445,7 @@ async fn refresh(cluster: Weak<Cluster>, interval: Duration) {
             return;
         };
         // Those that are open are probed by others.
-        let asked =
-            |e: &&Arc<Endpoint>| !e.is_foreign() && e.breaker.lock().state() != BreakerState::Open;
+        let asked = |e: &&Arc<Endpoint>| e.breaker.lock().state() != BreakerState::Open;
         let asked: Vec<_> = endpoints.iter().filter(asked).collect();
         let Some(endpoint) = asked.get(turn % asked.len().max(1)) else {
             continue;

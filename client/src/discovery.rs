@@ -35,6 +35,13 @@ impl Sighting {
     pub(crate) fn node(&self, id: u64) -> Option<&SeenNode> {
         self.nodes.iter().find(|node| node.id == id)
     }
+
+    /// The node at this address. A node that has joined again is listed twice for a while, and its new id is higher.
+    pub(crate) fn newest_at(&self, url: &str) -> Option<&SeenNode> {
+        let nodes = self.nodes.iter();
+        let there = nodes.filter(|node| node.url.as_deref() == Some(url));
+        there.max_by_key(|node| node.id)
+    }
 }
 
 /// Asks a node who the members of its cluster are. It has this much time to answer.

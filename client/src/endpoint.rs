@@ -3,7 +3,7 @@
 
 use std::{
     sync::{
-        Arc, OnceLock,
+        Arc,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -82,8 +82,9 @@ pub(crate) struct Endpoint {
     /// Each watch holds a reference to its connection.
     watch_channels: Mutex<Vec<Arc<Channel>>>,
     pub(crate) breaker: Mutex<Breaker>,
-    /// The id of its cluster, if that is not the client's. Such an endpoint is never used.
-    pub(crate) foreign: OnceLock<u64>,
+    /// The id of its cluster, if that is not the client's. Otherwise 0. Such an endpoint gets no request until it
+    /// answers with the id of the client's cluster, as a node does that has healed a foreign disk.
+    pub(crate) foreign: AtomicU64,
     /// It has answered with the id of the client's cluster.
     pub(crate) confirmed: AtomicBool,
     /// The first question to this seed has been answered or has failed.
@@ -120,7 +121,7 @@ impl Endpoint {
             next_channel: AtomicUsize::new(0),
             watch_channels: Mutex::default(),
             breaker: Mutex::new(breaker),
-            foreign: OnceLock::new(),
+            foreign: AtomicU64::new(0),
             confirmed: AtomicBool::new(false),
             contacted: AtomicBool::new(false),
             epoch: Instant::now(),
@@ -218,7 +219,7 @@ impl Endpoint {
     }
 
     pub(crate) fn is_foreign(&self) -> bool {
-        self.foreign.get().is_some()
+        self.foreign.load(Ordering::Relaxed) != 0
     }
 }
 

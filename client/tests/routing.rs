@@ -8,7 +8,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_client::{BreakerState, Client, ClientBuilder, EndpointStatus};
+use holdfast_client::{
+    BreakerState, Client, ClientBuilder, EndpointStatus, proto::v1::NodesResponse,
+};
 use mock::{Fate, Mock, until};
 use tokio::time::sleep;
 use tonic::Status;
@@ -197,6 +199,64 @@ async fn nodes_are_followed_to_new_addresses_until_none_is_where_it_was() {
         .await;
     }
     client.put("k", "v").await.expect("put");
+}
+
+/// The ids of the endpoints that get requests, in order.
+fn ids_in_use(client: &Client) -> Vec<u64> {
+    let endpoints = client.endpoints().into_iter();
+    let usable = endpoints.filter(|e| e.breaker != BreakerState::Open);
+    let mut ids: Vec<u64> = usable.filter_map(|e| e.node).collect();
+    ids.sort_unstable();
+    ids
+}
+
+#[tokio::test]
+async fn a_node_that_heals_a_foreign_disk_is_used_again_with_its_new_id() {
+    let mut mock = Mock::holdfast(&["a", "b", "c"]);
+    let client = connect(measuring(), &mock).await;
+    until("all are used", || ids_in_use(&client) == [1, 2, 3]).await;
+    let foreign = NodesResponse {
+        cluster_id: 8,
+        nodes: Vec::new(),
+    };
+    mock.world.own_lists.lock().insert(3, foreign);
+    until("it is left", || ids_in_use(&client) == [1, 2]).await;
+    mock.nodes[2].kill();
+    mock.nodes[2].id = 4;
+    mock.world.nodes.lock()[2].id = 4;
+    mock.nodes[2].restart();
+    until("it is back", || ids_in_use(&client) == [1, 2, 4]).await;
+    client.check_endpoints().await.expect("one cluster");
+}
+
+#[tokio::test]
+async fn a_node_that_does_not_know_its_cluster_is_not_taken_for_another_cluster() {
+    let mock = Mock::holdfast(&["a", "b"]);
+    let empty = NodesResponse::default();
+    mock.world.own_lists.lock().insert(1, empty);
+    let client = connect(measuring(), &mock).await;
+    client.check_endpoints().await.expect("one cluster");
+    until("the other one tells", || client.cluster_id() == Some(7)).await;
+    mock.world.own_lists.lock().clear();
+    until("it is back", || ids_in_use(&client) == [1, 2]).await;
+}
+
+#[tokio::test]
+async fn a_member_is_kept_while_it_serves_and_forgotten_when_it_has_left() {
+    let mut mock = Mock::holdfast(&["a", "b", "c"]);
+    let client = measuring().endpoints(&mock.urls()[..1]).connect().await;
+    let client = client.expect("connect");
+    until_reads(&client, &mock, |reads| reads.contains_key(&3)).await;
+    // A list without node 3, as from a node that has missed the join. The new zone shows that it was read.
+    mock.world.nodes.lock().pop();
+    mock.world.nodes.lock()[0].zone = "z".to_owned();
+    until("the list is read", || {
+        client.endpoints()[0].zone.as_deref() == Some("z")
+    })
+    .await;
+    assert_eq!(client.endpoints().len(), 3);
+    mock.nodes[2].kill();
+    until("it is forgotten", || client.endpoints().len() == 2).await;
 }
 
 #[tokio::test]

@@ -28,13 +28,14 @@ impl Cluster {
     /// Records the cluster of an endpoint, and returns whether it is the client's. The caller holds `learning`.
     pub(super) fn accept(&self, from: &Endpoint, cluster_id: u64) -> bool {
         if self.id().is_none_or(|ours| ours == cluster_id) {
+            from.foreign.store(0, Ordering::Relaxed);
             from.confirmed.store(true, Ordering::Relaxed);
             self.cluster_id.store(cluster_id, Ordering::Relaxed);
             return true;
         }
         // A node with an empty directory does not know its cluster yet.
         if cluster_id != 0
-            && from.foreign.set(cluster_id).is_ok()
+            && from.foreign.swap(cluster_id, Ordering::Relaxed) != cluster_id
             && let Some(error) = self.mismatch(from)
         {
             tracing::warn!("{error}");
@@ -45,7 +46,8 @@ impl Cluster {
     fn mismatch(&self, endpoint: &Endpoint) -> Option<Error> {
         let kind = ErrorKind::MixedClusters {
             cluster_id: self.id()?,
-            other_cluster_id: *endpoint.foreign.get()?,
+            other_cluster_id: Some(endpoint.foreign.load(Ordering::Relaxed))
+                .filter(|id| *id != 0)?,
             other_endpoint: endpoint.url.to_string(),
         };
         Some(Error::new(kind, Effect::None))

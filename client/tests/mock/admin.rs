@@ -9,6 +9,9 @@ impl Admin for Service {
         _: Request<v1::NodesRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
         self.world.travel(self.id).await;
+        if let Some(list) = self.world.own_lists.lock().get(&self.id) {
+            return Ok(Response::new(list.clone()));
+        }
         let mut nodes = self.world.nodes.lock().clone();
         for node in &mut nodes {
             node.answering = node.id == self.id;

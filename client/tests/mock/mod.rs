@@ -109,7 +109,7 @@ pub struct State {
 
 pub struct World {
     pub state: Mutex<State>,
-    nodes: Mutex<Vec<v1::Node>>,
+    pub nodes: Mutex<Vec<v1::Node>>,
     script: Mutex<Option<Script>>,
     pub gate: watch::Sender<bool>,
     /// Id of the node that leads, and its term.
@@ -126,6 +126,8 @@ pub struct World {
     /// The watch streams that the test has not taken yet.
     watches: Mutex<Vec<watches::WatchCall>>,
     pub leases: Mutex<lease::Leases>,
+    /// Nodes that give their own cluster id and list of nodes, by id.
+    pub own_lists: Mutex<HashMap<u64, v1::NodesResponse>>,
     cluster_id: u64,
     /// Serves `holdfast.v1.Admin`.
     holdfast: bool,
@@ -206,6 +208,7 @@ impl Mock {
             forget_after_apply: AtomicBool::new(false),
             watches: Mutex::default(),
             leases: Mutex::default(),
+            own_lists: Mutex::default(),
             cluster_id,
             holdfast,
         });
