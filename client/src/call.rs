@@ -17,7 +17,7 @@
 //! What it promises:
 //!
 //! - nothing is awaited past the deadline, and every attempt tells the server what is left of it;
-//! - a request that may have taken effect is sent again only if it is a read, or a write whose
+//! - a request that may have taken effect is sent again only if it is a read, is idempotent, or is a write whose
 //!   retry id the server understands, or the user has opted in;
 //! - an attempt says so (`holdfast-retry: 1`) if an earlier one may have taken effect. One that was
 //!   refused before anything was done leaves no trace, and the next is as good as the first;
@@ -165,7 +165,7 @@ impl Core {
         loop {
             let ticket = match class {
                 Class::Write => self.ticket(scope, limit).await?,
-                Class::Read | Class::Once => None,
+                Class::Read | Class::Once | Class::Idempotent => None,
             };
             let session = ticket.as_ref().map(|ticket| ticket.session().clone());
             let request = request.clone();
@@ -338,7 +338,7 @@ impl<'a, R: Rpc> Call<'a, R> {
     /// May be sent again although an earlier attempt may have taken effect.
     fn repeatable(&self, class: Class) -> bool {
         match class {
-            Class::Read => true,
+            Class::Read | Class::Idempotent => true,
             Class::Write => self.core.policy.repeat_unprotected || self.protected(),
             Class::Once => false,
         }

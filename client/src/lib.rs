@@ -96,6 +96,7 @@ mod leader;
 mod lease;
 mod lock;
 mod maintenance;
+mod membership;
 mod namespace;
 mod placement;
 mod rpc;

@@ -5,28 +5,29 @@ use std::future::Future;
 
 use holdfast_proto::{
     etcdserverpb::{
-        AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DefragmentRequest,
-        DefragmentResponse, DeleteRangeRequest, DeleteRangeResponse, HashKvRequest, HashKvResponse,
-        LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse,
-        LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-        MemberListRequest, MemberListResponse, MoveLeaderRequest, MoveLeaderResponse, PutRequest,
-        PutResponse, RangeRequest, RangeResponse, RequestOp, StatusRequest, StatusResponse,
-        TxnRequest, TxnResponse, cluster_client::ClusterClient, kv_client::KvClient,
-        lease_client::LeaseClient, maintenance_client::MaintenanceClient,
+        self as etcd, AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse,
+        DefragmentRequest, DefragmentResponse, DeleteRangeRequest, DeleteRangeResponse,
+        HashKvRequest, HashKvResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest,
+        LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
+        LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse, MoveLeaderRequest,
+        MoveLeaderResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+        StatusRequest, StatusResponse, TxnRequest, TxnResponse, cluster_client::ClusterClient,
+        kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient,
         request_op::Request as Op,
     },
     v1::{
-        AlterKeyspaceRequest, AlterKeyspaceResponse, BackupLocationRequest, BackupLocationResponse,
-        BeginRestoreRequest, BeginRestoreResponse, CreateKeyspaceRequest, CreateKeyspaceResponse,
-        DebugCreateGroupsRequest, DebugCreateGroupsResponse, DebugDropGroupsRequest,
-        DebugDropGroupsResponse, DescribeKeyspaceRequest, DescribeKeyspaceResponse,
-        DropKeyspaceRequest, DropKeyspaceResponse, ExplainRequest, ExplainResponse, GroupsRequest,
-        GroupsResponse, ListKeyspacesRequest, ListKeyspacesResponse, LoadRequest, LoadResponse,
-        NodesRequest, NodesResponse, OverviewRequest, OverviewResponse, PeersRequest,
-        PeersResponse, PlacementHistoryRequest, PlacementHistoryResponse, RegisterRequest,
-        RegisterResponse, TransferLeaderRequest, TransferLeaderResponse, WhatIfRequest,
-        WhatIfResponse, admin_client::AdminClient, backups_client::BackupsClient,
-        keyspaces_client::KeyspacesClient, placement_client::PlacementClient,
+        self, AlterKeyspaceRequest, AlterKeyspaceResponse, BackupLocationRequest,
+        BackupLocationResponse, BeginRestoreRequest, BeginRestoreResponse, CreateKeyspaceRequest,
+        CreateKeyspaceResponse, DebugCreateGroupsRequest, DebugCreateGroupsResponse,
+        DebugDropGroupsRequest, DebugDropGroupsResponse, DescribeKeyspaceRequest,
+        DescribeKeyspaceResponse, DropKeyspaceRequest, DropKeyspaceResponse, ExplainRequest,
+        ExplainResponse, GroupsRequest, GroupsResponse, ListKeyspacesRequest,
+        ListKeyspacesResponse, LoadRequest, LoadResponse, NodesRequest, NodesResponse,
+        OverviewRequest, OverviewResponse, PeersRequest, PeersResponse, PlacementHistoryRequest,
+        PlacementHistoryResponse, RegisterRequest, RegisterResponse, TransferLeaderRequest,
+        TransferLeaderResponse, WhatIfRequest, WhatIfResponse, admin_client::AdminClient,
+        backups_client::BackupsClient, keyspaces_client::KeyspacesClient,
+        membership_client::MembershipClient, placement_client::PlacementClient,
         sessions_client::SessionsClient,
     },
 };
@@ -41,6 +42,8 @@ pub(crate) enum Class {
     Write,
     /// It changes something and has no retry id: repeat it only if it was not carried out.
     Once,
+    /// It changes something, and a second time changes nothing more: repeat it, but a failure leaves its effect unknown.
+    Idempotent,
 }
 
 /// A request message and the unary method that takes it.
@@ -113,6 +116,18 @@ rpc!(LeaseLeasesRequest => LeaseLeasesResponse, LeaseClient.lease_leases, |_| Cl
 rpc!(AlarmRequest => AlarmResponse, MaintenanceClient.alarm, |alarm| if alarm.action == 0 { Class::Read } else { Class::Once });
 rpc!(DefragmentRequest => DefragmentResponse, MaintenanceClient.defragment, |_| Class::Read);
 rpc!(MemberListRequest => MemberListResponse, ClusterClient.member_list, |_| Class::Read);
+rpc!(etcd::MemberAddRequest => etcd::MemberAddResponse, ClusterClient.member_add, |_| Class::Once);
+rpc!(etcd::MemberRemoveRequest => etcd::MemberRemoveResponse, ClusterClient.member_remove, |_| Class::Once);
+rpc!(etcd::MemberUpdateRequest => etcd::MemberUpdateResponse, ClusterClient.member_update, |_| Class::Once);
+rpc!(etcd::MemberPromoteRequest => etcd::MemberPromoteResponse, ClusterClient.member_promote, |_| Class::Once);
+rpc!(v1::ListMembersRequest => v1::ListMembersResponse, MembershipClient.list_members, |_| Class::Read);
+rpc!(v1::AddMemberRequest => v1::AddMemberResponse, MembershipClient.add_member, |_| Class::Idempotent);
+rpc!(v1::DrainMemberRequest => v1::DrainMemberResponse, MembershipClient.drain_member, |_| Class::Idempotent);
+rpc!(v1::RemoveMemberRequest => v1::RemoveMemberResponse, MembershipClient.remove_member, |_| Class::Idempotent);
+rpc!(v1::ListEventsRequest => v1::ListEventsResponse, MembershipClient.list_events, |_| Class::Read);
+rpc!(v1::PauseAutopilotRequest => v1::PauseAutopilotResponse, MembershipClient.pause_autopilot, |_| Class::Idempotent);
+rpc!(v1::ListFeaturesRequest => v1::ListFeaturesResponse, MembershipClient.list_features, |_| Class::Read);
+rpc!(v1::EnableFeatureRequest => v1::EnableFeatureResponse, MembershipClient.enable_feature, |_| Class::Idempotent);
 rpc!(StatusRequest => StatusResponse, MaintenanceClient.status, |_| Class::Read);
 rpc!(HashKvRequest => HashKvResponse, MaintenanceClient.hash_kv, |_| Class::Read);
 rpc!(MoveLeaderRequest => MoveLeaderResponse, MaintenanceClient.move_leader, |_| Class::Once);

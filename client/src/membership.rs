@@ -1,0 +1,166 @@
+//! Changes the members of a cluster, and reads its events and features.
+//!
+//! The `member_*` functions are etcd's and work with both servers. Only Holdfast knows the others. Each of those is
+//! safe to repeat, and returns when the change is on record. [`Client::node_list`] shows how far the cluster has
+//! carried it out.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use holdfast_proto::{
+    etcdserverpb::{
+        MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberPromoteResponse,
+        MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
+    },
+    v1::{
+        AddMemberRequest, DrainMemberRequest, EnableFeatureRequest, ListEventsRequest,
+        ListEventsResponse, ListFeaturesRequest, ListFeaturesResponse, ListMembersRequest,
+        ListMembersResponse, Member, PauseAutopilotRequest, RemoveMemberRequest,
+    },
+};
+use tokio::task::JoinSet;
+
+use crate::{
+    client::Client,
+    endpoint::ServerKind,
+    error::{ErrorKind, Result},
+    rpc::Rpc,
+};
+
+impl Client {
+    /// The members with their state and their replicas, as one node sees them. Needs no quorum.
+    pub async fn node_list(&self) -> Result<ListMembersResponse> {
+        self.read_from_upgraded(ListMembersRequest {}).await
+    }
+
+    /// Reserves a member id for the node that will join with this peer URL. `name` may be empty.
+    pub async fn add_node(&self, name: &str, peer_url: &str) -> Result<Member> {
+        let request = AddMemberRequest {
+            name: name.to_owned(),
+            peer_url: peer_url.to_owned(),
+        };
+        Ok(self.run(request).await?.member.unwrap_or_default())
+    }
+
+    /// Moves all replicas off a node, which stays a member.
+    ///
+    /// With `force`, a keyspace may be left with fewer working voters. A step that costs a quorum is always refused.
+    pub async fn drain_node(&self, id: u64, force: bool) -> Result<()> {
+        let request = DrainMemberRequest {
+            id,
+            cancel: false,
+            force,
+        };
+        self.run(request).await.map(drop)
+    }
+
+    /// Allows replicas on a node again. This also stops a removal that has not finished.
+    pub async fn cancel_drain(&self, id: u64) -> Result<()> {
+        let request = DrainMemberRequest {
+            id,
+            cancel: true,
+            force: false,
+        };
+        self.run(request).await.map(drop)
+    }
+
+    /// Moves all replicas off a node, and then removes it. `force` is as in [`drain_node`](Self::drain_node).
+    pub async fn remove_node(&self, id: u64, force: bool) -> Result<()> {
+        self.run(RemoveMemberRequest { id, force }).await.map(drop)
+    }
+
+    /// The events that the cluster still keeps, oldest first. `since` leaves out earlier ones. Needs no quorum.
+    pub async fn events(&self, since: Option<SystemTime>) -> Result<ListEventsResponse> {
+        let since = since.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let since_ms = since.map_or(0, millis);
+        self.read_from_upgraded(ListEventsRequest { since_ms })
+            .await
+    }
+
+    /// Stops the automatic actions of the cluster for this time. It replaces an earlier pause.
+    pub async fn pause_autopilot(&self, time: Duration) -> Result<()> {
+        // 0 would resume.
+        let for_ms = millis(time).max(1);
+        self.run(PauseAutopilotRequest { for_ms }).await.map(drop)
+    }
+
+    /// Ends a pause of the automatic actions.
+    pub async fn resume_autopilot(&self) -> Result<()> {
+        let request = PauseAutopilotRequest { for_ms: 0 };
+        self.run(request).await.map(drop)
+    }
+
+    /// The features and the data format of the node at `endpoint`. It asks only that node, once.
+    pub async fn features(&self, endpoint: &str) -> Result<ListFeaturesResponse> {
+        self.ask(endpoint, ListFeaturesRequest {}).await
+    }
+
+    /// Enables a feature and those listed before it. This cannot be undone.
+    pub async fn enable_feature(&self, name: &str) -> Result<()> {
+        let name = name.to_owned();
+        self.run(EnableFeatureRequest { name }).await.map(drop)
+    }
+
+    /// etcd's MemberAdd. A learner gets no vote until [`member_promote`](Self::member_promote).
+    pub async fn member_add(
+        &self,
+        peer_urls: Vec<String>,
+        is_learner: bool,
+    ) -> Result<MemberAddResponse> {
+        let request = MemberAddRequest {
+            peer_ur_ls: peer_urls,
+            is_learner,
+        };
+        self.run(request).await
+    }
+
+    /// etcd's MemberRemove.
+    pub async fn member_remove(&self, id: u64) -> Result<MemberRemoveResponse> {
+        self.run(MemberRemoveRequest { id }).await
+    }
+
+    /// etcd's MemberUpdate: changes the peer URLs of a member.
+    pub async fn member_update(
+        &self,
+        id: u64,
+        peer_urls: Vec<String>,
+    ) -> Result<MemberUpdateResponse> {
+        let request = MemberUpdateRequest {
+            id,
+            peer_ur_ls: peer_urls,
+        };
+        self.run(request).await
+    }
+
+    /// etcd's MemberPromote: lets a learner vote.
+    pub async fn member_promote(&self, id: u64) -> Result<MemberPromoteResponse> {
+        self.run(MemberPromoteRequest { id }).await
+    }
+
+    /// Runs a read that older nodes do not know. During an upgrade, it finds a node that does.
+    async fn read_from_upgraded<R: Rpc>(&self, request: R) -> Result<R::Response> {
+        let error = match self.run(request.clone()).await {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::Unsupported(_))
+                    && self.server_kind() == ServerKind::Holdfast =>
+            {
+                error
+            }
+            result => return result,
+        };
+        let mut asked = JoinSet::new();
+        for endpoint in self.endpoints() {
+            let (client, request) = (self.clone(), request.clone());
+            asked.spawn(async move { client.ask(&endpoint.url, request).await });
+        }
+        while let Some(answer) = asked.join_next().await {
+            if let Ok(Ok(response)) = answer {
+                return Ok(response);
+            }
+        }
+        Err(error)
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
