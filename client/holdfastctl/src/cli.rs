@@ -14,7 +14,9 @@ use crate::{
         lease::LeaseCommand,
         lock::{ElectArgs, LockArgs},
         maintenance::{AlarmCommand, EndpointArgs, Targets},
+        member::MemberCommand,
         mirror::MirrorArgs,
+        operate::OperateCommand,
         placement::PlacementCommand,
         restore::{self, RestoreArgs},
         snapshot::{self, SnapshotCommand},
@@ -96,10 +98,12 @@ pub enum Command {
     /// Show nodes, leaders, round-trip times and keyspaces at risk
     #[command(after_help = examples::STATUS)]
     Status(StatusArgs),
+    #[command(flatten)]
+    Operate(OperateCommand),
     /// List the nodes with their zones
     #[command(after_help = examples::MEMBERS)]
     Members,
-    /// List the nodes as etcdctl does
+    /// List and change the members as etcdctl does
     #[command(subcommand, after_help = examples::MEMBER)]
     Member(MemberCommand),
     /// Make another node the leader of the keyspace
@@ -161,18 +165,13 @@ pub enum Command {
     },
 }
 
-#[derive(Debug, Subcommand)]
-pub enum MemberCommand {
-    /// List the members of the cluster
-    List,
-}
-
 impl Command {
     /// Whether `--check` was given.
     pub fn is_check(&self) -> bool {
         match self {
             Self::Status(args) => args.check,
             Self::WhatIf(args) => args.check,
+            Self::Operate(command) => command.is_check(),
             _ => false,
         }
     }
@@ -181,6 +180,7 @@ impl Command {
     pub fn format(&self) -> Format {
         match self {
             Self::Status(_)
+            | Self::Operate(_)
             | Self::Members
             | Self::Keyspace(_)
             | Self::Snapshot(_)

@@ -11,6 +11,7 @@ pub mod maintenance;
 pub mod member;
 pub mod mirror;
 mod naming;
+pub mod operate;
 mod peers;
 pub mod placement;
 pub mod restore;

@@ -18,10 +18,11 @@ Exit codes:
   2      the command line or the input is wrong; nothing was sent
   3      the request may have taken effect, or its answer could not be printed
   4      no node could serve the request in time; nothing was changed
-  5      get: the key does not exist
-  6      --check found a problem
-  128+N  bench, lock, elect: stopped by signal N
-If the command of watch, lock or elect fails, its exit code is passed on.";
+  5      get, node: the key or the node does not exist
+  6      a check found a problem
+  7      the wait timed out; the cluster continues with the change
+  128+N  bench, lock, elect, rolling-restart: stopped by signal N
+If a command that you gave fails, its exit code is passed on.";
 
 /// Prints a line to standard error. Unlike `eprintln!`, it does not panic when the terminal has closed.
 pub fn warn(message: impl fmt::Display) {
@@ -38,6 +39,7 @@ pub enum Code {
     Unreachable = 4,
     NotFound = 5,
     AtRisk = 6,
+    Unfinished = 7,
     HungUp = 129,
     Interrupted = 130,
     Terminated = 143,
@@ -61,6 +63,8 @@ pub enum Failure {
     Output(io::Error),
     /// A command that the user gave has failed.
     Child(ExitStatus),
+    /// The command cannot go on, for this reason.
+    Stopped(Code, String),
 }
 
 impl Failure {
@@ -98,6 +102,7 @@ impl Failure {
             Failure::Io(_) | Failure::Child(_) => Code::Failed,
             Failure::Output(_) => Code::EffectUnknown,
             Failure::Request(error) => of_request(error),
+            Failure::Stopped(code, _) => *code,
         }
     }
 
@@ -124,7 +129,7 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Failure::Request(error) => error.fmt(f),
-            Failure::Usage(message) => f.write_str(message),
+            Failure::Usage(message) | Failure::Stopped(_, message) => f.write_str(message),
             Failure::Io(error) => error.fmt(f),
             Failure::Child(status) => write!(f, "the command failed ({status})"),
             Failure::Output(error) => write!(f, "the answer could not be written: {error}"),

@@ -27,7 +27,7 @@ mod txn_json;
 mod txn_text;
 
 use args::{BenchOf, Global, WriteOut};
-use cli::{Args, Command, MemberCommand};
+use cli::{Args, Command};
 use commands::{debug::DebugCommand, maintenance};
 use exit::{Code, Failure};
 use output::Screen;
@@ -143,7 +143,8 @@ async fn execute(
         Command::Mirror(args) => mirror::run(client, global, &args, screen).await,
         Command::Status(args) => status::status(client, &global.endpoints, &args, screen).await,
         Command::Members => cluster::members(client, screen).await,
-        Command::Member(MemberCommand::List) => member::list(client, screen).await,
+        Command::Member(command) => member::run(client, command, screen).await,
+        Command::Operate(command) => command.run(client, screen).await,
         Command::MoveLeader(args) => cluster::move_leader(client, &args, screen).await,
         Command::Keyspace(command) => keyspace::run(client, command, screen).await,
         Command::Placement(command) => placement::run(client, command, screen).await,

@@ -44,7 +44,12 @@ pub const STATUS: &str = "Examples:
 pub const MEMBERS: &str = "Examples:
   holdfastctl members -o json";
 
-pub const MEMBER: &str = "Examples:
+pub const MEMBER: &str = "To add a node as a learner, and to remove another:
+  holdfastctl member add db4 --peer-urls http://10.0.4.5:2380 --learner
+  holdfastctl member promote 4
+  holdfastctl member remove 1
+
+Examples:
   holdfastctl member list -w table";
 
 pub const MOVE_LEADER: &str = "Examples:

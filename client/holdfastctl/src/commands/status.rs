@@ -28,11 +28,12 @@ use tokio::task::JoinHandle;
 
 use super::{
     cluster::nodes,
+    operate::Notes,
     peers::{self, Seen},
 };
 use crate::{
     args::StatusArgs,
-    exit::{Code, Failure},
+    exit::{Code, Failure, warn},
     output::{Format, Screen},
 };
 
@@ -80,7 +81,11 @@ pub async fn status(
             None
         }
     };
-    let mut rows = ask_all(client, given, &nodes, placement.as_ref()).await?;
+    let (rows, notes) = tokio::join!(
+        ask_all(client, given, &nodes, placement.as_ref()),
+        Notes::ask(client, &nodes)
+    );
+    let mut rows = rows?;
     if args.hash {
         add_hashes(client, &mut rows).await;
     }
@@ -88,19 +93,29 @@ pub async fn status(
         (_, Format::Json) => {
             let nodes: Vec<_> = rows.values().map(endpoints::json).collect();
             let placement = placement.as_ref().map(topology::json);
-            screen.json(&json!({ "nodes": nodes, "placement": placement }))?;
+            screen.json(
+                &json!({ "nodes": nodes, "placement": placement, "membership": notes.json() }),
+            )?;
         }
         _ if args.peers => {
             let seen = rows.iter().map(|(id, row)| match &row.status {
                 Ok(_) => (*id, row.seen.clone()),
                 Err(error) => (*id, Some(Err(error.clone()))),
             });
+            notes.lines().into_iter().for_each(warn);
             peers::show(&seen.collect::<Vec<_>>(), screen)?;
         }
         (Some(placement), _) if !args.raft && !args.hash => {
             topology::show(placement, &rows, screen)?;
+            notes
+                .lines()
+                .iter()
+                .try_for_each(|note| screen.line(note))?;
         }
-        _ => endpoints::show(&rows, args.hash, screen)?,
+        _ => {
+            notes.lines().into_iter().for_each(warn);
+            endpoints::show(&rows, args.hash, screen)?;
+        }
     }
     Ok(code(&rows, placement.as_ref(), args.check))
 }
@@ -144,6 +159,8 @@ async fn ask_all(
         }
         false => endpoints.extend(nodes.values().map(|node| node.client_url.clone())),
     }
+    // A member that has not started has no address.
+    endpoints.retain(|endpoint| !endpoint.is_empty());
     let members = placement.into_iter().flat_map(|seen| &seen.nodes);
     let down = members.filter(|node| node.health() == NodeHealth::Down);
     let down: Vec<&str> = down

@@ -118,9 +118,17 @@ impl Cluster {
         if self.has_backup {
             text += &format!("[backup]\nto = {:?}\n", self.dir.path().join("backups"));
         }
-        let config = Config::from_toml(&text).unwrap().resolve().unwrap();
-        let runtime = Runtime::new().unwrap();
-        (runtime.block_on(Node::start(config)).unwrap(), runtime)
+        start(&text)
+    }
+
+    /// Starts a further node, which joins through node 1.
+    pub fn join(&mut self, zone: &str, client: SocketAddr, peer: SocketAddr) {
+        let dir = self.dir.path().join(format!("joined-{}", peer.port()));
+        let first = self.endpoint(1);
+        self.nodes.push(start(&format!(
+            "[node]\nzone = '{zone}'\ndata_dir = {dir:?}\nclient_addr = '{client}'\npeer_addr = '{peer}'\n\
+             [cluster]\njoin = ['http://{first}']\n"
+        )));
     }
 
     /// Restarts a node on other ports. Only its own member list changes.
@@ -203,6 +211,12 @@ impl Cluster {
             std::thread::sleep(Duration::from_millis(100));
         }
     }
+}
+
+fn start(config: &str) -> (Node, Runtime) {
+    let config = Config::from_toml(config).unwrap().resolve().unwrap();
+    let runtime = Runtime::new().unwrap();
+    (runtime.block_on(Node::start(config)).unwrap(), runtime)
 }
 
 fn stop((node, runtime): (Node, Runtime)) {

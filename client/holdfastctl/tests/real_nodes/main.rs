@@ -14,3 +14,4 @@ mod input;
 mod library;
 mod mirror;
 mod needs_etcd;
+mod operate;

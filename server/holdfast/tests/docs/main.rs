@@ -29,6 +29,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("patronictl ", "it needs Patroni"),
     ("PATRONI_ETCD3_HOSTS=", "it needs Patroni"),
     ("docker ", "it needs a container engine and a registry"),
+    ("holdfastctl rolling-restart --command", "it needs servers"),
     ("server/holdfast/benches/", "it measures for minutes"),
     ("holdfast dev --demo --trials", "it measures for minutes"),
     ("holdfastctl restore", "it needs a continuous backup"),
@@ -84,7 +85,7 @@ fn run_command(mut line: String, terminal: &mut Terminal) -> String {
             terminal.ensure_cluster();
         }
         // These report a state that a cluster needs a moment to reach.
-        let polls = ["--check", "placement explain", "cmp "];
+        let polls = ["--check", "upgrade check", "placement explain", "cmp "];
         if polls.iter().any(|word| line.contains(word)) {
             return terminal.repeat_until_success(&line);
         }

@@ -1,0 +1,74 @@
+//! The commands that operate a cluster: its nodes, upgrades, events and automatic actions.
+//!
+//! ```text
+//!   node, feature ─▶ one request puts the change on record ─▶ waiting: poll, show progress, time out
+//!   upgrade check, rolling-restart ─▶ readiness: can the cluster spare a node?
+//! ```
+//!
+//! The cluster carries out a change by itself, so an interrupted command leaves nothing half done. Results go to
+//! standard output, and progress to standard error.
+
+mod autopilot;
+mod events;
+mod feature;
+mod node;
+mod notes;
+mod readiness;
+mod rolling_restart;
+mod start_command;
+mod upgrade;
+mod waiting;
+
+use clap::Subcommand;
+use holdfast_client::Client;
+
+pub(super) use self::{notes::Notes, start_command::StartCommand};
+use crate::{
+    exit::{Code, Failure},
+    output::Screen,
+};
+
+#[derive(Debug, Subcommand)]
+pub enum OperateCommand {
+    /// List, add, drain, remove and replace nodes
+    #[command(subcommand, after_help = node::EXAMPLES)]
+    Node(node::NodeCommand),
+    /// Show what happened in the cluster, and why
+    #[command(after_help = events::EXAMPLES)]
+    Events(events::EventsArgs),
+    /// Pause and resume the automatic actions of the cluster
+    ///
+    /// During a pause, no replica or leader is moved, drains and removals wait, and no node joins again after it has
+    /// lost its data. Elections and quarantines continue.
+    #[command(subcommand, after_help = autopilot::EXAMPLES)]
+    Autopilot(autopilot::AutopilotCommand),
+    /// Check whether the cluster is ready for an upgrade
+    #[command(subcommand, after_help = upgrade::EXAMPLES)]
+    Upgrade(upgrade::UpgradeCommand),
+    /// Restart all nodes, one at a time, with a command of yours
+    ///
+    /// It goes zone by zone. Before each node, it checks that all nodes are healthy and that the cluster can spare one.
+    /// After the command, it waits until the node has restarted and caught up. It stops at the first problem.
+    #[command(after_help = rolling_restart::EXAMPLES)]
+    RollingRestart(rolling_restart::RollingRestartArgs),
+    /// List and enable the features that an upgrade has brought
+    #[command(subcommand, after_help = feature::EXAMPLES)]
+    Feature(feature::FeatureCommand),
+}
+
+impl OperateCommand {
+    pub fn is_check(&self) -> bool {
+        matches!(self, Self::Upgrade(_))
+    }
+
+    pub async fn run(self, client: &Client, screen: &mut Screen) -> Result<Code, Failure> {
+        match self {
+            Self::Node(command) => node::run(client, command, screen).await,
+            Self::Events(args) => events::run(client, &args, screen).await,
+            Self::Autopilot(command) => autopilot::run(client, command, screen).await,
+            Self::Upgrade(command) => upgrade::run(client, command, screen).await,
+            Self::RollingRestart(args) => rolling_restart::run(client, &args, screen).await,
+            Self::Feature(command) => feature::run(client, command, screen).await,
+        }
+    }
+}

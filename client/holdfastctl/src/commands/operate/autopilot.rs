@@ -1,0 +1,63 @@
+//! autopilot pause, resume and status.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use holdfast_client::Client;
+use serde_json::json;
+
+use super::waiting::whole_time;
+use crate::{
+    args::duration,
+    exit::{Code, Failure},
+    output::{Format, Screen},
+};
+
+pub const EXAMPLES: &str = "Examples:
+  holdfastctl autopilot pause --for 30m
+  holdfastctl autopilot status
+  holdfastctl autopilot resume";
+
+#[derive(Clone, Copy, Debug, Subcommand)]
+pub enum AutopilotCommand {
+    /// Stop automatic actions for some time
+    Pause {
+        /// The length of the pause, from now (units: s, m, h)
+        #[arg(long = "for", value_parser = duration, value_name = "TIME")]
+        time: Duration,
+    },
+    /// End a pause
+    Resume,
+    /// Show whether automatic actions are paused
+    Status,
+}
+
+pub async fn run(
+    client: &Client,
+    command: AutopilotCommand,
+    screen: &mut Screen,
+) -> Result<Code, Failure> {
+    let paused_for_ms = match command {
+        AutopilotCommand::Pause { time } => {
+            client.pause_autopilot(time).await?;
+            (time.as_millis() as u64).max(1)
+        }
+        AutopilotCommand::Resume => client.resume_autopilot().await.map(|()| 0)?,
+        AutopilotCommand::Status => client.node_list().await?.paused_for_ms,
+    };
+    if screen.format == Format::Json {
+        screen.json(&json!({ "is_paused": paused_for_ms > 0, "paused_for_ms": paused_for_ms }))?;
+    } else {
+        let note = pause_note(paused_for_ms);
+        screen.line(note.as_deref().unwrap_or("the autopilot is running"))?;
+    }
+    Ok(Code::Ok)
+}
+
+/// The line that commands show during a pause.
+pub fn pause_note(paused_for_ms: u64) -> Option<String> {
+    let left = whole_time(Duration::from_secs(paused_for_ms.div_ceil(1_000)));
+    (paused_for_ms > 0).then(|| {
+        format!("the autopilot is paused for another {left}; `holdfastctl autopilot resume` ends the pause")
+    })
+}

@@ -1,0 +1,205 @@
+//! node list, add, drain, remove and replace.
+
+mod change;
+pub(super) mod members;
+
+use clap::{Args, Subcommand};
+use holdfast_client::{Client, proto::v1::ListMembersResponse};
+use serde_json::{Value, json};
+
+use self::members::Listed;
+use super::{autopilot::pause_note, start_command::host_and_port, waiting::WaitArgs};
+use crate::{
+    commands::naming::some_of,
+    exit::{Code, Failure, warn},
+    output::{self, Format, Screen, id},
+};
+
+pub const EXAMPLES: &str = "\
+Every change is safe to interrupt and to repeat. Typical changes:
+  holdfastctl node add http://10.0.4.5:2380 --name db4 --node-zone zone-a
+  holdfastctl node drain db1
+  holdfastctl node remove db1
+  holdfastctl node replace db2
+
+Examples:
+  holdfastctl node list
+  holdfastctl node drain node-3 --cancel";
+
+#[derive(Debug, Subcommand)]
+pub enum NodeCommand {
+    /// List the nodes with their state and their replicas
+    List,
+    /// Reserve an id for a new node, print the command that starts it, and wait until it has caught up
+    Add(AddArgs),
+    /// Move all replicas off a node; it stays a member and forwards requests
+    Drain {
+        #[command(flatten)]
+        target: Target,
+        /// Allow replicas on the node again; this also stops a removal
+        #[arg(long, conflicts_with = "force")]
+        cancel: bool,
+        /// Proceed even if a keyspace is left with fewer working voters; a quorum is never given up
+        #[arg(long)]
+        force: bool,
+    },
+    /// Move all replicas off a node, and remove it from the cluster
+    Remove {
+        #[command(flatten)]
+        target: Target,
+        /// Proceed even if a keyspace is left with fewer working voters; a quorum is never given up
+        #[arg(long)]
+        force: bool,
+    },
+    /// Wait until a healthy node can take the place of this one, and then remove it
+    ///
+    /// If there is no such node, it prints the command that starts one. Every keyspace keeps its number of voters and
+    /// of zones.
+    Replace(Target),
+}
+
+#[derive(Debug, Args)]
+pub struct AddArgs {
+    /// The URL at which other nodes will reach the node
+    #[arg(value_parser = url)]
+    peer_url: String,
+    /// The name of the node [default: node-ID]
+    #[arg(long)]
+    name: Option<String>,
+    /// The zone of the node, for the printed command
+    #[arg(long, value_name = "ZONE")]
+    node_zone: Option<String>,
+    /// The URL for clients, for the printed command [default: the port below that of the peer URL]
+    #[arg(long, value_parser = url, value_name = "URL")]
+    client_url: Option<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct Target {
+    /// The name or the id of the node
+    node: String,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+fn url(text: &str) -> Result<String, String> {
+    if host_and_port(text).is_none() {
+        Err("write it as http://HOST:PORT".to_owned())
+    } else if text.contains("://") {
+        Ok(text.trim_end_matches('/').to_owned())
+    } else {
+        Ok(format!("http://{text}"))
+    }
+}
+
+pub async fn run(
+    client: &Client,
+    command: NodeCommand,
+    screen: &mut Screen,
+) -> Result<Code, Failure> {
+    let list = client.node_list().await?;
+    let outcome = match command {
+        NodeCommand::List => return show(&list, screen).map(|()| Code::Ok),
+        NodeCommand::Add(args) => change::add(client, &list, &args, screen).await?,
+        NodeCommand::Drain {
+            target,
+            cancel: true,
+            ..
+        } => change::cancel_drain(client, &list, &target).await?,
+        NodeCommand::Drain { target, force, .. } => {
+            change::drain(client, &list, &target, force).await?
+        }
+        NodeCommand::Remove { target, force } => {
+            change::remove(client, &list, &target, force).await?
+        }
+        NodeCommand::Replace(target) => change::replace(client, &list, &target, screen).await?,
+    };
+    outcome.show(screen)?;
+    Ok(Code::Ok)
+}
+
+fn show(list: &ListMembersResponse, screen: &mut Screen) -> Result<(), Failure> {
+    if screen.format == Format::Json {
+        return screen.json(&json!({
+            "cluster_id": list.cluster_id,
+            "answered_by": list.node_id,
+            "paused_for_ms": list.paused_for_ms,
+            "is_settled": list.is_settled,
+            "leaderless": list.leaderless,
+            "nodes": members::of(list).map(node_json).collect::<Value>(),
+        }));
+    }
+    let head = [
+        "id",
+        "name",
+        "zone",
+        "address",
+        "state",
+        "health",
+        "votes",
+        "leads",
+        "behind in",
+    ];
+    screen.rows(&head, members::of(list).map(row))?;
+    screen.flush()?;
+    pause_note(list.paused_for_ms).into_iter().for_each(warn);
+    if !list.leaderless.is_empty() {
+        warn(format_args!("no leader in {}", some_of(&list.leaderless)));
+    }
+    Ok(())
+}
+
+fn row(listed: Listed<'_>) -> [String; 9] {
+    let Listed { member, status } = listed;
+    let health = if !listed.has_started() {
+        String::new()
+    } else if !status.is_up {
+        format!("down {}", output::time(status.down_ms))
+    } else if status.is_degraded {
+        "degraded".to_owned()
+    } else {
+        "up".to_owned()
+    };
+    let replicas = status.replicas.iter();
+    let behind = replicas.clone().filter(|r| status.is_up && !r.is_caught_up);
+    let behind: Vec<String> = behind.map(|r| r.keyspace.clone()).collect();
+    [
+        id(member.id),
+        member.name.clone(),
+        member.zone.clone(),
+        member.client_url.trim_start_matches("http://").to_owned(),
+        listed.state().to_owned(),
+        health,
+        replicas.clone().filter(|r| r.is_voter).count().to_string(),
+        replicas.filter(|r| r.is_leader).count().to_string(),
+        some_of(&behind),
+    ]
+}
+
+fn node_json(listed: Listed<'_>) -> Value {
+    let Listed { member, status } = listed;
+    let replicas = status.replicas.iter().map(|replica| {
+        json!({
+            "keyspace": replica.keyspace,
+            "is_voter": replica.is_voter,
+            "is_leader": replica.is_leader,
+            "is_caught_up": replica.is_caught_up,
+            "lag_entries": replica.lag_entries,
+        })
+    });
+    json!({
+        "id": member.id,
+        "first_id": member.first_id,
+        "name": member.name,
+        "zone": member.zone,
+        "peer_url": member.peer_url,
+        "client_url": member.client_url,
+        "state": listed.state(),
+        "is_up": status.is_up,
+        "is_degraded": status.is_degraded,
+        "down_ms": status.down_ms,
+        "replicas": replicas.collect::<Value>(),
+    })
+}

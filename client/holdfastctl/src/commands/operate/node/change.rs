@@ -1,0 +1,295 @@
+//! Puts a change of the members on record, and waits until the cluster has carried it out.
+//!
+//! A name is resolved once. After that only the id counts, because a successor may take the name.
+
+use holdfast_client::{
+    Client,
+    proto::v1::{ListMembersResponse, MemberState},
+};
+use serde_json::json;
+
+use super::{
+    AddArgs, Target,
+    members::{self, Listed},
+};
+use crate::{
+    commands::{
+        naming::some_of,
+        operate::{
+            start_command::StartCommand,
+            waiting::{Pending, WaitArgs, Waiter},
+        },
+    },
+    exit::{Code, Failure, warn},
+    output::{Format, Screen},
+};
+
+/// The state of a node when a command ends.
+pub struct Outcome {
+    /// `None` for a node that was removed earlier, and of which only the name is known.
+    id: Option<u64>,
+    name: String,
+    state: &'static str,
+    start_command: Option<String>,
+}
+
+impl Outcome {
+    fn new(node: Listed<'_>, state: &'static str) -> Self {
+        Self {
+            id: Some(node.id()),
+            name: node.member.name.clone(),
+            state,
+            start_command: None,
+        }
+    }
+
+    pub fn show(&self, screen: &mut Screen) -> Result<(), Failure> {
+        if screen.format == Format::Json {
+            return screen.json(&json!({
+                "id": self.id,
+                "name": self.name,
+                "state": self.state,
+                "start_command": self.start_command,
+            }));
+        }
+        let state = match self.state {
+            "unstarted" => "added, and has not started yet",
+            "spare" => "ready as a spare",
+            "learner" => "a learner",
+            state => state,
+        };
+        let label = self.id.map(|id| members::label(&self.name, id));
+        let label = label.as_ref().unwrap_or(&self.name);
+        screen.line(format!("{label} is {state}"))
+    }
+}
+
+/// Polls the members until nothing is pending, and returns the last list.
+async fn until(
+    client: &Client,
+    mut waiter: Waiter,
+    pending: impl Fn(&ListMembersResponse) -> Option<Pending>,
+) -> Result<ListMembersResponse, Failure> {
+    loop {
+        match client.node_list().await {
+            Ok(list) => match pending(&list) {
+                None => return Ok(list),
+                Some(pending) => waiter.pause(pending).await?,
+            },
+            Err(error) if error.is_retryable() => waiter.pause(error.to_string()).await?,
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+fn waiter(action: &str, label: &str, wait: &WaitArgs) -> Waiter {
+    Waiter::new(format!("{action} {label}"), wait.wait_timeout)
+}
+
+fn no_such_node(list: &ListMembersResponse, text: &str) -> Failure {
+    let labels: Vec<String> = members::of(list).map(|listed| listed.label()).collect();
+    let labels = labels.join(", ");
+    let message = format!("no member has the name or id {text:?}; the members are {labels}");
+    Failure::Stopped(Code::NotFound, message)
+}
+
+fn existing<'a>(list: &'a ListMembersResponse, text: &str) -> Result<Listed<'a>, Failure> {
+    members::find(list, text)?.ok_or_else(|| no_such_node(list, text))
+}
+
+/// The client URLs of the members that are up and will stay.
+fn join_urls(list: &ListMembersResponse, except: u64) -> Vec<String> {
+    let up = members::of(list).filter(|m| m.status.is_up && !m.is_going() && m.id() != except);
+    let urls = up.map(|listed| listed.member.client_url.clone());
+    urls.collect()
+}
+
+/// Prints a start command at once, because the wait that follows needs it to be run.
+fn show_start(intro: &str, command: &str, screen: &mut Screen) -> Result<(), Failure> {
+    if screen.format == Format::Json {
+        warn(format_args!("{intro}\n  {command}"));
+        return Ok(());
+    }
+    screen.line(format!("{intro}\n  {command}"))?;
+    screen.flush()
+}
+
+pub async fn add(
+    client: &Client,
+    list: &ListMembersResponse,
+    args: &AddArgs,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let name = args.name.as_deref().unwrap_or_default();
+    let member = client.add_node(name, &args.peer_url).await?;
+    let label = members::label(&member.name, member.id);
+    let mut start_command = None;
+    if member.client_url.is_empty() {
+        let command = StartCommand {
+            join: join_urls(list, member.id),
+            name: Some(&member.name),
+            zone: args.node_zone.as_deref(),
+            peer_url: Some(&args.peer_url),
+            client_url: args.client_url.as_deref(),
+        };
+        let intro = format!("Start {label} on its machine:");
+        show_start(&intro, start_command.insert(command.to_string()), screen)?;
+    }
+    let pending = |list: &ListMembersResponse| match members::newest(list, member.first_id) {
+        None => Some("the member is not listed".to_owned().into()),
+        Some(_) if args.wait.no_wait => None,
+        Some(new) => members::joining(list, new),
+    };
+    let list = until(client, waiter("adding", &label, &args.wait), pending).await?;
+    let new = members::newest(&list, member.first_id);
+    let new = new.expect("the wait ends only with a list that has the member");
+    Ok(Outcome {
+        start_command,
+        ..Outcome::new(new, new.state())
+    })
+}
+
+pub async fn drain(
+    client: &Client,
+    list: &ListMembersResponse,
+    target: &Target,
+    force: bool,
+) -> Result<Outcome, Failure> {
+    let node = existing(list, &target.node)?;
+    client.drain_node(node.id(), force).await?;
+    if target.wait.no_wait {
+        return Ok(Outcome::new(node, "draining"));
+    }
+    let waiter = waiter("draining", &node.label(), &target.wait);
+    let list = until(client, waiter, |list| {
+        let now = members::by_id(list, node.id())?;
+        // Without a leader, the replicas of a keyspace are listed as they were last recorded.
+        let is_done = now.state() == "drained" && list.leaderless.is_empty();
+        (!is_done).then(|| members::moving_off(list, now))
+    })
+    .await?;
+    let now = members::by_id(&list, node.id());
+    Ok(Outcome::new(node, now.map_or("removed", |now| now.state())))
+}
+
+pub async fn cancel_drain(
+    client: &Client,
+    list: &ListMembersResponse,
+    target: &Target,
+) -> Result<Outcome, Failure> {
+    let node = existing(list, &target.node)?;
+    client.cancel_drain(node.id()).await?;
+    if target.wait.no_wait {
+        return Ok(Outcome::new(node, "active"));
+    }
+    let waiter = waiter("returning", &node.label(), &target.wait);
+    let list = until(client, waiter, |list| {
+        let now = members::by_id(list, node.id())?;
+        if [MemberState::Draining, MemberState::Leaving].contains(&now.member.state()) {
+            Some("the change has not arrived yet".to_owned().into())
+        } else if now.status.is_up {
+            members::joining(list, now)
+        } else {
+            None
+        }
+    })
+    .await?;
+    let now = members::by_id(&list, node.id());
+    Ok(Outcome::new(node, now.map_or("removed", |now| now.state())))
+}
+
+pub async fn remove(
+    client: &Client,
+    list: &ListMembersResponse,
+    target: &Target,
+    force: bool,
+) -> Result<Outcome, Failure> {
+    match members::find(list, &target.node)? {
+        Some(node) => remove_member(client, node, &target.wait, force).await,
+        None => already_removed(client, list, &target.node).await,
+    }
+}
+
+async fn remove_member(
+    client: &Client,
+    node: Listed<'_>,
+    wait: &WaitArgs,
+    force: bool,
+) -> Result<Outcome, Failure> {
+    client.remove_node(node.id(), force).await?;
+    if wait.no_wait {
+        return Ok(Outcome::new(node, "leaving"));
+    }
+    until(client, waiter("removing", &node.label(), wait), |list| {
+        members::by_id(list, node.id()).map(|now| members::moving_off(list, now))
+    })
+    .await?;
+    Ok(Outcome::new(node, "removed"))
+}
+
+/// Tells a repeated removal from a mistyped name or id.
+async fn already_removed(
+    client: &Client,
+    list: &ListMembersResponse,
+    text: &str,
+) -> Result<Outcome, Failure> {
+    let id = members::id_in(text);
+    if let Some(healed) = id.and_then(|id| members::newest(list, id)) {
+        let message = format!(
+            "node {text} has joined again, and is now {}",
+            healed.label()
+        );
+        return Err(Failure::Stopped(Code::NotFound, message));
+    }
+    if let Some(id) = id {
+        // The cluster refuses an id that it has never given.
+        client.remove_node(id, false).await?;
+    } else {
+        let mut events = client.events(None).await?.events.into_iter();
+        if !events.any(|event| event.kind == "member" && event.subject == text) {
+            return Err(no_such_node(list, text));
+        }
+    }
+    Ok(Outcome {
+        id,
+        name: if id.is_some() { "" } else { text }.to_owned(),
+        state: "removed",
+        start_command: None,
+    })
+}
+
+pub async fn replace(
+    client: &Client,
+    list: &ListMembersResponse,
+    target: &Target,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    // If a successor has taken the name, the node to replace is still the one that is on its way out.
+    let going = members::of(list).find(|m| m.is_going() && m.member.name == target.node);
+    let Some(old) = going.or(members::find(list, &target.node)?) else {
+        return already_removed(client, list, &target.node).await;
+    };
+    let lacks_spare = |list: &ListMembersResponse| {
+        let now = members::by_id(list, old.id()).filter(|now| !now.is_going())?;
+        let keyspaces = some_of(&members::without_spare(list, now, true));
+        (!keyspaces.is_empty()).then(|| format!("no spare node for {keyspaces}"))
+    };
+    if let Some(reason) = lacks_spare(list) {
+        let command = StartCommand {
+            join: join_urls(list, old.id()),
+            zone: Some(&old.member.zone),
+            ..StartCommand::default()
+        };
+        let intro = format!("Start a node that can replace {}:", old.label());
+        show_start(&intro, &command.to_string(), screen)?;
+        let advice = "nothing was changed; start a node, and run the command again";
+        if target.wait.no_wait {
+            let message = format!("{reason}\n{advice}");
+            return Err(Failure::Stopped(Code::Failed, message));
+        }
+        let waiter = waiter("replacing", &old.label(), &target.wait);
+        let waiter = waiter.on_timeout(Code::Failed, advice);
+        until(client, waiter, |list| lacks_spare(list).map(Pending::from)).await?;
+    }
+    remove_member(client, old, &target.wait, false).await
+}

@@ -1,0 +1,67 @@
+//! What `status` adds about membership: a pause, members on their way in or out, and features to enable.
+//!
+//! Errors are left out. etcd and older nodes have nothing to add, and `status` reports silent nodes itself.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use holdfast_client::{
+    Client,
+    proto::v1::{ListMembersResponse, Node},
+};
+use serde_json::{Value, json};
+
+use super::{autopilot::pause_note, feature::Features, node::members};
+
+/// A node that hangs delays `status` by no more than this.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub struct Notes {
+    list: Option<ListMembersResponse>,
+    available_features: Vec<String>,
+}
+
+impl Notes {
+    /// `nodes` is empty for etcd.
+    pub async fn ask(client: &Client, nodes: &BTreeMap<u64, Node>) -> Self {
+        if nodes.is_empty() {
+            return Self::default();
+        }
+        let quick = client.with_timeout(TIMEOUT);
+        let (list, features) =
+            tokio::join!(quick.node_list(), Features::ask(&quick, nodes.values()));
+        Self {
+            list: list.ok(),
+            available_features: features.available(),
+        }
+    }
+
+    pub fn lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if let Some(list) = &self.list {
+            lines.extend(pause_note(list.paused_for_ms));
+            lines.extend(members::of(list).filter_map(|member| member.note()));
+        }
+        if let Some(last) = self.available_features.last() {
+            lines.push(format!(
+                "all nodes support new features ({}): `holdfastctl feature enable {last}` enables them for good",
+                self.available_features.join(", ")
+            ));
+        }
+        lines
+    }
+
+    pub fn json(&self) -> Value {
+        let Some(list) = &self.list else {
+            return Value::Null;
+        };
+        let members = members::of(list)
+            .map(|m| json!({ "id": m.id(), "name": m.member.name, "state": m.state() }));
+        json!({
+            "paused_for_ms": list.paused_for_ms,
+            "is_settled": list.is_settled,
+            "members": members.collect::<Value>(),
+            "available_features": self.available_features,
+        })
+    }
+}

@@ -1,0 +1,216 @@
+//! Decides whether the cluster can spare a node now.
+//!
+//! [`Survey::take`] collects the facts, with requests that older nodes also serve. The rest has no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use holdfast_client::{
+    Client, Error,
+    proto::v1::{
+        GroupsResponse, ListMembersResponse, Node, NodeHealth, OverviewResponse, PlacedKeyspace,
+    },
+};
+
+use super::{
+    feature::is_unsupported,
+    node::members::{self, SYSTEM},
+    waiting::Replicas,
+};
+use crate::{commands::naming::some_of, output};
+
+/// A replica that lacks more entries has not caught up. Placement uses the same number.
+const LAG_ENTRIES_MAX: u64 = 1_000;
+
+/// What a problem is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    Nodes,
+    Replicas,
+    Survival,
+    Members,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Problem {
+    pub topic: Topic,
+    /// The node that has it, if it is the problem of one node.
+    pub node: Option<u64>,
+    pub text: String,
+}
+
+/// The cluster at one moment.
+pub struct Survey {
+    pub nodes: Vec<Node>,
+    pub overview: OverviewResponse,
+    /// `None` if all nodes run an older version.
+    pub members: Option<ListMembersResponse>,
+    /// What each node says about its own replicas, or why it does not answer.
+    groups: BTreeMap<u64, Result<GroupsResponse, String>>,
+}
+
+impl Survey {
+    pub async fn take(client: &Client) -> Result<Self, Error> {
+        let (nodes, overview, members) = tokio::join!(
+            client.nodes(),
+            client.placement_overview(),
+            client.node_list()
+        );
+        let (mut nodes, overview) = (nodes?, overview?);
+        let members = match members {
+            Err(error) if is_unsupported(&error) => None,
+            members => Some(members?),
+        };
+        // The list of members reports those that have not started.
+        nodes.retain(|node| !node.client_url.is_empty());
+        let groups = nodes.iter().map(async |node| {
+            let groups = client.groups(&node.client_url).await;
+            (node.id, groups.map_err(|error| error.to_string()))
+        });
+        let groups = join_all(groups).await.into_iter().collect();
+        Ok(Self {
+            nodes,
+            overview,
+            members,
+            groups,
+        })
+    }
+
+    pub fn name(&self, node: u64) -> String {
+        let list = self.members.as_ref();
+        let listed = list.and_then(|list| members::by_id(list, node));
+        listed.map_or_else(|| format!("node-{node}"), |m| m.member.name.clone())
+    }
+
+    pub fn label(&self, node: u64) -> String {
+        members::label(&self.name(node), node)
+    }
+
+    /// Every risk that placement reports, with its keyspace.
+    pub fn risks(&self) -> BTreeSet<String> {
+        let keyspaces = self.overview.keyspaces.iter();
+        let risks = keyspaces.flat_map(|k| k.risks.iter().map(|r| format!("{}: {r}", k.name)));
+        risks.collect()
+    }
+
+    /// Everything that speaks against a restart of any one node. Causes come before their effects.
+    pub fn problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        let mut add = |topic, node, text| problems.push(Problem { topic, node, text });
+        for node in self.nodes.iter().map(|node| node.id) {
+            let label = self.label(node);
+            if let Some(why) = self.sickness(node) {
+                add(Topic::Nodes, Some(node), format!("{label} {why}"));
+                continue;
+            }
+            let behind: Vec<String> = self.catch_up(node).left.into_keys().collect();
+            if !behind.is_empty() {
+                let text = format!("{label} has not caught up in {}", some_of(&behind));
+                add(Topic::Replicas, Some(node), text);
+            }
+        }
+        let names = |has: &dyn Fn(&PlacedKeyspace) -> bool| {
+            let found = self.overview.keyspaces.iter().filter(|k| has(k));
+            let found: Vec<String> = found.map(|keyspace| keyspace.name.clone()).collect();
+            (!found.is_empty()).then(|| some_of(&found))
+        };
+        if let Some(names) = names(&|keyspace| keyspace.leader == 0) {
+            add(Topic::Replicas, None, format!("no leader in {names}"));
+        }
+        if let Some(names) = names(&|keyspace| !self.survives_any_loss(keyspace)) {
+            let text = format!("the loss of one more node would stop {names}");
+            add(Topic::Survival, None, text);
+        }
+        if let Some(names) = names(&|k| k.name != SYSTEM && !k.learners.is_empty()) {
+            add(
+                Topic::Members,
+                None,
+                format!("replicas of {names} are moving"),
+            );
+        }
+        for member in self.members.iter().flat_map(members::of) {
+            if !["drained", "learner"].contains(&member.state())
+                && let Some(note) = member.note()
+            {
+                add(Topic::Members, None, note);
+            }
+        }
+        problems.sort_by_key(|problem| problem.topic);
+        problems
+    }
+
+    /// What is wrong with the node itself.
+    fn sickness(&self, node: u64) -> Option<String> {
+        let placed = self.overview.nodes.iter().find(|placed| placed.id == node);
+        let health = placed.map(|placed| (placed.health(), placed.down_ms));
+        let groups = match (self.groups.get(&node)?, health) {
+            (Ok(groups), _) => groups,
+            (Err(_), Some((NodeHealth::Down, ms))) => {
+                return Some(format!("is down (for {})", output::time(ms)));
+            }
+            (Err(error), _) => return Some(format!("does not answer: {error}")),
+        };
+        if !groups.stays_out_because.is_empty() {
+            return Some(format!("stays out: {}", groups.stays_out_because));
+        }
+        if let Some(group) = groups.groups.iter().find(|g| !g.stopped_because.is_empty()) {
+            let (keyspace, why) = (&group.keyspace, &group.stopped_because);
+            return Some(format!("has stopped its replica of {keyspace}: {why}"));
+        }
+        let list = self.members.as_ref();
+        let listed = list.and_then(|list| members::by_id(list, node));
+        let is_degraded = listed.is_some_and(|listed| listed.status.is_degraded);
+        let why = match health {
+            _ if is_degraded => "is degraded: its disk is full or stalled, or its process stalls",
+            Some((NodeHealth::Healthy, _)) => return None,
+            Some((NodeHealth::Sick, _)) => "is degraded, or replication to it does not work",
+            _ => "does not answer its peers",
+        };
+        Some(why.to_owned())
+    }
+
+    /// How far the replicas of a node have caught up.
+    pub fn catch_up(&self, node: u64) -> Replicas {
+        let mut replicas = Replicas {
+            action: "caught up",
+            ..Replicas::default()
+        };
+        for keyspace in &self.overview.keyspaces {
+            if !keyspace.voters.contains(&node) && !keyspace.learners.contains(&node) {
+                continue;
+            }
+            match self.lag(keyspace, node) {
+                Some(0..=LAG_ENTRIES_MAX) => replicas.done += 1,
+                lag => drop(replicas.left.insert(keyspace.name.clone(), lag)),
+            }
+        }
+        replicas
+    }
+
+    /// The entries that a replica has not received or not applied. `None` if it does not follow the leader.
+    fn lag(&self, keyspace: &PlacedKeyspace, node: u64) -> Option<u64> {
+        let groups = &self.groups.get(&node)?.as_ref().ok()?.groups;
+        let own = groups.iter().find(|group| group.id == keyspace.group_id)?;
+        if own.leader == 0 || !own.stopped_because.is_empty() {
+            return None;
+        }
+        let unreceived = if keyspace.leader == node {
+            0
+        } else {
+            keyspace.lags.iter().find(|l| l.node_id == node)?.entries
+        };
+        Some(unreceived + own.last_log_index.saturating_sub(own.applied_index))
+    }
+
+    fn survives_any_loss(&self, keyspace: &PlacedKeyspace) -> bool {
+        let works = |node: &&u64| {
+            let lag = self.lag(keyspace, **node);
+            lag.is_some_and(|lag| lag <= LAG_ENTRIES_MAX)
+        };
+        let quorum = keyspace.voters.len() / 2 + 1;
+        keyspace.voters.iter().filter(works).count() > quorum
+    }
+}
+
+#[cfg(test)]
+mod tests;
