@@ -149,7 +149,7 @@ async fn trial(
     let prefix = format!("trials/{number}/{:08x}/", rand::random::<u32>());
     let writers = Writers::waiting(&prefix, std::slice::from_ref(&client), WRITERS, u64::MAX);
     sleep(LEAD_IN).await;
-    let pid = process_of(data_dir, leader)?;
+    let pid = process_of(data_dir, &leader)?;
     let hit = Instant::now();
     send(
         pid,
@@ -186,20 +186,24 @@ async fn trial(
     })
 }
 
-/// Waits until every node answers and names the same leader.
-async fn until_one_leader(client: &Client, urls: &[String]) -> anyhow::Result<u64> {
+/// Waits until every node answers and names the same leader. Returns its URL, because its member id can change.
+async fn until_one_leader(client: &Client, urls: &[String]) -> anyhow::Result<String> {
     let deadline = Instant::now() + AGREEMENT_TIMEOUT;
     while Instant::now() < deadline {
         let mut leaders = Vec::new();
+        let mut leader_url = None;
         for url in urls {
-            let status = client.status(url).await;
-            leaders.push(status.map_or(0, |status| status.leader));
+            let status = client.status(url).await.unwrap_or_default();
+            if status.header.is_some_and(|h| h.member_id == status.leader) {
+                leader_url = Some(url);
+            }
+            leaders.push(status.leader);
         }
         leaders.dedup();
-        if let [leader] = leaders[..]
-            && leader != 0
+        if leaders.len() == 1
+            && let Some(url) = leader_url
         {
-            return Ok(leader);
+            return Ok(url.clone());
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -210,9 +214,12 @@ async fn until_one_leader(client: &Client, urls: &[String]) -> anyhow::Result<u6
 }
 
 /// The present process of a node.
-fn process_of(data_dir: &Path, node: u64) -> anyhow::Result<i32> {
+fn process_of(data_dir: &Path, client_url: &str) -> anyhow::Result<i32> {
     let file = ClusterFile::read(data_dir).context("cluster.json cannot be read")?;
-    let entry = file.nodes.iter().find(|entry| entry.id == node);
+    let entry = file
+        .nodes
+        .iter()
+        .find(|entry| entry.client_url == client_url);
     Ok(i32::try_from(
         entry.context("the leader is none of these nodes")?.pid,
     )?)

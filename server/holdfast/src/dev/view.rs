@@ -11,6 +11,9 @@
 //! A group's leader is the running node that says of itself that it leads, in the highest term that
 //! any such node names. What others say is not enough: survivors name a dead leader until they have
 //! elected another one.
+//!
+//! A node has the number that it was started with. Its member id is the same until it heals a lost disk. Reports name
+//! leaders and voters by member id, so these are compared with the id in the node's own report.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -239,7 +242,7 @@ impl View {
                 .filter_map(|(node, known)| {
                     let report = known.report.as_ref()?;
                     let own = report.groups.iter().find(|group| group.id == *id)?;
-                    (own.leader == *node).then_some((own.term, *node))
+                    (own.leader == report.node_id).then_some((own.term, *node))
                 })
                 .max()
                 .map(|(term, node)| (node, term));
@@ -273,19 +276,23 @@ impl View {
     fn is_ready(&self) -> bool {
         let reports = self.nodes.values().filter_map(|node| node.report.as_ref());
         let told: Vec<_> = reports.flat_map(|report| &report.groups).collect();
-        let agrees = |(id, node): (&u64, &Node)| {
+        let member_id = |node: u64| Some(self.nodes.get(&node)?.report.as_ref()?.node_id);
+        let agrees = |node: &Node| {
             let (NodeState::Serving, Some(report)) = (&node.state, &node.report) else {
                 return false;
             };
             let runs = |id| report.groups.iter().any(|group| group.id == id);
-            let mut votes_in = told.iter().filter(|group| group.voters.contains(id));
+            let mut votes_in = told
+                .iter()
+                .filter(|group| group.voters.contains(&report.node_id));
             votes_in.all(|group| runs(group.id))
                 && report.groups.iter().all(|group| {
                     let leader = self.groups.get(&group.id).and_then(|known| known.leader);
+                    let leader = leader.and_then(|(node, term)| Some((member_id(node)?, term)));
                     leader == Some((group.leader, group.term))
                 })
         };
-        told.iter().any(|group| group.keyspace == "default") && self.nodes.iter().all(agrees)
+        told.iter().any(|group| group.keyspace == "default") && self.nodes.values().all(agrees)
     }
 }
 

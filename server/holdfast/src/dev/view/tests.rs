@@ -41,10 +41,10 @@ impl Story {
 
 /// Both groups as a node sees them.
 fn report(node: u64, leader: u64, term: u64) -> Observation {
-    Observation::Report(node, response(leader, term))
+    Observation::Report(node, response(node, leader, term))
 }
 
-fn response(leader: u64, term: u64) -> GroupsResponse {
+fn response(node_id: u64, leader: u64, term: u64) -> GroupsResponse {
     let group = |id, keyspace: &str| GroupReport {
         id,
         keyspace: keyspace.to_owned(),
@@ -53,6 +53,7 @@ fn response(leader: u64, term: u64) -> GroupsResponse {
         ..GroupReport::default()
     };
     GroupsResponse {
+        node_id,
         groups: vec![group(1, "system"), group(2, "default")],
         ..GroupsResponse::default()
     }
@@ -74,7 +75,7 @@ fn leader(keyspace: &str, node: u64, term: u64, took: Option<u64>) -> News {
 #[test]
 fn a_keyspace_has_to_run_on_its_own_voters_and_on_nobody_else() {
     let with_orders = |node: u64| {
-        let mut told = response(1, 1);
+        let mut told = response(node, 1, 1);
         told.groups.push(GroupReport {
             id: 3,
             keyspace: "orders".to_owned(),
@@ -95,6 +96,17 @@ fn a_keyspace_has_to_run_on_its_own_voters_and_on_nobody_else() {
     assert!(!story.view.was_ready(), "node 2 is to run it");
     let ready = News::Ready { took: ms(130) };
     assert_eq!(story.at(130, with_orders(2)), [ready]);
+}
+
+#[test]
+fn a_node_with_a_new_member_id_leads_under_its_own_number() {
+    let mut story = Story::new();
+    for (node, member_id) in [(1, 1), (2, 4), (3, 3)] {
+        story.at(0, Observation::Started(node));
+        story.at(100, Observation::Report(node, response(member_id, 4, 2)));
+    }
+    assert_eq!(story.view.leader("default"), Some(2));
+    assert!(story.view.was_ready());
 }
 
 #[test]
@@ -145,7 +157,7 @@ fn a_cluster_without_the_default_keyspace_is_not_ready() {
         story.at(0, Observation::Started(node));
     }
     for node in 1..=3 {
-        let mut response = response(1, 1);
+        let mut response = response(node, 1, 1);
         response.groups.truncate(1);
         story.at(10, Observation::Report(node, response));
     }
@@ -293,7 +305,7 @@ fn a_node_that_stays_out_says_why_and_does_not_count() {
     story.at(100, report(2, 1, 1));
     let out = GroupsResponse {
         stays_out_because: "its memory is lost".to_owned(),
-        ..response(1, 1)
+        ..response(3, 1, 1)
     };
     assert_eq!(
         story.at(110, Observation::Report(3, out.clone())),
@@ -309,7 +321,7 @@ fn a_node_that_stays_out_says_why_and_does_not_count() {
 #[test]
 fn a_group_that_stops_is_told_with_its_reason() {
     let mut story = Story::running();
-    let mut stopped = response(1, 1);
+    let mut stopped = response(2, 1, 1);
     stopped.groups[1].stopped_because = "bad record".to_owned();
     assert_eq!(
         story.at(500, Observation::Report(2, stopped)),
