@@ -46,6 +46,7 @@ mod placement_reports;
 mod protocol;
 mod refusals;
 mod retry_table;
+mod rolling;
 mod stale_reads;
 mod stopping;
 mod verify;
