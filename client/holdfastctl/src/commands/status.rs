@@ -159,8 +159,6 @@ async fn ask_all(
         }
         false => endpoints.extend(nodes.values().map(|node| node.client_url.clone())),
     }
-    // A member that has not started has no address.
-    endpoints.retain(|endpoint| !endpoint.is_empty());
     let members = placement.into_iter().flat_map(|seen| &seen.nodes);
     let down = members.filter(|node| node.health() == NodeHealth::Down);
     let down: Vec<&str> = down

@@ -44,8 +44,8 @@ pub fn is_unsupported(error: &Error) -> bool {
 
 impl Features {
     pub async fn ask<'a>(client: &Client, nodes: impl IntoIterator<Item = &'a Node>) -> Self {
-        let started = nodes.into_iter().filter(|n| !n.client_url.is_empty());
-        let asked = started.map(async |node| (node.id, client.features(&node.client_url).await));
+        let nodes = nodes.into_iter();
+        let asked = nodes.map(async |node| (node.id, client.features(&node.client_url).await));
         Self(join_all(asked).await.into_iter().collect())
     }
 

@@ -142,7 +142,7 @@ fn show(list: &ListMembersResponse, screen: &mut Screen) -> Result<(), Failure> 
         "leads",
         "behind in",
     ];
-    screen.rows(&head, members::of(list).map(row))?;
+    screen.rows(&head, members::of(list).map(|listed| row(list, listed)))?;
     screen.flush()?;
     pause_note(list.paused_for_ms).into_iter().for_each(warn);
     if !list.leaderless.is_empty() {
@@ -151,9 +151,9 @@ fn show(list: &ListMembersResponse, screen: &mut Screen) -> Result<(), Failure> 
     Ok(())
 }
 
-fn row(listed: Listed<'_>) -> [String; 9] {
+fn row(list: &ListMembersResponse, listed: Listed<'_>) -> [String; 9] {
     let Listed { member, status } = listed;
-    let health = if !listed.has_started() {
+    let health = if !listed.member.has_started() {
         String::new()
     } else if !status.is_up {
         format!("down {}", output::time(status.down_ms))
@@ -164,6 +164,7 @@ fn row(listed: Listed<'_>) -> [String; 9] {
     };
     let replicas = status.replicas.iter();
     let behind = replicas.clone().filter(|r| status.is_up && !r.is_caught_up);
+    let behind = behind.filter(|r| !list.leaderless.contains(&r.keyspace));
     let behind: Vec<String> = behind.map(|r| r.keyspace.clone()).collect();
     [
         id(member.id),

@@ -56,13 +56,11 @@ impl Survey {
             client.placement_overview(),
             client.node_list()
         );
-        let (mut nodes, overview) = (nodes?, overview?);
+        let (nodes, overview) = (nodes?, overview?);
         let members = match members {
             Err(error) if is_unsupported(&error) => None,
             members => Some(members?),
         };
-        // The list of members reports those that have not started.
-        nodes.retain(|node| !node.client_url.is_empty());
         let groups = nodes.iter().map(async |node| {
             let groups = client.groups(&node.client_url).await;
             (node.id, groups.map_err(|error| error.to_string()))
@@ -103,7 +101,11 @@ impl Survey {
                 add(Topic::Nodes, Some(node), format!("{label} {why}"));
                 continue;
             }
-            let behind: Vec<String> = self.catch_up(node).left.into_keys().collect();
+            // A keyspace without a leader is a problem of its own.
+            let left = self.catch_up(node).left;
+            let led = self.overview.keyspaces.iter().filter(|k| k.leader != 0);
+            let behind = led.map(|k| &k.name).filter(|name| left.contains_key(*name));
+            let behind: Vec<String> = behind.cloned().collect();
             if !behind.is_empty() {
                 let text = format!("{label} has not caught up in {}", some_of(&behind));
                 add(Topic::Replicas, Some(node), text);

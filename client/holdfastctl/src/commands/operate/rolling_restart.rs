@@ -350,11 +350,10 @@ impl Restart<'_> {
 /// What a node that has restarted still lacks.
 fn catching_up(survey: &Survey, node: &Node) -> Option<Pending> {
     // A node that has lost its data has two ids, until the new one has taken over all replicas.
-    let has_two_ids = survey
-        .members
-        .iter()
-        .flat_map(members::of)
-        .find(|listed| listed.is_going() && listed.member.name == survey.name(node.id));
+    let has_two_ids =
+        survey.members.iter().flat_map(members::of).find(|listed| {
+            listed.member.is_departing() && listed.member.name == survey.name(node.id)
+        });
     if let Some((list, old)) = survey.members.as_ref().zip(has_two_ids) {
         return Some(members::moving_off(list, old));
     }

@@ -54,7 +54,7 @@ impl Outcome {
         }
         let state = match self.state {
             "unstarted" => "added, and has not started yet",
-            "spare" => "ready as a spare",
+            "spare" | "active" => "ready",
             "learner" => "a learner",
             state => state,
         };
@@ -99,7 +99,8 @@ fn existing<'a>(list: &'a ListMembersResponse, text: &str) -> Result<Listed<'a>,
 
 /// The client URLs of the members that are up and will stay.
 fn join_urls(list: &ListMembersResponse, except: u64) -> Vec<String> {
-    let up = members::of(list).filter(|m| m.status.is_up && !m.is_going() && m.id() != except);
+    let up = members::of(list)
+        .filter(|m| m.status.is_up && !m.member.is_departing() && m.id() != except);
     let urls = up.map(|listed| listed.member.client_url.clone());
     urls.collect()
 }
@@ -124,7 +125,7 @@ pub async fn add(
     let member = client.add_node(name, &args.peer_url).await?;
     let label = members::label(&member.name, member.id);
     let mut start_command = None;
-    if member.client_url.is_empty() {
+    if !member.has_started() {
         let command = StartCommand {
             join: join_urls(list, member.id),
             name: Some(&member.name),
@@ -243,7 +244,12 @@ async fn already_removed(
     }
     if let Some(id) = id {
         // The cluster refuses an id that it has never given.
-        client.remove_node(id, false).await?;
+        match client.remove_node(id, false).await {
+            Err(error) if error.code() == Some(tonic::Code::NotFound) => {
+                return Err(no_such_node(list, text));
+            }
+            result => result?,
+        }
     } else {
         let mut events = client.events(None).await?.events.into_iter();
         if !events.any(|event| event.kind == "member" && event.subject == text) {
@@ -265,12 +271,12 @@ pub async fn replace(
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     // If a successor has taken the name, the node to replace is still the one that is on its way out.
-    let going = members::of(list).find(|m| m.is_going() && m.member.name == target.node);
+    let going = members::of(list).find(|m| m.member.is_departing() && m.member.name == target.node);
     let Some(old) = going.or(members::find(list, &target.node)?) else {
         return already_removed(client, list, &target.node).await;
     };
     let lacks_spare = |list: &ListMembersResponse| {
-        let now = members::by_id(list, old.id()).filter(|now| !now.is_going())?;
+        let now = members::by_id(list, old.id()).filter(|now| !now.member.is_departing())?;
         let keyspaces = some_of(&members::without_spare(list, now, true));
         (!keyspaces.is_empty()).then(|| format!("no spare node for {keyspaces}"))
     };

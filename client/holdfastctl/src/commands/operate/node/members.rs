@@ -80,20 +80,11 @@ impl<'a> Listed<'a> {
         label(&self.member.name, self.id())
     }
 
-    pub fn has_started(&self) -> bool {
-        self.member.incarnation != 0 || !self.member.client_url.is_empty()
-    }
-
-    /// Whether its replicas are on their way to other nodes, and it will be removed.
-    pub fn is_going(&self) -> bool {
-        [MemberState::Leaving, MemberState::Replaced].contains(&self.member.state())
-    }
-
     pub fn state(&self) -> &'static str {
         match self.member.state() {
             MemberState::Leaving => "leaving",
             MemberState::Replaced => "replaced",
-            _ if !self.has_started() => "unstarted",
+            _ if !self.member.has_started() => "unstarted",
             MemberState::Active if self.duties().next().is_none() => "spare",
             MemberState::Active => "active",
             MemberState::Learner => "learner",
@@ -122,13 +113,14 @@ impl<'a> Listed<'a> {
         replicas.filter(|replica| replica.is_voter || replica.keyspace != SYSTEM)
     }
 
-    /// Whether it could take more replicas now.
+    /// Whether placement may give it replicas.
     fn can_receive(&self) -> bool {
+        self.member.state() == MemberState::Active && self.status.is_up && !self.status.is_degraded
+    }
+
+    fn follows_system(&self) -> bool {
         let mut replicas = self.status.replicas.iter();
-        self.member.state() == MemberState::Active
-            && self.status.is_up
-            && !self.status.is_degraded
-            && replicas.any(|replica| replica.keyspace == SYSTEM && replica.is_caught_up)
+        replicas.any(|replica| replica.keyspace == SYSTEM && replica.is_caught_up)
     }
 }
 
@@ -141,9 +133,9 @@ pub fn label(name: &str, node: u64) -> String {
     }
 }
 
-/// The keyspaces in which no healthy node can take over the vote of `old`. With `keep_zones`, a node only counts if
-/// the voters stay spread over as many zones.
-pub fn without_spare(list: &ListMembersResponse, old: Listed<'_>, keep_zones: bool) -> Vec<String> {
+/// The keyspaces in which no healthy node can take over the vote of `old`. If `is_strict`, a node only counts if
+/// replication to it works, and if the voters stay spread over as many zones.
+pub fn without_spare(list: &ListMembersResponse, old: Listed<'_>, is_strict: bool) -> Vec<String> {
     let mut voters: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
     for listed in of(list) {
         for replica in listed.duties().filter(|replica| replica.is_voter) {
@@ -152,13 +144,14 @@ pub fn without_spare(list: &ListMembersResponse, old: Listed<'_>, keep_zones: bo
         }
     }
     let spares = of(list).filter(|listed| listed.id() != old.id() && listed.can_receive());
+    let spares = spares.filter(|listed| !is_strict || listed.follows_system());
     let spares: Vec<&Member> = spares.map(|listed| listed.member).collect();
     let has_spare = |voters: &[&Member]| {
         let others = voters.iter().filter(|voter| voter.id != old.id());
         let zones: BTreeSet<&String> = others.map(|voter| &voter.zone).collect();
         spares.iter().any(|spare| {
             let loses_zone = zones.contains(&spare.zone) && !zones.contains(&old.member.zone);
-            voters.iter().all(|voter| voter.id != spare.id) && !(keep_zones && loses_zone)
+            voters.iter().all(|voter| voter.id != spare.id) && !(is_strict && loses_zone)
         })
     };
     let votes = old.duties().filter(|replica| replica.is_voter);
@@ -202,7 +195,7 @@ pub fn moving_off(list: &ListMembersResponse, old: Listed<'_>) -> Pending {
         } else if stuck.is_empty() {
             "waiting for the next step of placement".to_owned()
         } else {
-            format!("no spare node for {stuck}")
+            format!("waiting for placement, which has no spare node for {stuck}")
         }
     });
     let replicas = Replicas {
@@ -218,7 +211,7 @@ pub fn moving_off(list: &ListMembersResponse, old: Listed<'_>) -> Pending {
 
 /// What is pending until a new node is up, has caught up, and has all replicas that placement gives it.
 pub fn joining(list: &ListMembersResponse, new: Listed<'_>) -> Option<Pending> {
-    if !new.has_started() {
+    if !new.member.has_started() {
         return Some("waiting for the node to start".to_owned().into());
     }
     if !new.status.is_up {
@@ -262,7 +255,7 @@ mod tests {
                 first_id: id,
                 name: format!("node-{id}"),
                 zone: zone.to_string(),
-                incarnation: id,
+                client_url: format!("http://node-{id}:2379"),
                 ..Member::default()
             }),
             is_up: true,
@@ -298,8 +291,8 @@ mod tests {
 
     #[test]
     fn a_spare_is_healthy_and_keeps_the_zones() {
-        let has_spare = |list: &ListMembersResponse, keep_zones| {
-            without_spare(list, by_id(list, 1).unwrap(), keep_zones).is_empty()
+        let has_spare = |list: &ListMembersResponse, is_strict| {
+            without_spare(list, by_id(list, 1).unwrap(), is_strict).is_empty()
         };
         assert!(!has_spare(&list(&["a", "b", "c"]), false));
         assert!(has_spare(&list(&["a", "b", "c", "b"]), false));
@@ -316,7 +309,7 @@ mod tests {
         let mut list = list(&["a", "b", "c"]);
         edit(&mut list, 1).set_state(MemberState::Draining);
         let reason = |list: &ListMembersResponse| moving_off(list, by_id(list, 1).unwrap()).reason;
-        assert_eq!(reason(&list), "no spare node for system");
+        assert!(reason(&list).ends_with("no spare node for system"));
         list.leaderless.push("orders".to_owned());
         assert_eq!(reason(&list), "no leader in orders");
         list.paused_for_ms = 600_000;
