@@ -6,11 +6,14 @@ use clap::Subcommand;
 use holdfast_client::Client;
 use serde_json::json;
 
-use super::waiting::whole_time;
+use super::{
+    feature::{Features, is_unsupported},
+    waiting::whole_time,
+};
 use crate::{
     args::duration,
-    exit::{Code, Failure},
-    output::{Format, Screen},
+    exit::{Code, Failure, warn},
+    output::{Format, Screen, id},
 };
 
 pub const EXAMPLES: &str = "Examples:
@@ -40,6 +43,7 @@ pub async fn run(
     let paused_for_ms = match command {
         AutopilotCommand::Pause { time } => {
             client.pause_autopilot(time).await?;
+            warn_of_older_nodes(client).await;
             (time.as_millis() as u64).max(1)
         }
         AutopilotCommand::Resume => client.resume_autopilot().await.map(|()| 0)?,
@@ -52,6 +56,19 @@ pub async fn run(
         screen.line(note.as_deref().unwrap_or("the autopilot is running"))?;
     }
     Ok(Code::Ok)
+}
+
+async fn warn_of_older_nodes(client: &Client) {
+    let nodes = client.nodes().await.unwrap_or_default();
+    let quick = client.with_timeout(Duration::from_secs(1));
+    for (node, answer) in Features::ask(&quick, &nodes).await.0 {
+        if answer.is_err_and(|error| is_unsupported(&error)) {
+            warn(format_args!(
+                "warning: node {} runs an older version, and ignores the pause while it leads `system`",
+                id(node)
+            ));
+        }
+    }
 }
 
 /// The line that commands show during a pause.
