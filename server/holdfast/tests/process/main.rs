@@ -47,6 +47,7 @@ mod protocol;
 mod recovery;
 mod refusals;
 mod retry_table;
+mod rolling;
 mod stale_reads;
 mod stopping;
 mod verify;
