@@ -12,6 +12,7 @@ pub mod bank;
 pub mod convergence;
 pub mod coordination;
 pub mod counter;
+pub mod healing;
 pub mod linearizability;
 pub mod loss;
 pub mod model;

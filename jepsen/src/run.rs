@@ -38,8 +38,8 @@ use tokio::{
 };
 
 use self::{
-    clients::Clients, conclusion::Aftermath, footprint::Footprint, judge::judge, leaders::Leaders,
-    worker::Processes,
+    clients::Clients, conclusion::Aftermath, footprint::Footprint, judge::judge,
+    keyspaces::Holders, leaders::Leaders, worker::Processes,
 };
 use crate::{
     checker::Verdict,
@@ -61,6 +61,8 @@ const FINAL_TIMEOUT: Duration = Duration::from_secs(20);
 const FINAL_READS_WITHIN: Duration = Duration::from_secs(300);
 /// How long all nodes have to serve again, and then to agree, after everything was healed.
 const RECOVERY_PATIENCE: Duration = Duration::from_secs(45);
+/// How often the nodes are asked what they hold, if replicas move meanwhile.
+const STATES_ATTEMPTS: usize = 3;
 /// Time between two judgements while a run goes on.
 const JUDGE_EVERY: Duration = Duration::from_secs(2);
 /// How long a search may take then.
@@ -211,17 +213,18 @@ pub async fn run(
         processes: &processes,
         knows_retry_ids: is_holdfast,
     };
-    keyspaces::make(&options.keyspaces, &nodes, shared.active.observer()).await?;
+    let observer = shared.active.observer();
+    keyspaces::make(&options.keyspaces, &nodes, observer).await?;
     if clients.knows_retry_ids {
-        let led = leaders::until_all_are_led(shared.active.observer()).await;
+        let led = leaders::until_all_are_led(observer).await;
         led.map_err(RunError::Setup)?;
     }
     // Clients that repeat their requests name it in the metadata, every one of them.
     if !options.settings.workload.retries() {
-        keyspaces::are_named_by_host(&options.keyspaces, &nodes).await?;
+        keyspaces::are_named_by_host(&options.keyspaces, &nodes, observer).await?;
     }
     clients.set_up().await?;
-    let keyspaces_at_first = keyspaces::with_voters(&options.keyspaces, &nodes).await;
+    let keyspaces_at_first = keyspaces::with_voters(&options.keyspaces, &nodes, observer).await;
 
     let (stop_load, load_stopped) = watch::channel(false);
     let (stop_nemeses, nemeses_stopped) = watch::channel(false);
@@ -311,32 +314,46 @@ pub async fn run(
         options.stage.enter("reading everything once more");
         let unread = clients.read_finally(&taking_part, &absent).await?;
         options.stage.enter("waiting until all nodes hold the same");
-        let keyspaces = keyspaces::with_voters(&keyspaces_at_first, &taking_part).await;
-        let states = match healed {
-            Ok(()) => {
-                let states = clients.states(&shared.active, &taking_part, &absent, &keyspaces);
-                let mut states = states.await;
-                clients::note(&mut states, refusals);
-                states
+        let holders = || Holders::now(&shared.active, &keyspaces_at_first, &taking_part);
+        let mut held = holders().await;
+        let mut states = Vec::new();
+        // What is still broken by our hand says nothing against a node.
+        if healed.is_ok() {
+            // A replica may move while its node is asked for it. Then the new voters are asked.
+            for attempt in 1..=STATES_ATTEMPTS {
+                states = clients
+                    .states(&shared.active, &taking_part, &absent, &held)
+                    .await;
+                if attempt == STATES_ATTEMPTS || states.iter().all(|s| s.error.is_none()) {
+                    break;
+                }
+                if std::mem::replace(&mut held, holders().await) == held {
+                    break;
+                }
             }
-            // What is still broken by our hand says nothing against a node.
-            Err(_) => Vec::new(),
+            clients::note(&mut states, refusals);
+        }
+        Ok::<_, RunError>((states, held, unread))
+    };
+    let unseen = || {
+        let held = Holders {
+            keyspaces: options.keyspaces.clone(),
+            forwarders: Vec::new(),
         };
-        Ok::<_, RunError>((states, keyspaces, unread))
+        (Vec::new(), held, 0)
     };
     let states = match ended {
         Ended::TimeIsUp => tokio::select! {
             states = last_looks => Some(states?),
             _ = interrupted.wait_for(|yes| *yes) => None,
         },
-        Ended::Invalid => Some((Vec::new(), options.keyspaces.clone(), 0)),
+        Ended::Invalid => Some(unseen()),
         Ended::Interrupted => None,
     };
     if states.is_none() {
         shortcomings.push("it was interrupted".to_owned());
     }
-    let unseen = || (Vec::new(), options.keyspaces.clone(), 0);
-    let (states, keyspaces, unread) = states.unwrap_or_else(unseen);
+    let (states, held, unread) = states.unwrap_or_else(unseen);
     if unread > 0 {
         shortcomings.push(format!("{unread} final reads were not made in time"));
     }
@@ -344,14 +361,17 @@ pub async fn run(
         path: options.dir.join("history.jsonl"),
         error,
     })?;
+    let healing = shared.active.healing().clone();
     Ok(Observed {
         history,
         aftermath: Aftermath {
             states,
             out,
             shortcomings,
+            healing,
+            forwarders: held.forwarders,
         },
-        keyspaces,
+        keyspaces: held.keyspaces,
         leaders,
     })
 }

@@ -24,6 +24,7 @@ use crate::{
     checker::{
         Finding, Verdict,
         convergence::NodeState,
+        healing::HealingLog,
         loss::{Certainty, Loss},
     },
     history::{History, KeyspaceId, Kind, NodeId, What, keyspace_name},
@@ -80,6 +81,12 @@ pub struct Results {
     /// What the harness could not do, which is among the reasons.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shortcomings: Vec<String>,
+    /// How long each healing took, and which rules about members were broken.
+    #[serde(default, skip_serializing_if = "HealingLog::is_empty")]
+    pub healing: HealingLog,
+    /// Nodes that ended without a replica of the default keyspace, if the load went there.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forwarders: Vec<NodeId>,
     /// Events in the history. A `history.jsonl` with fewer was cut off.
     pub events: u64,
     /// One for each checker.
@@ -128,6 +135,8 @@ impl Results {
             run,
             out: BTreeMap::new(),
             shortcomings: Vec::new(),
+            healing: HealingLog::default(),
+            forwarders: Vec::new(),
             events: history.events.len() as u64,
             lost: loss.count,
             loss,

@@ -22,6 +22,7 @@ use super::{
     target::Target,
 };
 use crate::{
+    checker::healing::HealingLog,
     cluster::{Cluster, FaultError, Link, LinkFault},
     history::NodeId,
 };
@@ -39,6 +40,7 @@ pub struct ActiveFaults {
     tasks: Arc<Mutex<BTreeMap<u64, JoinSet<()>>>>,
     /// Blast radius of the run, or of a fault that states a larger one by its name.
     radius: BlastRadius,
+    healing: Arc<parking_lot::Mutex<HealingLog>>,
 }
 
 impl ActiveFaults {
@@ -50,6 +52,7 @@ impl ActiveFaults {
             claims: Arc::default(),
             tasks: Arc::default(),
             radius: BlastRadius::default(),
+            healing: Arc::default(),
         }
     }
 
@@ -118,6 +121,19 @@ impl ActiveFaults {
         self.cluster.nodes().iter().map(|node| node.id).collect()
     }
 
+    /// The nodes that no fault has taken.
+    pub async fn working(&self) -> Vec<NodeId> {
+        let mut nodes = self.ids();
+        let taken = self.claims.lock().await.taken(&nodes);
+        nodes.retain(|node| !taken.contains(node));
+        nodes
+    }
+
+    /// What was seen of changes of members.
+    pub fn healing(&self) -> parking_lot::MutexGuard<'_, HealingLog> {
+        self.healing.lock()
+    }
+
     /// Nodes that cannot take part any more, and why.
     pub async fn out(&self) -> BTreeMap<NodeId, String> {
         self.claims.lock().await.out.clone()
@@ -131,6 +147,11 @@ impl ActiveFaults {
     /// Says that a node may end by itself from now on.
     pub(super) async fn may_end(&self, node: NodeId) {
         self.claims.lock().await.may_end.insert(node);
+    }
+
+    /// Says that a node has no reason to end any more.
+    pub(super) async fn must_run(&self, node: NodeId) {
+        self.claims.lock().await.may_end.remove(&node);
     }
 
     /// Does something to a node over which it may end, or stop taking part.

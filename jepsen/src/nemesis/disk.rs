@@ -7,8 +7,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     ActiveFaults, Fault,
-    ending::Ending,
     injected::{Healing, Injected, named},
+    rejoin::{Damaged, Fate},
     target::Target,
 };
 use crate::{
@@ -16,12 +16,8 @@ use crate::{
     history::NodeId,
 };
 
-/// How long a node whose files were damaged may take to serve again, or to say that it stays out.
-const SETTLES_WITHIN: Duration = Duration::from_secs(20);
 /// How long a disk stands still.
 const STALLS_FOR: Duration = Duration::from_secs(2);
-/// Time between two looks at a condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn slow_fsync(
     active: &ActiveFaults,
@@ -150,10 +146,10 @@ pub(super) async fn spare_one(active: &ActiveFaults) -> Result<(), FaultError> {
     }
     // What is not on this node must be on all others: the damage is to one copy, and a copy that
     // lags is a second one.
-    let mut there = active.ids();
-    there.retain(|node| !out.contains_key(node));
-    for keyspace in active.observer().asked_keyspaces() {
-        let observer = active.observer();
+    let observer = active.observer();
+    for keyspace in observer.asked_keyspaces() {
+        let mut there = observer.holders(*keyspace, &active.ids()).await;
+        there.retain(|node| !out.contains_key(node));
         let settled = observer.states(&there, *keyspace, Duration::from_secs(1));
         if settled.await.iter().any(|state| state.error.is_some()) {
             return Err(FaultError::Skipped("another node does not answer".into()));
@@ -174,6 +170,7 @@ pub(super) async fn damage(
     let Some(dir) = active.cluster().data_dir(node) else {
         return Err(FaultError::unsupported("get at the files of a node"));
     };
+    let victim = Damaged::before(active, node).await;
     let done = active
         .while_down(node, async || {
             let damaged = match fault {
@@ -188,46 +185,10 @@ pub(super) async fn damage(
             damaged
         })
         .await?;
-    let mut detail = format!("node {node}: {done}");
-    if let Some(why) = stays_out(active, node).await? {
-        detail = format!("{detail}; it stays out: {why}");
-        active.give_up(node, &why).await;
-    } else if fault == Fault::Wipe {
-        return Err(FaultError::Failed(format!(
-            "{detail}; it has lost its memory and takes part again"
-        )));
+    let fate = victim.fate(active, Instant::now(), None).await?;
+    if fault == Fault::Wipe && matches!(fate, Fate::SameId) {
+        return Err(victim.has_kept_its_id(active, &done.to_string()));
     }
+    let detail = format!("node {node}: {done}; {fate}");
     Ok(Injected::new(vec![node], detail, Healing::None))
-}
-
-/// Why a node whose files were damaged does not come back, or `None` once it serves.
-///
-/// # Errors
-///
-/// It has ended, and not as a node promises to that finds damage. The run goes on without it.
-pub(super) async fn stays_out(
-    active: &ActiveFaults,
-    node: NodeId,
-) -> Result<Option<String>, FaultError> {
-    let deadline = Instant::now() + SETTLES_WITHIN;
-    loop {
-        if !active.cluster().is_running(node).await {
-            let why = "its process has ended".to_owned();
-            let ending = Ending::Ended(active.cluster().ended_with(node).await);
-            if let Err(error) = ending.judge(node, &active.cluster().describe().target) {
-                active.give_up(node, &why).await;
-                return Err(error);
-            }
-            return Ok(Some(why));
-        }
-        if let Some(why) = active.observer().stays_out(node).await {
-            return Ok(Some(why));
-        }
-        let served = active.wait_until_serving(node, POLL_INTERVAL).await;
-        match served {
-            Ok(()) => return Ok(None),
-            Err(why) if Instant::now() >= deadline => return Ok(Some(why)),
-            Err(_) => sleep(POLL_INTERVAL).await,
-        }
-    }
 }

@@ -279,12 +279,12 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "wipe",
         Fault::Wipe,
-        "one node loses its data; it must refuse to rejoin and report why",
+        "one node loses its data; it must join under a new id or stay out",
     ),
     (
         "lose-log",
         Fault::LoseLog,
-        "one node loses its log while the others lag or are down; it must refuse to rejoin",
+        "one node loses its log while the others lag or are down; it must not keep its id",
     ),
     (
         "old-copy-follower",

@@ -3,12 +3,16 @@
 //! They go past the faults of client links where the cluster allows, so that the harness sees what
 //! is there and not what it has broken.
 
+mod members;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
 use holdfast_client::{Client, ServerKind};
+use parking_lot::Mutex;
 use rand::{rngs::StdRng, seq::IndexedRandom};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -35,6 +39,8 @@ pub struct Observer {
     /// Keyspaces that the run has made. Where there are some, they are asked about, and not the one that clients reach
     /// who name none.
     keyspaces: Vec<KeyspaceId>,
+    /// The node of every member id that was seen. Clones share it.
+    nodes_of_members: Arc<Mutex<BTreeMap<u64, NodeId>>>,
 }
 
 /// What nodes said of the leader.
@@ -61,6 +67,7 @@ impl Observer {
             client,
             nodes: nodes.to_vec(),
             keyspaces: Vec::new(),
+            nodes_of_members: Arc::default(),
         })
     }
 
@@ -141,6 +148,7 @@ impl Observer {
     pub async fn leaders_of_groups(&self) -> BTreeMap<String, (Option<NodeId>, u64)> {
         let asked = self.nodes.iter().map(async |node| {
             let told = self.client.groups(&node.direct).await.ok()?;
+            self.learn(told.node_id, node.id);
             Some((node.id, told))
         });
         let told = futures_util::future::join_all(asked).await;
@@ -249,7 +257,8 @@ impl Observer {
         if !self.keyspaces.is_empty() {
             let asked = self.asked(&client).map_err(|e| e.to_string())?;
             let one = asked.choose(rng).expect("there is a keyspace");
-            return one.transfer_leader(0).await.map_err(|e| e.to_string());
+            let leader = one.transfer_leader(0).await.map_err(|e| e.to_string())?;
+            return Ok(self.nodes_of(&[leader]).await.pop().unwrap_or(leader));
         }
         let to = if client.server_kind() == ServerKind::Etcd {
             let leader = self.leader().await;
@@ -263,7 +272,8 @@ impl Observer {
         };
         let leader = client.transfer_leader(to).await;
         let leader = leader.map_err(|e| e.to_string())?;
-        Ok(self.leader().await.unwrap_or(leader))
+        let node = self.leader().await.or(self.node_of(leader));
+        Ok(node.unwrap_or(leader))
     }
 
     /// The revision of a node, if it tells one: that of what clients ask, several keyspaces added up.

@@ -66,7 +66,7 @@ pub(super) async fn change_voters(
     altered.map_err(refused)?;
     let detail = format!(
         "keyspace {name} is to have {replicas} voters; it had nodes {:?}",
-        now.voters
+        active.observer().nodes_of(&now.voters).await
     );
     Ok(Injected::new(Vec::new(), detail, Healing::None))
 }

@@ -1,7 +1,7 @@
 //! Faults in which a node restarts without its log, or with an old copy of its files.
 //!
 //! Such a node has lost state that it acknowledged: a vote, or its copy of a committed write. It must
-//! refuse to take part, and report that. If it does take part, these faults create the situation in
+//! not take part under its former id. If it does take part, these faults create the situation in
 //! which writes are lost:
 //!
 //! ```text
@@ -10,7 +10,7 @@
 //!   the rest  ──── acknowledge writes ───✗ (down) ──────────────────────────────▶ start in the end
 //! ```
 //!
-//! The node stays out for the rest of the run, and the other nodes must continue without it.
+//! The node joins again under a new id, or stays out for the rest of the run.
 
 use std::{path::Path, time::Duration};
 
@@ -19,8 +19,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     ActiveFaults,
-    disk::{spare_one, stays_out},
+    disk::spare_one,
     injected::{Healing, Injected},
+    rejoin::{Damaged, Fate, stays_out},
     target::Target,
 };
 use crate::{
@@ -86,12 +87,13 @@ pub(super) async fn old_copy_leader(
     active.resume(&[node]).await?;
     let copy = copy?;
     goes_on(active, node).await?;
+    let victim = Damaged::before(active, node).await;
     let change = |dir: &Path| damage::put_back(&copy, dir);
     let done = forget(active, node, &dir, change, async || {
         active.start(&[node]).await
     })
     .await?;
-    out(active, node, done).await
+    follow(active, &victim, done).await
 }
 
 fn data_dir(active: &ActiveFaults, node: NodeId) -> Result<std::path::PathBuf, FaultError> {
@@ -141,6 +143,7 @@ async fn forget_among_the_lagging(
     others.rotate_left(first);
     let rest = others.split_off(survives);
     let lagging = others;
+    let victim = Damaged::before(active, forgetful).await;
     active.kill(&lagging).await?;
     sleep(WRITES_FOR).await;
     if let Err(error) = active.kill(&rest).await {
@@ -153,12 +156,16 @@ async fn forget_among_the_lagging(
     })
     .await;
     let done = match done {
-        // It says that it stays out, or takes part: the rest has no part in that.
-        Ok(done) => out(active, forgetful, done).await,
+        // Without the rest there is no quorum that could give it a new id, so it must stay out for now.
+        Ok(done) => match stays_out(active, forgetful).await {
+            Ok(Some(_)) => Ok(done),
+            Ok(None) => Err(victim.has_kept_its_id(active, &done.to_string())),
+            Err(error) => Err(error),
+        },
         Err(error) => Err(error),
     };
     active.start(&rest).await?;
-    done
+    follow(active, &victim, done?).await
 }
 
 /// Takes a node down, changes its files, and has it started by `start`, whatever came of the change.
@@ -184,20 +191,17 @@ async fn forget(
     changed
 }
 
-/// Waits until the node says that it stays out; the run goes on without it.
-async fn out(
+/// Waits until the node has healed or stays out for good.
+async fn follow(
     active: &ActiveFaults,
-    node: NodeId,
+    victim: &Damaged,
     done: damage::Damage,
 ) -> Result<Injected, FaultError> {
-    match stays_out(active, node).await? {
-        Some(why) => {
-            active.give_up(node, &why).await;
-            let detail = format!("node {node}: {done}; it stays out: {why}");
-            Ok(Injected::new(vec![node], detail, Healing::None))
+    match victim.fate(active, Instant::now(), None).await? {
+        Fate::SameId => Err(victim.has_kept_its_id(active, &done.to_string())),
+        fate => {
+            let detail = format!("node {}: {done}; {fate}", victim.node);
+            Ok(Injected::new(vec![victim.node], detail, Healing::None))
         }
-        None => Err(FaultError::Failed(format!(
-            "node {node}: {done}; it has forgotten what it promised and takes part again"
-        ))),
     }
 }

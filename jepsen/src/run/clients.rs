@@ -17,6 +17,7 @@ use tokio::{sync::Mutex, task::JoinSet, time::Instant};
 pub(super) use self::last_writes::note;
 use super::{
     FINAL_READERS, FINAL_READS_WITHIN, FINAL_TIMEOUT, Options, RECOVERY_PATIENCE, RunError,
+    keyspaces::Holders,
     worker::{Asks, Processes, Worker, client},
 };
 use crate::{
@@ -257,10 +258,11 @@ impl Clients<'_> {
         active: &ActiveFaults,
         nodes: &[Node],
         absent: &BTreeMap<NodeId, String>,
-        keyspaces: &[Keyspace],
+        held: &Holders,
     ) -> Vec<NodeState> {
-        let everywhere: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
-        let holders: Vec<(KeyspaceId, Vec<NodeId>)> = match keyspaces {
+        let mut everywhere: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
+        everywhere.retain(|node| !held.forwarders.contains(node));
+        let holders: Vec<(KeyspaceId, Vec<NodeId>)> = match held.keyspaces.as_slice() {
             [] => vec![(0, everywhere)],
             some => some
                 .iter()

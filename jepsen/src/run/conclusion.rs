@@ -13,7 +13,7 @@ use std::{
 
 use super::judge::{Afterwards, judge};
 use crate::{
-    checker::convergence::NodeState,
+    checker::{convergence::NodeState, healing::HealingLog},
     cluster::{Description, Node},
     evidence::{Results, Run, coverage, expected::Expected, keyspaces::Keyspace},
     history::{History, NodeId, Op, What},
@@ -36,6 +36,10 @@ pub struct Aftermath {
     pub out: BTreeMap<NodeId, String>,
     /// Why the run can be no pass, whatever the checkers say.
     pub shortcomings: Vec<String>,
+    /// What was seen of changes of members.
+    pub healing: HealingLog,
+    /// Nodes without a replica of the default keyspace, if the load went there.
+    pub forwarders: Vec<NodeId>,
 }
 
 /// Judges a run. A search gives up after `limit`.
@@ -44,9 +48,13 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
         states,
         out,
         shortcomings,
+        healing,
+        forwarders,
     } = aftermath;
     let nodes = run.nodes.iter().map(|node| node.id);
-    let nodes: Vec<NodeId> = nodes.filter(|node| !out.contains_key(node)).collect();
+    let with_replica: Vec<NodeId> = nodes.filter(|node| !forwarders.contains(node)).collect();
+    let mut nodes = with_replica.clone();
+    nodes.retain(|node| !out.contains_key(node));
     let holding = |keyspace: &Keyspace| {
         let holders = nodes.iter().filter(|node| keyspace.voters.contains(node));
         (keyspace.id, holders.copied().collect())
@@ -56,13 +64,17 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
         false => run.keyspaces.iter().map(holding).collect(),
     };
     let lasting = |keyspace: &Keyspace| (keyspace.id, keyspace.lasting_voters());
-    let replicas: BTreeMap<_, _> = run.keyspaces.iter().map(lasting).collect();
+    let mut replicas: BTreeMap<_, _> = run.keyspaces.iter().map(lasting).collect();
+    if !forwarders.is_empty() {
+        replicas.insert(0, with_replica);
+    }
     let afterwards = Afterwards {
         states: &states,
         nodes: &nodes,
         replicas: &replicas,
     };
-    let findings = judge(history, Some(afterwards), limit);
+    let mut findings = judge(history, Some(afterwards), limit);
+    findings.extend(healing.finding());
     let mut results = Results::with_states(run, history, &states, findings);
     for shortcoming in &shortcomings {
         results.doubt(shortcoming);
@@ -88,6 +100,8 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
     }
     results.out = out;
     results.shortcomings = shortcomings;
+    results.healing = healing;
+    results.forwarders = forwarders;
     results
 }
 
@@ -117,6 +131,8 @@ pub fn draw_again(
     let before = Results::read(&file)?;
     aftermath.out = before.out;
     aftermath.shortcomings = before.shortcomings;
+    aftermath.healing = before.healing;
+    aftermath.forwarders = before.forwarders;
     let events = history.events.len() as u64;
     if events != before.events {
         let short = format!(

@@ -9,7 +9,12 @@ use holdfast_client::{Client, Effect, Error, proto::v1::KeyspaceSettings};
 use tokio::time::sleep;
 
 use super::{RunError, worker::DOMAIN};
-use crate::{cluster::Node, evidence::keyspaces::Keyspace, history::NodeId, nemesis::Observer};
+use crate::{
+    cluster::Node,
+    evidence::keyspaces::Keyspace,
+    history::NodeId,
+    nemesis::{ActiveFaults, Observer},
+};
 
 /// How long making a keyspace may take, and dropping one.
 const MADE_WITHIN: Duration = Duration::from_secs(20);
@@ -92,6 +97,7 @@ pub(super) async fn make(
 pub(super) async fn are_named_by_host(
     keyspaces: &[Keyspace],
     nodes: &[Node],
+    observer: &Observer,
 ) -> Result<(), RunError> {
     let Some(Keyspace { name, .. }) = keyspaces.first() else {
         return Ok(());
@@ -102,9 +108,8 @@ pub(super) async fn are_named_by_host(
     let marked = operator.keyspace(name)?.put(MARK, name.clone()).await;
     marked.map_err(setup)?;
     let host = format!("{name}.{DOMAIN}");
-    let voters = nodes
-        .iter()
-        .filter(|node| described.voters.contains(&node.id));
+    let voters = observer.nodes_of(&described.voters).await;
+    let voters = nodes.iter().filter(|node| voters.contains(&node.id));
     for Node { id, endpoint, .. } in voters {
         let client = Client::builder()
             .endpoints([endpoint])
@@ -156,7 +161,11 @@ fn astray(
 
 /// The same keyspaces with those who vote in them now, and those who did when they were asked before. Nobody votes, as far
 /// as is known, in those that cannot be asked about.
-pub(super) async fn with_voters(keyspaces: &[Keyspace], nodes: &[Node]) -> Vec<Keyspace> {
+pub(super) async fn with_voters(
+    keyspaces: &[Keyspace],
+    nodes: &[Node],
+    observer: &Observer,
+) -> Vec<Keyspace> {
     // They may have moved: then a node of the beginning would be asked for what it does not have.
     let unknown = |keyspace: &Keyspace| Keyspace {
         voters: Vec::new(),
@@ -166,17 +175,42 @@ pub(super) async fn with_voters(keyspaces: &[Keyspace], nodes: &[Node]) -> Vec<K
         return keyspaces.iter().map(unknown).collect();
     };
     let asked = keyspaces.iter().map(async |keyspace| {
-        let described = operator.describe_keyspace(&keyspace.name).await;
-        described.map_or_else(
-            |_| unknown(keyspace),
-            |(now, _)| Keyspace {
+        match operator.describe_keyspace(&keyspace.name).await {
+            Ok((now, _)) => Keyspace {
                 voters_before: keyspace.voters.clone(),
-                voters: now.voters,
+                voters: observer.nodes_of(&now.voters).await,
                 ..keyspace.clone()
             },
-        )
+            Err(_) => unknown(keyspace),
+        }
     });
     futures_util::future::join_all(asked).await
+}
+
+/// Which nodes have replicas at the end of a run.
+#[derive(PartialEq, Eq)]
+pub(super) struct Holders {
+    /// The keyspaces of the run, with their voters.
+    pub(super) keyspaces: Vec<Keyspace>,
+    /// Nodes without a replica of the default keyspace, if the load went there. They only forward requests.
+    pub(super) forwarders: Vec<NodeId>,
+}
+
+impl Holders {
+    pub(super) async fn now(active: &ActiveFaults, keyspaces: &[Keyspace], nodes: &[Node]) -> Self {
+        let observer = active.observer();
+        let mut forwarders = Vec::new();
+        // The default keyspace is on all nodes until the members change.
+        if keyspaces.is_empty() && !active.healing().healed.is_empty() {
+            forwarders.extend(nodes.iter().map(|node| node.id));
+            let voters = observer.holders(0, &forwarders).await;
+            forwarders.retain(|node| !voters.contains(node));
+        }
+        Self {
+            keyspaces: with_voters(keyspaces, nodes, observer).await,
+            forwarders,
+        }
+    }
 }
 
 /// Drops them with all their data, from a cluster that stays.

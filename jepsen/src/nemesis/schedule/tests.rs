@@ -9,9 +9,9 @@ use super::*;
 use crate::{
     cluster::{End, Node},
     nemesis::{
-        BlastRadius, disk,
+        BlastRadius,
         fake_cluster::{Action, Links, fake, fake_of, fake_where},
-        network, process,
+        network, process, rejoin,
         target::Target,
     },
 };
@@ -214,8 +214,8 @@ async fn a_node_stays_out_over_damage_only_if_it_ends_as_it_promises() {
     let (shared, actions, _dir) = fake();
     actions.lock().extend([("exit 4", 1), ("exit 101", 2)]);
     let active = &shared.active;
-    assert!(disk::stays_out(active, 1).await.unwrap().is_some());
-    let failed = disk::stays_out(active, 2).await.unwrap_err();
+    assert!(rejoin::stays_out(active, 1).await.unwrap().is_some());
+    let failed = rejoin::stays_out(active, 2).await.unwrap_err();
     assert!(
         matches!(&failed, FaultError::Failed(why) if why.contains("101")),
         "{failed}"

@@ -1,0 +1,158 @@
+//! Follows a node whose files were lost or damaged, until it is clear what became of it.
+//!
+//! ```text
+//!   starts ─▶ serves under its former id                       right only if it has lost nothing
+//!         └─▶ stays out ─▶ serves under a new id ─▶ votes      it has healed
+//!                      └─▶ stays out for good, or ends         the run continues without it
+//! ```
+
+use std::{fmt, time::Duration};
+
+use tokio::time::{Instant, sleep};
+
+use super::{ActiveFaults, ending::Ending};
+use crate::{
+    cluster::{FaultError, target::Target},
+    history::NodeId,
+};
+
+/// How long a node whose files were damaged may take to serve again, or to say that it stays out.
+const SETTLES_WITHIN: Duration = Duration::from_secs(20);
+/// How long a node that stays out is given to get a new id. After that it counts as out for good.
+const REJOINS_WITHIN: Duration = Duration::from_secs(30);
+/// How long a node with a new id may take to replace its former one, counted from its start.
+const REPLACES_WITHIN: Duration = Duration::from_secs(120);
+/// Time between two looks at a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What became of the node.
+pub(super) enum Fate {
+    /// It takes part under the id that it had.
+    SameId,
+    /// It has a new id, and no former id votes any more.
+    Healed { id: u64, after: Duration },
+    /// It takes no part in the rest of the run, for this reason.
+    Out(String),
+}
+
+impl fmt::Display for Fate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Fate::SameId => write!(f, "it takes part again"),
+            Fate::Healed { id, after } => write!(f, "it is back as member {id} after {after:.1?}"),
+            Fate::Out(why) => write!(f, "it stays out: {why}"),
+        }
+    }
+}
+
+/// A node whose files are about to be changed.
+pub(super) struct Damaged {
+    pub(super) node: NodeId,
+    former_ids: Vec<u64>,
+}
+
+impl Damaged {
+    /// Notes the ids that a node has had. Call it before the node starts with the changed files.
+    pub(super) async fn before(active: &ActiveFaults, node: NodeId) -> Self {
+        active.observer().member_id(node).await;
+        Self {
+            node,
+            former_ids: active.observer().known_ids(node),
+        }
+    }
+
+    /// Waits for the fate of the node, which was started at `since`. A healing may take as long as `limit`.
+    pub(super) async fn fate(
+        &self,
+        active: &ActiveFaults,
+        since: Instant,
+        limit: Option<Duration>,
+    ) -> Result<Fate, FaultError> {
+        let (node, observer) = (self.node, active.observer());
+        let id = loop {
+            let is_running = active.cluster().is_running(node).await;
+            let is_late = since.elapsed() >= REJOINS_WITHIN;
+            match stays_out(active, node).await? {
+                Some(why) if is_late || !is_running || !observer.manages_members().await => {
+                    active.give_up(node, &why).await;
+                    return Ok(Fate::Out(why));
+                }
+                Some(_) => {}
+                None => match observer.member_id(node).await {
+                    Some(id) => break id,
+                    None if is_late => {
+                        let why = format!("node {node} serves and does not tell its member id");
+                        return Err(FaultError::Failed(why));
+                    }
+                    None => {}
+                },
+            }
+            sleep(POLL_INTERVAL).await;
+        };
+        if self.former_ids.is_empty() || self.former_ids.contains(&id) {
+            return Ok(Fate::SameId);
+        }
+        active.must_run(node).await;
+        let (working, deadline) = (active.working().await, since + REPLACES_WITHIN);
+        let replaced = observer.until_listed(&working, deadline, |roster| {
+            roster.is_without_voters(&self.former_ids)
+        });
+        if let Err(why) = replaced.await {
+            let text = format!(
+                "Node {node} has the new id {id} and has not replaced its former id within \
+                 {REPLACES_WITHIN:?}: {why}."
+            );
+            active.healing().violated("not-healed", text.clone());
+            return Err(FaultError::Failed(text));
+        }
+        let (what, after) = (format!("node {node} votes again"), since.elapsed());
+        let limit = limit.unwrap_or(REPLACES_WITHIN);
+        active.healing().healed(&what, after, limit);
+        Ok(Fate::Healed { id, after })
+    }
+
+    /// The error for a node that has lost what it acknowledged, and takes part under its former id.
+    pub(super) fn has_kept_its_id(&self, active: &ActiveFaults, damage: &str) -> FaultError {
+        let node = self.node;
+        let text =
+            format!("node {node} has lost data and takes part under its former id: {damage}");
+        // Only Holdfast promises to notice the loss.
+        if active.cluster().describe().target == Target::Holdfast.to_string() {
+            let mut log = active.healing();
+            log.violated("votes-after-data-loss", text.clone());
+        }
+        FaultError::Failed(text)
+    }
+}
+
+/// Why a node whose files were damaged does not come back, or `None` once it serves.
+///
+/// # Errors
+///
+/// It has ended, and not as a node promises to that finds damage. The run goes on without it.
+pub(super) async fn stays_out(
+    active: &ActiveFaults,
+    node: NodeId,
+) -> Result<Option<String>, FaultError> {
+    let deadline = Instant::now() + SETTLES_WITHIN;
+    loop {
+        if !active.cluster().is_running(node).await {
+            let why = "its process has ended".to_owned();
+            let ending = Ending::Ended(active.cluster().ended_with(node).await);
+            if let Err(error) = ending.judge(node, &active.cluster().describe().target) {
+                active.give_up(node, &why).await;
+                return Err(error);
+            }
+            return Ok(Some(why));
+        }
+        if let Some(why) = active.observer().stays_out(node).await {
+            return Ok(Some(why));
+        }
+        let served = active.wait_until_serving(node, POLL_INTERVAL).await;
+        match served {
+            Ok(()) => return Ok(None),
+            Err(why) if Instant::now() >= deadline => return Ok(Some(why)),
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
