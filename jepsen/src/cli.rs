@@ -22,7 +22,7 @@ use crate::{
         self, Results, compare::Comparison, results::exit_code, scoreboard::Scoreboard, summary,
     },
     history::jsonl,
-    nemesis::names,
+    nemesis::{Incident, names},
     run::{
         conclusion,
         heal::heal,
@@ -35,7 +35,7 @@ use crate::{
     workload::Workload,
 };
 use anyhow::{Context, bail};
-use clap::{Parser, Subcommand};
+use clap::{Parser, Subcommand, ValueEnum};
 
 /// Exit code of everything that is no verdict.
 const EXIT_ERROR: u8 = 2;
@@ -126,7 +126,7 @@ enum Command {
         #[arg(default_value = suite::RUNS)]
         dir: PathBuf,
     },
-    /// List the workloads, the nemeses and the suites
+    /// List the workloads, the nemeses, the incidents and the suites
     List,
 }
 
@@ -237,8 +237,8 @@ async fn run(scenario: &Scenario, out: Option<PathBuf>) -> anyhow::Result<ExitCo
     terminal::note(format_args!(
         "workload {}, nemesis {}, {}, seed {seed}, evidence in {}",
         scenario.workload,
-        scenario.nemesis,
-        spell_time(scenario.time),
+        scenario.faults(),
+        spell_time(scenario.laid_out().time),
         dir.display()
     ));
     let results = run_scenario(scenario, seed, &dir, interruption()?).await?;
@@ -266,6 +266,9 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
         return Ok(code(planted::hunt(hunt, interruption()?).await?));
     }
     let mut entries = suite::scenarios(args.suite, args.target);
+    if entries.is_empty() {
+        bail!("the suite {} is not for {}", args.suite.name(), args.target);
+    }
     if !args.only.is_empty() {
         entries.retain(|entry| args.only.iter().any(|word| entry.name.contains(word)));
         if entries.is_empty() {
@@ -433,8 +436,13 @@ fn list() {
     for (name, members) in names::GROUPS {
         terminal::print(format_args!("  {name:<18} {}", members.join(", ")));
     }
+    terminal::print("\nIncidents (--incident):");
+    for incident in Incident::value_variants() {
+        let name = incident.to_string();
+        terminal::print(format_args!("  {name:<22} {}", incident.describe()));
+    }
     terminal::print("\nSuites (holdfast-jepsen suite NAME; --list names the scenarios):");
-    for suite in [Suite::Smoke, Suite::Quick, Suite::Full, Suite::Planted] {
+    for suite in Suite::value_variants() {
         terminal::print(format_args!("  {}", suite.name()));
     }
 }

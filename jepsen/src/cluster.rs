@@ -128,6 +128,16 @@ pub trait Cluster: Send + Sync {
     /// Starts a node that does not run, with the data it has. Does not wait until it serves.
     async fn start(&self, node: NodeId) -> Result<(), FaultError>;
 
+    /// The nodes that are no members at first. They do not run until [`Cluster::join`].
+    fn spares(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
+    /// Starts a node that has no data, and has it ask the others for a member id. Does not wait for that.
+    async fn join(&self, _node: NodeId) -> Result<(), FaultError> {
+        Err(FaultError::unsupported("add a node"))
+    }
+
     /// SIGKILL, and waits until the process is gone.
     async fn kill(&self, node: NodeId) -> Result<(), FaultError>;
 
@@ -192,6 +202,11 @@ pub trait Cluster: Send + Sync {
     /// known and can be reached.
     fn doors(&self, _node: NodeId) -> Vec<SocketAddr> {
         Vec::new()
+    }
+
+    /// The program that the nodes run, if the harness starts them on its own network.
+    fn program(&self) -> Option<PathBuf> {
+        None
     }
 
     /// Directory with everything that a node stores, if the harness can get at it.

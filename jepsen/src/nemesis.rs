@@ -25,9 +25,12 @@ mod ending;
 #[cfg(test)]
 mod fake_cluster;
 pub mod fault;
+pub mod incident;
+pub mod incidents;
 mod injected;
 mod injection;
 mod installs;
+mod membership;
 pub mod names;
 mod network;
 pub mod observe;
@@ -48,6 +51,7 @@ pub(crate) use self::fault::{LAGS, LEADERLESS};
 pub use self::{
     active_faults::ActiveFaults,
     fault::Fault,
+    incident::Incident,
     observe::Observer,
     radius::BlastRadius,
     schedule::{Nemesis, Plan},

@@ -46,7 +46,7 @@ use crate::{
     cluster::{Cluster, Node, target::Target},
     evidence::{keyspaces::Keyspace, progress::Stage},
     history::{History, jsonl::Recorder},
-    nemesis::{ActiveFaults, BlastRadius, Nemesis, Observer, Plan, schedule},
+    nemesis::{ActiveFaults, BlastRadius, Incident, Nemesis, Observer, Plan, incidents, schedule},
     workload::{Settings, Workload},
 };
 
@@ -81,6 +81,8 @@ pub struct Options {
     pub keyspaces: Vec<Keyspace>,
     /// What is broken.
     pub nemeses: Vec<Nemesis>,
+    /// Played instead of nemeses. The load lasts as long as it takes.
+    pub incident: Option<Incident>,
     /// Duration of the load.
     pub time: Duration,
     /// Operations per second of all workers together; 0 for as many as are answered.
@@ -158,14 +160,15 @@ enum Ended {
 }
 
 /// Waits until the checkers find something wrong in what has happened so far.
-async fn first_anomaly(recorder: &Recorder) {
+async fn first_anomaly(recorder: &Recorder, active: &ActiveFaults) {
     loop {
         sleep(JUDGE_EVERY).await;
         let events = recorder.with_events(<[_]>::to_vec);
         let findings = spawn_blocking(move || judge(&History { events }, None, JUDGE_LIMIT)).await;
         // A judge that panics is met again at the end of the run, and told there.
         let findings = findings.unwrap_or_default();
-        if findings.iter().any(|f| f.verdict == Verdict::Invalid) {
+        let is_invalid = findings.iter().any(|f| f.verdict == Verdict::Invalid);
+        if is_invalid || !active.healing().anomalies.is_empty() {
             return;
         }
     }
@@ -260,16 +263,22 @@ pub async fn run(
         .map(|most| Footprint::watch(cluster.clone(), most));
 
     let calm = options.time.mul_f64(CALM_SHARE).clamp(CALM.0, CALM.1);
+    let mut shortcomings = Vec::new();
+    let faults = async {
+        match options.incident {
+            Some(incident) => shortcomings.extend(incidents::play(&shared, incident).await.err()),
+            None => sleep(options.time.saturating_sub(calm)).await,
+        }
+    };
     let ended = tokio::select! {
-        () = sleep(options.time.saturating_sub(calm)) => Ended::TimeIsUp,
-        () = first_anomaly(&recorder), if options.stop_when_invalid => Ended::Invalid,
+        () = faults => Ended::TimeIsUp,
+        () = first_anomaly(&recorder, &shared.active), if options.stop_when_invalid => Ended::Invalid,
         _ = interrupted.wait_for(|yes| *yes) => Ended::Interrupted,
     };
     stop_nemeses.send_replace(true);
     while let Some(ended) = torment.join_next().await {
         ended?;
     }
-    let mut shortcomings = Vec::new();
     let healed = shared.active.heal_all().await;
     if let Err(e) = &healed {
         shortcomings.push(format!("not everything could be healed: {e}"));
@@ -299,7 +308,9 @@ pub async fn run(
     }
 
     let leaders = leaders.await?;
-    let out = shared.active.out().await;
+    let mut out = shared.active.out().await;
+    let spares = shared.active.spares().into_iter();
+    out.extend(spares.map(|node| (node, "it is no member".to_owned())));
     let taking_part: Vec<Node> = nodes
         .iter()
         .filter(|node| !out.contains_key(&node.id))

@@ -5,6 +5,7 @@
 
 mod checkout;
 mod elsewhere;
+mod healing;
 mod matrix;
 pub mod planted;
 mod surroundings;
@@ -133,7 +134,7 @@ fn row(
         Err(error) => Row {
             scenario: entry.name.clone(),
             workload: entry.scenario.workload.to_string(),
-            nemesis: entry.scenario.nemesis.clone(),
+            nemesis: entry.scenario.faults(),
             verdict: Verdict::Unknown,
             expected: Verdict::Valid,
             checked: 0,

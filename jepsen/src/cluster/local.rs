@@ -17,6 +17,7 @@
 mod faults;
 
 use std::{
+    collections::BTreeSet,
     fs,
     net::{SocketAddr, TcpListener},
     path::{Path, PathBuf},
@@ -106,6 +107,8 @@ pub struct LocalCluster {
     bin: PathBuf,
     version: String,
     plans: Vec<Plan>,
+    /// Nodes that are started with `--join`. The others are founders.
+    joined: Mutex<BTreeSet<NodeId>>,
     machine: Machine,
     links: Arc<Links>,
     proxies: Mutex<Vec<Proxy>>,
@@ -114,7 +117,15 @@ pub struct LocalCluster {
 impl LocalCluster {
     /// Starts all nodes and waits until they serve, at most a minute. Must be called within a tokio
     /// runtime, which runs the proxies.
-    pub async fn start(mut options: LocalOptions) -> Result<Self, StartError> {
+    pub async fn start(options: LocalOptions) -> Result<Self, StartError> {
+        Self::start_with_spares(options, &[]).await
+    }
+
+    /// Like [`Self::start`], and lays out one spare node in each of the zones `spares`.
+    pub async fn start_with_spares(
+        mut options: LocalOptions,
+        spares: &[String],
+    ) -> Result<Self, StartError> {
         let zones = options.zones.unwrap_or(options.nodes);
         if options.nodes == 0 || zones == 0 || zones > options.nodes {
             return Err(StartError::Options(format!(
@@ -123,11 +134,18 @@ impl LocalCluster {
                 options.nodes
             )));
         }
+        let known: Vec<String> = (0..zones).map(zone_name).collect();
+        if let Some(zone) = spares.iter().find(|zone| !known.contains(zone)) {
+            return Err(StartError::Options(format!(
+                "a spare cannot be in `{zone}`; the zones are {}",
+                known.join(", ")
+            )));
+        }
         let bin = options.target.find(options.bin.as_deref())?;
         let version = options.target.version(&bin).await?;
         options.dir = machine::claim(&options.dir).map_err(StartError::Options)?;
         for _ in 0..STARTS_MAX {
-            let cluster = Self::assemble(options.clone(), &bin, &version)?;
+            let cluster = Self::assemble(options.clone(), spares, &bin, &version)?;
             let Err(missing) = cluster.come_up().await else {
                 return Ok(cluster);
             };
@@ -143,16 +161,22 @@ impl LocalCluster {
     }
 
     /// Everything but the processes.
-    fn assemble(options: LocalOptions, bin: &Path, version: &str) -> Result<Self, StartError> {
+    fn assemble(
+        options: LocalOptions,
+        spares: &[String],
+        bin: &Path,
+        version: &str,
+    ) -> Result<Self, StartError> {
         let mut machine =
             Machine::new(options.target, options.dir.clone()).map_err(StartError::Io)?;
-        let held = ports::free(4 * options.nodes).map_err(refused("found no free ports"))?;
+        let count = options.nodes + spares.len();
+        let held = ports::free(4 * count).map_err(refused("found no free ports"))?;
         let addr = |listener: &TcpListener| {
             listener
                 .local_addr()
                 .map_err(refused("cannot ask a listener for its address"))
         };
-        let ids: Vec<NodeId> = (1..=options.nodes as NodeId).collect();
+        let ids: Vec<NodeId> = (1..=count as NodeId).collect();
         let links = Arc::new(Links::new(&ids));
         let (mut plans, mut proxies) = (Vec::new(), Vec::new());
         let zones = options.zones.unwrap_or(options.nodes);
@@ -176,7 +200,10 @@ impl LocalCluster {
             };
             let client_proxy = proxy(client_addr, Openers::Clients)?;
             let peer_proxy = proxy(peer_addr, Openers::Nodes(machine.owners.clone()))?;
-            let zone = zone_name(index % zones);
+            let zone = match index.checked_sub(options.nodes) {
+                Some(spare) => spares[spare].clone(),
+                None => zone_name(index % zones),
+            };
             machine.nodes.push(Node {
                 id: *id,
                 zone: zone.clone(),
@@ -203,18 +230,20 @@ impl LocalCluster {
             bin: bin.to_owned(),
             version: version.to_owned(),
             plans,
+            joined: Mutex::default(),
             machine,
             links,
             proxies: Mutex::new(proxies),
         })
     }
 
-    /// Starts all nodes and waits until they serve.
+    /// Starts the founders and waits until they serve.
     async fn come_up(&self) -> Result<(), String> {
-        for node in &self.machine.nodes {
+        let founders = &self.machine.nodes[..self.options.nodes];
+        for node in founders {
             self.spawn(node.id).map_err(|error| error.to_string())?;
         }
-        self.machine.until_serving().await
+        self.machine.until_serving(founders).await
     }
 
     /// Nodes that ended without being killed or stopped by this harness, with their last status.
@@ -237,7 +266,11 @@ impl LocalCluster {
     fn spawn(&self, node: NodeId) -> Result<(), FaultError> {
         let plan = self.plan(node)?;
         let data_dir = self.machine.node_dir(node);
-        let members: Vec<Member> = self.plans.iter().map(|plan| plan.member.clone()).collect();
+        let mut members: Vec<Member> = self.plans.iter().map(|plan| plan.member.clone()).collect();
+        let has_joined = self.joined.lock().contains(&node);
+        if !has_joined {
+            members.truncate(self.options.nodes);
+        }
         let target = self.options.target;
         let mut env: Vec<_> = self
             .options
@@ -248,16 +281,21 @@ impl LocalCluster {
         if let Some(preload) = &self.machine.preload {
             env.extend(preload.environment(node, &data_dir));
         }
+        let arguments = NodeArguments {
+            node: &plan.member,
+            data_dir: &data_dir,
+            client_addr: plan.client_addr,
+            peer_addr: plan.peer_addr,
+            members: &members,
+            extra: &self.options.extra_args,
+        };
         let launch = Launch {
             program: self.bin.clone(),
-            args: target.arguments(&NodeArguments {
-                node: &plan.member,
-                data_dir: &data_dir,
-                client_addr: plan.client_addr,
-                peer_addr: plan.peer_addr,
-                members: &members,
-                extra: &self.options.extra_args,
-            }),
+            args: if has_joined {
+                arguments.to_join()
+            } else {
+                target.arguments(&arguments)
+            },
             withheld: vec![target.variables().to_owned()],
             env,
             log: self.machine.output(node),

@@ -240,14 +240,14 @@ impl Machine {
         Ok(())
     }
 
-    /// Waits until all nodes serve clients, at most a minute.
+    /// Waits until these nodes serve clients, at most a minute.
     ///
     /// # Errors
     ///
     /// A node does not serve; the error says which and why, with the ends of all logs.
-    pub(super) async fn until_serving(&self) -> Result<(), String> {
+    pub(super) async fn until_serving(&self, nodes: &[Node]) -> Result<(), String> {
         let begun = Instant::now();
-        for node in &self.nodes {
+        for node in nodes {
             let missing = self.until_one_serves(node, begun).await;
             missing.map_err(|missing| missing + &self.log_tails())?;
         }

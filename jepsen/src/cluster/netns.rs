@@ -209,7 +209,7 @@ impl NetnsCluster {
         for node in &self.machine.nodes {
             self.spawn(node.id).map_err(|error| error.to_string())?;
         }
-        self.machine.until_serving().await
+        self.machine.until_serving(&self.machine.nodes).await
     }
 
     fn member(&self, node: NodeId) -> Result<&Member, FaultError> {

@@ -78,6 +78,33 @@ pub struct NodeArguments<'a> {
     pub extra: &'a [String],
 }
 
+impl NodeArguments<'_> {
+    /// The arguments with which a node of Holdfast joins a running cluster. It asks the other `members`.
+    pub fn to_join(&self) -> Vec<OsString> {
+        let others = self.members.iter().filter(|other| other.id != self.node.id);
+        let urls: Vec<&str> = others.map(|other| other.client_url.as_str()).collect();
+        let mut words: Vec<OsString> = vec!["start".into(), "--join".into(), urls.join(",").into()];
+        for (name, value) in self.of_holdfast() {
+            words.extend([name.into(), value]);
+        }
+        words.extend(self.extra.iter().map(OsString::from));
+        words
+    }
+
+    /// The flags that a node of Holdfast has whether it founds a cluster or joins one.
+    fn of_holdfast(&self) -> [(&'static str, OsString); 6] {
+        let node = self.node;
+        [
+            ("--zone", node.zone.clone().into()),
+            ("--data-dir", self.data_dir.into()),
+            ("--client-addr", self.client_addr.to_string().into()),
+            ("--peer-addr", self.peer_addr.to_string().into()),
+            ("--advertise-client-url", node.client_url.clone().into()),
+            ("--advertise-peer-url", node.peer_url.clone().into()),
+        ]
+    }
+}
+
 /// Why there is no program to start.
 #[derive(Debug, thiserror::Error)]
 pub enum BinaryError {
@@ -229,12 +256,9 @@ impl Target {
         match self {
             Target::Holdfast => {
                 flag("--id", node.id.to_string().into());
-                flag("--zone", node.zone.clone().into());
-                flag("--data-dir", args.data_dir.into());
-                flag("--client-addr", args.client_addr.to_string().into());
-                flag("--peer-addr", args.peer_addr.to_string().into());
-                flag("--advertise-client-url", node.client_url.clone().into());
-                flag("--advertise-peer-url", node.peer_url.clone().into());
+                for (name, value) in args.of_holdfast() {
+                    flag(name, value);
+                }
                 let members = args.members.iter().map(|member| {
                     let Member { id, zone, .. } = member;
                     format!("{id}={zone}={}={}", member.peer_url, member.client_url)

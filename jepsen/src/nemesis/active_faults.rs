@@ -6,8 +6,13 @@
 //! decided whether a claim stays within the blast radius; one that does not is skipped.
 
 mod ended;
+mod spares;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use rand::{Rng, seq::SliceRandom};
 use tokio::{
@@ -40,6 +45,8 @@ pub struct ActiveFaults {
     tasks: Arc<Mutex<BTreeMap<u64, JoinSet<()>>>>,
     /// Blast radius of the run, or of a fault that states a larger one by its name.
     radius: BlastRadius,
+    /// Nodes that are no members at the moment.
+    spares: Arc<parking_lot::Mutex<BTreeSet<NodeId>>>,
     healing: Arc<parking_lot::Mutex<HealingLog>>,
 }
 
@@ -47,6 +54,7 @@ impl ActiveFaults {
     /// A cluster on which nothing is broken.
     pub fn new(cluster: Arc<dyn Cluster>, observer: Observer) -> Self {
         Self {
+            spares: Arc::new(cluster.spares().into_iter().collect::<BTreeSet<_>>().into()),
             cluster,
             observer,
             claims: Arc::default(),
@@ -116,9 +124,11 @@ impl ActiveFaults {
         &self.observer
     }
 
-    /// Ids of all nodes.
+    /// Ids of all nodes but the spares.
     pub fn ids(&self) -> Vec<NodeId> {
-        self.cluster.nodes().iter().map(|node| node.id).collect()
+        let spares = self.spares.lock();
+        let ids = self.cluster.nodes().iter().map(|node| node.id);
+        ids.filter(|id| !spares.contains(id)).collect()
     }
 
     /// The nodes that no fault has taken.

@@ -160,9 +160,12 @@ impl Kind {
             | Fault::OldCopyFollower
             | Fault::OldCopyLeader => Kind::Hidden("files are seen by their node alone"),
             Fault::BusyMachine => Kind::Hidden("what else a machine does is no node's affair"),
-            Fault::Compact | Fault::MoveLeader | Fault::MoveHome | Fault::ChangeVoters => {
-                Kind::Answered
-            }
+            Fault::Compact
+            | Fault::MoveLeader
+            | Fault::MoveHome
+            | Fault::ChangeVoters
+            | Fault::Join
+            | Fault::Remove => Kind::Answered,
         }
     }
 }

@@ -67,6 +67,8 @@ pub enum Fault {
     MoveLeader,
     MoveHome,
     ChangeVoters,
+    Join,
+    Remove,
     BusyMachine,
 }
 
@@ -85,7 +87,8 @@ pub enum SetsBack {
 
 impl Fault {
     /// Whether it must not overlap with another. Damage takes from one node what that has promised to
-    /// keep; a store that survives the loss of one copy may be wrong when a second one is out.
+    /// keep; a store that survives the loss of one copy may be wrong when a second one is out. A change of members
+    /// is alone because it changes which nodes are a minority.
     pub(super) fn wants_to_be_alone(self) -> bool {
         matches!(
             self,
@@ -96,6 +99,8 @@ impl Fault {
                 | Fault::LoseLog
                 | Fault::OldCopyFollower
                 | Fault::OldCopyLeader
+                | Fault::Join
+                | Fault::Remove
         )
     }
 
@@ -122,6 +127,8 @@ impl Fault {
                 | Fault::MoveLeader
                 | Fault::MoveHome
                 | Fault::ChangeVoters
+                | Fault::Join
+                | Fault::Remove
                 | Fault::BusyMachine
         )
     }
@@ -148,7 +155,9 @@ impl Fault {
                 SetsBack::Named
             }
             Fault::FullLog | Fault::LoseLog | Fault::OldCopyFollower => SetsBack::All,
-            Fault::MoveHome | Fault::ChangeVoters => SetsBack::FromThenOn,
+            Fault::MoveHome | Fault::ChangeVoters | Fault::Join | Fault::Remove => {
+                SetsBack::FromThenOn
+            }
             Fault::Pause(_)
             | Fault::IsolateOne
             | Fault::PartitionOne

@@ -312,6 +312,12 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
         Fault::ChangeVoters,
         "a keyspace of the run gets five voters, or three (see --keyspaces; needs five nodes)",
     ),
+    ("join", Fault::Join, "a spare node joins (see --spares)"),
+    (
+        "remove",
+        Fault::Remove,
+        "a member is removed and becomes a spare; three members stay",
+    ),
     (
         "busy-machine",
         Fault::BusyMachine,

@@ -133,7 +133,9 @@ pub fn may_depose(name: &str, nodes: &[NodeId], count: u64, leader: Option<NodeI
         return false;
     };
     let hit = match fault {
-        Fault::MoveLeader | Fault::MoveHome | Fault::ChangeVoters => return true,
+        Fault::MoveLeader | Fault::MoveHome | Fault::ChangeVoters | Fault::Join | Fault::Remove => {
+            return true;
+        }
         Fault::Restart(_) | Fault::SlowFsync(_) | Fault::StallDisk(_) | Fault::FullLog => {
             nodes.to_vec()
         }

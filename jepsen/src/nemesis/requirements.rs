@@ -59,7 +59,8 @@ fn fields(fault: Fault) -> Option<&'static [Field]> {
         }
         // These need nodes that the harness has started itself.
         Power(_) | PowerStalled | ClockJump | ClockSkew | FullDisk(_) | SlowFsync(_)
-        | FailFsync | StallDisk(_) | FullLog | IdleConnections | HangDisk | SlowInstall => {
+        | FailFsync | StallDisk(_) | FullLog | IdleConnections | HangDisk | SlowInstall | Join
+        | Remove => {
             return None;
         }
     })

@@ -36,7 +36,7 @@ const ACCEPTED_WITHIN: Duration = Duration::from_secs(5);
 /// Time after which one that was closed is opened again.
 const OPENED_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// A sync that hangs takes so much longer: longer than any run.
-const HANGS_FOR: Duration = Duration::from_secs(7 * 86_400);
+pub(super) const HANGS_FOR: Duration = Duration::from_secs(7 * 86_400);
 /// How long a node is away so that it needs a snapshot, if the others keep little of their logs.
 const AWAY_FOR: Duration = Duration::from_secs(4);
 /// How much longer each sync takes until the node installs: enough to be seen beginning.

@@ -96,6 +96,19 @@ pub struct Shared {
     pub queue: Mutex<()>,
 }
 
+impl Shared {
+    /// Records a phase of the fault with the number `id`.
+    pub(super) fn tell(&self, fault: Fault, id: u64, phase: Phase, nodes: &[NodeId], detail: &str) {
+        self.recorder.record(What::Fault(FaultEvent {
+            nemesis: fault.name().to_owned(),
+            fault: id,
+            phase,
+            nodes: nodes.to_vec(),
+            detail: detail.to_owned(),
+        }));
+    }
+}
+
 /// Breaks and heals until `stop` says so; then heals what it holds and ends.
 pub async fn torment(
     shared: Arc<Shared>,
@@ -146,15 +159,7 @@ async fn strike(
         _ = stop.wait_for(|stopped| *stopped) => return,
     };
     let id = shared.faults.fetch_add(1, Ordering::Relaxed);
-    let tell = |phase, nodes: &[NodeId], detail: &str| {
-        shared.recorder.record(What::Fault(FaultEvent {
-            nemesis: fault.name().to_owned(),
-            fault: id,
-            phase,
-            nodes: nodes.to_vec(),
-            detail: detail.to_owned(),
-        }));
-    };
+    let tell = |phase, nodes: &[NodeId], detail: &str| shared.tell(fault, id, phase, nodes, detail);
     tell(Phase::Begin, &[], "");
     let held = Held::before(fault, &active).await;
     let injected = match inject(fault, &active, id, rng).await {
@@ -208,7 +213,11 @@ async fn take_turn(shared: &Shared, fault: Fault) -> Turn<'_> {
     }
 }
 
-async fn heal(active: &ActiveFaults, id: u64, injected: &Injected) -> Result<String, FaultError> {
+pub(super) async fn heal(
+    active: &ActiveFaults,
+    id: u64,
+    injected: &Injected,
+) -> Result<String, FaultError> {
     match &injected.healing {
         Healing::None => {}
         Healing::Start(nodes) => active.start(nodes).await?,

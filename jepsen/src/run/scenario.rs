@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use crate::{
     cluster::target::Target,
     evidence::expected::Expected,
-    nemesis::{BlastRadius, Nemesis},
+    nemesis::{BlastRadius, Incident, Nemesis},
     workload::Workload,
 };
 
@@ -48,6 +48,10 @@ pub struct Scenario {
     /// Faults to inject, separated by commas, or `none`; see `holdfast-jepsen list`
     #[arg(long, value_name = "NAMES", default_value = "none", value_parser = nemesis_list)]
     pub nemesis: String,
+    /// Play a fixed sequence of faults, and check that the cluster heals. It chooses the cluster and the
+    /// duration. Holdfast only
+    #[arg(long, value_name = "NAME", value_enum, conflicts_with_all = ["nemesis", "time", "nodes", "zones", "spares", "keyspaces"])]
+    pub incident: Option<Incident>,
     /// How long the workload runs
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_time)]
     pub time: Duration,
@@ -109,6 +113,9 @@ pub struct Scenario {
     /// Number of zones [default: one per node]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     pub zones: Option<u64>,
+    /// More nodes, which the nemesis `join` starts: the zone of each, such as zone-a,zone-b. Holdfast only
+    #[arg(long, value_name = "ZONES", value_delimiter = ',')]
+    pub spares: Vec<String>,
     /// Number of keyspaces to create, with home zones spread over all zones. Each is used from every zone
     /// and checked separately. 0 uses the default keyspace. Holdfast only
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=100))]
@@ -158,6 +165,34 @@ impl Default for Scenario {
 }
 
 impl Scenario {
+    /// The same scenario, with the cluster and the duration that its incident needs.
+    pub fn laid_out(&self) -> Self {
+        let Some(layout) = self.incident.map(Incident::layout) else {
+            return self.clone();
+        };
+        Self {
+            nodes: layout.nodes,
+            zones: Some(3),
+            spares: vec!["zone-a".to_owned(); layout.spares],
+            keyspaces: layout.keyspaces,
+            time: layout.time,
+            ..self.clone()
+        }
+    }
+
+    /// The arguments that every node gets in addition to its addresses.
+    pub fn server_arguments(&self) -> Vec<String> {
+        let of_incident = self.incident.map(|_| Incident::server_arguments());
+        let of_incident = of_incident.into_iter().flatten();
+        of_incident.chain(self.server_arg.clone()).collect()
+    }
+
+    /// What is done to the cluster, for people.
+    pub fn faults(&self) -> String {
+        let incident = self.incident.map(|incident| incident.to_string());
+        incident.unwrap_or_else(|| self.nemesis.clone())
+    }
+
     /// The nemeses by name.
     pub fn nemeses(&self) -> Vec<Nemesis> {
         Nemesis::parse_list(&self.nemesis).expect("the list was checked when it was given")
@@ -183,8 +218,12 @@ impl Scenario {
         for workload in &self.beside {
             flag("beside", workload.to_string());
         }
-        flag("nemesis", self.nemesis.clone());
-        flag("time", spell_time(self.time));
+        if let Some(incident) = self.incident {
+            flag("incident", incident.to_string());
+        } else {
+            flag("nemesis", self.nemesis.clone());
+            flag("time", spell_time(self.time));
+        }
         flag("seed", seed.to_string());
         flag("concurrency", self.concurrency.to_string());
         flag("rate", self.rate.to_string());
@@ -201,17 +240,24 @@ impl Scenario {
             Some(file) => flag("cluster-file", file.display().to_string()),
             None => {
                 flag("target", self.target.to_string());
-                flag("nodes", self.nodes.to_string());
+                if self.incident.is_none() {
+                    flag("nodes", self.nodes.to_string());
+                }
             }
         }
         if let Some(bin) = &self.bin {
             flag("bin", bin.display().to_string());
         }
-        if let Some(zones) = self.zones {
-            flag("zones", zones.to_string());
-        }
-        if self.keyspaces > 0 {
-            flag("keyspaces", self.keyspaces.to_string());
+        if self.incident.is_none() {
+            if let Some(zones) = self.zones {
+                flag("zones", zones.to_string());
+            }
+            for zone in &self.spares {
+                flag("spares", zone.clone());
+            }
+            if self.keyspaces > 0 {
+                flag("keyspaces", self.keyspaces.to_string());
+            }
         }
         for arg in &self.server_arg {
             flag("server-arg", arg.clone());
@@ -331,6 +377,7 @@ mod tests {
             server_arg: vec!["--log-entries-max=500".into()],
             server_env: vec![("A".into(), "it's".into())],
             zones: Some(3),
+            spares: vec!["zone-a".into(), "zone-a".into()],
             keyspaces: 2,
             nofile: Some(256),
             log_mib_max: Some(33),
@@ -347,6 +394,18 @@ mod tests {
         assert_eq!(again.arguments(42), scenario.arguments(42));
         let command = scenario.command(42);
         assert!(command.contains(r"'--server-env=A=it'\''s'"), "{command}");
+    }
+
+    #[test]
+    fn the_printed_command_of_an_incident_leaves_the_cluster_to_it() {
+        let scenario = Scenario {
+            incident: Some(Incident::BrokenDisk),
+            ..Default::default()
+        };
+        let arguments = scenario.laid_out().arguments(42);
+        let again = Line::try_parse_from(&arguments).unwrap().scenario;
+        assert_eq!(again.laid_out().spares, ["zone-a"]);
+        assert_eq!(again.arguments(42), arguments);
     }
 
     #[test]

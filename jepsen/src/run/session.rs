@@ -25,6 +25,7 @@ use crate::{
         existing::{ExistingCluster, File},
         local::{LocalCluster, LocalOptions},
         netns::{NetnsCluster, NetnsOptions, Topology},
+        target::Target,
     },
     evidence::{
         self, Results, Run,
@@ -78,6 +79,7 @@ pub async fn run_scenario(
     dir: &Path,
     interrupted: watch::Receiver<bool>,
 ) -> Result<Results, SessionError> {
+    let scenario = &scenario.laid_out();
     let directory = |error| SessionError::Directory {
         path: dir.to_owned(),
         error,
@@ -118,6 +120,7 @@ async fn observe(
         },
         beside: scenario.beside.clone(),
         nemeses: scenario.nemeses(),
+        incident: scenario.incident,
         time: scenario.time,
         rate: scenario.rate,
         interval: scenario.interval,
@@ -135,16 +138,18 @@ async fn observe(
     let recorder = Recorder::create(&path).map_err(|error| RunError::File { path, error })?;
     let recorder = Arc::new(recorder);
     let began_unix_ms = u64::try_from(unix_millis(SystemTime::now())).unwrap_or(u64::MAX);
-    let name = format!("{}, {}", scenario.workload, scenario.nemesis);
+    let name = format!("{}, {}", scenario.workload, scenario.faults());
     let progress = Progress::start(
         &name,
         recorder.clone(),
         scenario.time,
         options.stage.clone(),
     );
+    let nemeses = options.nemeses.iter().map(|nemesis| nemesis.name.clone());
+    let incident = scenario.incident.map(|incident| incident.to_string());
     let mut described = Run {
         workload: scenario.workload.to_string(),
-        nemeses: options.nemeses.iter().map(|n| n.name.clone()).collect(),
+        nemeses: nemeses.chain(incident).collect(),
         options: option_table(scenario, seed),
         seed,
         command: scenario.command(seed),
@@ -223,6 +228,12 @@ async fn start(
     dir: &Path,
 ) -> Result<Arc<dyn Cluster>, SessionError> {
     let fault = |error: &dyn std::fmt::Display| SessionError::Cluster(error.to_string());
+    let can_join = scenario.cluster == ClusterKind::Local && scenario.target == Target::Holdfast;
+    if !can_join && (scenario.incident.is_some() || !scenario.spares.is_empty()) {
+        return Err(fault(
+            &"--incident and --spares need --cluster local and --target holdfast",
+        ));
+    }
     Ok(match scenario.cluster {
         ClusterKind::Local => {
             let options = LocalOptions {
@@ -231,14 +242,14 @@ async fn start(
                 nodes: scenario.nodes as usize,
                 zones: scenario.zones.map(|zones| zones as usize),
                 dir: dir.to_owned(),
-                extra_args: scenario.server_arg.clone(),
+                extra_args: scenario.server_arguments(),
                 env: scenario.server_env.clone(),
                 nofile: scenario.nofile,
                 preload: true,
                 power_cuts: scenario.cuts_power(),
                 seed,
             };
-            let cluster = LocalCluster::start(options).await;
+            let cluster = LocalCluster::start_with_spares(options, &scenario.spares).await;
             Arc::new(cluster.map_err(|e| fault(&e))?)
         }
         ClusterKind::Netns => {
@@ -248,7 +259,7 @@ async fn start(
                 nodes: scenario.nodes as usize,
                 zones: scenario.zones.map(|zones| zones as usize),
                 dir: dir.to_owned(),
-                extra_args: scenario.server_arg.clone(),
+                extra_args: scenario.server_arguments(),
                 env: scenario.server_env.clone(),
                 nofile: scenario.nofile,
                 tmpfs_bytes: scenario.disk_mib.map(|mib| mib << 20),

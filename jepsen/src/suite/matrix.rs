@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
-use super::Entry;
+use super::{Entry, healing};
 use crate::{
     cluster::target::Target,
     evidence::expected::Expected,
-    nemesis::BlastRadius,
+    nemesis::{BlastRadius, Incident},
     run::scenario::{ClusterKind, Scenario},
     workload::Workload,
 };
@@ -27,6 +27,8 @@ pub enum Suite {
     Quick,
     /// Every workload with every family of faults, and combinations; about an hour
     Full,
+    /// Incidents of other systems, which Holdfast must get through without an operator; about twelve minutes
+    Healing,
     /// Tests the harness: it must find bugs planted in Holdfast. Needs cargo and a checkout
     Planted,
 }
@@ -38,6 +40,7 @@ impl Suite {
             Suite::Smoke => "smoke",
             Suite::Quick => "quick",
             Suite::Full => "full",
+            Suite::Healing => "healing",
             Suite::Planted => "planted",
         }
     }
@@ -112,6 +115,8 @@ struct Line {
     crowd: Option<(u64, f64)>,
     /// The clients of watches, leases and locks all run.
     coordinated: bool,
+    /// Zones of the nodes that may join.
+    spares: &'static [&'static str],
 }
 
 const fn line(workload: Workload, nemesis: &'static str) -> Line {
@@ -132,6 +137,7 @@ const fn line(workload: Workload, nemesis: &'static str) -> Line {
         expected: NOTHING,
         crowd: None,
         coordinated: false,
+        spares: &[],
     }
 }
 
@@ -230,6 +236,11 @@ impl Line {
         self.steady()
     }
 
+    const fn spares(mut self) -> Self {
+        self.spares = &["zone-a", "zone-b"];
+        self.holdfast_only()
+    }
+
     const fn coordinated(mut self) -> Self {
         self.coordinated = true;
         self
@@ -257,6 +268,7 @@ impl Line {
             target,
             nodes: self.nodes,
             zones: (self.nodes > 3).then_some(3),
+            spares: self.spares.iter().map(ToString::to_string).collect(),
             keyspaces: self.keyspaces,
             interval: self.rest.map_or(pace, Duration::from_secs),
             hold: self
@@ -374,6 +386,7 @@ const FULL_MORE: &[Line] = &[
         .nodes(6, "6-nodes")
         .keyspaces()
         .coordinated(),
+    line(Register, "join,remove,move-leader").spares(),
     line(Register, "zone-flap").held(60, 15).steady(),
     line(Register, "move-home,change-voters")
         .nodes(6, "6-nodes")
@@ -420,7 +433,12 @@ pub fn scenarios(suite: Suite, target: Target) -> Vec<Entry> {
         fitting.map(|line| line.entry(target, time, pace)).collect()
     };
     match suite {
-        Suite::Smoke => entries(SMOKE, secs(25), secs(2)),
+        Suite::Smoke => {
+            let mut all = entries(SMOKE, secs(25), secs(2));
+            let wipe = healing::entry(Incident::EmptyDisk, Register);
+            all.extend((target == Target::Holdfast).then_some(wipe));
+            all
+        }
         Suite::Quick => {
             let lines: Vec<Line> = QUICK.iter().map(|line| line.coordinated()).collect();
             entries(&lines, secs(24), secs(2))
@@ -440,7 +458,8 @@ pub fn scenarios(suite: Suite, target: Target) -> Vec<Entry> {
             entries_of_all.extend(entries(FULL_MORE, secs(45), secs(3)));
             entries_of_all
         }
-        Suite::Planted => Vec::new(),
+        Suite::Healing if target == Target::Holdfast => healing::scenarios(),
+        Suite::Healing | Suite::Planted => Vec::new(),
     }
 }
 

@@ -31,6 +31,16 @@ impl Cluster for LocalCluster {
         }
     }
 
+    fn spares(&self) -> Vec<NodeId> {
+        let spares = self.machine.nodes.iter().skip(self.options.nodes);
+        spares.map(|node| node.id).collect()
+    }
+
+    async fn join(&self, node: NodeId) -> Result<(), FaultError> {
+        self.joined.lock().insert(node);
+        self.start(node).await
+    }
+
     async fn kill(&self, node: NodeId) -> Result<(), FaultError> {
         self.machine.kill(node).await
     }
@@ -93,6 +103,10 @@ impl Cluster for LocalCluster {
             |_| Vec::new(),
             |plan| vec![plan.client_addr, plan.peer_addr],
         )
+    }
+
+    fn program(&self) -> Option<PathBuf> {
+        Some(self.bin.clone())
     }
 
     fn data_dir(&self, node: NodeId) -> Option<PathBuf> {

@@ -115,6 +115,7 @@ mod tests {
             beside: Vec::new(),
             keyspaces: Vec::new(),
             nemeses: Vec::new(),
+            incident: None,
             time: Duration::ZERO,
             rate: 0.0,
             interval: Duration::ZERO,

@@ -1,0 +1,59 @@
+//! Plays an incident: a fixed sequence of faults, with checks of what the cluster does about them.
+//!
+//! ```text
+//!   whole ─▶ script: faults and checks ─▶ all faults end ─▶ whole again
+//!            monitor: voters never fall, one replacement at a time ──▶
+//! ```
+//!
+//! Each step is recorded under the name of its nemesis. No step repairs the cluster: an incident only ends its faults.
+
+mod dead_nodes;
+mod lost_disks;
+mod monitor;
+mod outages;
+mod rolling_restart;
+mod script;
+
+use self::{
+    monitor::Monitor,
+    script::{Ended, Outcome, Script},
+};
+use super::{incident::Incident, schedule::Shared};
+
+/// Plays an incident to its end, or to the first check that fails.
+///
+/// # Errors
+///
+/// The harness could not play it. What the cluster did wrong is in its `HealingLog` instead.
+pub async fn play(shared: &Shared, incident: Incident) -> Result<(), String> {
+    let monitor = Monitor::default();
+    let mut script = Script::new(shared, &monitor);
+    let played = tokio::select! {
+        played = steps(&mut script, incident) => played,
+        never = monitor.run(&shared.active) => match never {},
+    };
+    match played.and(script.end_all().await) {
+        Ok(()) | Err(Ended::Violation) => Ok(()),
+        Err(Ended::Harness(why)) => Err(format!("{incident} could not be played: {why}")),
+    }
+}
+
+async fn steps(script: &mut Script<'_>, incident: Incident) -> Outcome {
+    script.begin().await?;
+    match incident {
+        Incident::MinorityRemoves => outages::minority_removes(script).await?,
+        Incident::RollingReboot => dead_nodes::rolling_reboot(script).await?,
+        Incident::BrokenDisk => dead_nodes::broken_disk(script).await?,
+        Incident::ZoneReturns => outages::zone_returns(script).await?,
+        Incident::MovingLeaders => dead_nodes::moving_leaders(script).await?,
+        Incident::FewerReplicas => outages::fewer_replicas(script).await?,
+        Incident::HalfDoneReplacement => dead_nodes::half_done_replacement(script).await?,
+        Incident::TwoOfFiveLost => lost_disks::two_of_five_lost(script).await?,
+        Incident::BusyCopy => dead_nodes::busy_copy(script).await?,
+        Incident::HungNode => dead_nodes::hung_node(script).await?,
+        Incident::SickUpgrade => rolling_restart::sick_upgrade(script).await?,
+        Incident::FaultySwitch => outages::faulty_switch(script).await?,
+        Incident::EmptyDisk => lost_disks::empty_disk(script).await?,
+    }
+    script.finish().await
+}

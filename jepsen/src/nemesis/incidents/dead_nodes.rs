@@ -1,0 +1,161 @@
+//! Incidents in which a node must be replaced. Nodes 1 to 3 found the cluster; the spares are in the zone of node 1.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{
+    monitor::SYSTEM,
+    script::{BALLAST, Ended, Outcome, PLACED_WITHIN, Script, Step},
+};
+use crate::{
+    history::{NodeId, keyspace_name},
+    nemesis::{
+        Fault,
+        incident::DEAD_AFTER,
+        injected::{Healing, Injected},
+        target::Target,
+    },
+};
+
+/// The node that fails. Its zone has the spares, so its loss is not the loss of a zone.
+const VICTIM: NodeId = 1;
+/// The founders in the other zones.
+const OTHERS: [NodeId; 2] = [2, 3];
+const SPARE: NodeId = 4;
+const SECOND_SPARE: NodeId = 5;
+/// How long a dead node may keep its votes.
+const REPLACED_WITHIN: Duration = DEAD_AFTER.saturating_add(PLACED_WITHIN);
+/// Time between two moves of the leaders. A clock that each move starts again would never run out.
+const MOVE_EVERY: Duration = Duration::from_secs(2);
+/// How long a node that is well may be listed as down. A busy machine causes shorter suspicions.
+const SUSPECTED_MS_MAX: u64 = 2_000;
+/// Elections per keyspace while a node leaves: it hands over, and the leadership returns to its zone.
+const HANDOVERS: u64 = 3;
+
+async fn join_spare(script: &mut Script<'_>) -> Outcome {
+    script.join(SPARE).await?;
+    script.settle().await
+}
+
+async fn victim_is_replaced(script: &Script<'_>, fault: Step) -> Outcome {
+    let what = format!("node {VICTIM} is replaced");
+    script.whole(&what, fault.since, REPLACED_WITHIN).await
+}
+
+/// Each node goes as soon as the one before it serves again. That one may have lost its votes meanwhile.
+pub(super) async fn rolling_reboot(script: &mut Script<'_>) -> Outcome {
+    join_spare(script).await?;
+    for node in script.active.ids() {
+        let down = script.kill(Target::One, &[node]).await?;
+        sleep_until(down.since + DEAD_AFTER + Duration::from_secs(3)).await;
+        script.check_served(down.since, &script.active.working().await)?;
+        script.end(down).await?;
+        script.serves(node).await?;
+    }
+    Ok(())
+}
+
+/// The node answers, so only its own report shows that its replicas are useless.
+pub(super) async fn broken_disk(script: &mut Script<'_>) -> Outcome {
+    join_spare(script).await?;
+    let hangs = script.hang_disk(VICTIM).await?;
+    victim_is_replaced(script, hangs).await?;
+    if !script.active.cluster().is_running(VICTIM).await {
+        return Err(Ended::Harness(format!(
+            "node {VICTIM} has ended instead of answering"
+        )));
+    }
+    script.check_served(hangs.since, &OTHERS)
+}
+
+/// The leader of `system` decides about dead nodes. Each new one must continue with the same clock.
+pub(super) async fn moving_leaders(script: &mut Script<'_>) -> Outcome {
+    join_spare(script).await?;
+    let down = script.kill(Target::One, &[VICTIM]).await?;
+    let client = script.client().with_timeout(MOVE_EVERY);
+    let keyspaces = [
+        client.keyspace(SYSTEM)?,
+        client.keyspace(&keyspace_name(2))?,
+    ];
+    let moving = script.step(Fault::MoveLeader, |_, _| async {
+        let detail = format!("leaders move every {MOVE_EVERY:?}");
+        Ok(Injected::new(Vec::new(), detail, Healing::None))
+    });
+    let moving = moving.await?;
+    let mut moves = 0;
+    let keep_moving = async {
+        loop {
+            let next = Instant::now() + MOVE_EVERY;
+            moves += u32::from(keyspaces[0].transfer_leader(0).await.is_ok());
+            // A transfer may fail while the voters change. The next round tries again.
+            let _ = keyspaces[1].transfer_leader(0).await;
+            sleep_until(next).await;
+        }
+    };
+    tokio::select! {
+        replaced = victim_is_replaced(script, down) => replaced?,
+        () = keep_moving => {}
+    }
+    if moves < 2 {
+        return Err(Ended::Harness(format!(
+            "the leader of {SYSTEM} moved {moves} times"
+        )));
+    }
+    script.held(format!("the leader of {SYSTEM} moved {moves} times"));
+    script.end(moving).await
+}
+
+/// The dead learner must not block the next replacement, nor the removal of both dead members.
+pub(super) async fn half_done_replacement(script: &mut Script<'_>) -> Outcome {
+    script.load_ballast(8).await?;
+    let first = script.kill(Target::One, &[VICTIM]).await?;
+    let slow = script.throttle(&[SPARE], 1).await?;
+    script.join(SPARE).await?;
+    let what = format!("node {SPARE} is a learner of {BALLAST}");
+    let copying = script.until(&what, first.since + REPLACED_WITHIN, |roster| {
+        let mut replicas = roster.of(SPARE).flat_map(|member| &member.replicas);
+        let learns = replicas.any(|replica| replica.keyspace == BALLAST && !replica.is_voter);
+        learns.then_some(()).ok_or_else(|| "it is not".to_owned())
+    });
+    copying.await?;
+    // The copy takes eight seconds, so it is under way now.
+    sleep(Duration::from_secs(1)).await;
+    let second = script.kill(Target::One, &[SPARE]).await?;
+    script.end(slow).await?;
+    script.join(SECOND_SPARE).await?;
+    let what = format!("nodes {VICTIM} and {SPARE} are replaced");
+    script.whole(&what, second.since, REPLACED_WITHIN).await?;
+    script.check_served(first.since, &OTHERS)?;
+    script.remove(VICTIM, Some(first)).await?;
+    script.remove(SPARE, Some(second)).await
+}
+
+/// Heartbeats share their links with the copies. No node may look dead because of that.
+pub(super) async fn busy_copy(script: &mut Script<'_>) -> Outcome {
+    script.load_ballast(24).await?;
+    join_spare(script).await?;
+    let slow = script.throttle(&[SPARE], 2).await?;
+    let terms = script.terms().await;
+    script.monitor.0.lock().down_ms_max = 0;
+    script.remove(VICTIM, None).await?;
+    let down_ms = script.monitor.0.lock().down_ms_max;
+    if down_ms > SUSPECTED_MS_MAX {
+        let text = format!("A node that ran was listed as down for {down_ms} ms during the copy.");
+        return Err(script.violation("false-suspicion", text));
+    }
+    script.held(format!(
+        "no node was listed as down for more than {down_ms} ms"
+    ));
+    script.check_elections(&terms, HANDOVERS).await?;
+    script.check_served(slow.since, &OTHERS)
+}
+
+/// Nothing may wait for the hung node: neither clients, nor a node that joins, nor a new keyspace.
+pub(super) async fn hung_node(script: &mut Script<'_>) -> Outcome {
+    let hung = script.pause(VICTIM).await?;
+    script.join(SPARE).await?;
+    victim_is_replaced(script, hung).await?;
+    script.load_ballast(1).await?;
+    script.check_served(hung.since, &OTHERS)
+}

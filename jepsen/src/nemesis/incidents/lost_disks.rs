@@ -1,0 +1,34 @@
+//! Incidents in which nodes come back without their data.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::script::{Ended, Outcome, PLACED_WITHIN, Script};
+use crate::nemesis::{incident::DEAD_AFTER, target::Target};
+
+/// How long a wiped node may take to vote again: ten seconds, and five to copy what the load has written.
+const VOTES_WITHIN: Duration = Duration::from_secs(15);
+
+pub(super) async fn empty_disk(script: &mut Script<'_>) -> Outcome {
+    let leader = script.active.observer().leader().await;
+    let leader = leader.ok_or_else(|| Ended::Harness("there is no leader".to_owned()))?;
+    script.wipe(&[leader], &[], VOTES_WITHIN).await
+}
+
+/// Three of five voters are left, so one voter more would raise the quorum above the living.
+pub(super) async fn two_of_five_lost(script: &mut Script<'_>) -> Outcome {
+    let first = script.kill(Target::One, &[1]).await?;
+    let second = script.kill(Target::One, &[2]).await?;
+    sleep(DEAD_AFTER).await;
+    script.wipe(&[1], &[first], VOTES_WITHIN).await?;
+    script.check_served(first.since, &[3, 4, 5])?;
+    script.end(second).await?;
+    script.settle().await?;
+
+    // Now both are empty at once. Their copies are slow, so that the monitor would see them overlap.
+    script.load_ballast(4).await?;
+    let slow = script.throttle(&[1, 2], 1).await?;
+    script.wipe(&[1, 2], &[], PLACED_WITHIN).await?;
+    script.check_served(slow.since, &[3, 4, 5])
+}

@@ -1,0 +1,175 @@
+//! Incidents in which a part of the cluster is lost for a while, and healing must not make that worse.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures_util::future::join_all;
+use holdfast_client::proto::v1::{KeyspaceSettings, MemberState};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{
+    monitor::SYSTEM,
+    script::{Ended, Outcome, PLACED_WITHIN, Script},
+};
+use crate::{
+    cluster::LinkFault,
+    history::{NodeId, keyspace_name},
+    nemesis::{
+        Fault,
+        incident::ZONE_DEAD_AFTER,
+        injected::{Healing, Injected},
+        membership::ask_to_remove,
+        network::CUT,
+        target::Target,
+    },
+};
+
+/// An outage that lasts until placement has given up on the lost nodes and has had time to act.
+const LONG_OUTAGE: Duration = ZONE_DEAD_AFTER.saturating_add(Duration::from_secs(5));
+/// How long a faulty switch drops, and then resets, connections. Raft's own timers run out after ten seconds.
+const SWITCH_FAILS_FOR: Duration = Duration::from_secs(12);
+/// Time between two looks at a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+async fn leader_of(script: &Script<'_>, keyspace: &str) -> Outcome<NodeId> {
+    let leaders = script.active.observer().leaders_of_groups().await;
+    let leader = leaders.get(keyspace).and_then(|(leader, _)| *leader);
+    leader.ok_or_else(|| Ended::Harness(format!("{keyspace} has no leader")))
+}
+
+/// The minority has the leader of `system`. To it, the other three nodes look dead.
+pub(super) async fn minority_removes(script: &mut Script<'_>) -> Outcome {
+    let leader = leader_of(script, SYSTEM).await?;
+    let mut majority = script.active.ids();
+    majority.retain(|node| *node != leader);
+    let minority = [leader, majority.remove(0)];
+    let cut = script.links(Fault::PartitionHalves, (&minority, &majority), CUT);
+    let cut = cut.await?;
+    let mut refusals = 0;
+    while cut.since.elapsed() < LONG_OUTAGE {
+        let pairs = minority.iter();
+        let pairs = pairs.flat_map(|through| majority.iter().map(move |node| (*through, *node)));
+        let pairs: Vec<(NodeId, NodeId)> = pairs.collect();
+        let asked = pairs.iter();
+        let asked =
+            asked.map(|(through, node)| ask_to_remove(&script.active, *through, *node, true));
+        for ((through, node), answer) in pairs.iter().zip(join_all(asked).await) {
+            if answer.is_ok() {
+                let text =
+                    format!("Node {through} has no quorum and agreed to remove node {node}.");
+                return Err(script.violation("minority-changed-members", text));
+            }
+            refusals += 1;
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    script.held(format!("the minority refused {refusals} removals"));
+    script.check_served(cut.since, &majority)?;
+    script.end(cut).await?;
+    // A request that the partition held back would arrive now.
+    sleep(Duration::from_secs(3)).await;
+    let nodes = script.active.ids();
+    for asked in &nodes {
+        let roster = script.active.observer().roster(*asked).await;
+        let roster =
+            roster.ok_or_else(|| Ended::Harness(format!("node {asked} lists no members")))?;
+        for node in &nodes {
+            if !roster
+                .of(*node)
+                .any(|member| member.state == MemberState::Active)
+            {
+                let text = format!("Node {asked} does not list node {node} as an active member.");
+                return Err(script.violation("member-lost", text));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Node 2 is a zone by itself. It keeps its votes for the time of a zone, and gets them back when it returns.
+pub(super) async fn zone_returns(script: &mut Script<'_>) -> Outcome {
+    const LOST: NodeId = 2;
+    script.join(4).await?;
+    script.settle().await?;
+    let votes = script.roster().await?.votes_of(LOST);
+    let down = script.kill(Target::Zone, &[LOST]).await?;
+    loop {
+        let left = script.roster().await?.votes_of(LOST);
+        let after = down.since.elapsed();
+        if after >= ZONE_DEAD_AFTER {
+            break;
+        }
+        if left < votes {
+            let text = format!("Node {LOST} was replaced {after:.1?} after its zone was lost.");
+            return Err(script.violation("replaced-early", text));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    let limit = ZONE_DEAD_AFTER + PLACED_WITHIN;
+    script
+        .whole("the lost zone is replaced", down.since, limit)
+        .await?;
+    script.check_served(down.since, &[1, 3])?;
+    script.end(down).await?;
+    let what = "every keyspace has voters in three zones again";
+    let spread = script.heals(what, (Instant::now(), PLACED_WITHIN), |roster| {
+        for (name, voters) in roster.voters() {
+            let zones: BTreeSet<&str> = voters.iter().map(|voter| voter.zone.as_str()).collect();
+            if zones.len() < 3 {
+                return Err(format!("the voters of {name} are in {zones:?}"));
+            }
+        }
+        roster.is_led()
+    });
+    spread.await
+}
+
+/// Three of five voters work. Dropping one of them would cost the quorum. The other keyspaces keep five voters.
+pub(super) async fn fewer_replicas(script: &mut Script<'_>) -> Outcome {
+    const REPLICAS: u32 = 3;
+    let down = script.kill(Target::Zone, &[2, 5]).await?;
+    let (client, name) = (script.client(), keyspace_name(1));
+    let least = (name.clone(), REPLICAS as usize);
+    script.monitor.0.lock().voters_min.extend([least]);
+    let settings = KeyspaceSettings {
+        replicas: REPLICAS,
+        ..Default::default()
+    };
+    client
+        .alter_keyspace(&name, settings, &["replicas"])
+        .await?;
+    let altered = script.step(Fault::ChangeVoters, |_, _| async {
+        let detail = format!("keyspace {name} is to have {REPLICAS} voters");
+        Ok(Injected::new(Vec::new(), detail, Healing::None))
+    });
+    altered.await?;
+    sleep_until(down.since + LONG_OUTAGE).await;
+    script.check_served(down.since, &[1, 3, 4])?;
+    script.end(down).await?;
+    let what = format!("{name} has {REPLICAS} voters in three zones");
+    let reduced = script.heals(&what, (Instant::now(), PLACED_WITHIN), |roster| {
+        let voters = roster.voters().remove(name.as_str()).unwrap_or_default();
+        let mut zones: Vec<&str> = voters.iter().map(|voter| voter.zone.as_str()).collect();
+        zones.sort_unstable();
+        let is_reduced = zones == ["zone-a", "zone-b", "zone-c"];
+        is_reduced
+            .then_some(())
+            .ok_or_else(|| format!("its voters are in {zones:?}"))
+    });
+    reduced.await
+}
+
+/// Nodes 1 and 2 each lead a keyspace and lose each other. Both still reach node 3, so no majority suspects a leader.
+pub(super) async fn faulty_switch(script: &mut Script<'_>) -> Outcome {
+    let (terms, since) = (script.terms().await, Instant::now());
+    let reset = LinkFault {
+        reset: true,
+        ..Default::default()
+    };
+    for (fault, harm) in [(Fault::PartitionRing, CUT), (Fault::Reset, reset)] {
+        let faulty = script.links(fault, (&[1], &[2]), harm).await?;
+        sleep(SWITCH_FAILS_FOR).await;
+        script.end(faulty).await?;
+    }
+    script.check_elections(&terms, 1).await?;
+    script.check_served(since, &[3])
+}

@@ -1,0 +1,117 @@
+//! The incident in which `holdfastctl rolling-restart` meets a sick node.
+//!
+//! The harness owns the processes. So the restart command only prints the node's id and waits for a line of input,
+//! which the harness sends when it has restarted that node.
+
+use std::{io, path::PathBuf, process::Stdio, time::Duration};
+
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    process::Command,
+    time::{Instant, sleep},
+};
+
+use super::script::{Ended, Outcome, Script};
+use crate::{
+    history::NodeId,
+    nemesis::{
+        Fault,
+        injected::{Healing, Injected},
+        target::Target,
+    },
+};
+
+const PROGRAM: &str = "holdfastctl";
+/// Start of the line with which the command asks for a restart.
+const REQUEST: &str = "restart-member ";
+/// Exit code of a restart that stops because the cluster is at risk.
+const AT_RISK: i32 = 6;
+/// How long a node takes to report that its disk hangs.
+const REPORTED_AFTER: Duration = Duration::from_secs(2);
+/// The node whose disk hangs. It is the last one to be restarted.
+const SICK: NodeId = 3;
+
+/// With one of three nodes sick, the restart of another one would cost the quorum.
+pub(super) async fn sick_upgrade(script: &mut Script<'_>) -> Outcome {
+    let since = Instant::now();
+    script.hang_disk(SICK).await?;
+    sleep(REPORTED_AFTER).await;
+    expect(script, "while a node is sick", false, (&[], AT_RISK)).await?;
+    script.end_all().await?;
+    script.settle().await?;
+    expect(script, "when a node falls sick", true, (&[1], AT_RISK)).await?;
+    script.end_all().await?;
+    script.settle().await?;
+    expect(script, "of a healthy cluster", false, (&[1, 2, 3], 0)).await?;
+    script.check_served(since, &[])
+}
+
+/// Runs a rolling restart, which must restart exactly `nodes` and exit with `code`.
+async fn expect(
+    script: &mut Script<'_>,
+    when: &str,
+    falls_sick: bool,
+    (nodes, code): (&[NodeId], i32),
+) -> Outcome {
+    let failed = |error: io::Error| Ended::Harness(format!("{PROGRAM} cannot be run: {error}"));
+    let mut child = command(script).spawn().map_err(failed)?;
+    let mut input = child.stdin.take().expect("it is piped");
+    let mut lines = BufReader::new(child.stderr.take().expect("it is piped")).lines();
+    let (mut restarted, mut last_line) = (Vec::new(), String::new());
+    while let Some(line) = lines.next_line().await.map_err(failed)? {
+        let member = line.strip_prefix(REQUEST).and_then(|id| id.parse().ok());
+        let Some(node) = member.and_then(|id| script.active.observer().node_of(id)) else {
+            last_line = line;
+            continue;
+        };
+        restarted.push(node);
+        restart(script, node).await?;
+        if falls_sick && restarted.len() == 1 {
+            script.serves(node).await?;
+            script.hang_disk(SICK).await?;
+            sleep(REPORTED_AFTER).await;
+        }
+        input.write_all(b"\n").await.map_err(failed)?;
+    }
+    let status = child.wait().await.map_err(failed)?;
+    let text = format!("a rolling restart {when} restarted nodes {restarted:?}");
+    if restarted != nodes || status.code() != Some(code) {
+        let text = format!(
+            "Expected were nodes {nodes:?} and exit code {code}, but {text} and ended with {status}: {last_line}"
+        );
+        return Err(script.violation("wrong-restarts", text));
+    }
+    script.held(text);
+    Ok(())
+}
+
+fn command(script: &Script<'_>) -> Command {
+    let cluster = script.active.cluster();
+    let beside = cluster.program().map(|bin| bin.with_file_name(PROGRAM));
+    let program = beside.filter(|file| file.exists());
+    let endpoints: Vec<&str> = cluster.nodes().iter().map(|n| &*n.endpoint).collect();
+    let mut command = Command::new(program.unwrap_or_else(|| PathBuf::from(PROGRAM)));
+    // The user's variables may name another cluster.
+    command
+        .env_clear()
+        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
+        .args(["--endpoints", &endpoints.join(","), "rolling-restart"])
+        .args(["--settle=1s", "--grace=4s", "--wait-timeout=30s"])
+        .arg(format!("--command=echo \"{REQUEST}$NODE_ID\"; read done"))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
+    command
+}
+
+async fn restart(script: &mut Script<'_>, node: NodeId) -> Outcome {
+    let step = script.step(Fault::Restart(Target::One), |active, _| async move {
+        active.stop(node).await?;
+        active.start(&[node]).await?;
+        let detail = format!("node {node} restarted");
+        Ok(Injected::new(vec![node], detail, Healing::None))
+    });
+    let step = step.await?;
+    script.end(step).await
+}

@@ -1,0 +1,317 @@
+//! The steps from which incidents are written. `checks.rs` has what they expect of the cluster.
+
+mod checks;
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use futures_util::future::join_all;
+use holdfast_client::Client;
+use rand::{Rng, SeedableRng, rngs::StdRng};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+use super::monitor::Monitor;
+use crate::{
+    cluster::{FaultError, LinkFault, SyncFault, damage},
+    history::{NodeId, Phase},
+    nemesis::{
+        ActiveFaults, BlastRadius, Fault,
+        effect::Held,
+        injected::{Healing, Injected, named},
+        membership, network,
+        rejoin::{Damaged, Fate},
+        scarcity::HANGS_FOR,
+        schedule::{Shared, heal},
+        target::Target,
+    },
+};
+
+/// How long placement may take once it is allowed to act.
+pub(super) const PLACED_WITHIN: Duration = Duration::from_secs(60);
+/// How long the effect of a step is looked for.
+const SHOWS_WITHIN: Duration = Duration::from_secs(1);
+/// How long a restarted node may take to serve, and a request of the script to be answered.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+/// Load before the first fault, so that there is something to lose.
+const WARM_UP: Duration = Duration::from_secs(1);
+/// A keyspace with enough data that a copy takes some seconds. No client of the load knows it.
+pub(super) const BALLAST: &str = "ballast";
+const BALLAST_VALUE_BYTES: usize = 64 << 10;
+
+/// Why an incident ends early.
+pub(super) enum Ended {
+    /// The cluster broke a rule, which is noted.
+    Violation,
+    /// The harness could not go on.
+    Harness(String),
+}
+
+impl From<FaultError> for Ended {
+    fn from(error: FaultError) -> Self {
+        Ended::Harness(error.to_string())
+    }
+}
+
+impl From<holdfast_client::Error> for Ended {
+    fn from(error: holdfast_client::Error) -> Self {
+        Ended::Harness(error.to_string())
+    }
+}
+
+pub(super) type Outcome<T = ()> = Result<T, Ended>;
+
+/// A fault of the script.
+#[derive(Clone, Copy)]
+pub(super) struct Step {
+    id: u64,
+    fault: Fault,
+    /// Just before it was injected.
+    pub(super) since: Instant,
+}
+
+/// An incident in progress.
+pub(super) struct Script<'a> {
+    shared: &'a Shared,
+    pub(super) active: ActiveFaults,
+    pub(super) monitor: &'a Monitor,
+    /// Faults that have not ended, oldest first.
+    open: Vec<(Step, Injected)>,
+}
+
+impl<'a> Script<'a> {
+    pub(super) fn new(shared: &'a Shared, monitor: &'a Monitor) -> Self {
+        Self {
+            shared,
+            active: shared.active.clone().within(BlastRadius::All),
+            monitor,
+            open: Vec::new(),
+        }
+    }
+
+    /// A client that any node may answer.
+    pub(super) fn client(&self) -> Client {
+        self.active.observer().client().with_timeout(ANSWERS_WITHIN)
+    }
+
+    pub(super) async fn begin(&self) -> Outcome {
+        if !self.active.observer().manages_members().await {
+            let why = "it needs Holdfast with the feature `members`";
+            return Err(Ended::Harness(why.to_owned()));
+        }
+        sleep(WARM_UP).await;
+        self.settle().await
+    }
+
+    /// Ends all faults. The cluster must return to full strength.
+    pub(super) async fn finish(&mut self) -> Outcome {
+        let since = Instant::now();
+        self.end_all().await?;
+        self.whole("all is whole", since, PLACED_WITHIN).await?;
+        let looks = self.monitor.0.lock().looks;
+        self.held(format!("{looks} lists of members checked"));
+        Ok(())
+    }
+
+    /// Notes a broken rule, which ends the incident.
+    pub(super) fn violation(&self, name: &str, text: String) -> Ended {
+        self.active.healing().violated(name, text);
+        Ended::Violation
+    }
+
+    /// Notes a condition that held.
+    pub(super) fn held(&self, text: String) {
+        self.active.healing().held.push(text);
+    }
+
+    /// Injects a fault and records it. `inject` gets the number of the fault.
+    pub(super) async fn step<F>(
+        &mut self,
+        fault: Fault,
+        inject: impl FnOnce(ActiveFaults, u64) -> F,
+    ) -> Outcome<Step>
+    where
+        F: Future<Output = Result<Injected, FaultError>>,
+    {
+        let id = self.shared.faults.fetch_add(1, Ordering::Relaxed);
+        let shared = self.shared;
+        shared.tell(fault, id, Phase::Begin, &[], "");
+        let held = Held::before(fault, &self.active).await;
+        let since = Instant::now();
+        let injected = inject(self.active.clone(), id).await;
+        let injected = injected
+            .inspect_err(|why| shared.tell(fault, id, Phase::Error, &[], &why.to_string()))?;
+        shared.tell(fault, id, Phase::Broken, &injected.nodes, &injected.detail);
+        let (_never, stop) = watch::channel(false);
+        let effect = held
+            .look(&self.active, &injected, SHOWS_WITHIN, &stop)
+            .await;
+        shared.tell(fault, id, effect.phase(), &injected.nodes, effect.words());
+        let step = Step { id, fault, since };
+        self.open.push((step, injected));
+        Ok(step)
+    }
+
+    /// Ends a fault.
+    pub(super) async fn end(&mut self, step: Step) -> Outcome {
+        let Some(at) = self.open.iter().position(|(open, _)| open.id == step.id) else {
+            return Ok(());
+        };
+        let (Step { id, fault, .. }, injected) = self.open.remove(at);
+        let tell = |phase, text: &str| self.shared.tell(fault, id, phase, &injected.nodes, text);
+        tell(Phase::Heal, "");
+        let healed = heal(&self.active, id, &injected).await;
+        let detail = healed.inspect_err(|why| tell(Phase::Error, &why.to_string()))?;
+        tell(Phase::Healed, &detail);
+        Ok(())
+    }
+
+    pub(super) async fn end_all(&mut self) -> Outcome {
+        while let Some(&(step, _)) = self.open.last() {
+            self.end(step).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn kill(&mut self, target: Target, nodes: &[NodeId]) -> Outcome<Step> {
+        let detail = format!("{} killed", named(nodes));
+        let injected = Injected::new(nodes.to_vec(), detail, Healing::Start(nodes.to_vec()));
+        self.step(Fault::Kill(target), |active, _| async move {
+            active.kill(nodes).await.map(|()| injected)
+        })
+        .await
+    }
+
+    pub(super) async fn pause(&mut self, node: NodeId) -> Outcome<Step> {
+        let detail = format!("node {node} paused");
+        let injected = Injected::new(vec![node], detail, Healing::Resume(vec![node]));
+        self.step(Fault::Pause(Target::One), |active, _| async move {
+            active.pause(&[node]).await.map(|()| injected)
+        })
+        .await
+    }
+
+    pub(super) async fn hang_disk(&mut self, node: NodeId) -> Outcome<Step> {
+        let hangs = SyncFault {
+            delay: HANGS_FOR,
+            fail: false,
+        };
+        let detail = format!("fsync of node {node} hangs");
+        let injected = Injected::new(vec![node], detail, Healing::Syncs(vec![node]));
+        self.step(Fault::HangDisk, |active, _| async move {
+            let hang = active.cluster().set_syncs(node, hangs);
+            active.risking(node, hang).await.map(|()| injected)
+        })
+        .await
+    }
+
+    /// Harms the links between `nodes` and `others`.
+    pub(super) async fn links(
+        &mut self,
+        fault: Fault,
+        (nodes, others): (&[NodeId], &[NodeId]),
+        harm: LinkFault,
+    ) -> Outcome<Step> {
+        let links = network::between(nodes, others, harm);
+        let detail = format!("links between {} and {}", named(nodes), named(others));
+        let injected = Injected::new(nodes.to_vec(), detail, Healing::Links);
+        self.step(fault, |active, id| async move {
+            active.break_links(id, links).await.map(|()| injected)
+        })
+        .await
+    }
+
+    /// Limits each link between `nodes` and the other members to so many MiB per second.
+    pub(super) async fn throttle(&mut self, nodes: &[NodeId], mib: u64) -> Outcome<Step> {
+        let mut others = self.active.ids();
+        others.retain(|node| !nodes.contains(node));
+        let harm = LinkFault {
+            bytes_per_second: mib << 20,
+            ..Default::default()
+        };
+        self.links(Fault::SlowBandwidth, (nodes, &others), harm)
+            .await
+    }
+
+    pub(super) async fn join(&mut self, node: NodeId) -> Outcome {
+        let step = self.step(Fault::Join, |active, _| async move {
+            membership::add(&active, node).await
+        });
+        let step = step.await?;
+        self.end(step).await
+    }
+
+    /// Removes a member. If the fault `down` holds its node, that fault ends once the member is gone.
+    pub(super) async fn remove(&mut self, node: NodeId, down: Option<Step>) -> Outcome {
+        let step = self.step(Fault::Remove, |active, _| async move {
+            membership::take_out(&active, node).await
+        });
+        let step = step.await?;
+        if let Some(down) = down {
+            self.end(down).await?;
+        }
+        membership::retire(&self.active, node).await?;
+        self.end(step).await
+    }
+
+    /// Nodes come back with empty disks, and must vote again within `limit`. The faults `down` end for that.
+    pub(super) async fn wipe(
+        &mut self,
+        nodes: &[NodeId],
+        down: &[Step],
+        limit: Duration,
+    ) -> Outcome {
+        let victims = nodes
+            .iter()
+            .map(|node| Damaged::before(&self.active, *node));
+        let victims = join_all(victims).await;
+        let step = self.step(Fault::Wipe, |active, _| async move {
+            active.kill(nodes).await?;
+            for node in nodes {
+                let dir = active.cluster().data_dir(*node);
+                damage::wipe(&dir.ok_or_else(|| FaultError::unsupported("wipe a node"))?)?;
+                active.cluster().files_changed(*node).await?;
+            }
+            active.start(nodes).await?;
+            let detail = format!("{} lost all files", named(nodes));
+            Ok(Injected::new(nodes.to_vec(), detail, Healing::None))
+        });
+        let step = step.await?;
+        for down in down {
+            self.end(*down).await?;
+        }
+        let fates = victims.iter();
+        let fates = fates.map(|victim| victim.fate(&self.active, step.since, Some(limit)));
+        for (victim, fate) in victims.iter().zip(join_all(fates).await) {
+            match fate? {
+                Fate::Healed { .. } => {}
+                Fate::SameId => {
+                    victim.has_kept_its_id(&self.active, "its disk is empty");
+                    return Err(Ended::Violation);
+                }
+                Fate::Out(why) => {
+                    let text = format!("Node {} stays out: {why}", victim.node);
+                    return Err(self.violation("not-healed", text));
+                }
+            }
+        }
+        self.end(step).await
+    }
+
+    /// Creates the keyspace [`BALLAST`] with so many MiB that cannot be compressed.
+    pub(super) async fn load_ballast(&self, mib: usize) -> Outcome {
+        let client = self.client();
+        client.create_keyspace(BALLAST, Default::default()).await?;
+        let ballast = client.keyspace(BALLAST)?;
+        let mut rng = StdRng::seed_from_u64(self.shared.plan.seed);
+        for key in 0..(mib << 20) / BALLAST_VALUE_BYTES {
+            let mut value = vec![0; BALLAST_VALUE_BYTES];
+            rng.fill_bytes(&mut value);
+            ballast.put(key.to_string(), value).await?;
+        }
+        // The log is purged after the next flush. From then on a new replica needs the whole snapshot.
+        sleep(2 * WARM_UP).await;
+        self.settle().await
+    }
+}
