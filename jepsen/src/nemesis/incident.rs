@@ -38,6 +38,10 @@ pub enum Incident {
     FaultySwitch,
     /// The leader comes back with an empty disk
     EmptyDisk,
+    /// One replica has a wrong value in valid files
+    ReplicaDiffers,
+    /// A snapshot replaces a keyspace that has moved on
+    RestoreInPlace,
 }
 
 /// The cluster of an incident. It has three zones.
@@ -64,6 +68,7 @@ impl Incident {
             Incident::HalfDoneReplacement => (3, 2, 3, 50),
             Incident::SickUpgrade | Incident::FaultySwitch => (3, 0, 3, 35),
             Incident::EmptyDisk => (3, 0, 0, 8),
+            Incident::ReplicaDiffers | Incident::RestoreInPlace => (3, 0, 0, 15),
         };
         Layout {
             nodes,

@@ -11,8 +11,10 @@ mod dead_nodes;
 mod lost_disks;
 mod monitor;
 mod outages;
+mod programs;
 mod rolling_restart;
 mod script;
+mod wrong_data;
 
 use self::{
     monitor::Monitor,
@@ -54,6 +56,8 @@ async fn steps(script: &mut Script<'_>, incident: Incident) -> Outcome {
         Incident::SickUpgrade => rolling_restart::sick_upgrade(script).await?,
         Incident::FaultySwitch => outages::faulty_switch(script).await?,
         Incident::EmptyDisk => lost_disks::empty_disk(script).await?,
+        Incident::ReplicaDiffers => wrong_data::replica_differs(script).await?,
+        Incident::RestoreInPlace => wrong_data::restore_in_place(script).await?,
     }
     script.finish().await
 }

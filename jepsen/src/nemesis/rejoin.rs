@@ -150,7 +150,8 @@ pub(super) async fn stays_out(
         }
         let served = active.wait_until_serving(node, POLL_INTERVAL).await;
         match served {
-            Ok(()) => return Ok(None),
+            // A node that stays out may still forward requests.
+            Ok(()) => return Ok(active.observer().stays_out(node).await),
             Err(why) if Instant::now() >= deadline => return Ok(Some(why)),
             Err(_) => sleep(POLL_INTERVAL).await,
         }

@@ -3,7 +3,7 @@
 //! The harness owns the processes. So the restart command only prints the node's id and waits for a line of input,
 //! which the harness sends when it has restarted that node.
 
-use std::{io, path::PathBuf, process::Stdio, time::Duration};
+use std::{io, process::Stdio, time::Duration};
 
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
@@ -11,7 +11,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::script::{Ended, Outcome, Script};
+use super::{
+    programs,
+    script::{Ended, Outcome, Script},
+};
 use crate::{
     history::NodeId,
     nemesis::{
@@ -21,7 +24,6 @@ use crate::{
     },
 };
 
-const PROGRAM: &str = "holdfastctl";
 /// Start of the line with which the command asks for a restart.
 const REQUEST: &str = "restart-member ";
 /// Exit code of a restart that stops because the cluster is at risk.
@@ -53,7 +55,7 @@ async fn expect(
     falls_sick: bool,
     (nodes, code): (&[NodeId], i32),
 ) -> Outcome {
-    let failed = |error: io::Error| Ended::Harness(format!("{PROGRAM} cannot be run: {error}"));
+    let failed = |error: io::Error| Ended::Harness(format!("holdfastctl cannot be run: {error}"));
     let mut child = command(script).spawn().map_err(failed)?;
     let mut input = child.stdin.take().expect("it is piped");
     let mut lines = BufReader::new(child.stderr.take().expect("it is piped")).lines();
@@ -86,22 +88,14 @@ async fn expect(
 }
 
 fn command(script: &Script<'_>) -> Command {
-    let cluster = script.active.cluster();
-    let beside = cluster.program().map(|bin| bin.with_file_name(PROGRAM));
-    let program = beside.filter(|file| file.exists());
-    let endpoints: Vec<&str> = cluster.nodes().iter().map(|n| &*n.endpoint).collect();
-    let mut command = Command::new(program.unwrap_or_else(|| PathBuf::from(PROGRAM)));
-    // The user's variables may name another cluster.
+    let mut command = programs::holdfastctl(script.active.cluster());
     command
-        .env_clear()
-        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
-        .args(["--endpoints", &endpoints.join(","), "rolling-restart"])
+        .arg("rolling-restart")
         .args(["--settle=1s", "--grace=4s", "--wait-timeout=30s"])
         .arg(format!("--command=echo \"{REQUEST}$NODE_ID\"; read done"))
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true);
+        .stderr(Stdio::piped());
     command
 }
 

@@ -2,7 +2,7 @@
 
 mod checks;
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{path::PathBuf, sync::atomic::Ordering, time::Duration};
 
 use futures_util::future::join_all;
 use holdfast_client::Client;
@@ -93,6 +93,11 @@ impl<'a> Script<'a> {
     /// A client that any node may answer.
     pub(super) fn client(&self) -> Client {
         self.active.observer().client().with_timeout(ANSWERS_WITHIN)
+    }
+
+    pub(super) fn data_dir(&self, node: NodeId) -> Result<PathBuf, FaultError> {
+        let dir = self.active.cluster().data_dir(node);
+        dir.ok_or_else(|| FaultError::unsupported("get at the files of a node"))
     }
 
     pub(super) async fn begin(&self) -> Outcome {

@@ -37,6 +37,21 @@ fn who_lags_stands_first_with_short_timers_and_no_lease_protects_the_leader() {
 }
 
 #[test]
+fn every_incident_is_in_one_suite() {
+    let suites = [Suite::Smoke, Suite::Quick, Suite::Full, Suite::Healing];
+    let played = |target| -> Vec<Incident> {
+        let entries = suites.into_iter().flat_map(|it| scenarios(it, target));
+        entries.filter_map(|it| it.scenario.incident).collect()
+    };
+    assert_eq!(played(Target::Etcd), []);
+    let played = played(Target::Holdfast);
+    for incident in Incident::value_variants() {
+        let count = played.iter().filter(|it| *it == incident).count();
+        assert_eq!(count, 1, "{incident}");
+    }
+}
+
+#[test]
 fn every_workload_is_in_quick() {
     let entries = scenarios(Suite::Quick, Target::Holdfast);
     for workload in Workload::ALL {

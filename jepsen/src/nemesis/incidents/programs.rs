@@ -1,0 +1,56 @@
+//! Runs Holdfast's own commands for an incident.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use tokio::{process::Command, time::timeout};
+
+use super::script::{Ended, Outcome};
+use crate::cluster::Cluster;
+
+const CONTROL: &str = "holdfastctl";
+/// How long a command may take.
+const ENDS_WITHIN: Duration = Duration::from_secs(60);
+
+/// The server's program, for its commands that work on a stopped node.
+pub(super) fn holdfast(cluster: &dyn Cluster) -> Command {
+    command(&cluster.program().unwrap_or_else(|| "holdfast".into()))
+}
+
+/// `holdfastctl` from beside the server or from `PATH`, with the endpoints of the cluster.
+pub(super) fn holdfastctl(cluster: &dyn Cluster) -> Command {
+    let beside = cluster.program().map(|bin| bin.with_file_name(CONTROL));
+    let beside = beside.filter(|file| file.exists());
+    let mut command = command(&beside.unwrap_or_else(|| PathBuf::from(CONTROL)));
+    let endpoints: Vec<&str> = cluster.nodes().iter().map(|n| &*n.endpoint).collect();
+    command.args(["--endpoints", &endpoints.join(",")]);
+    command
+}
+
+fn command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    // The user's variables may name another cluster.
+    command.env_clear();
+    command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    command.stdin(Stdio::null()).kill_on_drop(true);
+    command
+}
+
+/// Runs a command that must succeed.
+pub(super) async fn run(command: &mut Command) -> Outcome {
+    let output = timeout(ENDS_WITHIN, command.output()).await;
+    let why = match output.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let command = command.as_std();
+    let (program, args) = (command.get_program(), command.get_args());
+    let args: Vec<_> = args.map(|arg| arg.to_string_lossy()).collect();
+    let (program, args) = (program.display(), args.join(" "));
+    Err(Ended::Harness(format!("`{program} {args}` failed: {why}")))
+}
