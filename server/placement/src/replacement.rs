@@ -19,6 +19,7 @@ pub(crate) fn next_voters(
     let is_short = ideal
         .as_ref()
         .is_none_or(|ideal| ideal.len() < voters.len().min(wanted_count(observation, index)));
+    holdfast_planted::planted!(TwoReplacementsAtOnce => if let Some(all) = ideal.clone().filter(|_| !is_short) { return all });
     let joining: Vec<NodeId> = match &ideal {
         Some(ideal) if !is_short => ideal.difference(voters).copied().collect(),
         _ => spares(voters, index).collect(),

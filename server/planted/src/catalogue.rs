@@ -34,12 +34,14 @@ pub enum Bug {
     StaleCachedValue,
     TornBatch,
     TruncateIgnored,
+    TwoReplacementsAtOnce,
     TxnNotAtomic,
     UnknownClientTrusted,
     UnknownOperationSkipped,
     VoteNotPersisted,
     VoteWithLostLog,
     VoterBeforeCaughtUp,
+    WipedVoterVotes,
 }
 
 /// Variable that names the mistake to make.
@@ -54,7 +56,7 @@ pub struct UnknownBug(String);
 
 impl Bug {
     /// All of them, by name.
-    const ALL: [Bug; 32] = [
+    const ALL: [Bug; 34] = [
         Bug::AckBeforeFsync,
         Bug::ApplySkippedOnRestart,
         Bug::AuthorityFallsBack,
@@ -81,12 +83,14 @@ impl Bug {
         Bug::StaleCachedValue,
         Bug::TornBatch,
         Bug::TruncateIgnored,
+        Bug::TwoReplacementsAtOnce,
         Bug::TxnNotAtomic,
         Bug::UnknownClientTrusted,
         Bug::UnknownOperationSkipped,
         Bug::VoteNotPersisted,
         Bug::VoteWithLostLog,
         Bug::VoterBeforeCaughtUp,
+        Bug::WipedVoterVotes,
     ];
 
     /// Its name, as in the environment variable.
@@ -118,12 +122,14 @@ impl Bug {
             Bug::StaleCachedValue => "stale-cached-value",
             Bug::TornBatch => "torn-batch",
             Bug::TruncateIgnored => "truncate-ignored",
+            Bug::TwoReplacementsAtOnce => "two-replacements-at-once",
             Bug::TxnNotAtomic => "txn-not-atomic",
             Bug::UnknownClientTrusted => "unknown-client-trusted",
             Bug::UnknownOperationSkipped => "unknown-operation-skipped",
             Bug::VoteNotPersisted => "vote-not-persisted",
             Bug::VoteWithLostLog => "vote-with-lost-log",
             Bug::VoterBeforeCaughtUp => "voter-before-caught-up",
+            Bug::WipedVoterVotes => "wiped-voter-votes",
         }
     }
 
@@ -184,6 +190,9 @@ impl Bug {
             }
             Bug::TornBatch => "the applied mark goes into the checkpoint before its data",
             Bug::TruncateIgnored => "a follower keeps entries that conflict with the leader's",
+            Bug::TwoReplacementsAtOnce => {
+                "all lost voters of a keyspace are replaced at the same time"
+            }
             Bug::TxnNotAtomic => {
                 "a compaction removes what a transaction wrote after its first write"
             }
@@ -200,6 +209,7 @@ impl Bug {
             Bug::VoterBeforeCaughtUp => {
                 "a node that joins counts as caught up when the head of the state has arrived"
             }
+            Bug::WipedVoterVotes => "a node with an empty data directory votes under its former id",
         }
     }
 

@@ -155,6 +155,7 @@ impl Memory {
     /// has dropped the group.
     pub fn contradicts(&self, recorded: &Recorded) -> Option<Contradiction> {
         if recorded.incarnation != self.incarnation {
+            holdfast_planted::planted!(WipedVoterVotes => return None);
             return Some(Contradiction::Incarnation {
                 recorded: recorded.incarnation,
                 own: self.incarnation,

@@ -80,6 +80,7 @@ impl Inner {
         if context.config.node.rejoin == Rejoin::Never {
             return;
         }
+        holdfast_planted::planted!(WipedVoterVotes => return);
         let mut applicant = Applicant::new(&context.config);
         let (mut losses, mut claims) = (self.loss.subscribe(), context.gossip.claim.subscribe());
         let (mut pause, mut reported) = (limits::GOSSIP_INTERVAL, String::new());

@@ -3,9 +3,17 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use clap::ValueEnum;
 
-use super::super::matrix::{SHORT_LOG, SHORT_TIMERS};
-use crate::{nemesis::BlastRadius, run::scenario::Scenario, workload::Workload};
+use super::super::{
+    healing,
+    matrix::{SHORT_LOG, SHORT_TIMERS},
+};
+use crate::{
+    nemesis::{BlastRadius, Incident},
+    run::scenario::Scenario,
+    workload::Workload,
+};
 
 /// Cargo profile with which the server is built.
 pub(super) const PROFILE: &str = "planted";
@@ -164,6 +172,11 @@ pub(super) const BUGS: &[Bug] = &[
         "register-lose-leader",
     ),
     bug(
+        "two-replacements-at-once",
+        "all lost voters of a keyspace are replaced at the same time",
+        "two-of-five-lost",
+    ),
+    bug(
         "txn-not-atomic",
         "a compaction removes what a transaction wrote after its first write",
         "bank-compact",
@@ -193,11 +206,19 @@ pub(super) const BUGS: &[Bug] = &[
         "a node that joins counts as caught up when the head of the state has arrived",
         "keyspaces-move-short-log",
     ),
+    bug(
+        "wiped-voter-votes",
+        "a node with an empty data directory votes under its former id",
+        "empty-disk",
+    ),
 ];
 
 /// The scenarios by name. They are short: a run ends as soon as the bug shows.
 pub(super) fn scenario(name: &str) -> Result<Scenario> {
     use Workload::{Bank, CounterRetry, Lease, Lock, Register, Set, Stale, Watch};
+    if let Ok(incident) = Incident::from_str(name, false) {
+        return Ok(healing::entry(incident, Register).scenario);
+    }
     let short_log = &SHORT_LOG[..];
     let purging: &[&str] = &["--log-entries-max=20", "--flush-interval-ms=700"];
     let checkpoints: &[&str] = &["--flush-interval-ms=1000"];
@@ -284,7 +305,8 @@ mod tests {
         assert!(names.len() >= 10);
         for bug in BUGS {
             let scenario = scenario(bug.scenario).unwrap();
-            assert!(!Nemesis::parse_list(&scenario.nemesis).unwrap().is_empty());
+            let nemeses = Nemesis::parse_list(&scenario.nemesis).unwrap();
+            assert!(!nemeses.is_empty() || scenario.incident.is_some());
         }
     }
 }
