@@ -61,8 +61,8 @@ const FINAL_TIMEOUT: Duration = Duration::from_secs(20);
 const FINAL_READS_WITHIN: Duration = Duration::from_secs(300);
 /// How long all nodes have to serve again, and then to agree, after everything was healed.
 const RECOVERY_PATIENCE: Duration = Duration::from_secs(45);
-/// How often the nodes are asked what they hold, if replicas move meanwhile.
-const STATES_ATTEMPTS: usize = 3;
+/// Moves of replicas after which the nodes are asked again what they hold. A cluster must come to rest.
+const MOVES_MAX: usize = 20;
 /// Time between two judgements while a run goes on.
 const JUDGE_EVERY: Duration = Duration::from_secs(2);
 /// How long a search may take then.
@@ -330,17 +330,15 @@ pub async fn run(
         let mut states = Vec::new();
         // What is still broken by our hand says nothing against a node.
         if healed.is_ok() {
-            // A replica may move while its node is asked for it. Then the new voters are asked.
-            for attempt in 1..=STATES_ATTEMPTS {
-                states = clients
-                    .states(&shared.active, &taking_part, &absent, &held)
-                    .await;
-                if attempt == STATES_ATTEMPTS || states.iter().all(|s| s.error.is_none()) {
-                    break;
-                }
-                if std::mem::replace(&mut held, holders().await) == held {
-                    break;
-                }
+            // Placement may move a replica while its node is asked for it. Then the new voters are asked.
+            for moves in 0.. {
+                held = tokio::select! {
+                    told = clients.states(&shared.active, &taking_part, &absent, &held) => {
+                        states = told;
+                        break;
+                    }
+                    moved = held.until_moved(holders), if moves < MOVES_MAX => moved,
+                };
             }
             clients::note(&mut states, refusals);
         }

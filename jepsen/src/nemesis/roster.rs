@@ -6,6 +6,9 @@ use holdfast_client::proto::v1::{MemberReplica, MemberState};
 
 use crate::history::NodeId;
 
+/// The keyspace that lists the others. Every member runs it, as a voter or as a learner.
+pub const SYSTEM: &str = "system";
+
 /// One answer to `ListMembers`.
 #[derive(Clone, Debug, Default)]
 pub struct Roster {

@@ -211,6 +211,17 @@ impl Holders {
             forwarders,
         }
     }
+
+    /// Asks with `now` until a replica has moved. A keyspace whose voters are not known has not moved.
+    pub(super) async fn until_moved<F: Future<Output = Self>>(&self, now: impl Fn() -> F) -> Self {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let now = now().await;
+            if now != *self && now.keyspaces.iter().all(|it| !it.voters.is_empty()) {
+                return now;
+            }
+        }
+    }
 }
 
 /// Drops them with all their data, from a cluster that stays.

@@ -4,16 +4,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{
-    monitor::SYSTEM,
-    script::{BALLAST, Ended, Outcome, PLACED_WITHIN, Script, Step},
-};
+use super::script::{BALLAST, Ended, Outcome, PLACED_WITHIN, Script, Step};
 use crate::{
     history::{NodeId, keyspace_name},
     nemesis::{
         Fault,
         incident::DEAD_AFTER,
         injected::{Healing, Injected},
+        roster::SYSTEM,
         target::Target,
     },
 };

@@ -16,13 +16,14 @@ use tokio::time::sleep;
 
 use crate::{
     checker::healing::HealingLog,
-    nemesis::{ActiveFaults, roster::Roster},
+    nemesis::{
+        ActiveFaults,
+        roster::{Roster, SYSTEM},
+    },
 };
 
 /// Time between two looks. Placement makes a step every 200 ms at most.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
-/// Every member runs this keyspace, so its learners are no replacements.
-pub(super) const SYSTEM: &str = "system";
 
 /// What the script and the polling share.
 #[derive(Default)]
@@ -91,6 +92,7 @@ impl Watched {
         for (name, voters) in roster.voters() {
             let key = |id: u64| (name.to_owned(), id);
             self.have_voted.extend(voters.iter().map(|v| key(v.id)));
+            // Every member runs `system`, so its learners are no replacements.
             if name == SYSTEM || roster.leaderless.iter().any(|other| other == name) {
                 continue;
             }

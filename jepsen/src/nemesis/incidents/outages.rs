@@ -6,10 +6,7 @@ use futures_util::future::join_all;
 use holdfast_client::proto::v1::{KeyspaceSettings, MemberState};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{
-    monitor::SYSTEM,
-    script::{Ended, Outcome, PLACED_WITHIN, Script},
-};
+use super::script::{Ended, Outcome, PLACED_WITHIN, Script};
 use crate::{
     cluster::LinkFault,
     history::{NodeId, keyspace_name},
@@ -19,6 +16,7 @@ use crate::{
         injected::{Healing, Injected},
         membership::ask_to_remove,
         network::CUT,
+        roster::SYSTEM,
         target::Target,
     },
 };

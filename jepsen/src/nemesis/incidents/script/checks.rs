@@ -12,6 +12,7 @@ use crate::{
     evidence::span::is_write,
     history::{Event, KeyspaceId, Kind, NodeId, What},
     nemesis::roster::Roster,
+    workload::store::REFUSALS,
 };
 
 /// How much longer than its limit a healing is waited for, to tell a late one from none.
@@ -137,6 +138,7 @@ impl Script<'_> {
 }
 
 /// The longest time in a window in which a keyspace took no write, or a node that has clients answered none for it.
+/// A conflict or a failed comparison is an answer, but no write.
 fn longest_silence(
     events: &[Event],
     (start, end): (Duration, Duration),
@@ -153,14 +155,17 @@ fn longest_silence(
             continue;
         };
         let at = Duration::from_nanos(event.time);
-        let answered = (client.kind == Kind::Ok && (start..end).contains(&at)).then_some(at);
+        let at = Some(at).filter(|at| (start..end).contains(at));
+        let is_ok = client.kind == Kind::Ok;
+        let error = client.error.as_deref();
+        let is_refused = error.is_some_and(|error| REFUSALS.contains(&error));
         if nodes.contains(&client.node) {
             let times = answers.entry((client.keyspace, client.node)).or_default();
-            times.extend(answered);
+            times.extend(at.filter(|_| is_ok || is_refused));
         }
         if is_write(&client.op) {
             let times = answers.entry((client.keyspace, 0)).or_default();
-            times.extend(answered);
+            times.extend(at.filter(|_| is_ok));
         }
     }
     let gaps = answers.iter().flat_map(|(key, times)| {
