@@ -179,6 +179,7 @@ impl Integrity {
 
     /// Quarantines the replica on this node. Clients no longer reach it when this returns. Blocks on I/O.
     pub fn quarantine(&self, order: QuarantineRequest) -> Result<(), Unanswered> {
+        holdfast_planted::planted!(QuarantineIgnored => return Ok(()));
         let group = self.running(order.group_id)?;
         tracing::error!(
             group = group.id(),

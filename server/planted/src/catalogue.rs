@@ -26,7 +26,9 @@ pub enum Bug {
     LockWithTwoHolders,
     LogPurgedPastDurable,
     OldVotersGoOn,
+    QuarantineIgnored,
     ReadIndexNotAwaited,
+    RestoreSetsRevisionsBack,
     RetryTableLostOnSnapshot,
     SerializableGoesBack,
     SnapshotWithoutTombstones,
@@ -56,7 +58,7 @@ pub struct UnknownBug(String);
 
 impl Bug {
     /// All of them, by name.
-    const ALL: [Bug; 34] = [
+    const ALL: [Bug; 36] = [
         Bug::AckBeforeFsync,
         Bug::ApplySkippedOnRestart,
         Bug::AuthorityFallsBack,
@@ -75,7 +77,9 @@ impl Bug {
         Bug::LockWithTwoHolders,
         Bug::LogPurgedPastDurable,
         Bug::OldVotersGoOn,
+        Bug::QuarantineIgnored,
         Bug::ReadIndexNotAwaited,
+        Bug::RestoreSetsRevisionsBack,
         Bug::RetryTableLostOnSnapshot,
         Bug::SerializableGoesBack,
         Bug::SnapshotWithoutTombstones,
@@ -114,7 +118,9 @@ impl Bug {
             Bug::LockWithTwoHolders => "lock-with-two-holders",
             Bug::LogPurgedPastDurable => "log-purged-past-durable",
             Bug::OldVotersGoOn => "old-voters-go-on",
+            Bug::QuarantineIgnored => "quarantine-ignored",
             Bug::ReadIndexNotAwaited => "read-index-not-awaited",
+            Bug::RestoreSetsRevisionsBack => "restore-sets-revisions-back",
             Bug::RetryTableLostOnSnapshot => "retry-table-lost-on-snapshot",
             Bug::SerializableGoesBack => "serializable-goes-back",
             Bug::SnapshotWithoutTombstones => "snapshot-without-tombstones",
@@ -176,7 +182,13 @@ impl Bug {
             Bug::OldVotersGoOn => {
                 "voters that are replaced are not told, and go on with the other old ones"
             }
+            Bug::QuarantineIgnored => {
+                "a node that is told to quarantine its replica keeps serving it"
+            }
             Bug::ReadIndexNotAwaited => "reads do not wait until the read index is applied",
+            Bug::RestoreSetsRevisionsBack => {
+                "a restored keyspace continues at the revision of its backup"
+            }
             Bug::RetryTableLostOnSnapshot => "snapshots leave the retry table out",
             Bug::SerializableGoesBack => {
                 "serializable reads use a state that each thread keeps for a while"

@@ -132,9 +132,19 @@ pub(super) const BUGS: &[Bug] = &[
         "keyspaces-move",
     ),
     bug(
+        "quarantine-ignored",
+        "a node that is told to quarantine its replica keeps serving it",
+        "replica-differs",
+    ),
+    bug(
         "read-index-not-awaited",
         "reads do not wait until the read index is applied",
         "register-kill-one-short-log",
+    ),
+    bug(
+        "restore-sets-revisions-back",
+        "a restored keyspace continues at the revision of its backup",
+        "restore-in-place",
     ),
     bug(
         "retry-table-lost-on-snapshot",

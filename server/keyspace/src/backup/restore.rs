@@ -57,6 +57,7 @@ fn refused(why: String) -> RestoreError {
 /// microsecond. So the time in microseconds is above every revision that a client can have seen.
 fn continuing_revision(request: &BeginRestoreRequest, floor: i64, now_us: i64) -> i64 {
     let above_backup = |bump| request.backup_revision.saturating_add(bump);
+    holdfast_planted::planted!(RestoreSetsRevisionsBack => return above_backup(1));
     floor.max(match request.revision_bump {
         0 => above_backup(limits::RESTORE_REVISION_MARGIN).max(now_us),
         bump => above_backup(bump),
