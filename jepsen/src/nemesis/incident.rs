@@ -42,6 +42,8 @@ pub enum Incident {
     ReplicaDiffers,
     /// A snapshot replaces a keyspace that has moved on
     RestoreInPlace,
+    /// Three of five nodes are lost, the others are recovered, and the lost ones return
+    QuorumLost,
 }
 
 /// The cluster of an incident. It has three zones.
@@ -62,6 +64,7 @@ impl Incident {
         let (nodes, spares, keyspaces, seconds) = match self {
             Incident::MinorityRemoves | Incident::FewerReplicas => (5, 0, 3, 35),
             Incident::TwoOfFiveLost => (5, 0, 3, 60),
+            Incident::QuorumLost => (5, 0, 1, 40),
             Incident::RollingReboot | Incident::ZoneReturns => (3, 1, 3, 50),
             Incident::BrokenDisk | Incident::MovingLeaders => (3, 1, 3, 30),
             Incident::BusyCopy | Incident::HungNode => (3, 1, 3, 40),

@@ -56,6 +56,7 @@ async fn steps(script: &mut Script<'_>, incident: Incident) -> Outcome {
         Incident::SickUpgrade => rolling_restart::sick_upgrade(script).await?,
         Incident::FaultySwitch => outages::faulty_switch(script).await?,
         Incident::EmptyDisk => lost_disks::empty_disk(script).await?,
+        Incident::QuorumLost => outages::quorum_lost(script).await?,
         Incident::ReplicaDiffers => wrong_data::replica_differs(script).await?,
         Incident::RestoreInPlace => wrong_data::restore_in_place(script).await?,
     }

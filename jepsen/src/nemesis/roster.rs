@@ -12,6 +12,8 @@ pub const SYSTEM: &str = "system";
 /// One answer to `ListMembers`.
 #[derive(Clone, Debug, Default)]
 pub struct Roster {
+    /// The id that clients see.
+    pub cluster_id: u64,
     /// Ordered by id.
     pub members: Vec<Member>,
     /// Keyspaces without a leader. Their replicas may be out of date.
@@ -144,8 +146,8 @@ pub(super) mod tests {
     fn a_cluster_is_whole_only_if_every_voter_works_under_its_present_id() {
         let whole = Roster {
             members: vec![member(1, 1, true), member(2, 2, true), member(4, 3, true)],
-            leaderless: Vec::new(),
             is_settled: true,
+            ..Default::default()
         };
         assert_eq!(whole.is_whole(&[1, 2, 3]), Ok(()));
         assert!(whole.is_whole(&[1, 2]).is_err(), "a voter is on node 3");

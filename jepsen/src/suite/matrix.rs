@@ -457,7 +457,11 @@ pub fn scenarios(suite: Suite, target: Target) -> Vec<Entry> {
             let mut entries_of_all = entries(&all, secs(45), secs(3));
             entries_of_all.extend(entries(FULL_MORE, secs(45), secs(3)));
             if target == Target::Holdfast {
-                let incidents = [Incident::ReplicaDiffers, Incident::RestoreInPlace];
+                let incidents = [
+                    Incident::ReplicaDiffers,
+                    Incident::RestoreInPlace,
+                    Incident::QuorumLost,
+                ];
                 entries_of_all.extend(incidents.map(|it| healing::entry(it, Register)));
             }
             entries_of_all

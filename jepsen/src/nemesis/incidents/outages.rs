@@ -6,7 +6,10 @@ use futures_util::future::join_all;
 use holdfast_client::proto::v1::{KeyspaceSettings, MemberState};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::script::{Ended, Outcome, PLACED_WITHIN, Script};
+use super::{
+    programs,
+    script::{Ended, Outcome, PLACED_WITHIN, Script},
+};
 use crate::{
     cluster::LinkFault,
     history::{NodeId, keyspace_name},
@@ -121,29 +124,28 @@ pub(super) async fn zone_returns(script: &mut Script<'_>) -> Outcome {
     spread.await
 }
 
-/// Three of five voters work. Dropping one of them would cost the quorum. The other keyspaces keep five voters.
-pub(super) async fn fewer_replicas(script: &mut Script<'_>) -> Outcome {
-    const REPLICAS: u32 = 3;
-    let down = script.kill(Target::Zone, &[2, 5]).await?;
+/// Asks for three replicas of the first keyspace, which has five.
+async fn reduce_replicas(script: &mut Script<'_>) -> Outcome {
     let (client, name) = (script.client(), keyspace_name(1));
-    let least = (name.clone(), REPLICAS as usize);
-    script.monitor.0.lock().voters_min.extend([least]);
+    script.monitor.0.lock().voters_min.insert(name.clone(), 3);
     let settings = KeyspaceSettings {
-        replicas: REPLICAS,
+        replicas: 3,
         ..Default::default()
     };
     client
         .alter_keyspace(&name, settings, &["replicas"])
         .await?;
     let altered = script.step(Fault::ChangeVoters, |_, _| async {
-        let detail = format!("keyspace {name} is to have {REPLICAS} voters");
+        let detail = format!("keyspace {name} is to have three voters");
         Ok(Injected::new(Vec::new(), detail, Healing::None))
     });
-    altered.await?;
-    sleep_until(down.since + LONG_OUTAGE).await;
-    script.check_served(down.since, &[1, 3, 4])?;
-    script.end(down).await?;
-    let what = format!("{name} has {REPLICAS} voters in three zones");
+    let altered = altered.await?;
+    script.end(altered).await
+}
+
+async fn replicas_are_reduced(script: &Script<'_>) -> Outcome {
+    let name = keyspace_name(1);
+    let what = format!("{name} has three voters in three zones");
     let reduced = script.heals(&what, (Instant::now(), PLACED_WITHIN), |roster| {
         let voters = roster.voters().remove(name.as_str()).unwrap_or_default();
         let mut zones: Vec<&str> = voters.iter().map(|voter| voter.zone.as_str()).collect();
@@ -154,6 +156,59 @@ pub(super) async fn fewer_replicas(script: &mut Script<'_>) -> Outcome {
             .ok_or_else(|| format!("its voters are in {zones:?}"))
     });
     reduced.await
+}
+
+/// Three of five voters work. Dropping one of them alone would cost the quorum. The other keyspaces keep five voters.
+pub(super) async fn fewer_replicas(script: &mut Script<'_>) -> Outcome {
+    let down = script.kill(Target::Zone, &[2, 5]).await?;
+    reduce_replicas(script).await?;
+    sleep_until(down.since + LONG_OUTAGE).await;
+    script.check_served(down.since, &[1, 3, 4])?;
+    script.end(down).await?;
+    replicas_are_reduced(script).await
+}
+
+/// `system` and `default` lose their quorum. The survivors are a quorum of the load's keyspace, so it must lose no write.
+pub(super) async fn quorum_lost(script: &mut Script<'_>) -> Outcome {
+    reduce_replicas(script).await?;
+    replicas_are_reduced(script).await?;
+    script.settle().await?;
+    let before = script.roster().await?;
+    let voters = before.voters().remove(keyspace_name(1).as_str());
+    let survivors: Vec<NodeId> = voters.iter().flatten().take(2).map(|it| it.node).collect();
+    let mut lost = script.active.ids();
+    lost.retain(|node| !survivors.contains(node));
+    let dead = script.kill(Target::Majority, &lost).await?;
+    sleep(Duration::from_secs(1)).await;
+    let stopped = script.kill(Target::Minority, &survivors).await?;
+
+    // A recovered keyspace begins with one voter.
+    let wanted = std::mem::take(&mut script.monitor.0.lock().voters_min);
+    let mut recover = programs::holdfast(script.active.cluster());
+    recover.args(["recover", "--confirm", "accept the loss"]);
+    for node in &survivors {
+        recover.arg("--data-dir").arg(script.data_dir(*node)?);
+    }
+    programs::run(&mut recover).await?;
+    script.end(stopped).await?;
+    let cluster_id = script.roster().await?.cluster_id;
+    if cluster_id == before.cluster_id {
+        let text = format!("The recovered cluster still has the id {cluster_id:016x}.");
+        return Err(script.violation("cluster-id-kept", text));
+    }
+
+    // Together they are a quorum of the former cluster.
+    script.end(dead).await?;
+    let (what, nodes) = ("the lost nodes are members again", script.active.ids());
+    let returned = script.heals(what, (Instant::now(), PLACED_WITHIN), |roster| {
+        if roster.cluster_id != cluster_id {
+            return Err("it is in the former cluster".to_owned());
+        }
+        roster.is_whole(&nodes)
+    });
+    returned.await?;
+    script.monitor.0.lock().voters_min = wanted;
+    Ok(())
 }
 
 /// Nodes 1 and 2 each lead a keyspace and lose each other. Both still reach node 3, so no majority suspects a leader.

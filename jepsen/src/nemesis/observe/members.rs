@@ -115,6 +115,7 @@ impl Observer {
         replicas.find(|replica| replica.keyspace != SYSTEM)?;
         let members = listed.members.into_iter();
         Some(Roster {
+            cluster_id: listed.cluster_id,
             members: members.map(|status| self.member(status)).collect(),
             leaderless: listed.leaderless,
             is_settled: listed.is_settled,
