@@ -130,6 +130,7 @@ impl PeerServer {
     /// Like [`Self::check`], and the sender must have the memory that is on record.
     pub(super) fn check_memory<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let from = self.check(request)?;
+        holdfast_planted::planted!(WipedVoterVotes => return Ok(from));
         let theirs = request
             .metadata()
             .get(metadata::INCARNATION)
