@@ -38,15 +38,15 @@ use tokio::{
 };
 
 use self::{
-    clients::Clients, conclusion::Aftermath, footprint::Footprint, judge::judge, leaders::Leaders,
-    worker::Processes,
+    clients::Clients, conclusion::Aftermath, footprint::Footprint, judge::judge,
+    keyspaces::Holders, leaders::Leaders, worker::Processes,
 };
 use crate::{
     checker::Verdict,
     cluster::{Cluster, Node, target::Target},
     evidence::{keyspaces::Keyspace, progress::Stage},
     history::{History, jsonl::Recorder},
-    nemesis::{ActiveFaults, BlastRadius, Nemesis, Observer, Plan, schedule},
+    nemesis::{ActiveFaults, BlastRadius, Incident, Nemesis, Observer, Plan, incidents, schedule},
     workload::{Settings, Workload},
 };
 
@@ -61,6 +61,8 @@ const FINAL_TIMEOUT: Duration = Duration::from_secs(20);
 const FINAL_READS_WITHIN: Duration = Duration::from_secs(300);
 /// How long all nodes have to serve again, and then to agree, after everything was healed.
 const RECOVERY_PATIENCE: Duration = Duration::from_secs(45);
+/// Moves of replicas after which the nodes are asked again what they hold. A cluster must come to rest.
+const MOVES_MAX: usize = 20;
 /// Time between two judgements while a run goes on.
 const JUDGE_EVERY: Duration = Duration::from_secs(2);
 /// How long a search may take then.
@@ -79,6 +81,8 @@ pub struct Options {
     pub keyspaces: Vec<Keyspace>,
     /// What is broken.
     pub nemeses: Vec<Nemesis>,
+    /// Played instead of nemeses. The load lasts as long as it takes.
+    pub incident: Option<Incident>,
     /// Duration of the load.
     pub time: Duration,
     /// Operations per second of all workers together; 0 for as many as are answered.
@@ -156,14 +160,15 @@ enum Ended {
 }
 
 /// Waits until the checkers find something wrong in what has happened so far.
-async fn first_anomaly(recorder: &Recorder) {
+async fn first_anomaly(recorder: &Recorder, active: &ActiveFaults) {
     loop {
         sleep(JUDGE_EVERY).await;
         let events = recorder.with_events(<[_]>::to_vec);
         let findings = spawn_blocking(move || judge(&History { events }, None, JUDGE_LIMIT)).await;
         // A judge that panics is met again at the end of the run, and told there.
         let findings = findings.unwrap_or_default();
-        if findings.iter().any(|f| f.verdict == Verdict::Invalid) {
+        let is_invalid = findings.iter().any(|f| f.verdict == Verdict::Invalid);
+        if is_invalid || !active.healing().anomalies.is_empty() {
             return;
         }
     }
@@ -211,17 +216,18 @@ pub async fn run(
         processes: &processes,
         knows_retry_ids: is_holdfast,
     };
-    keyspaces::make(&options.keyspaces, &nodes, shared.active.observer()).await?;
+    let observer = shared.active.observer();
+    keyspaces::make(&options.keyspaces, &nodes, observer).await?;
     if clients.knows_retry_ids {
-        let led = leaders::until_all_are_led(shared.active.observer()).await;
+        let led = leaders::until_all_are_led(observer).await;
         led.map_err(RunError::Setup)?;
     }
     // Clients that repeat their requests name it in the metadata, every one of them.
     if !options.settings.workload.retries() {
-        keyspaces::are_named_by_host(&options.keyspaces, &nodes).await?;
+        keyspaces::are_named_by_host(&options.keyspaces, &nodes, observer).await?;
     }
     clients.set_up().await?;
-    let keyspaces_at_first = keyspaces::with_voters(&options.keyspaces, &nodes).await;
+    let keyspaces_at_first = keyspaces::with_voters(&options.keyspaces, &nodes, observer).await;
 
     let (stop_load, load_stopped) = watch::channel(false);
     let (stop_nemeses, nemeses_stopped) = watch::channel(false);
@@ -257,16 +263,22 @@ pub async fn run(
         .map(|most| Footprint::watch(cluster.clone(), most));
 
     let calm = options.time.mul_f64(CALM_SHARE).clamp(CALM.0, CALM.1);
+    let mut shortcomings = Vec::new();
+    let faults = async {
+        match options.incident {
+            Some(incident) => shortcomings.extend(incidents::play(&shared, incident).await.err()),
+            None => sleep(options.time.saturating_sub(calm)).await,
+        }
+    };
     let ended = tokio::select! {
-        () = sleep(options.time.saturating_sub(calm)) => Ended::TimeIsUp,
-        () = first_anomaly(&recorder), if options.stop_when_invalid => Ended::Invalid,
+        () = faults => Ended::TimeIsUp,
+        () = first_anomaly(&recorder, &shared.active), if options.stop_when_invalid => Ended::Invalid,
         _ = interrupted.wait_for(|yes| *yes) => Ended::Interrupted,
     };
     stop_nemeses.send_replace(true);
     while let Some(ended) = torment.join_next().await {
         ended?;
     }
-    let mut shortcomings = Vec::new();
     let healed = shared.active.heal_all().await;
     if let Err(e) = &healed {
         shortcomings.push(format!("not everything could be healed: {e}"));
@@ -296,7 +308,9 @@ pub async fn run(
     }
 
     let leaders = leaders.await?;
-    let out = shared.active.out().await;
+    let mut out = shared.active.out().await;
+    let spares = shared.active.spares().into_iter();
+    out.extend(spares.map(|node| (node, "it is no member".to_owned())));
     let taking_part: Vec<Node> = nodes
         .iter()
         .filter(|node| !out.contains_key(&node.id))
@@ -311,32 +325,44 @@ pub async fn run(
         options.stage.enter("reading everything once more");
         let unread = clients.read_finally(&taking_part, &absent).await?;
         options.stage.enter("waiting until all nodes hold the same");
-        let keyspaces = keyspaces::with_voters(&keyspaces_at_first, &taking_part).await;
-        let states = match healed {
-            Ok(()) => {
-                let states = clients.states(&shared.active, &taking_part, &absent, &keyspaces);
-                let mut states = states.await;
-                clients::note(&mut states, refusals);
-                states
+        let holders = || Holders::now(&shared.active, &keyspaces_at_first, &taking_part);
+        let mut held = holders().await;
+        let mut states = Vec::new();
+        // What is still broken by our hand says nothing against a node.
+        if healed.is_ok() {
+            // Placement may move a replica while its node is asked for it. Then the new voters are asked.
+            for moves in 0.. {
+                held = tokio::select! {
+                    told = clients.states(&shared.active, &taking_part, &absent, &held) => {
+                        states = told;
+                        break;
+                    }
+                    moved = held.until_moved(holders), if moves < MOVES_MAX => moved,
+                };
             }
-            // What is still broken by our hand says nothing against a node.
-            Err(_) => Vec::new(),
+            clients::note(&mut states, refusals);
+        }
+        Ok::<_, RunError>((states, held, unread))
+    };
+    let unseen = || {
+        let held = Holders {
+            keyspaces: options.keyspaces.clone(),
+            forwarders: Vec::new(),
         };
-        Ok::<_, RunError>((states, keyspaces, unread))
+        (Vec::new(), held, 0)
     };
     let states = match ended {
         Ended::TimeIsUp => tokio::select! {
             states = last_looks => Some(states?),
             _ = interrupted.wait_for(|yes| *yes) => None,
         },
-        Ended::Invalid => Some((Vec::new(), options.keyspaces.clone(), 0)),
+        Ended::Invalid => Some(unseen()),
         Ended::Interrupted => None,
     };
     if states.is_none() {
         shortcomings.push("it was interrupted".to_owned());
     }
-    let unseen = || (Vec::new(), options.keyspaces.clone(), 0);
-    let (states, keyspaces, unread) = states.unwrap_or_else(unseen);
+    let (states, held, unread) = states.unwrap_or_else(unseen);
     if unread > 0 {
         shortcomings.push(format!("{unread} final reads were not made in time"));
     }
@@ -344,14 +370,17 @@ pub async fn run(
         path: options.dir.join("history.jsonl"),
         error,
     })?;
+    let healing = shared.active.healing().clone();
     Ok(Observed {
         history,
         aftermath: Aftermath {
             states,
             out,
             shortcomings,
+            healing,
+            forwarders: held.forwarders,
         },
-        keyspaces,
+        keyspaces: held.keyspaces,
         leaders,
     })
 }

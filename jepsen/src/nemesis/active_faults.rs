@@ -6,8 +6,13 @@
 //! decided whether a claim stays within the blast radius; one that does not is skipped.
 
 mod ended;
+mod spares;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use rand::{Rng, seq::SliceRandom};
 use tokio::{
@@ -22,6 +27,7 @@ use super::{
     target::Target,
 };
 use crate::{
+    checker::healing::HealingLog,
     cluster::{Cluster, FaultError, Link, LinkFault},
     history::NodeId,
 };
@@ -39,17 +45,22 @@ pub struct ActiveFaults {
     tasks: Arc<Mutex<BTreeMap<u64, JoinSet<()>>>>,
     /// Blast radius of the run, or of a fault that states a larger one by its name.
     radius: BlastRadius,
+    /// Nodes that are no members at the moment.
+    spares: Arc<parking_lot::Mutex<BTreeSet<NodeId>>>,
+    healing: Arc<parking_lot::Mutex<HealingLog>>,
 }
 
 impl ActiveFaults {
     /// A cluster on which nothing is broken.
     pub fn new(cluster: Arc<dyn Cluster>, observer: Observer) -> Self {
         Self {
+            spares: Arc::new(cluster.spares().into_iter().collect::<BTreeSet<_>>().into()),
             cluster,
             observer,
             claims: Arc::default(),
             tasks: Arc::default(),
             radius: BlastRadius::default(),
+            healing: Arc::default(),
         }
     }
 
@@ -113,9 +124,24 @@ impl ActiveFaults {
         &self.observer
     }
 
-    /// Ids of all nodes.
+    /// Ids of all nodes but the spares.
     pub fn ids(&self) -> Vec<NodeId> {
-        self.cluster.nodes().iter().map(|node| node.id).collect()
+        let spares = self.spares.lock();
+        let ids = self.cluster.nodes().iter().map(|node| node.id);
+        ids.filter(|id| !spares.contains(id)).collect()
+    }
+
+    /// The nodes that no fault has taken.
+    pub async fn working(&self) -> Vec<NodeId> {
+        let mut nodes = self.ids();
+        let taken = self.claims.lock().await.taken(&nodes);
+        nodes.retain(|node| !taken.contains(node));
+        nodes
+    }
+
+    /// What was seen of changes of members.
+    pub fn healing(&self) -> parking_lot::MutexGuard<'_, HealingLog> {
+        self.healing.lock()
     }
 
     /// Nodes that cannot take part any more, and why.
@@ -131,6 +157,11 @@ impl ActiveFaults {
     /// Says that a node may end by itself from now on.
     pub(super) async fn may_end(&self, node: NodeId) {
         self.claims.lock().await.may_end.insert(node);
+    }
+
+    /// Says that a node has no reason to end any more.
+    pub(super) async fn must_run(&self, node: NodeId) {
+        self.claims.lock().await.may_end.remove(&node);
     }
 
     /// Does something to a node over which it may end, or stop taking part.

@@ -279,12 +279,12 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "wipe",
         Fault::Wipe,
-        "one node loses its data; it must refuse to rejoin and report why",
+        "one node loses its data; it must join under a new id or stay out",
     ),
     (
         "lose-log",
         Fault::LoseLog,
-        "one node loses its log while the others lag or are down; it must refuse to rejoin",
+        "one node loses its log while the others lag or are down; it must not keep its id",
     ),
     (
         "old-copy-follower",
@@ -311,6 +311,12 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
         "change-voters",
         Fault::ChangeVoters,
         "a keyspace of the run gets five voters, or three (see --keyspaces; needs five nodes)",
+    ),
+    ("join", Fault::Join, "a spare node joins (see --spares)"),
+    (
+        "remove",
+        Fault::Remove,
+        "a member is removed and becomes a spare; three members stay",
     ),
     (
         "busy-machine",

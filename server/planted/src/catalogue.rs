@@ -26,7 +26,9 @@ pub enum Bug {
     LockWithTwoHolders,
     LogPurgedPastDurable,
     OldVotersGoOn,
+    QuarantineIgnored,
     ReadIndexNotAwaited,
+    RestoreSetsRevisionsBack,
     RetryTableLostOnSnapshot,
     SerializableGoesBack,
     SnapshotWithoutTombstones,
@@ -34,12 +36,14 @@ pub enum Bug {
     StaleCachedValue,
     TornBatch,
     TruncateIgnored,
+    TwoReplacementsAtOnce,
     TxnNotAtomic,
     UnknownClientTrusted,
     UnknownOperationSkipped,
     VoteNotPersisted,
     VoteWithLostLog,
     VoterBeforeCaughtUp,
+    WipedVoterVotes,
 }
 
 /// Variable that names the mistake to make.
@@ -54,7 +58,7 @@ pub struct UnknownBug(String);
 
 impl Bug {
     /// All of them, by name.
-    const ALL: [Bug; 32] = [
+    const ALL: [Bug; 36] = [
         Bug::AckBeforeFsync,
         Bug::ApplySkippedOnRestart,
         Bug::AuthorityFallsBack,
@@ -73,7 +77,9 @@ impl Bug {
         Bug::LockWithTwoHolders,
         Bug::LogPurgedPastDurable,
         Bug::OldVotersGoOn,
+        Bug::QuarantineIgnored,
         Bug::ReadIndexNotAwaited,
+        Bug::RestoreSetsRevisionsBack,
         Bug::RetryTableLostOnSnapshot,
         Bug::SerializableGoesBack,
         Bug::SnapshotWithoutTombstones,
@@ -81,12 +87,14 @@ impl Bug {
         Bug::StaleCachedValue,
         Bug::TornBatch,
         Bug::TruncateIgnored,
+        Bug::TwoReplacementsAtOnce,
         Bug::TxnNotAtomic,
         Bug::UnknownClientTrusted,
         Bug::UnknownOperationSkipped,
         Bug::VoteNotPersisted,
         Bug::VoteWithLostLog,
         Bug::VoterBeforeCaughtUp,
+        Bug::WipedVoterVotes,
     ];
 
     /// Its name, as in the environment variable.
@@ -110,7 +118,9 @@ impl Bug {
             Bug::LockWithTwoHolders => "lock-with-two-holders",
             Bug::LogPurgedPastDurable => "log-purged-past-durable",
             Bug::OldVotersGoOn => "old-voters-go-on",
+            Bug::QuarantineIgnored => "quarantine-ignored",
             Bug::ReadIndexNotAwaited => "read-index-not-awaited",
+            Bug::RestoreSetsRevisionsBack => "restore-sets-revisions-back",
             Bug::RetryTableLostOnSnapshot => "retry-table-lost-on-snapshot",
             Bug::SerializableGoesBack => "serializable-goes-back",
             Bug::SnapshotWithoutTombstones => "snapshot-without-tombstones",
@@ -118,12 +128,14 @@ impl Bug {
             Bug::StaleCachedValue => "stale-cached-value",
             Bug::TornBatch => "torn-batch",
             Bug::TruncateIgnored => "truncate-ignored",
+            Bug::TwoReplacementsAtOnce => "two-replacements-at-once",
             Bug::TxnNotAtomic => "txn-not-atomic",
             Bug::UnknownClientTrusted => "unknown-client-trusted",
             Bug::UnknownOperationSkipped => "unknown-operation-skipped",
             Bug::VoteNotPersisted => "vote-not-persisted",
             Bug::VoteWithLostLog => "vote-with-lost-log",
             Bug::VoterBeforeCaughtUp => "voter-before-caught-up",
+            Bug::WipedVoterVotes => "wiped-voter-votes",
         }
     }
 
@@ -170,7 +182,13 @@ impl Bug {
             Bug::OldVotersGoOn => {
                 "voters that are replaced are not told, and go on with the other old ones"
             }
+            Bug::QuarantineIgnored => {
+                "a node that is told to quarantine its replica keeps serving it"
+            }
             Bug::ReadIndexNotAwaited => "reads do not wait until the read index is applied",
+            Bug::RestoreSetsRevisionsBack => {
+                "a restored keyspace continues at the revision of its backup"
+            }
             Bug::RetryTableLostOnSnapshot => "snapshots leave the retry table out",
             Bug::SerializableGoesBack => {
                 "serializable reads use a state that each thread keeps for a while"
@@ -184,6 +202,9 @@ impl Bug {
             }
             Bug::TornBatch => "the applied mark goes into the checkpoint before its data",
             Bug::TruncateIgnored => "a follower keeps entries that conflict with the leader's",
+            Bug::TwoReplacementsAtOnce => {
+                "all lost voters of a keyspace are replaced at the same time"
+            }
             Bug::TxnNotAtomic => {
                 "a compaction removes what a transaction wrote after its first write"
             }
@@ -200,6 +221,7 @@ impl Bug {
             Bug::VoterBeforeCaughtUp => {
                 "a node that joins counts as caught up when the head of the state has arrived"
             }
+            Bug::WipedVoterVotes => "a node with an empty data directory votes under its former id",
         }
     }
 
