@@ -229,8 +229,8 @@ fn etcd_flags_with_the_same_meaning_are_accepted() {
 #[test]
 fn other_etcd_flags_are_refused_with_tips() {
     refused(
-        &flags("--name s1 --snapshot-count=5 --auto-tls"),
-        &["--id 1", "--log-entries-max", "no TLS"],
+        &flags("--discovery-srv x --snapshot-count=5 --auto-tls"),
+        &["--join", "--log-entries-max", "no TLS"],
     );
     for (line, tip) in [
         (

@@ -55,26 +55,18 @@ async fn three_nodes_tell_the_same_of_themselves_until_the_leader_is_lost() {
             }
             assert_eq!(list.members.len(), 3);
         }
-        let unsupported = "holdfast: adding a member is not supported";
+        let invalid = "etcdserver: given member URLs are invalid";
         let answer = cluster.member_add(MemberAddRequest::default()).await;
-        refused(answer, Code::Unimplemented, unsupported);
-        let answer = cluster.member_remove(MemberRemoveRequest { id: 1 }).await;
-        refused(
-            answer,
-            Code::Unimplemented,
-            "holdfast: removing a member is not supported",
-        );
+        refused(answer, Code::InvalidArgument, invalid);
+        let answer = cluster.member_remove(MemberRemoveRequest { id: 9 }).await;
+        refused(answer, Code::NotFound, "etcdserver: member not found");
         let answer = cluster.member_update(MemberUpdateRequest::default()).await;
-        refused(
-            answer,
-            Code::Unimplemented,
-            "holdfast: updating a member is not supported",
-        );
+        refused(answer, Code::InvalidArgument, invalid);
         let answer = cluster.member_promote(MemberPromoteRequest { id: 1 }).await;
         refused(
             answer,
-            Code::Unimplemented,
-            "holdfast: promoting a member is not supported",
+            Code::FailedPrecondition,
+            "etcdserver: can only promote a learner member",
         );
         let alarms = nodes
             .maintenance(node)

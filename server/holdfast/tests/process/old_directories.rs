@@ -114,3 +114,9 @@ fn a_directory_of_format_3_opens_whole() {
 fn a_directory_of_format_4_opens_whole() {
     opens_whole("format-4", &["default", "orders"]);
 }
+
+/// Its roster has the addresses of the recording, so all nodes have also moved.
+#[test]
+fn a_directory_of_format_5_opens_whole() {
+    opens_whole("format-5", &["default", "orders"]);
+}

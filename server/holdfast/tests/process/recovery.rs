@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use holdfast_client::{Get, proto::v1::KeyspaceSettings};
+use holdfast_client::proto::v1::KeyspaceSettings;
 use parking_lot::Mutex;
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
@@ -104,7 +104,8 @@ async fn trial(rng: &mut StdRng, nodes: u64) -> usize {
     let found = cluster
         .client(survivors[0])
         .await
-        .range(Get::new("w/").prefix())
+        .get("w/")
+        .prefix()
         .await
         .unwrap();
     let revision = found.header.unwrap().revision;

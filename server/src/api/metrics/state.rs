@@ -340,6 +340,17 @@ fn node(families: &mut Families, context: &ServiceContext) {
         Some(context.stays_out.read().is_some().into()),
     );
     families.gauge(
+        "holdfast_autopilot_paused_seconds",
+        "Time until automatic actions resume; 0 if they are not paused.",
+        Some(
+            context
+                .registry
+                .paused_for()
+                .unwrap_or_default()
+                .as_secs_f64(),
+        ),
+    );
+    families.gauge(
         "etcd_debugging_mvcc_watcher_total",
         "Watches, as they count against the node's limit.",
         Some(context.watches.in_use() as f64),
