@@ -209,6 +209,11 @@ pub trait Cluster: Send + Sync {
         None
     }
 
+    /// The variables that the harness adds to the environment of every node.
+    fn variables(&self) -> &[(String, String)] {
+        &[]
+    }
+
     /// Directory with everything that a node stores, if the harness can get at it.
     fn data_dir(&self, _node: NodeId) -> Option<PathBuf> {
         None

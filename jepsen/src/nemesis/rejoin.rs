@@ -93,7 +93,9 @@ impl Damaged {
             return Ok(Fate::SameId);
         }
         active.must_run(node).await;
-        let (working, deadline) = (active.working().await, since + REPLACES_WITHIN);
+        let (mut working, deadline) = (active.working().await, since + REPLACES_WITHIN);
+        // The node itself may not know all keyspaces yet.
+        working.retain(|other| *other != node);
         let replaced = observer.until_listed(&working, deadline, |roster| {
             roster.is_without_voters(&self.former_ids)
         });

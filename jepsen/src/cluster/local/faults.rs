@@ -109,6 +109,10 @@ impl Cluster for LocalCluster {
         Some(self.bin.clone())
     }
 
+    fn variables(&self) -> &[(String, String)] {
+        &self.options.env
+    }
+
     fn data_dir(&self, node: NodeId) -> Option<PathBuf> {
         let known = self.machine.check(node).is_ok();
         known.then(|| self.machine.node_dir(node))

@@ -18,7 +18,9 @@ const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
 /// The server's program, for its commands that work on a stopped node.
 pub(super) fn holdfast(cluster: &dyn Cluster) -> Command {
-    command(&cluster.program().unwrap_or_else(|| "holdfast".into()))
+    let mut command = command(&cluster.program().unwrap_or_else(|| "holdfast".into()));
+    command.envs(cluster.variables().iter().cloned());
+    command
 }
 
 /// `holdfastctl` from beside the server or from `PATH`, with the endpoints of the cluster.

@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::{OPERATOR_WAITS, Observer, POLL_INTERVAL};
 use crate::{
     history::{KeyspaceId, NodeId, keyspace_name},
-    nemesis::roster::{Member, Roster, SYSTEM},
+    nemesis::roster::{Member, Roster},
 };
 
 /// Longest wait for a list of members. The node asks its peers, of which some may be silent.
@@ -105,14 +105,16 @@ impl Observer {
         features.any(|feature| feature.name == "members" && feature.is_enabled)
     }
 
-    /// The members as one node lists them. A node that has just joined knows no keyspace yet, and is not believed.
+    /// The members as one node lists them. A node that has just joined may lack keyspaces of the run, and is not believed.
     pub async fn roster(&self, node: NodeId) -> Option<Roster> {
         let mut client = self.membership(node, LISTED_WITHIN)?;
         let listed = client.list_members(ListMembersRequest {}).await.ok()?;
         let listed = listed.into_inner();
         self.learn(listed.node_id, node);
-        let mut replicas = listed.members.iter().flat_map(|member| &member.replicas);
-        replicas.find(|replica| replica.keyspace != SYSTEM)?;
+        for name in self.keyspaces.iter().map(|id| keyspace_name(*id)) {
+            let mut replicas = listed.members.iter().flat_map(|member| &member.replicas);
+            replicas.find(|replica| replica.keyspace == name)?;
+        }
         let members = listed.members.into_iter();
         Some(Roster {
             cluster_id: listed.cluster_id,
