@@ -32,6 +32,8 @@ pub struct RecoverArgs {
 
 /// Runs the command. The plan goes to standard output, progress and the question to standard error.
 pub async fn run(args: RecoverArgs) -> anyhow::Result<()> {
+    #[cfg(feature = "planted-bugs")]
+    holdfast_server::planted::plant(&std::env::vars().collect())?;
     let progress = |dir: &PathBuf| _ = writeln!(std::io::stderr(), "reading {}", dir.display());
     let plan = Plan::make(&args.data_dir, progress).await?;
     // An operator who cannot see the plan must not confirm it.

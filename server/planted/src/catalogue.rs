@@ -28,6 +28,7 @@ pub enum Bug {
     OldVotersGoOn,
     QuarantineIgnored,
     ReadIndexNotAwaited,
+    RecoveryKeepsClusterId,
     RestoreSetsRevisionsBack,
     RetryTableLostOnSnapshot,
     SerializableGoesBack,
@@ -58,7 +59,7 @@ pub struct UnknownBug(String);
 
 impl Bug {
     /// All of them, by name.
-    const ALL: [Bug; 36] = [
+    const ALL: [Bug; 37] = [
         Bug::AckBeforeFsync,
         Bug::ApplySkippedOnRestart,
         Bug::AuthorityFallsBack,
@@ -79,6 +80,7 @@ impl Bug {
         Bug::OldVotersGoOn,
         Bug::QuarantineIgnored,
         Bug::ReadIndexNotAwaited,
+        Bug::RecoveryKeepsClusterId,
         Bug::RestoreSetsRevisionsBack,
         Bug::RetryTableLostOnSnapshot,
         Bug::SerializableGoesBack,
@@ -120,6 +122,7 @@ impl Bug {
             Bug::OldVotersGoOn => "old-voters-go-on",
             Bug::QuarantineIgnored => "quarantine-ignored",
             Bug::ReadIndexNotAwaited => "read-index-not-awaited",
+            Bug::RecoveryKeepsClusterId => "recovery-keeps-cluster-id",
             Bug::RestoreSetsRevisionsBack => "restore-sets-revisions-back",
             Bug::RetryTableLostOnSnapshot => "retry-table-lost-on-snapshot",
             Bug::SerializableGoesBack => "serializable-goes-back",
@@ -186,6 +189,7 @@ impl Bug {
                 "a node that is told to quarantine its replica keeps serving it"
             }
             Bug::ReadIndexNotAwaited => "reads do not wait until the read index is applied",
+            Bug::RecoveryKeepsClusterId => "a recovered cluster keeps its former id",
             Bug::RestoreSetsRevisionsBack => {
                 "a restored keyspace continues at the revision of its backup"
             }

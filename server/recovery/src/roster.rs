@@ -67,6 +67,7 @@ pub(crate) fn recovered(
         has_changed: true,
         ..former.clone()
     };
+    holdfast_planted::planted!(RecoveryKeepsClusterId => roster.cluster_id = former.cluster_id);
     let mut reserved = Vec::new();
     for member in roster
         .members

@@ -142,6 +142,11 @@ pub(super) const BUGS: &[Bug] = &[
         "register-kill-one-short-log",
     ),
     bug(
+        "recovery-keeps-cluster-id",
+        "a recovered cluster keeps its former id",
+        "quorum-lost",
+    ),
+    bug(
         "restore-sets-revisions-back",
         "a restored keyspace continues at the revision of its backup",
         "restore-in-place",
