@@ -80,7 +80,7 @@ impl Damaged {
                 Some(_) => {}
                 None => match observer.member_id(node).await {
                     Some(id) => break id,
-                    None if is_late => {
+                    None if since.elapsed() >= REPLACES_WITHIN => {
                         let why = format!("node {node} serves and does not tell its member id");
                         return Err(FaultError::Failed(why));
                     }

@@ -68,7 +68,8 @@ impl Observer {
     /// The member id under which a node answers now.
     pub async fn member_id(&self, node: NodeId) -> Option<u64> {
         let found = self.nodes.iter().find(|n| n.id == node)?;
-        let status = self.client.status(&found.direct).await.ok()?;
+        let client = self.client.with_timeout(OPERATOR_WAITS);
+        let status = client.status(&found.direct).await.ok()?;
         let member = status.header?.member_id;
         self.learn(member, node);
         Some(member).filter(|member| *member != 0)
