@@ -80,7 +80,7 @@ impl Damaged {
                 Some(_) => {}
                 None => match observer.member_id(node).await {
                     Some(id) => break id,
-                    None if is_late => {
+                    None if since.elapsed() >= REPLACES_WITHIN => {
                         let why = format!("node {node} serves and does not tell its member id");
                         return Err(FaultError::Failed(why));
                     }
@@ -93,7 +93,9 @@ impl Damaged {
             return Ok(Fate::SameId);
         }
         active.must_run(node).await;
-        let (working, deadline) = (active.working().await, since + REPLACES_WITHIN);
+        let (mut working, deadline) = (active.working().await, since + REPLACES_WITHIN);
+        // The node itself may not know all keyspaces yet.
+        working.retain(|other| *other != node);
         let replaced = observer.until_listed(&working, deadline, |roster| {
             roster.is_without_voters(&self.former_ids)
         });
