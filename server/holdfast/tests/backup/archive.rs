@@ -117,7 +117,7 @@ fn a_broken_store_stops_no_write_and_shows_until_it_works_again() {
         fs::write(&folder, "a file is in the way").unwrap();
         let lost = put(&client, "a", "2").await;
         cluster.until_logged(1, 0, &["the backup has failed"]).await;
-        cluster.until_event("backup", "has failed").await;
+        cluster.node(1).until_event("backup", "has failed").await;
         put(&client, "a", "3").await;
         let last = put(&client, "a", "4").await;
         client.compact(last).await.unwrap();
