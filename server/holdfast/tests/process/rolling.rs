@@ -123,8 +123,8 @@ async fn under_load(cluster: &mut Cluster, work: impl AsyncFnOnce(&mut Cluster))
     let written = clients[0].put("read", "this").await.unwrap();
     let revision = written.header.unwrap().revision;
     let mut readers = JoinSet::new();
-    for client in clients.iter().cycle().take(READERS).cloned() {
-        let is_over = is_over.clone();
+    for client in clients.iter().cycle().take(READERS) {
+        let (client, is_over) = (client.clone(), is_over.clone());
         readers.spawn(async move {
             let (mut reads, mut slowest) = (0_u64, Duration::ZERO);
             while !is_over.load(Ordering::Relaxed) {
