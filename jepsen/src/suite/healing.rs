@@ -11,7 +11,7 @@ const SCENARIOS: [(Incident, Workload); 12] = [
     (Incident::RollingReboot, Workload::Append),
     (Incident::BrokenDisk, Workload::Register),
     (Incident::ZoneReturns, Workload::Set),
-    (Incident::MovingLeaders, Workload::CounterRetry),
+    (Incident::MovingLeaders, Workload::Register),
     (Incident::FewerReplicas, Workload::Bank),
     (Incident::HalfDoneReplacement, Workload::Register),
     (Incident::TwoOfFiveLost, Workload::Set),

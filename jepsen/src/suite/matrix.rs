@@ -27,7 +27,7 @@ pub enum Suite {
     Quick,
     /// Every workload with every family of faults, and combinations; about an hour
     Full,
-    /// Incidents of other systems, which Holdfast must get through without an operator; about twelve minutes
+    /// Incidents of other systems, which Holdfast must get through without an operator; under fifteen minutes
     Healing,
     /// Tests the harness: it must find bugs planted in Holdfast. Needs cargo and a checkout
     Planted,
