@@ -234,6 +234,10 @@ impl DataDir {
     /// Stores the roster for the next start. Blocks.
     pub fn set_roster(&self, roster: &Roster) -> Result<(), IdentityError> {
         let _changing = self.changing.lock();
+        // A new file would hide the loss from `lost_file`.
+        if !Self::has_identity(&self.path) {
+            return Ok(());
+        }
         self.set_identity(Identity {
             roster: Some(roster.clone()),
             ..self.identity()

@@ -145,7 +145,7 @@ impl Membership {
     ) -> Result<(), MembershipError> {
         let action = match state {
             MemberState::Active => "may hold replicas",
-            MemberState::Learner | MemberState::Draining => "is drained",
+            MemberState::Learner | MemberState::Draining => "is to be drained",
             MemberState::Leaving | MemberState::Replaced => "is to leave",
         };
         loop {

@@ -143,6 +143,7 @@ impl<'a> Applicant<'a> {
             cluster_name: cluster_name.clone(),
             member: Some(member),
             former,
+            only_as_new: node.rejoin == Rejoin::Never,
         };
         let contacts = self.contacts.iter();
         let mut asked: FuturesUnordered<_> = contacts

@@ -247,7 +247,8 @@ impl Cluster {
     }
 
     async fn agreement(&self, ids: &[u64]) -> Result<u64, String> {
-        let mut leaders = Vec::new();
+        // A node that has healed has another member id than its number here.
+        let (mut leaders, mut members) = (Vec::new(), Vec::new());
         for id in ids {
             let told = self.node(*id).groups().await?;
             if !told.stays_out_because.is_empty() {
@@ -259,13 +260,15 @@ impl Cluster {
             if let Some(stopped) = told.groups.iter().find(|g| !g.stopped_because.is_empty()) {
                 return Err(format!("node {id} stopped a group: {stopped:?}"));
             }
+            members.push(told.node_id);
             leaders.push(told.groups.iter().map(|g| g.leader).collect::<Vec<_>>());
         }
         let first = leaders.first().ok_or("no node runs")?.clone();
-        if leaders.iter().any(|other| *other != first) || first.iter().any(|l| !ids.contains(l)) {
+        if leaders.iter().any(|other| *other != first) || first.iter().any(|l| !members.contains(l))
+        {
             return Err(format!("nodes {ids:?} see the leaders {leaders:?}"));
         }
-        Ok(first[1])
+        Ok(ids[members.iter().position(|id| *id == first[1]).unwrap()])
     }
 
     /// Makes a node the leader of the keyspace `default`.

@@ -121,6 +121,9 @@ fn the_gateway_has_the_names_and_errors_of_etcd() {
             let range = http.ok("/v3/kv/range", json!({"key": B})).await;
             assert_eq!(range["count"], count, "{extra}");
         }
+
+        assert_eq!(http.send("POST", "/v3/maintenance/snapshot", "").await, 200);
+        assert!(result(&mut http).await["blob"].is_string());
     });
 }
 

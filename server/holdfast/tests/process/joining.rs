@@ -26,6 +26,9 @@ fn one_node_grows_to_three_and_its_founder_heals() {
         for zone in ["zone-b", "zone-c"] {
             let number = cluster.add_node(rng, zone);
             cluster.node_mut(number).start();
+            let joiner = cluster.node(number);
+            let first = until("its first list", PATIENCE, async || joiner.members().await).await;
+            assert_eq!(first.members[0].replicas.len(), 2, "{first:?}");
             cluster
                 .node(1)
                 .until_event("member", &format!("joined as member {number}"))

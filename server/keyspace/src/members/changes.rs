@@ -44,6 +44,11 @@ pub enum RuleError {
          place. To add it again, start it with --join and an empty data directory"
     )]
     NoFormerMember(String),
+    /// The node was a member, and is set not to join again.
+    #[error(
+        "this node was member {0}, and its data directory is empty; put the data back, or start with --rejoin auto"
+    )]
+    WouldReplace(NodeId),
     /// The last member that holds replicas must stay.
     #[error("no other member could hold the replicas of member {0}; add a node first")]
     LastMember(NodeId),
@@ -109,6 +114,7 @@ pub fn admit(
     check_unique(roster, predecessor.as_ref().map_or(0, |old| old.id), &node)?;
     let (id, admission) = match &predecessor {
         Some(reserved) if !reserved.has_started() => (reserved.id, Admission::Joined(reserved.id)),
+        Some(old) if request.only_as_new => return Err(RuleError::WouldReplace(old.id)),
         Some(old) => {
             member_mut(roster, old.id)?.set_state(MemberState::Replaced);
             let new = append(roster)?;

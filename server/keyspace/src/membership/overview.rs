@@ -48,12 +48,16 @@ impl Overview {
             ..
         } = membership;
         let system = registry.system().ok_or(ChangeError::NotRunning)?;
-        let mut keyspaces: Vec<Keyspace> = registry
-            .local(&system)?
-            .keyspaces
-            .values()
-            .cloned()
-            .collect();
+        let contents = registry.local(&system)?;
+        // A node that has just joined misses keyspaces until its replica has the record of its own admission.
+        let has_caught_up = match &contents.roster {
+            Some((roster, _)) => roster.member(placement.node).is_some(),
+            None => !registry.members.now().has_changed,
+        };
+        if !has_caught_up {
+            return Err(ChangeError::NotRunning);
+        }
+        let mut keyspaces: Vec<Keyspace> = contents.keyspaces.values().cloned().collect();
         keyspaces.push(registry.system_keyspace());
         let wanted: Vec<&Keyspace> = keyspaces.iter().collect();
         let observed =

@@ -164,3 +164,20 @@ fn malformed_values_the_last_member_and_a_full_cluster_are_refused() {
         "a full cluster still heals"
     );
 }
+
+#[test]
+fn a_node_that_must_not_join_again_replaces_no_member() {
+    let request = |host| JoinRequest {
+        member: Some(node(host, 90)),
+        only_as_new: true,
+        ..JoinRequest::default()
+    };
+    assert_eq!(
+        admit(&mut three(), &request(2), FOUNDING_ID),
+        Err(RuleError::WouldReplace(2))
+    );
+    assert_eq!(
+        admit(&mut three(), &request(4), FOUNDING_ID),
+        Ok(Admission::Joined(4))
+    );
+}

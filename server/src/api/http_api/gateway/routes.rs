@@ -49,6 +49,7 @@ const ROUTES: &[(&str, &[(&str, &str)])] = &[
             ("maintenance/defragment", "Defragment"),
             ("maintenance/hash", "Hash"),
             ("maintenance/hashkv", "HashKV"),
+            ("maintenance/snapshot", "Snapshot"),
             ("maintenance/transfer-leadership", "MoveLeader"),
             ("maintenance/downgrade", "Downgrade"),
         ],
@@ -94,5 +95,5 @@ pub(super) fn resolve(pool: &DescriptorPool) -> HashMap<&'static str, (Uri, Meth
 
 /// Whether etcd has this route and Holdfast has no method for it.
 pub(super) fn is_unsupported(route: &str) -> bool {
-    route.starts_with("auth/") || route == "maintenance/snapshot"
+    route.starts_with("auth/")
 }
