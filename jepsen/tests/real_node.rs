@@ -306,9 +306,13 @@ async fn lose_power_while_starting(seed: u64) -> TakenBack {
     let delay = Duration::from_millis(rng.random_range(0..10));
     let fault = SyncFault { delay, fail: false };
     node.preload.set_syncs(NODE, fault).unwrap();
-    for _ in 0..8 {
+    for round in 0..8 {
         node.start();
-        let moment = Duration::from_millis(rng.random_range(0..500));
+        // A node that founds a cluster alone first waits for peers, and creates its log only then.
+        while round > 0 && !node.data().join("log").exists() && node.has_ended().is_none() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let moment = Duration::from_millis(rng.random_range(0..=60 * round.max(1)));
         tokio::time::sleep(moment).await;
         let ended = node.has_ended();
         assert_eq!(ended, None, "seed {seed}: {}", node.log());
