@@ -9,7 +9,7 @@ use std::{
 use rand::rngs::StdRng;
 use serde_json::json;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
     process::{Child, Command},
 };
@@ -31,13 +31,14 @@ const PORT_FLAGS: [&str; 8] = [
     "volume.port.grpc",
 ];
 
+/// Returns the status line. SeaweedFS may keep the connection open for two minutes after its answer.
 async fn request(port: u16, line: &str) -> Result<String, String> {
     let exchange = async {
         let mut socket = TcpStream::connect(("127.0.0.1", port)).await?;
         let request = format!("{line} HTTP/1.0\r\nContent-Length: 0\r\n\r\n");
         socket.write_all(request.as_bytes()).await?;
         let mut response = String::new();
-        socket.read_to_string(&mut response).await?;
+        BufReader::new(socket).read_line(&mut response).await?;
         std::io::Result::Ok(response)
     };
     exchange.await.map_err(|error| error.to_string())
