@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use holdfast_tls::{Credentials, Dialer, Files};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
@@ -11,7 +12,7 @@ use crate::{
     call::{Core, Limits, Policy},
     cluster::{Cluster, Settings},
     endpoint::{ServerKind, Transport, normalize},
-    error::{Effect, Error, Result},
+    error::{Effect, Error, ErrorKind, Result},
 };
 
 /// Endpoint that is used when none is given.
@@ -36,6 +37,7 @@ impl Client {
 /// | setting | default |
 /// | --- | --- |
 /// | [`endpoints`](Self::endpoints) | `127.0.0.1:2379` |
+/// | [`tls`](Self::tls) | only for `https://` |
 /// | [`zone`](Self::zone) | measured |
 /// | [`timeout`](Self::timeout) of a request, retries included | 5 s |
 /// | [`connect_timeout`](Self::connect_timeout) | 2 s |
@@ -68,6 +70,7 @@ pub struct ClientBuilder {
     hang_after: Duration,
     hedge_after: Option<Duration>,
     transport: Transport,
+    tls: Option<Files>,
     policy: Policy,
 }
 
@@ -79,6 +82,7 @@ impl Transport {
             keepalive_interval: Duration::from_millis(500),
             keepalive_timeout: Duration::from_secs(1),
             authority: None,
+            dialer: Dialer::Plain,
         }
     }
 }
@@ -96,6 +100,7 @@ impl Default for ClientBuilder {
             hang_after: Duration::from_millis(200),
             hedge_after: None,
             transport: Transport::single(),
+            tls: None,
             policy: Policy {
                 slow_after: Duration::from_secs(1),
                 attempts_max: u32::MAX,
@@ -107,12 +112,30 @@ impl Default for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Adds endpoints: `host:port` or `http://host:port`. Without any, `127.0.0.1:2379`.
+    /// Adds endpoints: `host:port`, `http://host:port` or `https://host:port`. Without any, `127.0.0.1:2379`.
     ///
     /// All must belong to one cluster. [`Client::check_endpoints`] tells if they do not.
     pub fn endpoints<E: AsRef<str>>(mut self, endpoints: impl IntoIterator<Item = E>) -> Self {
         self.endpoints
             .extend(endpoints.into_iter().map(|e| e.as_ref().to_owned()));
+        self
+    }
+
+    /// Uses TLS for every connection, whatever the scheme of an endpoint says. The files are read again for each new
+    /// connection, so they can be renewed while the client runs.
+    ///
+    /// Default: no TLS. One endpoint with `https://` switches it on, with the CAs of the system.
+    ///
+    /// ```no_run
+    /// # use holdfast_client::{Client, TlsFiles};
+    /// let builder = Client::builder().tls(TlsFiles {
+    ///     ca: Some("certs/ca.pem".into()),
+    ///     cert: Some("certs/app.pem".into()),
+    ///     key: Some("certs/app-key.pem".into()),
+    /// });
+    /// ```
+    pub fn tls(mut self, files: impl Into<Option<Files>>) -> Self {
+        self.tls = files.into();
         self
     }
 
@@ -234,13 +257,20 @@ impl ClientBuilder {
 
     /// Makes the client without waiting for the cluster. Must be called within a tokio runtime.
     /// Until an endpoint has answered, writes of unknown effect are not repeated.
-    pub fn connect_lazy(self) -> Result<Client> {
+    pub fn connect_lazy(mut self) -> Result<Client> {
+        let is_https = |url: &String| url.trim().to_ascii_lowercase().starts_with("https://");
+        let has_https = self.endpoints.iter().any(is_https);
+        if let Some(files) = self.tls.or(has_https.then(Files::default)) {
+            let refused = |error| Error::new(ErrorKind::InvalidTls(error), Effect::None);
+            self.transport.dialer = Dialer::ToHost(Credentials::load(files).map_err(refused)?);
+        }
+        let is_secure = self.transport.dialer.is_secure();
         let mut seeds = Vec::<Arc<str>>::new();
         for endpoint in &self.endpoints {
-            seeds.push(normalize(endpoint)?);
+            seeds.push(normalize(endpoint, is_secure)?);
         }
         if seeds.is_empty() {
-            seeds.push(normalize(DEFAULT_ENDPOINT)?);
+            seeds.push(normalize(DEFAULT_ENDPOINT, is_secure)?);
         }
         let settings = Settings {
             transport: self.transport,

@@ -15,7 +15,7 @@ use holdfast_proto::{
     metadata::KEYSPACE,
     v1::{
         DebugCreateGroupsRequest, DebugDropGroupsRequest, GroupsRequest, GroupsResponse, NewGroup,
-        Node, NodesRequest, PeersRequest, PeersResponse, TransferLeaderRequest,
+        Node, NodesRequest, PeersRequest, PeersResponse, TransferLeaderRequest, WarningsRequest,
     },
 };
 use tokio::time::timeout;
@@ -252,6 +252,11 @@ impl Client {
         self.ask(endpoint, PeersRequest {}).await
     }
 
+    /// What an operator should change on the node at `endpoint`, such as a certificate that ends soon.
+    pub async fn warnings(&self, endpoint: &str) -> Result<Vec<String>> {
+        Ok(self.ask(endpoint, WarningsRequest {}).await?.warnings)
+    }
+
     /// Starts groups on the node at `endpoint`, and on no other: for tests and measurements, where the
     /// node allows it.
     #[doc(hidden)]
@@ -295,12 +300,16 @@ impl Client {
 
     /// Sends a request to one endpoint, once.
     pub(crate) async fn ask<R: Rpc>(&self, endpoint: &str, message: R) -> Result<R::Response> {
-        let url = normalize(endpoint)?;
+        let dialer = self.core.cluster.settings.transport.dialer.clone();
+        let url = normalize(endpoint, dialer.is_secure())?;
         let known = self.core.cluster.endpoints();
         let channel = match known.iter().find(|e| e.url == url) {
             Some(endpoint) => endpoint.channel(),
             None => {
-                let once = Transport::single();
+                let once = Transport {
+                    dialer,
+                    ..Transport::single()
+                };
                 let breaker = Breaker::closed();
                 Endpoint::new(url.clone(), true, breaker, ServerKind::Unknown, &once)?.channel()
             }

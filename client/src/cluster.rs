@@ -57,7 +57,7 @@ pub(crate) struct Settings {
 ///   not seeds, and not beside a seed that answers
 /// - an endpoint in the list whose breaker is open has exactly one prober
 pub(crate) struct Cluster {
-    settings: Settings,
+    pub(crate) settings: Settings,
     endpoints: RwLock<Arc<[Arc<Endpoint>]>>,
     /// Whose turn it is among equals.
     turn: AtomicUsize,
@@ -382,7 +382,12 @@ async fn pause(cluster: &Weak<Cluster>, time: Duration) -> bool {
 /// Asks one endpoint about the cluster and takes in what it says. Keeps nobody from dropping the client meanwhile.
 async fn ask(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) -> Option<Sighting> {
     let kind = cluster.upgrade()?.kind();
-    let question = discover(endpoint.channel(), kind, QUESTION_TIMEOUT);
+    let question = discover(
+        endpoint.channel(),
+        endpoint.is_secure(),
+        kind,
+        QUESTION_TIMEOUT,
+    );
     let answer = timeout(QUESTION_TIMEOUT, question).await;
     let cluster = cluster.upgrade()?;
     match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("probe timed out"))) {
@@ -405,7 +410,12 @@ async fn measure(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) {
     let channel = endpoint.channel();
     let question = async || {
         let kind = cluster.upgrade()?.kind();
-        let question = discover(channel.clone(), kind, QUESTION_TIMEOUT);
+        let question = discover(
+            channel.clone(),
+            endpoint.is_secure(),
+            kind,
+            QUESTION_TIMEOUT,
+        );
         timeout(QUESTION_TIMEOUT, question).await.ok()?.ok()
     };
     if question().await.is_none() {

@@ -47,6 +47,7 @@ impl Sighting {
 /// Asks a node who the members of its cluster are. It has this much time to answer.
 pub(crate) async fn discover(
     channel: Channel,
+    is_secure: bool,
     kind: ServerKind,
     time: Duration,
 ) -> Result<Sighting, Status> {
@@ -67,7 +68,7 @@ pub(crate) async fn discover(
                 let nodes = response.nodes.into_iter().map(|n| SeenNode {
                     id: n.id,
                     zone: Some(n.zone).filter(|zone| !zone.is_empty()).map(Arc::from),
-                    url: usable(&n.client_url),
+                    url: usable(&n.client_url, is_secure),
                 });
                 return Ok(Sighting {
                     kind: ServerKind::Holdfast,
@@ -94,7 +95,7 @@ pub(crate) async fn discover(
     let nodes = response.members.into_iter().map(|m| SeenNode {
         id: m.id,
         zone: None,
-        url: m.client_ur_ls.iter().find_map(|url| usable(url)),
+        url: m.client_ur_ls.iter().find_map(|url| usable(url, is_secure)),
     });
     Ok(Sighting {
         kind: ServerKind::Etcd,
@@ -111,6 +112,9 @@ fn with_timeout<T>(message: T, time: Duration) -> Request<T> {
     request
 }
 
-fn usable(url: &str) -> Option<Arc<str>> {
-    normalize(url).ok().filter(|url| is_reachable_address(url))
+/// A client with TLS uses it for every node, so that no list of members can switch it off.
+fn usable(url: &str, is_secure: bool) -> Option<Arc<str>> {
+    normalize(url, is_secure)
+        .ok()
+        .filter(|url| is_reachable_address(url))
 }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use holdfast_proto::gathering::connect_lazy;
+use holdfast_tls::Dialer;
 use parking_lot::{Mutex, RwLock};
 use tokio::{sync::Notify, time::Instant};
 use tonic::transport::{Channel, Uri};
@@ -20,7 +20,7 @@ use crate::{
     error::{Effect, Error, ErrorKind},
 };
 
-/// Longest wait for a TCP connection.
+/// Longest wait for each round trip that a new connection needs.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// HTTP/2 flow-control window of a stream; large answers arrive without waiting for updates.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
@@ -50,7 +50,7 @@ pub enum ServerKind {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct EndpointStatus {
-    /// `http://host:port`
+    /// `http://host:port` or `https://host:port`
     pub url: String,
     /// Id of the node that answers there; none while it is unknown.
     pub node: Option<u64>,
@@ -70,10 +70,11 @@ pub(crate) struct Transport {
     pub(crate) keepalive_timeout: Duration,
     /// The host that requests name; the endpoint if it is not given.
     pub(crate) authority: Option<String>,
+    pub(crate) dialer: Dialer,
 }
 
 pub(crate) struct Endpoint {
-    /// `http://host:port`
+    /// `http://host:port` or `https://host:port`
     pub(crate) url: Arc<str>,
     /// Given by the user, so it is kept whatever the cluster says.
     pub(crate) seed: bool,
@@ -172,9 +173,13 @@ impl Endpoint {
         let endpoint = configure(&self.url, kind, transport)?
             .initial_stream_window_size(WATCH_WINDOW_BYTES)
             .initial_connection_window_size(WATCH_CONNECTION_WINDOW_BYTES);
-        let channel = Arc::new(connect_lazy(&endpoint));
+        let channel = Arc::new(transport.dialer.channel(&endpoint));
         channels.push(channel.clone());
         Ok(channel)
+    }
+
+    pub(crate) fn is_secure(&self) -> bool {
+        self.url.starts_with("https://")
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -226,7 +231,7 @@ impl Endpoint {
 fn connect(url: &str, kind: ServerKind, transport: &Transport) -> Result<Arc<[Channel]>, Error> {
     let endpoint = configure(url, kind, transport)?;
     Ok((0..transport.connections_per_endpoint.max(1))
-        .map(|_| connect_lazy(&endpoint))
+        .map(|_| transport.dialer.channel(&endpoint))
         .collect())
 }
 
@@ -235,9 +240,10 @@ fn configure(
     kind: ServerKind,
     transport: &Transport,
 ) -> Result<tonic::transport::Endpoint, Error> {
+    let round_trips = if transport.dialer.is_secure() { 3 } else { 1 };
     let endpoint = tonic::transport::Endpoint::from_shared(url.to_owned())
         .map_err(|e| invalid(url, &e.to_string()))?
-        .connect_timeout(CONNECT_TIMEOUT)
+        .connect_timeout(CONNECT_TIMEOUT * round_trips)
         .tcp_nodelay(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
@@ -269,8 +275,8 @@ fn invalid(endpoint: &str, reason: &str) -> Error {
     Error::new(kind, Effect::None)
 }
 
-/// `host:port` or `http://host:port[/]` as `http://host:port`; the port defaults to 2379.
-pub(crate) fn normalize(endpoint: &str) -> Result<Arc<str>, Error> {
+/// Writes `host:port` or a URL as `http://host:port`, or with `https` for a client with TLS. The port defaults to 2379.
+pub(crate) fn normalize(endpoint: &str, is_secure: bool) -> Result<Arc<str>, Error> {
     let given = endpoint.trim();
     let with_scheme = if given.contains("://") {
         given.to_owned()
@@ -281,9 +287,11 @@ pub(crate) fn normalize(endpoint: &str) -> Result<Arc<str>, Error> {
         .parse()
         .map_err(|_| invalid(endpoint, "it is not a URL"))?;
     match uri.scheme_str() {
-        Some("http") => {}
-        Some("https") => return Err(invalid(endpoint, "TLS is not supported yet; use http://")),
-        _ => return Err(invalid(endpoint, "the scheme must be http")),
+        Some("https") if !is_secure => {
+            return Err(invalid(endpoint, "it has TLS, and this client has none"));
+        }
+        Some("http" | "https") => {}
+        _ => return Err(invalid(endpoint, "the scheme must be http or https")),
     }
     if !matches!(uri.path(), "" | "/") || uri.query().is_some() {
         return Err(invalid(endpoint, "it must end after the port"));
@@ -303,12 +311,13 @@ pub(crate) fn normalize(endpoint: &str) -> Result<Arc<str>, Error> {
             .parse::<u16>()
             .map_err(|_| invalid(endpoint, "the port is not valid"))?,
     };
-    Ok(format!("http://{}:{port}", host.to_ascii_lowercase()).into())
+    let scheme = if is_secure { "https" } else { "http" };
+    Ok(format!("{scheme}://{}:{port}", host.to_ascii_lowercase()).into())
 }
 
 /// False for addresses that a node can listen on but nobody can connect to.
 pub(crate) fn is_reachable_address(url: &str) -> bool {
-    !(url.starts_with("http://0.0.0.0:") || url.starts_with("http://[::]:"))
+    !(url.contains("://0.0.0.0:") || url.contains("://[::]:"))
 }
 
 #[cfg(test)]

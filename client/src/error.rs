@@ -52,6 +52,9 @@ pub enum ErrorKind {
         /// What is wrong with it.
         reason: String,
     },
+    /// A certificate, key or CA file cannot be used.
+    #[error("TLS: {0}")]
+    InvalidTls(holdfast_tls::FileError),
     /// A keyspace name that cannot be sent.
     #[error("keyspace name {0:?} is not valid: it must be visible ASCII")]
     InvalidKeyspace(String),

@@ -47,7 +47,12 @@ async fn examine(cluster: Weak<Cluster>, endpoint: Arc<Endpoint>) {
         let patience = cluster.hang_after().max(2 * round_trip);
         // Who runs out of time by itself would look like a broken connection.
         let time = patience + QUESTION_TIMEOUT;
-        let question = discover(endpoint.channel(), cluster.kind(), time);
+        let question = discover(
+            endpoint.channel(),
+            endpoint.is_secure(),
+            cluster.kind(),
+            time,
+        );
         (patience, question)
     });
     let Some((patience, question)) = asked else {

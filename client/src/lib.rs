@@ -119,6 +119,7 @@ pub use holdfast_proto::{
     metadata::{CLIENT_ID, KEYSPACE, REQUEST_SEQ, RETRY},
     mvccpb::{Event, KeyValue, event::EventType},
 };
+pub use holdfast_tls::{FileError as TlsFileError, Files as TlsFiles};
 pub use key_range::prefix_end;
 pub use kv::{Binding, Compact, Delete, Get, Put, SortOrder, SortTarget, Unbound};
 pub use lease::{LeaseGrant, LeaseKeeper, LeaseTimeToLive};

@@ -25,10 +25,10 @@ use holdfast_proto::{
         ListKeyspacesResponse, LoadRequest, LoadResponse, NodesRequest, NodesResponse,
         OverviewRequest, OverviewResponse, PeersRequest, PeersResponse, PlacementHistoryRequest,
         PlacementHistoryResponse, RegisterRequest, RegisterResponse, TransferLeaderRequest,
-        TransferLeaderResponse, WhatIfRequest, WhatIfResponse, admin_client::AdminClient,
-        backups_client::BackupsClient, keyspaces_client::KeyspacesClient,
-        membership_client::MembershipClient, placement_client::PlacementClient,
-        sessions_client::SessionsClient,
+        TransferLeaderResponse, WarningsRequest, WarningsResponse, WhatIfRequest, WhatIfResponse,
+        admin_client::AdminClient, backups_client::BackupsClient,
+        keyspaces_client::KeyspacesClient, membership_client::MembershipClient,
+        placement_client::PlacementClient, sessions_client::SessionsClient,
     },
 };
 use tonic::{Request, Response, Status, transport::Channel};
@@ -145,6 +145,7 @@ rpc!(ExplainRequest => ExplainResponse, PlacementClient.explain, |_| Class::Read
 rpc!(WhatIfRequest => WhatIfResponse, PlacementClient.what_if, |_| Class::Read);
 rpc!(GroupsRequest => GroupsResponse, AdminClient.groups, |_| Class::Read);
 rpc!(PeersRequest => PeersResponse, AdminClient.peers, |_| Class::Read);
+rpc!(WarningsRequest => WarningsResponse, AdminClient.warnings, |_| Class::Read);
 // An id that nobody uses gives way by itself.
 rpc!(RegisterRequest => RegisterResponse, SessionsClient.register, |_| Class::Read);
 rpc!(TransferLeaderRequest => TransferLeaderResponse, AdminClient.transfer_leader, |_| Class::Once);

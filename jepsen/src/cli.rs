@@ -32,6 +32,7 @@ use crate::{
     },
     suite::{self, Suite, Surroundings, planted},
     terminal,
+    tls::TlsArgs,
     workload::Workload,
 };
 use anyhow::{Context, bail};
@@ -78,6 +79,8 @@ Examples:
 struct Cli {
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    tls: TlsArgs,
 }
 
 #[derive(Subcommand)]
@@ -167,7 +170,7 @@ struct SuiteArgs {
 /// Reads the command line and does what it says.
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
-    match dispatch(cli.command) {
+    match dispatch(cli) {
         Ok(code) => code,
         Err(error) => {
             terminal::note(format_args!("holdfast-jepsen: {}", with_causes(&error)));
@@ -187,7 +190,14 @@ fn with_causes(error: &anyhow::Error) -> String {
     text
 }
 
-fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
+fn dispatch(Cli { command, tls }: Cli) -> anyhow::Result<ExitCode> {
+    if tls.tls
+        && let Command::Run { scenario, .. } = &command
+        && scenario.cluster != ClusterKind::Local
+    {
+        bail!("--tls needs --cluster local; for an existing cluster, give --cacert");
+    }
+    let _certificates = tls.choose()?;
     match command {
         Command::Run { scenario, out } => {
             if scenario.cluster == ClusterKind::Netns

@@ -32,4 +32,5 @@ pub mod nemesis;
 pub mod run;
 pub mod suite;
 mod terminal;
+mod tls;
 pub mod workload;

@@ -148,11 +148,15 @@ impl<S: Connected> Connected for Gathering<S> {
 }
 
 /// A channel to an endpoint whose requests are gathered. It connects when it is first used.
-///
-/// What `endpoint` says of TCP is handed on, which it does not do by itself with a connector that is not its
-/// own. The time to connect is shared by the addresses of a name: one that swallows everything does not keep
-/// the next from being tried.
 pub fn connect_lazy(endpoint: &Endpoint) -> Channel {
+    let gathered = |socket: TokioIo<TcpStream>| TokioIo::new(Gathering::new(socket.into_inner()));
+    endpoint.connect_with_connector_lazy(MapResponse::new(tcp_connector(endpoint), gathered))
+}
+
+/// A connector with the TCP settings of `endpoint`, which tonic applies only to its own connector.
+///
+/// The addresses of a name share the time to connect, so a silent one does not keep the next from being tried.
+pub fn tcp_connector(endpoint: &Endpoint) -> HttpConnector {
     let mut http = HttpConnector::new();
     http.enforce_http(false);
     http.set_nodelay(endpoint.get_tcp_nodelay());
@@ -160,8 +164,7 @@ pub fn connect_lazy(endpoint: &Endpoint) -> Channel {
     http.set_keepalive_interval(endpoint.get_tcp_keepalive_interval());
     http.set_keepalive_retries(endpoint.get_tcp_keepalive_retries());
     http.set_connect_timeout(endpoint.get_connect_timeout());
-    let gathered = |socket: TokioIo<TcpStream>| TokioIo::new(Gathering::new(socket.into_inner()));
-    endpoint.connect_with_connector_lazy(MapResponse::new(http, gathered))
+    http
 }
 
 #[cfg(test)]

@@ -23,5 +23,6 @@ pub use holdfast_planted as planted;
 
 pub use self::{
     descriptors::raise as raise_open_files,
+    net::tls::NodeTls,
     node::{Node, NodeFailure, StartError, StoppedNode},
 };

@@ -3,5 +3,6 @@
 pub mod http2;
 pub mod listener;
 mod serving;
+pub mod tls;
 
 pub use self::serving::{ServeError, Serving, bind, run};

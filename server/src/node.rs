@@ -40,12 +40,13 @@ use tokio::{sync::watch, task::JoinHandle};
 use crate::{
     api::{Forwarder, ServiceContext, WatchBudget, serve_clients, serve_forwarded},
     descriptors, limits,
-    net::Serving,
+    net::{Serving, tls::NodeTls},
     stop::Step,
     transport::{
         Gate, GrpcTransport, Participation, PeerPort, PeerServer, Sender, leader_poll,
         reachability::{Heard, watch},
         rosters::Gossip,
+        trust::Trust,
     },
 };
 
@@ -128,7 +129,8 @@ impl Node {
     }
 
     async fn assemble(mut config: Config) -> Result<Self, StartError> {
-        let data = Arc::new(admission::open_data_dir(&config).await?);
+        let tls = Arc::new(NodeTls::load(&config)?);
+        let data = Arc::new(admission::open_data_dir(&config, &tls).await?);
         let members = Arc::new(Members::new(founding::roster_at_start(&config, &data)?));
         let identity = data.identity();
         // The cluster may have given the node another id than it was founded with.
@@ -142,11 +144,19 @@ impl Node {
             incarnation: identity.incarnation,
         };
         let queue_max = config.limits.forward_queue_requests_max;
+        let trust = Trust {
+            tls: tls.peers.clone(),
+            members: members.clone(),
+        };
+        if let Some(problem) = trust.own_problem(identity.node_id) {
+            tracing::error!("{problem}");
+        }
         let transport = Arc::new(GrpcTransport::new(
             sender,
             limits::PEER_CONNECT_MAX,
             queue_max,
             gate.clone(),
+            trust.clone(),
         ));
         transport.set_peers(members::connected_peers(&config, &roster))?;
         let stall_monitor = Arc::new(StallMonitor::default());
@@ -155,6 +165,7 @@ impl Node {
             me: identity.node_id,
             session: rand::random_range(1..=u64::MAX),
             peers: members::watched_peers(&config, &roster),
+            trust: Some(Arc::new(trust.clone())),
         };
         let detector = Detector::start(watched, stall_monitor.clone())?;
         let keyspaces = Arc::new(Keyspaces::default());
@@ -216,6 +227,7 @@ impl Node {
             forwarder: Forwarder::new(transport.clone()),
             watches: WatchBudget::default(),
             backups,
+            tls: tls.clone(),
         });
         let participation = Participation {
             gate: gate.clone(),
@@ -239,13 +251,18 @@ impl Node {
             data,
             here,
             versions.clone(),
-            members,
+            trust,
             heard.clone(),
             failover.clone(),
             participation,
         );
         let peers = serve_forwarded(PeerPort::new(peer_server, gossip), &context)
-            .serve(peer_addr, shares.peers_max, detector.doorway())
+            .serve(
+                peer_addr,
+                shares.peers_max,
+                tls.peers.clone(),
+                detector.doorway(),
+            )
             .await?;
         let clients = serve_clients(context.clone(), shares.clients_max).await?;
         announce(&context);
@@ -282,7 +299,8 @@ impl Node {
                 tokio::join!(
                     inner.clone().join(),
                     inner.follow_members(peer_list),
-                    inner.rejoin_if_needed()
+                    inner.rejoin_if_needed(),
+                    tls.follow_files(),
                 );
             }
         });

@@ -11,7 +11,7 @@
 //!
 //! Every call names its sender and its receiver. A message is refused unread if it is from another cluster, for
 //! another node, or from a node that has lost data. Until a node knows that its own data is complete, its [`Gate`] is
-//! closed: it neither votes nor acknowledges.
+//! closed: it neither votes nor acknowledges. With TLS, the sender must be the holder of the certificate ([`trust`]).
 
 mod backoff;
 mod batches;
@@ -34,6 +34,7 @@ pub mod server;
 mod signature;
 #[cfg(test)]
 mod tests;
+pub mod trust;
 
 use futures_util::Stream;
 use tonic::Streaming;

@@ -195,6 +195,7 @@ impl Target {
             })?),
             None => None,
         };
+        let dialer = global.dialer()?;
         let mut wires = Vec::new();
         for _ in 0..args.connections {
             for endpoint in &global.endpoints {
@@ -206,7 +207,7 @@ impl Target {
                 let uri = url
                     .parse()
                     .map_err(|e: InvalidUri| refused(e.to_string()))?;
-                let wire = Wire::new(&uri, keyspace.clone(), global.timeout);
+                let wire = Wire::new(&uri, dialer.clone(), keyspace.clone(), global.timeout);
                 wires.push(wire.map_err(|why| refused(why.to_string()))?);
             }
         }

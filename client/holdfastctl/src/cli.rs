@@ -9,6 +9,7 @@ use crate::{
         examples,
     },
     commands::{
+        cert::{self, CertArgs},
         debug::DebugCommand,
         keyspace::KeyspaceCommand,
         lease::LeaseCommand,
@@ -134,6 +135,9 @@ pub enum Command {
     /// serves no client while it is loaded. If the command is interrupted, run it again.
     #[command(after_help = restore::EXAMPLES)]
     Restore(RestoreArgs),
+    /// Make a CA, and certificates for nodes and clients
+    #[command(after_help = cert::EXAMPLES)]
+    Cert(CertArgs),
     /// Create, list, alter and drop keyspaces
     #[command(after_help = examples::KEYSPACE)]
     #[command(subcommand)]

@@ -8,7 +8,7 @@ use std::{
     process::{ExitCode, ExitStatus},
 };
 
-use holdfast_client::{Effect, Error, ErrorKind};
+use holdfast_client::{Effect, Error, ErrorKind, TlsFileError};
 
 /// Shown under `--help`.
 pub const HELP: &str = "\
@@ -116,6 +116,7 @@ fn of_request(error: &Error) -> Code {
     match error.kind() {
         _ if error.effect() == Effect::Unknown => Code::EffectUnknown,
         ErrorKind::InvalidEndpoint { .. }
+        | ErrorKind::InvalidTls(_)
         | ErrorKind::InvalidKeyspace(_)
         | ErrorKind::MixedClusters { .. } => Code::Usage,
         // Whoever answered in time could not serve: an answer that is a refusal ends a request at once.
@@ -146,5 +147,11 @@ impl From<Error> for Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         Failure::Io(error)
+    }
+}
+
+impl From<TlsFileError> for Failure {
+    fn from(error: TlsFileError) -> Self {
+        Failure::Usage(error.to_string())
     }
 }

@@ -88,6 +88,7 @@ async fn dispatch(args: Args) -> Result<Code, Failure> {
                 async |client: &Client| commands::txn::run(client, request, &mut screen).await;
             with_client(&global, false, run).await
         }
+        Command::Cert(args) => commands::cert::run(&args, &mut screen),
         Command::Endpoint(args) => maintenance::endpoint(&global, &args, &mut screen).await,
         Command::Defrag(targets) => maintenance::defrag(&global, &targets, &mut screen).await,
         Command::Snapshot(command) => commands::snapshot::run(&global, command, &mut screen).await,
@@ -151,6 +152,7 @@ async fn execute(
         Command::WhatIf(args) => what_if::run(client, args, screen).await,
         Command::Debug(DebugCommand::Groups(args)) => debug::groups(client, args, screen).await,
         Command::Txn(_)
+        | Command::Cert(_)
         | Command::Endpoint(_)
         | Command::Defrag(_)
         | Command::Snapshot(_)

@@ -146,9 +146,9 @@ fn exit_codes() {
         "object is expected",
     );
     expect_error(
-        &run(&urls, &["get", "k", "--endpoints", "https://x"], b""),
+        &run(&urls, &["get", "k", "--cacert", "missing.pem"], b""),
         2,
-        "TLS",
+        "TLS: missing.pem: No such file",
     );
     expect_error(
         &run(&urls, &["get", "k", "--keyspace", "a b"], b""),

@@ -10,7 +10,7 @@ fn endpoints_are_given_in_several_forms() {
         ("[::1]:2379", "http://[::1]:2379"),
         ("http://[::1]", "http://[::1]:2379"),
     ] {
-        assert_eq!(&*normalize(given).expect(given), url, "{given}");
+        assert_eq!(&*normalize(given, false).expect(given), url, "{given}");
     }
 }
 
@@ -27,7 +27,7 @@ fn endpoints_that_cannot_be_used_are_refused_with_the_reason() {
         ("", "not a URL"),
         ("a b:1", "not a URL"),
     ] {
-        let error = normalize(given).expect_err(given).to_string();
+        let error = normalize(given, false).expect_err(given).to_string();
         assert!(error.contains(reason), "{given}: {error}");
     }
 }

@@ -1,9 +1,18 @@
 //! What the cluster says of itself to operators.
 
+use holdfast_client::proto::v1::{WarningsRequest, WarningsResponse};
+
 use super::*;
 
 #[tonic::async_trait]
 impl Admin for Service {
+    async fn warnings(
+        &self,
+        _: Request<WarningsRequest>,
+    ) -> Result<Response<WarningsResponse>, Status> {
+        Err(Status::unimplemented("as in an older version"))
+    }
+
     async fn nodes(
         &self,
         _: Request<v1::NodesRequest>,

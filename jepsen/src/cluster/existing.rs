@@ -20,7 +20,6 @@ use std::{
 };
 
 use async_trait::async_trait;
-use holdfast_client::Client;
 use parking_lot::Mutex;
 use tokio::{net::TcpStream, time::timeout};
 
@@ -298,7 +297,7 @@ impl ExistingCluster {
 }
 
 async fn ask_version(addr: &str) -> holdfast_client::Result<String> {
-    let client = Client::builder()
+    let client = crate::tls::client()
         .endpoints([addr])
         .discover(false)
         .timeout(ANSWER_WITHIN)

@@ -289,7 +289,7 @@ impl LocalCluster {
             members: &members,
             extra: &self.options.extra_args,
         };
-        let launch = Launch {
+        let mut launch = Launch {
             program: self.bin.clone(),
             args: if has_joined {
                 arguments.to_join()
@@ -301,6 +301,11 @@ impl LocalCluster {
             log: self.machine.output(node),
             descriptors_max: self.options.nofile,
         };
+        // A node that joins gets a member id, and so a default name, that is not its number here.
+        let name = format!("{}-{node}", if has_joined { "spare" } else { "node" });
+        let tls = crate::tls::node_flags(&name);
+        let tls = tls.map_err(|error| FaultError::Failed(error.to_string()))?;
+        launch.args.extend(tls);
         self.machine.spawn(node, &launch)
     }
 

@@ -22,7 +22,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_client::Client;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -255,7 +254,7 @@ impl Machine {
     }
 
     async fn until_one_serves(&self, node: &Node, begun: Instant) -> Result<(), String> {
-        let client = Client::builder()
+        let client = crate::tls::client()
             .endpoints([&node.endpoint])
             .discover(false)
             .timeout(ANSWER_WITHIN)

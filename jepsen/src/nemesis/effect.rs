@@ -188,6 +188,8 @@ impl Connection {
     async fn open(node: Node) -> Option<(NodeId, Self)> {
         let opened = timeout(ANSWERS_WITHIN, async {
             let stream = TcpStream::connect(node.direct.clone()).await.ok()?;
+            let host = node.direct.rsplit_once(':')?.0;
+            let stream = crate::tls::dialer().secure(host, stream).await.ok()?;
             h2::client::handshake(stream).await.ok()
         });
         let (requests, connection) = opened.await.ok()??;

@@ -58,7 +58,7 @@ impl Observer {
     ///
     /// An endpoint that is no address.
     pub fn new(nodes: &[Node]) -> Result<Self, holdfast_client::Error> {
-        let client = Client::builder()
+        let client = crate::tls::client()
             .endpoints(nodes.iter().map(|node| &node.direct))
             .discover(false)
             .timeout(ANSWER_WITHIN)
@@ -346,7 +346,7 @@ impl Observer {
 
 /// A client of this address and no other, with a connection of its own.
 fn alone(address: &str, within: Duration) -> Result<Client, holdfast_client::Error> {
-    Client::builder()
+    crate::tls::client()
         .endpoints([address])
         .discover(false)
         .timeout(within)

@@ -145,7 +145,7 @@ impl Clients<'_> {
             Some(node) => vec![&node.endpoint],
             None => self.nodes.iter().map(|node| &node.endpoint).collect(),
         };
-        let mut client = holdfast_client::Client::builder()
+        let mut client = crate::tls::client()
             .endpoints(endpoints)
             .discover(false)
             .timeout(FINAL_TIMEOUT);

@@ -12,7 +12,6 @@ use std::{
     time::Duration,
 };
 
-use holdfast_client::Client;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
@@ -180,7 +179,7 @@ async fn comes_back(direct: &str) -> Result<(), ()> {
 
 /// Whether a node says of itself how it is.
 async fn answers(direct: &str) -> bool {
-    let client = Client::builder()
+    let client = crate::tls::client()
         .endpoints([direct])
         .discover(false)
         .timeout(ANSWERS_WITHIN)

@@ -29,7 +29,7 @@ const MARK: &str = "jepsen-named-by-host";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 fn operator(nodes: &[Node]) -> Result<Client, Error> {
-    Client::builder()
+    crate::tls::client()
         .endpoints(nodes.iter().map(|node| &node.direct))
         .discover(false)
         .timeout(MADE_WITHIN)
@@ -111,7 +111,7 @@ pub(super) async fn are_named_by_host(
     let voters = observer.nodes_of(&described.voters).await;
     let voters = nodes.iter().filter(|node| voters.contains(&node.id));
     for Node { id, endpoint, .. } in voters {
-        let client = Client::builder()
+        let client = crate::tls::client()
             .endpoints([endpoint])
             .authority(&host)
             .discover(false)

@@ -288,7 +288,10 @@ impl Scenario {
 
     /// The command that runs this again, for a shell.
     pub fn command(&self, seed: u64) -> String {
-        let words = self.arguments(seed).into_iter().map(|word| quote(&word));
+        let tls = crate::tls::own_flags().into_iter();
+        let tls = tls.map(|word| word.to_string_lossy().into_owned());
+        let words = self.arguments(seed).into_iter().chain(tls);
+        let words = words.map(|word| quote(&word));
         let words: Vec<String> = words.collect();
         format!("holdfast-jepsen {}", words.join(" "))
     }

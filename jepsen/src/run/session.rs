@@ -212,7 +212,7 @@ async fn observe(
 /// Removes what a run has written to a cluster that was there before and stays. No judge looks at it
 /// any more.
 async fn remove_keys(prefix: &str, nodes: &[Node]) -> Result<(), holdfast_client::Error> {
-    let client = holdfast_client::Client::builder()
+    let client = crate::tls::client()
         .endpoints(nodes.iter().map(|node| &node.endpoint))
         .discover(false)
         .timeout(REMOVED_WITHIN)

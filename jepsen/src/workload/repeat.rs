@@ -85,7 +85,7 @@ impl Repeater {
                 .connect_timeout(ATTEMPT_WITHIN)
                 .http2_keep_alive_interval(ATTEMPT_WITHIN)
                 .keep_alive_timeout(ATTEMPT_WITHIN);
-            Ok(endpoint.connect_lazy())
+            Ok(crate::tls::dialer().channel(&endpoint))
         });
         let nodes = nodes.collect::<Result<_, _>>()?;
         Ok(Self {

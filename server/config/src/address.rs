@@ -1,4 +1,4 @@
-//! Listen addresses: `IP:PORT`, `HOST:PORT`, or etcd's `http://HOST:PORT`.
+//! Listen addresses: `IP:PORT`, `HOST:PORT`, or etcd's `http://HOST:PORT` and `https://HOST:PORT`.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -13,9 +13,7 @@ pub(super) fn parse(text: &str) -> Result<SocketAddr, String> {
     if text.contains(',') {
         return Err("must be one address; 0.0.0.0:PORT listens on all interfaces".to_owned());
     }
-    if text.starts_with("https://") {
-        return Err("asks for TLS, which this version does not serve".to_owned());
-    }
+    let text = text.trim_start_matches("https://");
     let text = text.trim_start_matches("http://").trim_end_matches('/');
     if let Ok(address) = text.parse() {
         return Ok(address);

@@ -12,6 +12,10 @@ use super::{
 pub enum Kind {
     /// Any text.
     Text,
+    /// The path of a file.
+    File,
+    /// `true` or `false`. A flag without a value is true.
+    Switch,
     /// A whole number of 0 or more.
     Integer,
     /// A size; bare numbers are bytes.
@@ -39,6 +43,8 @@ impl Kind {
     pub fn placeholder(self) -> &'static str {
         match self {
             Kind::Text => "TEXT",
+            Kind::File => "FILE",
+            Kind::Switch => "BOOL",
             Kind::Integer => "N",
             Kind::Bytes => "SIZE",
             Kind::Millis => "TIME",
@@ -69,7 +75,12 @@ impl Kind {
                 .ok_or_else(|| format!("must be {form}"))
         };
         match self {
-            Kind::Text => Ok(toml::Value::String(text.to_owned())),
+            Kind::Text | Kind::File => Ok(toml::Value::String(text.to_owned())),
+            Kind::Switch => match text.trim().to_lowercase().as_str() {
+                "true" | "1" => Ok(true.into()),
+                "false" | "0" => Ok(false.into()),
+                _ => Err("must be true or false".to_owned()),
+            },
             Kind::Integer => integer(text.trim().parse().ok(), "a whole number of 0 or more"),
             Kind::Bytes => integer(parse_bytes(text), BYTES_FORM),
             Kind::Millis => integer(parse_ms(text), MS_FORM),

@@ -28,7 +28,9 @@ mod node_section;
 pub mod quantity;
 mod rules;
 mod sections;
+mod setting;
 pub mod settings;
+mod tls;
 mod warnings;
 
 pub use backup::{BackupConfig, BackupKeep, BackupMode};
@@ -41,6 +43,7 @@ pub use sections::{
     ClusterConfig, Config, EngineName, LimitsConfig, LogConfig, LogFormat, Member, PlacementConfig,
     RaftConfig, StorageConfig,
 };
+pub use tls::TlsConfig;
 
 #[cfg(test)]
 mod domain_tests;

@@ -81,6 +81,7 @@ pub fn load_with_warnings(
     if !problems.is_empty() {
         return Err(ConfigError::Invalid(problems));
     }
+    let https_addresses = https_addresses(&table);
     let mut config: Config = table.try_into().map_err(|error: toml::de::Error| {
         ConfigError::Invalid(vec![Problem {
             field: "configuration".to_owned(),
@@ -92,6 +93,25 @@ pub fn load_with_warnings(
     let data_dir = expand_home(&config.node.data_dir);
     config.node.data_dir = data_dir.path;
     warnings.extend(data_dir.warning);
+    for path in config.tls.paths_mut() {
+        let expanded = expand_home(path);
+        *path = expanded.path;
+        warnings.extend(expanded.warning);
+    }
+    let tls = &config.tls;
+    for ((field, value), (has_tls, flag)) in https_addresses.into_iter().zip([
+        (tls.serves_clients(), "--cert-file"),
+        (tls.serves_peers(), "--peer-cert-file"),
+    ]) {
+        if let Some(value) = value.filter(|_| !has_tls) {
+            return Err(ConfigError::Invalid(vec![Problem {
+                origin: Some(origin_of(&origins, &field)),
+                field,
+                value,
+                remedy: format!("asks for TLS, which needs {flag}"),
+            }]));
+        }
+    }
     let resolved = config
         .clone()
         .resolve()
@@ -107,6 +127,16 @@ pub fn load_with_warnings(
     })?;
     warnings.extend(config.warnings());
     Ok(config)
+}
+
+/// The client and the peer address as they were written, if they have `https://`. The parsed ones have no scheme.
+fn https_addresses(table: &toml::Table) -> [(String, Option<String>); 2] {
+    ["client_addr", "peer_addr"].map(|name| {
+        let value = table.get("node").and_then(|node| node.get(name));
+        let text = value.map(|value| value.as_str().map_or(value.to_string(), str::to_owned));
+        let text = text.filter(|text| text.to_lowercase().contains("https://"));
+        (format!("node.{name}"), text)
+    })
 }
 
 /// Fills the unset Raft timers with their deprecated, short defaults, if that makes the configuration valid.

@@ -13,6 +13,7 @@ use super::{
     error::{ConfigError, Problem},
     quantity::{format_bytes, format_ms},
     sections::{Config, Member},
+    tls::use_https,
 };
 use crate::limits;
 
@@ -70,6 +71,7 @@ fn complete(config: &mut Config) {
         }
         trim_slash(url);
     }
+    use_https_where_required(config);
     if config.cluster.members.is_empty() && config.cluster.join.is_empty() {
         config.cluster.members.push(Member {
             id: config.node.id,
@@ -87,6 +89,21 @@ fn complete(config: &mut Config) {
         let slack = config.storage.log_segment_bytes.saturating_mul(slack);
         config.storage.log_bytes_max = config.raft.log_bytes_max.saturating_mul(2);
         config.storage.log_bytes_max = config.storage.log_bytes_max.saturating_add(slack);
+    }
+}
+
+/// So a certificate is all that a configuration needs for TLS, and its URLs can stay.
+fn use_https_where_required(config: &mut Config) {
+    let (node, cluster) = (&mut config.node, &mut config.cluster);
+    if config.tls.is_required_of_clients() {
+        let members = cluster.members.iter_mut().map(|m| &mut m.client_url);
+        members.chain(&mut cluster.join).for_each(use_https);
+        use_https(&mut node.advertise_client_url);
+    }
+    if config.tls.is_required_of_peers() {
+        let members = cluster.members.iter_mut().map(|m| &mut m.peer_url);
+        members.for_each(use_https);
+        use_https(&mut node.advertise_peer_url);
     }
 }
 
@@ -111,6 +128,7 @@ fn problems(config: &Config) -> Vec<Problem> {
     for (field, value, remedy) in config.backup.problems() {
         rules.refuse(field, &value, remedy);
     }
+    rules.tls(config);
     rules.log(config);
     rules.problems
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_settings::value;
 use serde::{Deserialize, Serialize};
 
-use super::{BackupConfig, CompactionConfig, node_section::NodeConfig, quantity};
+use super::{BackupConfig, CompactionConfig, TlsConfig, node_section::NodeConfig, quantity};
 use crate::limits;
 
 /// The configuration of a node. After [`Config::resolve`]:
@@ -22,6 +22,8 @@ pub struct Config {
     pub node: NodeConfig,
     /// The cluster as it is first created.
     pub cluster: ClusterConfig,
+    /// Certificates.
+    pub tls: TlsConfig,
     /// Timing and retention of the Raft groups.
     pub raft: RaftConfig,
     /// Bounds that an operator may move.

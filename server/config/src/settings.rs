@@ -4,54 +4,8 @@
 //! variables, and the paths in the TOML file. A test checks that the list and [`Config`](super::Config) have the same
 //! values.
 
-pub use super::kind::Kind;
-
-/// One value of the configuration.
-#[derive(Debug, Clone, Copy)]
-pub struct Setting {
-    /// Section of the TOML file.
-    pub section: &'static str,
-    /// Name in the section.
-    pub name: &'static str,
-    /// Flag of `holdfast start`, without the dashes.
-    pub flag: &'static str,
-    /// Kind of the value.
-    pub kind: Kind,
-    /// What the default is, when it is not simply a value; empty when there is none.
-    pub default: Option<&'static str>,
-    /// What it does, with the behaviour at the bound if it is one.
-    pub help: &'static str,
-}
-
-impl Setting {
-    /// Path of the field, such as `raft.heartbeat_interval_ms`.
-    pub fn field(&self) -> String {
-        format!("{}.{}", self.section, self.name)
-    }
-
-    /// Name of the environment variable, such as `HOLDFAST_RAFT_HEARTBEAT_INTERVAL_MS`.
-    pub fn variable(&self) -> String {
-        format!("HOLDFAST_{}_{}", self.section, self.name).to_uppercase()
-    }
-}
-
-const fn setting(
-    section: &'static str,
-    name: &'static str,
-    flag: &'static str,
-    kind: Kind,
-    default: Option<&'static str>,
-    help: &'static str,
-) -> Setting {
-    Setting {
-        section,
-        name,
-        flag,
-        kind,
-        default,
-        help,
-    }
-}
+use super::setting::setting;
+pub use super::{kind::Kind, setting::Setting};
 
 /// Everything that can be configured, in the order of `--help`.
 pub const SETTINGS: &[Setting] = &[
@@ -108,7 +62,7 @@ pub const SETTINGS: &[Setting] = &[
         "advertise_client_url",
         "advertise-client-url",
         Kind::Text,
-        Some("http:// and the client address"),
+        Some("the client address"),
         "URL at which clients reach this node. Required if the client address is a wildcard such as 0.0.0.0",
     ),
     setting(
@@ -124,7 +78,7 @@ pub const SETTINGS: &[Setting] = &[
         "advertise_peer_url",
         "advertise-peer-url",
         Kind::Text,
-        Some("http:// and the peer address"),
+        Some("the peer address"),
         "URL at which other nodes reach this node. Required if the peer address is a wildcard such as 0.0.0.0",
     ),
     setting(
@@ -174,6 +128,78 @@ pub const SETTINGS: &[Setting] = &[
         Kind::Members,
         Some("this node alone"),
         "The nodes that found the cluster, including this one. Use the same list on each of them. Later nodes use --join. May be repeated",
+    ),
+    setting(
+        "tls",
+        "cert_file",
+        "cert-file",
+        Kind::File,
+        Some("no TLS for clients"),
+        "Certificate of the client port in PEM format, followed by its chain. All TLS files are read again when they change",
+    ),
+    setting(
+        "tls",
+        "key_file",
+        "key-file",
+        Kind::File,
+        Some("none"),
+        "Private key of --cert-file",
+    ),
+    setting(
+        "tls",
+        "trusted_ca_file",
+        "trusted-ca-file",
+        Kind::File,
+        Some("clients need no certificate"),
+        "CAs of the clients. With this file, every client must show a certificate, as in etcd",
+    ),
+    setting(
+        "tls",
+        "client_cert_auth",
+        "client-cert-auth",
+        Kind::Switch,
+        None,
+        "Refuse to start without --trusted-ca-file",
+    ),
+    setting(
+        "tls",
+        "peer_cert_file",
+        "peer-cert-file",
+        Kind::File,
+        Some("no TLS between nodes"),
+        "Certificate with which this node serves and calls other nodes. It must have the name of this node, or the host of its peer URL",
+    ),
+    setting(
+        "tls",
+        "peer_key_file",
+        "peer-key-file",
+        Kind::File,
+        Some("none"),
+        "Private key of --peer-cert-file",
+    ),
+    setting(
+        "tls",
+        "peer_trusted_ca_file",
+        "peer-trusted-ca-file",
+        Kind::File,
+        Some("none"),
+        "CAs of the nodes. Only a node with a certificate from them can connect or join",
+    ),
+    setting(
+        "tls",
+        "peer_client_cert_auth",
+        "peer-client-cert-auth",
+        Kind::Switch,
+        None,
+        "Refuse to start without --peer-trusted-ca-file",
+    ),
+    setting(
+        "tls",
+        "allow_plain",
+        "allow-plain",
+        Kind::Switch,
+        None,
+        "Also accept connections without TLS, while a running cluster moves to TLS. The node is not secure until you remove this",
     ),
     setting(
         "raft",

@@ -24,11 +24,12 @@ use std::{
 };
 
 use holdfast_host::StallMonitor;
+use holdfast_tls::rustls::Connection;
 use mio::{Events, Poll, Token, Waker};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-pub use self::dial::PeerList;
+pub use self::{dial::PeerList, tls::PeerTrust};
 use self::{
     operator::{raise_priority, report},
     resolve::{Addresses, Resolver},
@@ -50,6 +51,7 @@ mod resolve;
 mod socket;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 const WAKER: Token = Token(0);
 
@@ -67,6 +69,8 @@ pub struct Watched {
     pub session: u64,
     /// The peers, with their peer URLs.
     pub peers: Vec<(NodeId, String)>,
+    /// Without it, the detector dials without TLS and checks no certificate.
+    pub trust: Option<Arc<dyn PeerTrust>>,
 }
 
 /// Why a detector did not start.
@@ -95,7 +99,7 @@ pub struct Detector {
 /// Passes accepted connections of other detectors to this detector.
 #[derive(Clone)]
 pub struct Doorway {
-    accepted: SyncSender<TcpStream>,
+    accepted: SyncSender<(TcpStream, Option<Connection>)>,
     bell: Arc<Bell>,
 }
 
@@ -117,9 +121,9 @@ impl Bell {
 }
 
 impl Doorway {
-    /// Passes in a connection whose first byte is [`FIRST_BYTE`] and is unread. It is closed if too many wait.
-    pub fn enter(&self, stream: TcpStream) {
-        match self.accepted.try_send(stream) {
+    /// Passes in a connection whose greeting is unread, with its TLS if it has any. It is closed if too many wait.
+    pub fn enter(&self, stream: TcpStream, session: Option<Connection>) {
+        match self.accepted.try_send((stream, session)) {
             Ok(()) => self.bell.ring(),
             Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {}
         }
@@ -231,7 +235,7 @@ struct Shell {
     start: Instant,
     poll: Poll,
     bell: Arc<Bell>,
-    handed_in: Receiver<TcpStream>,
+    handed_in: Receiver<(TcpStream, Option<Connection>)>,
     resolvers: BTreeMap<NodeId, Resolver>,
     machine: Machine,
     sockets: BTreeMap<Token, Socket>,
@@ -396,7 +400,9 @@ impl Shell {
                 Stage::Unverified { .. } => match socket.take_greeting() {
                     Ok(None) => return true,
                     Ok(Some(greeting)) => {
-                        let known = greeting.cluster_id == self.watched.cluster_id
+                        let shown = self.watched.trust.as_ref().zip(socket.certificate());
+                        let known = shown.is_none_or(|(trust, it)| trust.is_of(&it, greeting.from))
+                            && greeting.cluster_id == self.watched.cluster_id
                             && greeting.to == self.watched.me
                             && greeting.session != 0;
                         let from = known.then_some(greeting.from);

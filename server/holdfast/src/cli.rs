@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args as _, Command, FromArgMatches as _};
 
-use holdfast_server::config::settings::{SETTINGS, Setting};
+use holdfast_server::config::settings::{Kind, SETTINGS, Setting};
 use holdfast_server::config::{self, Config, Given};
 
 use crate::dev::DevArgs;
@@ -174,16 +174,17 @@ fn start_command() -> Command {
         } else {
             ArgAction::Set
         };
-        command = command.arg(
-            Arg::new(setting.flag)
-                .long(setting.flag)
-                .visible_aliases(config::etcd::alias(setting.flag))
-                .value_name(setting.kind.placeholder())
-                .allow_hyphen_values(true)
-                .action(action)
-                .help_heading(heading(setting.section))
-                .help(help(setting, &defaults)),
-        );
+        let arg = Arg::new(setting.flag)
+            .long(setting.flag)
+            .visible_aliases(config::etcd::alias(setting.flag))
+            .value_name(setting.kind.placeholder())
+            .action(action)
+            .help_heading(heading(setting.section))
+            .help(help(setting, &defaults));
+        command = command.arg(match setting.kind {
+            Kind::Switch => arg.num_args(0..=1).default_missing_value("true"),
+            _ => arg.allow_hyphen_values(true),
+        });
     }
     command
 }
@@ -192,6 +193,7 @@ fn heading(section: &'static str) -> &'static str {
     match section {
         "node" => "This node [node]",
         "cluster" => "Cluster [cluster]",
+        "tls" => "TLS [tls]",
         "raft" => "Replication [raft]",
         "limits" => "Limits [limits]",
         "storage" => "Storage [storage]",

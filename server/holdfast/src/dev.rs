@@ -21,6 +21,7 @@
 //! that ends.
 
 mod args;
+mod certificates;
 mod child;
 mod claim;
 pub mod cluster_file;
@@ -61,6 +62,10 @@ pub async fn run(args: DevArgs) -> anyhow::Result<bool> {
     // Nothing has run in it.
     let lock = claimed.inspect_err(|_| directory.remove(&screen))?;
     screen.plain(table(&nodes, &directory.path));
+    if let Some(dir) = &nodes[0].certs {
+        certificates::make(dir, nodes.iter().map(|node| node.id))?;
+        screen.plain(certificates::hint(dir));
+    }
     if let Some(table) = distances(&nodes, shape.zones()) {
         screen.plain(table);
     }

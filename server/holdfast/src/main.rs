@@ -99,6 +99,9 @@ fn start(given: &Given, check: bool) -> ExitCode {
         Err(error) => return fail(EXIT_REFUSED, error),
     };
     if check {
+        if let Err(error) = holdfast_server::NodeTls::load(&config) {
+            return fail(EXIT_REFUSED, error);
+        }
         return print(config.to_toml().as_bytes());
     }
     if let Err(error) = logging::init(&config.log) {

@@ -16,6 +16,11 @@ pub fn number<'de, D: Deserializer<'de>, T: FromStr + Deserialize<'de>>(
     T::deserialize(value).map_err(|error| Error::custom(error.message()))
 }
 
+/// Reads `true` or `false` with or without quotes.
+pub fn switch<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
+    number(from)
+}
+
 /// Reads the lowercase name of an enum variant, written in any case.
 pub fn word<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<T, D::Error> {
     let word = String::deserialize(from)?.trim().to_lowercase();

@@ -182,6 +182,14 @@ impl Admin for AdminService {
         }))
     }
 
+    async fn warnings(
+        &self,
+        _: Request<v1::WarningsRequest>,
+    ) -> Result<Response<v1::WarningsResponse>, Status> {
+        let warnings = self.context.warnings();
+        Ok(Response::new(v1::WarningsResponse { warnings }))
+    }
+
     type WatchGroupsStream = Pin<Box<dyn Stream<Item = Result<GroupsResponse, Status>> + Send>>;
 
     async fn watch_groups(

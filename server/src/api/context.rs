@@ -37,6 +37,7 @@ use super::{
 use crate::{
     identity::DataDir,
     limits::{self, REQUEST_TIMEOUT_DEFAULT},
+    net::tls::NodeTls,
     transport::rosters::Gossip,
 };
 
@@ -108,12 +109,14 @@ pub struct ServiceContext {
     pub integrity: Arc<Integrity>,
     /// Snapshots, the archive and restores.
     pub backups: Arc<Backups>,
+    /// Its certificates.
+    pub tls: Arc<NodeTls>,
 }
 
 holdfast_consensus::thread_safe! {
     ServiceContext {
         config, data, keyspaces, stays_out, reporter, stopping, lifecycle, registry, placement, membership,
-        gossip, started, reads, metrics, forwarder, watches, integrity, backups
+        gossip, started, reads, metrics, forwarder, watches, integrity, backups, tls
     }
 }
 
@@ -139,6 +142,13 @@ impl RetryId {
 }
 
 impl ServiceContext {
+    /// What an operator should change on this node.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.tls.warnings();
+        warnings.extend(self.gossip.transport.trust.own_problem(self.config.node.id));
+        warnings
+    }
+
     /// Gives the services a hand on the groups of the node. Once.
     pub fn set_lifecycle(&self, lifecycle: Arc<dyn Lifecycle>) {
         let first = self.lifecycle.set(lifecycle).is_ok();

@@ -77,6 +77,13 @@ impl MembershipService {
 #[tonic::async_trait]
 impl Membership for MembershipService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        // Only the peer port asks for the certificate of a node.
+        if self.0.tls.peers.is_required() {
+            return Ok(Response::new(JoinResponse {
+                ask_at: self.0.config.node.advertise_peer_url.clone(),
+                ..JoinResponse::default()
+            }));
+        }
         answer_join(&self.0.membership, request.get_ref())
             .await
             .map(Response::new)

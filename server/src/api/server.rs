@@ -148,6 +148,7 @@ pub async fn serve_clients(
         "clients",
         connections_max,
         Settles::ByHandshake,
+        context.tls.clients.clone(),
         None,
     )
     .map(move |connection| {

@@ -62,6 +62,10 @@ impl<S: AsyncWrite + Unpin> ClientSocket<S> {
             self.traffic.sent.inc_by(bytes as u64);
             return Poll::Ready(Ok(bytes));
         }
+        self.poll_stalled(cx)
+    }
+
+    fn poll_stalled<T>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         let timer = || Box::pin(tokio::time::sleep(self.stall_max));
         ready!(self.stalled.get_or_insert_with(timer).as_mut().poll(cx));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
@@ -92,7 +96,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientSocket<S> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().inner).poll_flush(cx)
+        let this = self.get_mut();
+        // TLS takes the last bytes of a response at once, and waits for the client here.
+        match Pin::new(&mut this.inner).poll_flush(cx) {
+            Poll::Pending => this.poll_stalled(cx),
+            flushed => flushed,
+        }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -10,8 +10,8 @@
 //! speaks the protocol. On the client port, it must finish the HTTP handshake ([`handshake`]). On the peer port, it
 //! must carry a call that a member has signed ([`Admission::settle`]).
 //!
-//! The peer port serves two protocols, and the first byte of a connection selects one. A failure detector's connection
-//! is handed to the detector's [`Doorway`] and no longer counts towards the bound.
+//! TLS ends here, in [`opening`], so everything above reads plain bytes. That module also hands the connection of a
+//! failure detector to the detector's [`Doorway`]. It then no longer counts towards the bound.
 //!
 //! Guarantees:
 //!
@@ -23,37 +23,39 @@
 use std::{
     collections::BTreeMap,
     io,
-    os::fd::AsFd,
     pin::Pin,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll},
     time::Duration,
 };
 
-use futures_util::{
-    Stream, StreamExt,
-    future::BoxFuture,
-    stream::{FuturesUnordered, SelectAll},
-};
+use futures_util::{Stream, StreamExt, stream::SelectAll};
 use holdfast_detector::Doorway;
+use holdfast_tls::{Certificate, Either};
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpListener, TcpStream},
+    net::TcpListener,
     sync::oneshot,
+    task::JoinSet,
     time::Sleep,
 };
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::server::Connected;
 
 use self::handshake::Handshake;
+use super::tls::PortTls;
 use crate::limits;
 
 mod handshake;
+mod opening;
+
+/// A connection as the server of its port gets it.
+pub(crate) type Opened = Connection<holdfast_tls::Stream>;
 
 /// Pause after `accept` has failed for want of something: it would fail again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -73,13 +75,15 @@ pub(crate) fn accept(
     name: &'static str,
     connections_max: usize,
     settles: Settles,
+    tls: PortTls,
     detector: Option<Doorway>,
-) -> impl Stream<Item = io::Result<Connection<TcpStream>>> + Send {
+) -> impl Stream<Item = io::Result<Opened>> + Send {
     let entrance = Entrance {
         sockets: sockets.into_iter().map(TcpListenerStream::new).collect(),
         limiter: Arc::new(ConnectionLimiter::new(name, connections_max, settles)),
+        tls,
         detector,
-        silent: FuturesUnordered::new(),
+        opening: JoinSet::new(),
     };
     futures_util::stream::unfold(entrance, async move |mut entrance| {
         let connection = entrance.next().await;
@@ -89,23 +93,23 @@ pub(crate) fn accept(
 
 /// Where connections come in.
 ///
-/// - `silent` are those that have not said their first byte, where that decides. They have their places
-///   already, so the bound of the limiter is theirs.
+/// - `opening` waits for first bytes and TLS handshakes. These connections count towards the bound of the limiter.
 struct Entrance {
     sockets: SelectAll<TcpListenerStream>,
     limiter: Arc<ConnectionLimiter>,
+    tls: PortTls,
     detector: Option<Doorway>,
-    silent: FuturesUnordered<BoxFuture<'static, Option<Connection<TcpStream>>>>,
+    opening: JoinSet<Option<Opened>>,
 }
 
 impl Entrance {
     /// The next connection for the server.
-    async fn next(&mut self) -> Connection<TcpStream> {
+    async fn next(&mut self) -> Opened {
         loop {
             let accepted = tokio::select! {
-                Some(sorted) = self.silent.next() => match sorted {
-                    Some(connection) => return connection,
-                    None => continue,
+                Some(opened) = self.opening.join_next() => match opened {
+                    Ok(Some(connection)) => return connection,
+                    _ => continue,
                 },
                 Some(accepted) = self.sockets.next() => accepted,
             };
@@ -120,14 +124,15 @@ impl Entrance {
                             .with_interval(limits::CLIENT_KEEPALIVE_TIMEOUT);
                         let _ = SockRef::from(&stream).set_tcp_keepalive(&probes);
                     }
-                    match (self.limiter.enter(stream), &self.detector) {
-                        (Some(connection), None) => return connection,
-                        (Some(connection), Some(detector)) => {
-                            self.silent
-                                .push(Box::pin(sort(connection, detector.clone())));
-                        }
-                        (None, _) => {}
+                    let Some(place) = self.limiter.enter(()) else {
+                        continue;
+                    };
+                    if self.tls.credentials.is_none() && self.detector.is_none() {
+                        return place.with(Either::Left(stream));
                     }
+                    let (tls, detector) = (self.tls.clone(), self.detector.clone());
+                    let opened = opening::open(place, stream, tls, detector);
+                    self.opening.spawn(opened);
                 }
                 Err(error) => {
                     tracing::warn!(server = self.limiter.name, %error, "a connection was not accepted");
@@ -136,29 +141,6 @@ impl Entrance {
             }
         }
     }
-}
-
-/// Waits for the first byte of a connection, and hands it to the failure detector if it is for that.
-async fn sort(
-    mut connection: Connection<TcpStream>,
-    detector: Doorway,
-) -> Option<Connection<TcpStream>> {
-    let mut first = [0];
-    let socket = &connection.socket;
-    let unverified = connection.unverified.as_mut()?;
-    let peeked = tokio::select! {
-        Ok(()) = &mut unverified.told_to_go => return None,
-        () = &mut unverified.patience => return None,
-        peeked = socket.peek(&mut first) => peeked,
-    };
-    if !matches!(peeked, Ok(1)) || first[0] != holdfast_detector::FIRST_BYTE {
-        return Some(connection);
-    }
-    match socket.as_fd().try_clone_to_owned() {
-        Ok(socket) => detector.enter(socket.into()),
-        Err(error) => tracing::warn!(%error, "a connection of a detector was not taken"),
-    }
-    None
 }
 
 /// Counts the connections of a port, and keeps them within the bound.
@@ -226,6 +208,12 @@ impl ConnectionLimiter {
                 "too many connections: the oldest that has not shown who it is was closed"
             );
         }
+        let admission = Admission(Arc::new(Place {
+            limiter: self.clone(),
+            number,
+            settled: AtomicBool::new(false),
+            certificate: OnceLock::new(),
+        }));
         Some(Connection {
             socket,
             unverified: Some(Unverified {
@@ -233,11 +221,8 @@ impl ConnectionLimiter {
                 told_to_go,
                 patience: Box::pin(tokio::time::sleep(self.patience)),
             }),
-            admission: Admission(Arc::new(Place {
-                limiter: self.clone(),
-                number,
-                settled: AtomicBool::new(false),
-            })),
+            admission: admission.clone(),
+            held: Held(admission),
         })
     }
 }
@@ -247,6 +232,7 @@ struct Place {
     limiter: Arc<ConnectionLimiter>,
     number: u64,
     settled: AtomicBool,
+    certificate: OnceLock<Certificate>,
 }
 
 /// The place of a connection, beside every request that comes through it.
@@ -263,6 +249,11 @@ impl Admission {
                 self.0.settled.store(true, Ordering::Relaxed);
             }
         }
+    }
+
+    /// The certificate that the other side has shown. On a port that requires one, every connection has it.
+    pub(crate) fn certificate(&self) -> Option<&Certificate> {
+        self.0.certificate.get()
     }
 
     fn is_settled(&self) -> bool {
@@ -294,11 +285,27 @@ pub(crate) struct Connection<S> {
     /// There until the connection is settled.
     unverified: Option<Unverified>,
     admission: Admission,
+    held: Held,
 }
 
-impl<S> Drop for Connection<S> {
+impl Connection<()> {
+    /// Gives this place to a socket.
+    fn with<S>(self, socket: S) -> Connection<S> {
+        Connection {
+            socket,
+            unverified: self.unverified,
+            admission: self.admission,
+            held: self.held,
+        }
+    }
+}
+
+/// Frees the place of a connection when it is dropped.
+struct Held(Admission);
+
+impl Drop for Held {
     fn drop(&mut self) {
-        self.admission.leave();
+        self.0.leave();
     }
 }
 

@@ -13,11 +13,12 @@ use super::{StartError, founding::founding_id};
 use crate::{
     identity::{DataDir, Identity, IdentityError, replace_identity},
     limits,
+    net::tls::NodeTls,
     transport::rosters::{Contact, NoAdmission},
 };
 
 /// Opens the data directory. A node that joins, or whose identity is lost, first gets one from the cluster.
-pub(super) async fn open_data_dir(config: &Config) -> Result<DataDir, StartError> {
+pub(super) async fn open_data_dir(config: &Config, tls: &NodeTls) -> Result<DataDir, StartError> {
     let path = &config.node.data_dir;
     let open = || {
         DataDir::open(
@@ -27,7 +28,7 @@ pub(super) async fn open_data_dir(config: &Config) -> Result<DataDir, StartError
             config.node.id,
         )
     };
-    let applicant = Applicant::new(config);
+    let applicant = Applicant::new(config, tls);
     if !config.cluster.join.is_empty() && !DataDir::has_identity(path) {
         let _lock = DataDir::lock(path)?;
         let identity = applicant
@@ -86,16 +87,18 @@ pub(super) enum Answer {
 /// A node that asks for a member id.
 pub(super) struct Applicant<'a> {
     config: &'a Config,
+    tls: &'a NodeTls,
     incarnation: u64,
     pub(super) contacts: Vec<Contact>,
 }
 
 impl<'a> Applicant<'a> {
     /// It starts with the contacts that its configuration names.
-    pub(super) fn new(config: &'a Config) -> Self {
+    pub(super) fn new(config: &'a Config, tls: &'a NodeTls) -> Self {
         let urls = config.cluster.join.iter().cloned().map(Contact::Client);
         Self {
             config,
+            tls,
             incarnation: rand::random_range(1..=u64::MAX),
             contacts: urls
                 .chain(configured_peer_urls(config).map(Contact::Peer))
@@ -147,7 +150,7 @@ impl<'a> Applicant<'a> {
         };
         let contacts = self.contacts.iter();
         let mut asked: FuturesUnordered<_> = contacts
-            .map(|contact| contact.join(request.clone()))
+            .map(|contact| contact.join(request.clone(), self.tls))
             .collect();
         let mut failures = Vec::new();
         let mut is_member = false;

@@ -37,6 +37,9 @@ pub enum StartError {
     /// The cluster refuses to admit the node.
     #[error("cannot join the cluster: {0}")]
     NotAdmitted(String),
+    /// A certificate, key or CA file cannot be used.
+    #[error("TLS: {0}")]
+    Tls(#[from] holdfast_tls::FileError),
     /// The place for backups is wrong, or its credentials are missing.
     #[error("backup.to: {0}")]
     Backup(#[from] holdfast_keyspace::backup::BackupError),
@@ -54,6 +57,7 @@ impl StartError {
             | Self::Peers(_)
             | Self::Vote(_)
             | Self::Backup(_)
+            | Self::Tls(_)
             | Self::NotAdmitted(_) => Cause::Other,
         }
     }

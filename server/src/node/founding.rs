@@ -116,7 +116,8 @@ pub(super) fn founding_id(config: &Config) -> u64 {
         .cluster
         .members
         .iter()
-        .map(|m| format!("{}={}={}", m.id, m.zone, m.peer_url))
+        // A cluster keeps its id when it moves to TLS.
+        .map(|m| format!("{}={}={}", m.id, m.zone, m.peer_url).replace("=https://", "=http://"))
         .collect();
     members.sort();
     let text = format!("{}\n{}", config.cluster.name, members.join("\n"));

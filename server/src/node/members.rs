@@ -19,10 +19,12 @@ fn address(config: &Config, member: &Member) -> PeerAddress {
         member.id,
         config.node.route(member.first_id, &member.peer_url),
     );
-    PeerAddress {
-        id: member.id,
-        url: url.to_owned(),
-    }
+    // A route leads to the same port, so it needs TLS if the member does.
+    let url = match url.strip_prefix("http://") {
+        Some(rest) if member.peer_url.starts_with("https://") => format!("https://{rest}"),
+        _ => url.to_owned(),
+    };
+    PeerAddress { id: member.id, url }
 }
 
 /// The peers that this node sends messages to.

@@ -90,7 +90,7 @@ impl Inner {
             return;
         }
         holdfast_planted::planted!(WipedVoterVotes => return);
-        let mut applicant = Applicant::new(&context.config);
+        let mut applicant = Applicant::new(&context.config, &context.tls);
         let (mut losses, mut claims) = (self.loss.subscribe(), context.gossip.claim.subscribe());
         let (mut pause, mut reported) = (limits::GOSSIP_INTERVAL, String::new());
         loop {

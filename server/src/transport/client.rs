@@ -9,10 +9,9 @@ use holdfast_consensus::raft::{
     NodeId, PeerTransport, TransportError,
     transport::{BoxFuture, BoxStream},
 };
-use holdfast_proto::{
-    gathering::connect_lazy,
-    peer::{self, peer_client::PeerClient},
-};
+use holdfast_detector::PeerTrust;
+use holdfast_proto::peer::{self, peer_client::PeerClient};
+use holdfast_tls::Dialer;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tonic::{
@@ -26,6 +25,7 @@ use super::{
     carried::{Client, Forwards, Heartbeats, Messages},
     link::Link,
     signature::{Calls, Sender, Signature},
+    trust::Trust,
     until_error,
 };
 use crate::limits;
@@ -49,6 +49,8 @@ pub struct GrpcTransport {
     forward_queue_max: usize,
     /// Whom this node may ask for votes and lead.
     gate: Arc<Gate>,
+    /// How peers are dialed and recognized.
+    pub trust: Trust,
 }
 
 /// Several connections: what is large never stands before what is urgent.
@@ -71,6 +73,7 @@ impl GrpcTransport {
         connect_timeout: Duration,
         forward_queue_max: usize,
         gate: Arc<Gate>,
+        trust: Trust,
     ) -> Self {
         Self {
             peers: RwLock::default(),
@@ -79,6 +82,7 @@ impl GrpcTransport {
             connect_timeout,
             forward_queue_max,
             gate,
+            trust,
         }
     }
 
@@ -92,6 +96,7 @@ impl GrpcTransport {
                 None => Arc::new(PeerConnection::new(
                     self.sender,
                     address,
+                    &self.trust.dialer(address.id, &address.url),
                     self.connect_timeout,
                     self.forward_queue_max,
                 )?),
@@ -178,6 +183,7 @@ impl PeerConnection {
     fn new(
         sender: Sender,
         peer: &PeerAddress,
+        dialer: &Dialer,
         patience: Duration,
         forward_queue_max: usize,
     ) -> Result<Self, Error> {
@@ -192,7 +198,7 @@ impl PeerConnection {
             .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES);
         let connect = || {
             let message_max = limits::PEER_MESSAGE_BYTES_MAX as usize;
-            let channel = connect_lazy(&endpoint);
+            let channel = dialer.channel(&endpoint);
             PeerClient::with_interceptor(channel, Signature::new(sender, peer.id))
                 .max_decoding_message_size(message_max)
                 .max_encoding_message_size(message_max)
@@ -218,18 +224,18 @@ impl PeerConnection {
             appends: connect(),
             unreached: Arc::default(),
             snapshots: connect(),
-            calls: Calls::new(connect_lazy(&endpoint), Signature::new(sender, peer.id)),
-            watches: for_watches(endpoint, Signature::new(sender, peer.id)),
+            calls: Calls::new(dialer.channel(&endpoint), Signature::new(sender, peer.id)),
+            watches: for_watches(endpoint, dialer, Signature::new(sender, peer.id)),
         })
     }
 }
 
 /// A connection for relayed watch streams. Their clients may stop reading, so each stream gets a small window.
-fn for_watches(endpoint: Endpoint, signature: Signature) -> Calls {
+fn for_watches(endpoint: Endpoint, dialer: &Dialer, signature: Signature) -> Calls {
     let endpoint = endpoint
         .initial_stream_window_size(limits::watch::WATCH_RELAY_WINDOW_BYTES)
         .initial_connection_window_size(limits::watch::WATCH_RELAY_CONNECTION_WINDOW_BYTES);
-    Calls::new(connect_lazy(&endpoint), signature)
+    Calls::new(dialer.channel(&endpoint), signature)
 }
 
 /// What a status says of the fate of a message. Only a connection that could not be made, or an

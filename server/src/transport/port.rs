@@ -26,6 +26,7 @@ use crate::{
         ServeError, Serving, bind,
         listener::{self, Settles},
         run,
+        tls::PortTls,
     },
 };
 
@@ -71,6 +72,7 @@ impl PeerPort {
         self,
         address: SocketAddr,
         connections_max: usize,
+        tls: PortTls,
         detector: Doorway,
     ) -> Result<Serving, ServeError> {
         let socket = bind("node.peer_addr", address).await?;
@@ -79,6 +81,7 @@ impl PeerPort {
             "peers",
             connections_max,
             Settles::BySignature,
+            tls,
             Some(detector),
         )
         .map(|connection| connection.map(Gathering::new));

@@ -4,6 +4,7 @@
 //! member. So a node that was away learns of new members, and a removed node learns that it was removed.
 
 use std::{
+    error::Error as _,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -20,14 +21,18 @@ use holdfast_proto::{
     peer::{RosterNews, rosters_client::RostersClient, rosters_server::Rosters},
     v1::{JoinRequest, JoinResponse, Roster, membership_client::MembershipClient},
 };
+use holdfast_tls::Dialer;
 use tokio::sync::watch;
 use tonic::{
     Code, Request, Response, Status,
     transport::{Channel, Endpoint},
 };
 
-use super::{GrpcTransport, Sender, client::within};
-use crate::{limits, net::listener::Admission};
+use super::{GrpcTransport, Sender, client::within, trust::to_any_node};
+use crate::{
+    limits,
+    net::{listener::Admission, tls::NodeTls},
+};
 
 /// Both sides of the exchange of rosters.
 pub struct Gossip {
@@ -90,7 +95,10 @@ impl Gossip {
             client.exchange(self.news(version)),
         )
         .await?;
-        self.learn(&news);
+        // With TLS, the certificate is that of `peer`, which must not speak for another member.
+        if news.node_id == peer || news.is_superseded || !self.transport.trust.tls.is_required() {
+            self.learn(&news);
+        }
         if news.node_id != peer {
             let why = format!("node {} answers at its address", news.node_id);
             return Err(TransportError::Refused { to: peer, why });
@@ -100,7 +108,7 @@ impl Gossip {
 
     /// Exchanges news with whatever node has this peer URL. It finds peers that have moved at the same time.
     pub async fn exchange_at(&self, url: &str) {
-        if let Ok(channel) = connect(url)
+        if let Ok(channel) = connect(url, &to_any_node(&self.transport.trust.tls, url))
             && let Ok(news) = RostersClient::new(channel).exchange(self.news(0)).await
         {
             self.learn(news.get_ref());
@@ -175,6 +183,10 @@ impl Rosters for Gossip {
                 "etcdserver: cluster ID mismatch",
             ));
         }
+        // A node that is not known here yet speaks for no member.
+        if self.members().now().member(news.node_id).is_some() {
+            self.transport.trust.check_sender(&request, news.node_id)?;
+        }
         self.learn(news);
         if let Some(admission) = request.extensions().get::<Admission>()
             && self.members().now().node(news.node_id).is_some()
@@ -185,6 +197,9 @@ impl Rosters for Gossip {
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        let trust = &self.transport.trust;
+        let checked = trust.check_applicant(&request, self.sender.cluster_id);
+        checked.map_err(Status::failed_precondition)?;
         answer_join(&self.membership, request.get_ref())
             .await
             .map(Response::new)
@@ -230,19 +245,58 @@ pub enum NoAdmission {
 }
 
 impl Contact {
-    /// Asks the node once.
-    pub async fn join(&self, request: JoinRequest) -> Result<JoinResponse, NoAdmission> {
+    /// Asks the node, and asks again at its peer port if it says so.
+    pub async fn join(
+        &self,
+        request: JoinRequest,
+        tls: &NodeTls,
+    ) -> Result<JoinResponse, NoAdmission> {
+        let answer = self.ask(request.clone(), tls).await?;
+        if answer.ask_at.is_empty() {
+            return Ok(answer);
+        }
+        if tls.peers.credentials.is_none() {
+            let why = "its nodes use TLS, so this node needs --peer-cert-file";
+            return Err(NoAdmission::Refused(why.to_owned()));
+        }
+        Self::Peer(answer.ask_at).ask(request, tls).await
+    }
+
+    fn dialer(&self, tls: &NodeTls) -> Dialer {
+        match self {
+            Self::Peer(url) => to_any_node(&tls.peers, url),
+            Self::Client(url) => {
+                // All nodes have alike files, so the CAs of this node's clients are the best guess.
+                let ports = [&tls.clients, &tls.peers].into_iter();
+                let ports = ports.filter_map(|port| port.credentials.clone());
+                match ports.min_by_key(|it| it.files().ca.is_none()) {
+                    Some(credentials) if url.starts_with("https://") => Dialer::ToHost(credentials),
+                    _ => Dialer::Plain,
+                }
+            }
+        }
+    }
+
+    async fn ask(&self, request: JoinRequest, tls: &NodeTls) -> Result<JoinResponse, NoAdmission> {
         let (Self::Client(url) | Self::Peer(url)) = self;
-        let answer = match (self, connect(url)) {
+        let dialer = self.dialer(tls);
+        if url.starts_with("https://") && !dialer.is_secure() {
+            let why =
+                format!("{url} has TLS, so this node needs a certificate; see docs/security.md");
+            return Err(NoAdmission::Refused(why));
+        }
+        let answer = match (self, connect(url, &dialer)) {
             (Self::Client(_), Ok(channel)) => MembershipClient::new(channel).join(request).await,
             (Self::Peer(_), Ok(channel)) => RostersClient::new(channel).join(request).await,
             (_, Err(status)) => Err(status),
         };
         answer.map(Response::into_inner).map_err(|status| {
-            let why = format!("{url}: {}", status.message());
+            let causes = std::iter::successors(status.source(), |cause| (*cause).source());
+            let cause = causes.last().map(ToString::to_string);
+            let why = format!("{url}: {}", cause.as_deref().unwrap_or(status.message()));
             match status.code() {
                 // Only a status that this node made has a source.
-                _ if std::error::Error::source(&status).is_some() => NoAdmission::Unreachable(why),
+                _ if cause.is_some() => NoAdmission::Unreachable(why),
                 Code::FailedPrecondition => NoAdmission::Refused(why),
                 Code::Unimplemented => NoAdmission::Refused(format!(
                     "{url} does not admit nodes: it is not a client URL of Holdfast, or that node runs an older version"
@@ -254,12 +308,10 @@ impl Contact {
 }
 
 /// A connection for one request.
-fn connect(url: &str) -> Result<Channel, Status> {
+fn connect(url: &str, dialer: &Dialer) -> Result<Channel, Status> {
     let endpoint = Endpoint::from_shared(url.to_owned());
     let endpoint = endpoint.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let timeout = limits::JOIN_ANSWER_MAX + limits::PEER_PROBE_MAX;
-    Ok(endpoint
-        .connect_timeout(limits::PEER_CONNECT_MAX)
-        .timeout(timeout)
-        .connect_lazy())
+    let endpoint = endpoint.connect_timeout(limits::PEER_CONNECT_MAX);
+    Ok(dialer.channel(&endpoint.timeout(timeout)))
 }

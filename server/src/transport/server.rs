@@ -9,7 +9,6 @@ use holdfast_consensus::{
 };
 use holdfast_keyspace::{
     Keyspaces,
-    members::Members,
     placement::{self, local_view::LocalView},
 };
 use holdfast_proto::{
@@ -27,6 +26,7 @@ use super::{
     hello::{dropped_from_wire, reaches_from_wire, reaches_to_wire},
     leader_poll,
     reachability::Heard,
+    trust::Trust,
     until_error,
 };
 use crate::{
@@ -41,7 +41,7 @@ pub struct PeerServer {
     keyspaces: Arc<Keyspaces>,
     here: Arc<LocalView>,
     versions: Arc<MemberVersions>,
-    members: Arc<Members>,
+    trust: Trust,
     heard: Arc<Heard>,
     failover: Arc<Failover>,
     participation: Participation,
@@ -57,13 +57,13 @@ pub struct Participation {
 }
 
 impl PeerServer {
-    /// A server for the node that owns `data`, open to `members`.
+    /// A server for the node that owns `data`, open to the members that `trust` knows.
     /// It tells `heard` who has spoken.
     pub fn new(
         data: Arc<DataDir>,
         here: Arc<LocalView>,
         versions: Arc<MemberVersions>,
-        members: Arc<Members>,
+        trust: Trust,
         heard: Arc<Heard>,
         failover: Arc<Failover>,
         participation: Participation,
@@ -73,7 +73,7 @@ impl PeerServer {
             keyspaces: here.keyspaces().clone(),
             here,
             versions,
-            members,
+            trust,
             heard,
             failover,
             participation,
@@ -114,12 +114,13 @@ impl PeerServer {
             )));
         }
         let from = field(metadata::NODE_ID)?;
-        if self.members.now().node(from).is_none() || from == me {
+        if self.trust.members.now().node(from).is_none() || from == me {
             return Err(Status::permission_denied(format!(
                 "node {from} is not a peer of node {}",
                 me
             )));
         }
+        self.trust.check_sender(request, from)?;
         if let Some(admission) = request.extensions().get::<Admission>() {
             admission.settle();
         }
@@ -239,7 +240,7 @@ impl Peer for PeerServer {
             recorded_session_nonce: recorded.session.map_or(0, |session| session.nonce),
             promised: reaches_to_wire(&recorded.promised),
             stays_out: self.participation.stays_out.read().is_some(),
-            cluster_id: Some(self.members.cluster_id()),
+            cluster_id: Some(self.trust.members.cluster_id()),
         }))
     }
 

@@ -1,9 +1,10 @@
 //! The options that every command takes.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Args as ClapArgs, ValueEnum};
-use holdfast_client::{Client, ClientBuilder};
+use holdfast_client::{Client, ClientBuilder, TlsFiles};
+use holdfast_tls::{Credentials, Dialer, FileError};
 
 use super::duration;
 use crate::{encoding::Encoding, output::Format};
@@ -21,6 +22,15 @@ pub struct Global {
         value_name = "HOST:PORT,..."
     )]
     pub endpoints: Vec<String>,
+    /// Use TLS, and trust the CAs in this file [default for https://: those of the system]
+    #[arg(long, global = true, env = "HOLDFAST_CACERT", value_name = "FILE")]
+    pub cacert: Option<PathBuf>,
+    /// Use TLS, and show this client certificate
+    #[arg(long, global = true, env = "HOLDFAST_CERT", value_name = "FILE")]
+    pub cert: Option<PathBuf>,
+    /// Private key of --cert
+    #[arg(long = "key", global = true, env = "HOLDFAST_KEY", value_name = "FILE")]
+    pub cert_key: Option<PathBuf>,
     /// Keyspace to use [default: default]
     #[arg(long, global = true, env = "HOLDFAST_KEYSPACE", value_name = "NAME")]
     pub keyspace: Option<String>,
@@ -61,10 +71,24 @@ impl Global {
         }
     }
 
+    /// The files for TLS, if any is given.
+    pub fn tls(&self) -> Option<TlsFiles> {
+        tls_files(&self.cacert, &self.cert, &self.cert_key)
+    }
+
+    /// For connections beside the client library. It uses TLS whenever the library would.
+    pub fn dialer(&self) -> Result<Dialer, FileError> {
+        let has_https = self.endpoints.iter().any(|url| url.starts_with("https://"));
+        let files = self.tls().or(has_https.then(TlsFiles::default));
+        let credentials = files.map(Credentials::load).transpose()?;
+        Ok(credentials.map_or(Dialer::Plain, Dialer::ToHost))
+    }
+
     /// The settings of a client for these options.
     pub fn client(&self) -> ClientBuilder {
         let mut builder = Client::builder()
             .endpoints(&self.endpoints)
+            .tls(self.tls())
             .timeout(self.timeout)
             .connect_timeout(self.timeout);
         if let Some(zone) = &self.zone {
@@ -83,6 +107,16 @@ impl Global {
             _ => Encoding::Text,
         }
     }
+}
+
+/// `None` if no file is given.
+pub fn tls_files(
+    ca: &Option<PathBuf>,
+    cert: &Option<PathBuf>,
+    key: &Option<PathBuf>,
+) -> Option<TlsFiles> {
+    let [ca, cert, key] = [ca, cert, key].map(Option::clone);
+    Some(TlsFiles { cert, key, ca }).filter(|files| *files != TlsFiles::default())
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -20,6 +20,7 @@ use holdfast_client::{
         metadata::TIMEOUT,
     },
 };
+use holdfast_tls::Dialer;
 use http::{HeaderMap, HeaderValue, Request, Uri, header};
 use prost::Message;
 use tokio::{net::TcpStream, sync::Mutex, time::timeout};
@@ -35,6 +36,7 @@ const PORT: u16 = 2379;
 /// A connection to one endpoint, made when it is first needed and again after it broke.
 pub(super) struct Wire {
     authority: String,
+    dialer: Dialer,
     headers: HeaderMap,
     patience: Duration,
     /// Connections made so far.
@@ -57,11 +59,12 @@ impl Wire {
     /// To the host and port of `uri`. `patience` bounds connecting, and every call.
     pub(super) fn new(
         uri: &Uri,
+        dialer: Dialer,
         keyspace: Option<HeaderValue>,
         patience: Duration,
     ) -> Result<Self, &'static str> {
-        if uri.scheme_str() != Some("http") {
-            return Err("it must begin with http://");
+        if !matches!(uri.scheme_str(), Some("http" | "https")) {
+            return Err("it must begin with http:// or https://");
         }
         let authority = uri.authority().ok_or("it names no host")?;
         let mut headers = HeaderMap::new();
@@ -75,6 +78,7 @@ impl Wire {
             headers.insert(KEYSPACE, keyspace);
         }
         Ok(Wire {
+            dialer,
             authority: match authority.port() {
                 Some(_) => authority.to_string(),
                 None => format!("{authority}:{PORT}"),
@@ -164,6 +168,8 @@ impl Wire {
         let cannot = |e| unavailable("cannot connect", e);
         let socket = TcpStream::connect(&self.authority).await.map_err(cannot)?;
         socket.set_nodelay(true).map_err(cannot)?;
+        let host = self.authority.rsplit_once(':').unwrap_or_default().0;
+        let socket = self.dialer.secure(host, socket).await.map_err(cannot)?;
         let (connection, driver) = h2::client::Builder::new()
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -183,7 +189,12 @@ mod tests {
     #[test]
     fn an_endpoint_without_a_port_is_asked_at_that_of_all_commands() {
         let to = |url: &str| {
-            let wire = Wire::new(&url.parse().unwrap(), None, Duration::from_secs(1));
+            let wire = Wire::new(
+                &url.parse().unwrap(),
+                Dialer::Plain,
+                None,
+                Duration::from_secs(1),
+            );
             wire.unwrap().authority
         };
         assert_eq!(to("http://db1"), "db1:2379");

@@ -71,6 +71,7 @@ type Distances = BTreeMap<(u64, u64), Duration>;
 pub async fn run(global: &Global, args: &ZonesArgs, screen: &mut Screen) -> Result<Code, Failure> {
     let client = Client::builder()
         .endpoints(&global.endpoints)
+        .tls(global.tls())
         .timeout(global.timeout)
         .connect_timeout(global.timeout);
     let client = client.connect().await?;
@@ -316,7 +317,7 @@ fn target(
     let uri = uri.map_err(|why| refused(why.to_string()))?;
     let keyspace = keyspace.map(str::parse::<HeaderValue>).transpose();
     let keyspace = keyspace.map_err(|_| refused("no name of a keyspace".to_owned()))?;
-    let wire = Wire::new(&uri, keyspace, global.timeout);
+    let wire = Wire::new(&uri, global.dialer()?, keyspace, global.timeout);
     Ok(Target {
         wires: vec![wire.map_err(|why| refused(why.to_owned()))?],
         names: Keys::new(Some("bench/".to_owned())),

@@ -15,7 +15,7 @@ mod destination;
 mod follow;
 mod leases;
 
-use std::{ffi::OsString, time::Duration};
+use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use clap::Args;
 use holdfast_client::{Bytes, Client, DEFAULT_KEYSPACE, ErrorKind, KeyValue, ServerKind};
@@ -29,7 +29,7 @@ use self::{
     leases::{LeaseMode, Leases},
 };
 use crate::{
-    args::Global,
+    args::{Global, tls_files},
     exit::{Code, Failure, warn},
     output::{Format, Screen},
 };
@@ -42,6 +42,15 @@ pub struct MirrorArgs {
     /// Endpoints of the destination; --endpoints and --keyspace name the source
     #[arg(value_name = "HOST:PORT,...")]
     destination: String,
+    /// Like --cacert, for the destination
+    #[arg(long, value_name = "FILE")]
+    dest_cacert: Option<PathBuf>,
+    /// Like --cert, for the destination
+    #[arg(long, value_name = "FILE")]
+    dest_cert: Option<PathBuf>,
+    /// Like --key, for the destination
+    #[arg(long, value_name = "FILE")]
+    dest_key: Option<PathBuf>,
     /// Keyspace in the destination [default: default]
     #[arg(long, value_name = "NAME")]
     dest_keyspace: Option<String>,
@@ -265,6 +274,11 @@ async fn connect(
 ) -> Result<Client, Failure> {
     let mut builder = Client::builder()
         .endpoints(args.destination.split(','))
+        .tls(tls_files(
+            &args.dest_cacert,
+            &args.dest_cert,
+            &args.dest_key,
+        ))
         .timeout(global.timeout)
         .connect_timeout(global.timeout)
         .retry_unprotected_writes(true);

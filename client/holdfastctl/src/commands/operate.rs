@@ -22,7 +22,10 @@ mod waiting;
 use clap::Subcommand;
 use holdfast_client::Client;
 
-pub(super) use self::{notes::Notes, start_command::StartCommand};
+pub(super) use self::{
+    start_command::StartCommand,
+    {notes::Notes, start_command::quote},
+};
 use crate::{
     exit::{Code, Failure},
     output::Screen,

@@ -94,7 +94,7 @@ pub async fn status(
             let nodes: Vec<_> = rows.values().map(endpoints::json).collect();
             let placement = placement.as_ref().map(topology::json);
             screen.json(
-                &json!({ "nodes": nodes, "placement": placement, "membership": notes.json() }),
+                &json!({ "nodes": nodes, "placement": placement, "membership": notes.json(), "warnings": notes.warnings }),
             )?;
         }
         _ if args.peers => {
@@ -220,6 +220,7 @@ async fn ask_all(
 }
 
 fn strip(url: &str) -> &str {
+    let url = url.trim_start_matches("https://");
     url.trim_start_matches("http://").trim_end_matches('/')
 }
 

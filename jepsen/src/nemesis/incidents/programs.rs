@@ -30,6 +30,7 @@ pub(super) fn holdfastctl(cluster: &dyn Cluster) -> Command {
     let mut command = command(&beside.unwrap_or_else(|| PathBuf::from(CONTROL)));
     let endpoints: Vec<&str> = cluster.nodes().iter().map(|n| &*n.endpoint).collect();
     command.args(["--endpoints", &endpoints.join(",")]);
+    command.args(crate::tls::client_flags());
     command
 }
 

@@ -92,7 +92,9 @@ impl Observer {
         let address = address.trim_start_matches("http://");
         let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
         let endpoint = endpoint.connect_timeout(within).timeout(within);
-        Some(MembershipClient::new(endpoint.connect_lazy()))
+        Some(MembershipClient::new(
+            crate::tls::dialer().channel(&endpoint),
+        ))
     }
 
     /// Whether the cluster keeps its members itself. Only then can nodes join, leave and heal.
@@ -127,7 +129,7 @@ impl Observer {
 
     fn member(&self, status: MemberStatus) -> Member {
         let member = status.member.unwrap_or_default();
-        let address = member.client_url.trim_start_matches("http://");
+        let address = member.client_url.rsplit("://").next().unwrap_or_default();
         if let Some(node) = self.nodes.iter().find(|node| node.endpoint == address) {
             self.learn(member.id, node.id);
         }

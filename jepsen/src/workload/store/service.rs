@@ -76,7 +76,7 @@ impl Service {
             .keep_alive_timeout(PING);
         Ok(Self {
             store,
-            channel: endpoint.connect_lazy(),
+            channel: crate::tls::dialer().channel(&endpoint),
             keyspace: keyspace.map(|name| name.parse().expect("names of keyspaces are ASCII")),
             timeout,
             resumes: false,

@@ -97,6 +97,32 @@ impl Rules {
         }
     }
 
+    pub(super) fn tls(&mut self, config: &Config) {
+        let (node, tls) = (&config.node, &config.tls);
+        for (field, remedy) in tls.problems() {
+            self.refuse(field, "", remedy);
+        }
+        let mut needs = |field: &str, url: &str, has_tls: bool, flag: &str| {
+            if url.starts_with("https://") && !has_tls {
+                self.refuse(field, url, format!("asks for TLS, which needs {flag}"));
+            }
+        };
+        let url = &node.advertise_client_url;
+        needs(
+            "node.advertise_client_url",
+            url,
+            tls.serves_clients(),
+            "--cert-file",
+        );
+        let mut peer = |field: &str, url| needs(field, url, tls.serves_peers(), "--peer-cert-file");
+        peer("node.advertise_peer_url", &node.advertise_peer_url);
+        for (at, member) in config.cluster.members.iter().enumerate() {
+            if member.id != node.id {
+                peer(&format!("cluster.members[{at}].peer_url"), &member.peer_url);
+            }
+        }
+    }
+
     fn peer_routes(&mut self, config: &Config) {
         let routes = &config.node.peer_routes;
         for (at, route) in routes.iter().enumerate() {
@@ -269,9 +295,8 @@ pub fn url_problem(url: &str) -> Option<&'static str> {
         return Some("is no URL");
     };
     match uri.scheme_str() {
-        Some("http") => {}
-        Some("https") => return Some("asks for TLS, which this version does not serve"),
-        _ => return Some("has no scheme http"),
+        Some("http" | "https") => {}
+        _ => return Some("has no scheme http or https"),
     }
     if !matches!(uri.path(), "" | "/") || uri.query().is_some() {
         return Some("has a path");

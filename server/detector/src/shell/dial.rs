@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use holdfast_tls::Dialer;
+
 use super::{
     Bell, Dialed, Shell,
     resolve::{Addresses, Resolver},
@@ -50,9 +52,14 @@ impl Shell {
 
     /// Dials the next address of a peer that has not been tried.
     fn dial_next(&mut self, peer: NodeId, id: ConnectionId, mut left: Addresses, now: Time) {
+        let url = self.watched.peers.iter().find(|(known, _)| *known == peer);
+        let trust = self.watched.trust.as_ref().zip(url);
+        let dialer = trust.map_or(Dialer::Plain, |(trust, (_, url))| trust.dialer(peer, url));
+        let host = self.resolvers.get(&peer).map(Resolver::host);
+        let host = host.unwrap_or_default().to_owned();
         while let Some(address) = left.next() {
-            let token = self.new_token();
-            match Socket::dial(address, &self.poll, token, (id, peer), left.clone()) {
+            let (token, tls) = (self.new_token(), (dialer.clone(), host.as_str()));
+            match Socket::dial(address, tls, &self.poll, token, (id, peer), left.clone()) {
                 Ok(socket) => {
                     self.sockets.insert(token, socket);
                     self.tokens.insert(id, token);

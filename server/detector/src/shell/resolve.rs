@@ -60,6 +60,10 @@ pub(super) struct Resolver {
 }
 
 impl Resolver {
+    pub fn host(&self) -> &str {
+        &self.host
+    }
+
     /// For a peer with this URL, if it is one.
     pub fn new(url: &str) -> Option<Self> {
         let uri: http::Uri = url.parse().ok()?;

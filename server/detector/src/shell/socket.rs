@@ -9,9 +9,10 @@ use std::{
     net::SocketAddr,
 };
 
+use holdfast_tls::{Certificate, DETECTOR_PROTOCOL, Dialer, rustls::Connection};
 use mio::{Interest, Poll, Token, net::TcpStream};
 
-use super::{Dialed, resolve::Addresses};
+use super::{Dialed, resolve::Addresses, tls};
 use crate::{
     NodeId,
     message::{GREETING_BYTES, Greeting, LONGEST_MESSAGE_BYTES, Malformed, Message},
@@ -42,6 +43,10 @@ pub(super) struct Socket {
     /// Its other end.
     pub address: Option<SocketAddr>,
     stream: TcpStream,
+    /// Its TLS.
+    session: Option<Connection>,
+    /// What checks the peer that was dialed.
+    dialer: Dialer,
     /// Other addresses of the peer, should this one not be reached.
     left: Addresses,
     read: Vec<u8>,
@@ -51,7 +56,7 @@ pub(super) struct Socket {
 impl Socket {
     /// A connection that the peer has made.
     pub fn accepted(
-        stream: std::net::TcpStream,
+        (stream, session): (std::net::TcpStream, Option<Connection>),
         poll: &Poll,
         token: Token,
         now: Time,
@@ -59,12 +64,14 @@ impl Socket {
         stream.set_nonblocking(true)?;
         let stream = TcpStream::from_std(stream);
         let stage = Stage::Unverified { since: now };
-        Self::new(stream, poll, token, stage)
+        let socket = Self::new(stream, poll, token, stage)?;
+        Ok(Self { session, ..socket })
     }
 
     /// A connection that is being made to `address`.
     pub fn dial(
         address: SocketAddr,
+        (dialer, host): (Dialer, &str),
         poll: &Poll,
         token: Token,
         (id, peer): (ConnectionId, NodeId),
@@ -74,6 +81,8 @@ impl Socket {
         let socket = Self::new(stream, poll, token, Stage::Dialing { id, peer })?;
         Ok(Self {
             address: Some(address),
+            session: dialer.begin(host, DETECTOR_PROTOCOL)?.map(Connection::from),
+            dialer,
             left,
             ..socket
         })
@@ -88,6 +97,8 @@ impl Socket {
             stage,
             address: None,
             stream,
+            session: None,
+            dialer: Dialer::Plain,
             left: Addresses::default(),
             read: Vec::new(),
             unsent: Vec::new(),
@@ -98,8 +109,13 @@ impl Socket {
         matches!(self.stage, Stage::Unverified { .. })
     }
 
-    /// Whether it is made, or why it never will be.
-    pub fn is_connected(&self) -> Result<bool, Dialed> {
+    /// The certificate of the other end, if the connection has TLS.
+    pub fn certificate(&self) -> Option<Certificate> {
+        Certificate::of_peer(self.session.as_ref()?)
+    }
+
+    /// Whether it is made, with its handshake, or why it never will be.
+    pub fn is_connected(&mut self) -> Result<bool, Dialed> {
         let failed = |error| Dialed {
             error,
             left: self.left.clone(),
@@ -112,7 +128,16 @@ impl Socket {
             Ok(peer) if self.stream.local_addr().is_ok_and(|own| own == peer) => {
                 Err(failed(io::ErrorKind::ConnectionRefused.into()))
             }
-            Ok(_) => Ok(true),
+            Ok(_) => {
+                let Some(session) = &mut self.session else {
+                    return Ok(true);
+                };
+                match tls::shake_hands(session, &mut self.stream) {
+                    Ok(()) => self.dialer.check(session).map(|()| true).map_err(failed),
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
+                    Err(error) => Err(failed(error)),
+                }
+            }
             Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(false),
             Err(error) => Err(failed(error)),
         }
@@ -122,7 +147,11 @@ impl Socket {
     pub fn read(&mut self) -> io::Result<Read> {
         let mut bytes = [0; 2 * LONGEST_MESSAGE_BYTES];
         loop {
-            match self.stream.read(&mut bytes) {
+            let read = match &mut self.session {
+                Some(session) => tls::read(session, &mut self.stream, &mut bytes),
+                None => self.stream.read(&mut bytes),
+            };
+            match read {
                 Ok(0) => return Ok(Read::End),
                 Ok(n) => {
                     self.read.extend_from_slice(&bytes[..n]);
@@ -167,7 +196,11 @@ impl Socket {
     /// Writes what waits, as far as it goes.
     pub fn write(&mut self) -> io::Result<()> {
         while !self.unsent.is_empty() {
-            match self.stream.write(&self.unsent) {
+            let written = match &mut self.session {
+                Some(session) => tls::write(session, &mut self.stream, &self.unsent),
+                None => self.stream.write(&self.unsent),
+            };
+            match written {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(n) => drop(self.unsent.drain(..n)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
@@ -175,6 +208,10 @@ impl Socket {
                 Err(error) => return Err(error),
             }
         }
-        Ok(())
+        let session = self.session.as_mut();
+        match session.map(|session| tls::flush(session, &mut self.stream)) {
+            Some(Err(error)) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
+            _ => Ok(()),
+        }
     }
 }

@@ -26,6 +26,7 @@ impl Running {
     fn start(me: NodeId, session: u64, listener: TcpListener, peers: &[(NodeId, String)]) -> Self {
         let stall_monitor = Arc::new(StallMonitor::default());
         let watched = Watched {
+            trust: None,
             cluster_id: 77,
             me,
             session,
@@ -41,7 +42,7 @@ impl Running {
                     if closes.load(Ordering::Acquire) {
                         return;
                     }
-                    doorway.enter(stream.unwrap());
+                    doorway.enter(stream.unwrap(), None);
                 }
             }
         });

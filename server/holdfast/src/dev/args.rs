@@ -38,6 +38,10 @@ pub struct DevArgs {
     #[arg(long, value_name = "ZONE:ZONE=TIME,...", value_delimiter = ',')]
     pub rtt: Vec<Distance>,
 
+    /// Use TLS on all ports, with certificates that are made in certs/ of the data directory
+    #[arg(long)]
+    pub tls: bool,
+
     /// Restart nodes that die
     #[arg(long, value_name = "BOOL", default_value_t = true, default_missing_value = "true",
           num_args = 0..=1, require_equals = true, action = clap::ArgAction::Set)]
@@ -106,6 +110,7 @@ impl DevArgs {
     pub fn shape(&self) -> Shape {
         Shape {
             base_port: self.base_port,
+            tls: self.tls,
             zones: self.zones,
             nodes_per_zone: self.nodes_per_zone,
             distances: self.rtt.clone(),

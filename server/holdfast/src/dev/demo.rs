@@ -128,6 +128,7 @@ async fn perform(
     for zone in &zones {
         let client = Client::builder()
             .endpoints(nodes.iter().map(|node| node.client_url_from(zone.name)))
+            .tls(nodes[0].client_tls())
             // The nodes tell their own addresses, where no distance is felt.
             .discover(false)
             .zone(zone.name)
@@ -204,8 +205,7 @@ async fn perform(
                 .get(&node.id)
                 .and_then(|node| node.started)
                 .context("a killed node has no start time")?;
-            let url = node.client_url();
-            tokio::time::timeout(CATCH_UP_TIMEOUT, catch_up(&url, ledger, started))
+            tokio::time::timeout(CATCH_UP_TIMEOUT, catch_up(node, ledger, started))
                 .await
                 .with_context(|| {
                     let patience = short(CATCH_UP_TIMEOUT);
@@ -239,7 +239,14 @@ async fn perform(
     );
     let audited = nodes
         .iter()
-        .map(|node| AuditedNode::new(node.name(), node.client_url(), AUDIT_PATIENCE))
+        .map(|node| {
+            AuditedNode::with_tls(
+                node.name(),
+                node.client_url(),
+                node.client_tls(),
+                AUDIT_PATIENCE,
+            )
+        })
         .collect::<anyhow::Result<Vec<_>>>()?;
     let audit = audit(&audited, &prefix, &history).await?;
     Ok(Report {
@@ -271,10 +278,11 @@ fn require_writes(zones: &[Zone], ledger: &Ledger) -> anyhow::Result<()> {
 
 /// Waits until the node answers, and then until its own state holds what had been acknowledged by
 /// then. `missed` is the highest acknowledged revision when the process was started.
-async fn catch_up(url: &str, ledger: &Ledger, started: Instant) -> anyhow::Result<CatchUp> {
+async fn catch_up(node: &NodePlan, ledger: &Ledger, started: Instant) -> anyhow::Result<CatchUp> {
     let missed = ledger.highest_revision();
     let client = Client::builder()
-        .endpoints([url])
+        .endpoints([node.client_url()])
+        .tls(node.client_tls())
         .discover(false)
         .max_attempts(1)
         .timeout(CATCH_UP_ANSWER_TIMEOUT)

@@ -4,6 +4,7 @@
 //! <data-dir>/dev.lock        held while a supervisor runs
 //! <data-dir>/dev.sock        socket for `holdfast dev kill`
 //! <data-dir>/cluster.json    the nodes as they run now
+//! <data-dir>/certs/          certificates, with --tls
 //! <data-dir>/node-1/         data directory of node 1
 //! <data-dir>/node-1.log      what node 1 wrote to standard output and error
 //! ```
@@ -17,7 +18,12 @@ use std::{
     time::Duration,
 };
 
-use super::distance::{Distance, between};
+use holdfast_client::TlsFiles;
+
+use super::{
+    certificates,
+    distance::{Distance, between},
+};
 
 /// The zones that there can be.
 const ZONES: [&str; 5] = ["zone-a", "zone-b", "zone-c", "zone-d", "zone-e"];
@@ -39,6 +45,8 @@ pub struct Shape {
     pub nodes_per_zone: u16,
     /// How far zones are from each other.
     pub distances: Vec<Distance>,
+    /// Whether all ports use TLS.
+    pub tls: bool,
 }
 
 impl Default for Shape {
@@ -48,6 +56,7 @@ impl Default for Shape {
             zones: 3,
             nodes_per_zone: 1,
             distances: Vec::new(),
+            tls: false,
         }
     }
 }
@@ -101,17 +110,29 @@ pub struct NodePlan {
     pub data_dir: PathBuf,
     /// File of its output.
     pub log_file: PathBuf,
+    /// The directory of the certificates, if it uses TLS.
+    pub certs: Option<PathBuf>,
 }
 
 impl NodePlan {
+    fn url(&self, port: u16) -> String {
+        let scheme = self.certs.as_ref().map_or("http", |_| "https");
+        format!("{scheme}://127.0.0.1:{port}")
+    }
+
+    /// What its clients need for TLS.
+    pub fn client_tls(&self) -> Option<TlsFiles> {
+        self.certs.as_deref().map(certificates::of_client)
+    }
+
     /// How clients reach it.
     pub fn client_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.client_port)
+        self.url(self.client_port)
     }
 
     /// How other nodes reach it.
     pub fn peer_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.peer_port)
+        self.url(self.peer_port)
     }
 
     fn way(&self, zone: &str) -> Option<&Way> {
@@ -121,7 +142,7 @@ impl NodePlan {
     /// How clients of a zone reach it.
     pub fn client_url_from(&self, zone: &str) -> String {
         match self.way(zone) {
-            Some(way) => format!("http://127.0.0.1:{}", way.client_port),
+            Some(way) => self.url(way.client_port),
             None => self.client_url(),
         }
     }
@@ -129,7 +150,7 @@ impl NodePlan {
     /// How nodes of a zone reach it, if not at its own URL.
     fn peer_route_from(&self, zone: &str) -> Option<String> {
         let way = self.way(zone)?;
-        Some(format!("{}=http://127.0.0.1:{}", self.id, way.peer_port))
+        Some(format!("{}={}", self.id, self.url(way.peer_port)))
     }
 
     /// What people call it.
@@ -163,6 +184,7 @@ pub fn plan(data_dir: &Path, shape: &Shape) -> Vec<NodePlan> {
                 peer_port: client_port + 1,
                 ways: ways.collect(),
                 data_dir: data_dir.join(format!("node-{id}")),
+                certs: shape.tls.then(|| data_dir.join("certs")),
                 log_file: data_dir.join(format!("node-{id}.log")),
             }
         })
@@ -200,6 +222,9 @@ pub fn start_args(
     ] {
         args.push(flag.into());
         args.push(value.into());
+    }
+    if let Some(dir) = &node.certs {
+        args.extend(certificates::node_flags(dir, node.id));
     }
     args.push("--data-dir".into());
     args.push(node.data_dir.as_os_str().to_owned());
@@ -269,6 +294,7 @@ mod tests {
             zones: ZONES_MAX,
             nodes_per_zone: 2,
             distances,
+            tls: false,
         };
         let nodes = plan(Path::new("data"), &shape);
         let mut ports: Vec<u16> = Vec::new();

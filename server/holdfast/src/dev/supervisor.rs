@@ -264,7 +264,7 @@ impl Supervisor {
         node.pid = process.pid;
         node.started = Some(now);
         node.process = Some(process);
-        let channel = watcher::channel(&node.plan.client_url())?;
+        let channel = watcher::channel(&node.plan)?;
         let seen = move |observation| Event::Seen {
             starts,
             observation,

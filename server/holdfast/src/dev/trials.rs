@@ -109,7 +109,6 @@ async fn perform(
     tokio::time::timeout(AGREEMENT_TIMEOUT, status.wait_for(|status| status.ready))
         .await
         .context("the nodes did not come to serve all keyspaces")??;
-    let urls: Vec<String> = nodes.iter().map(NodePlan::client_url).collect();
     let mut report = Report {
         fault: settings.fault,
         trials: Vec::new(),
@@ -119,7 +118,7 @@ async fn perform(
         tokio::time::timeout(AGREEMENT_TIMEOUT, status.wait_for(all_serve))
             .await
             .context("a node did not come back")??;
-        let trial = trial(number, settings.fault, &urls, data_dir).await?;
+        let trial = trial(number, settings.fault, nodes, data_dir).await?;
         screen.event(format!(
             "trial {number}: first write after {}, longest gap {}, {} acknowledged, {} failed, {} lost, {} twice",
             short(trial.first),
@@ -140,11 +139,13 @@ async fn perform(
 async fn trial(
     number: u32,
     fault: Fault,
-    urls: &[String],
+    nodes: &[NodePlan],
     data_dir: &Path,
 ) -> anyhow::Result<Trial> {
+    let urls: &Vec<String> = &nodes.iter().map(NodePlan::client_url).collect();
     // A new client knows nothing of what earlier trials have seen.
-    let client = Client::builder().endpoints(urls).connect().await?;
+    let client = Client::builder().endpoints(urls).tls(nodes[0].client_tls());
+    let client = client.connect().await?;
     let leader = until_one_leader(&client, urls).await?;
     let prefix = format!("trials/{number}/{:08x}/", rand::random::<u32>());
     let writers = Writers::waiting(&prefix, std::slice::from_ref(&client), WRITERS, u64::MAX);

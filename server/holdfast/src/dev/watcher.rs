@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use holdfast_proto::v1::WatchGroupsRequest;
 use holdfast_proto::v1::admin_client::AdminClient;
+use holdfast_tls::{Credentials, Dialer};
 use tokio::sync::mpsc;
 use tonic::transport::{Channel, Endpoint};
 
-use super::view::Observation;
+use super::{layout::NodePlan, view::Observation};
 
 /// Time between attempts to reach a node that does not answer. Short, because it is also how late
 /// the start of a node is noticed.
@@ -20,14 +21,16 @@ const PING_TIMEOUT: Duration = Duration::from_secs(1);
 const SETTLE: Duration = Duration::from_millis(200);
 
 /// A channel to a node of this machine, connected on first use and again after it broke.
-pub fn channel(client_url: &str) -> Result<Channel, tonic::transport::Error> {
-    Ok(Endpoint::from_shared(client_url.to_owned())?
+pub fn channel(node: &NodePlan) -> anyhow::Result<Channel> {
+    let credentials = node.client_tls().map(Credentials::load).transpose()?;
+    let endpoint = Endpoint::from_shared(node.client_url())?
         .connect_timeout(Duration::from_millis(500))
         .http2_keep_alive_interval(PING_TIMEOUT)
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)
-        .tcp_nodelay(true)
-        .connect_lazy())
+        .tcp_nodelay(true);
+    let dialer = credentials.map_or(Dialer::Plain, Dialer::ToHost);
+    Ok(dialer.channel(&endpoint))
 }
 
 /// Reports what a node says of its groups, and when it stops saying it. Ends only with the receiver

@@ -23,7 +23,18 @@ pub struct AuditedNode {
 impl AuditedNode {
     /// A node at a URL. A request may take `patience`, and so may a wait for it.
     pub fn new(name: String, url: String, patience: Duration) -> Result<Self> {
+        Self::with_tls(name, url, None, patience)
+    }
+
+    /// Like [`Self::new`], with the files of a client if the node uses TLS.
+    pub fn with_tls(
+        name: String,
+        url: String,
+        tls: Option<holdfast_client::TlsFiles>,
+        patience: Duration,
+    ) -> Result<Self> {
         let client = Client::builder()
+            .tls(tls)
             .endpoints([&url])
             .discover(false)
             .timeout(patience)

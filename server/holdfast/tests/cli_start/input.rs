@@ -156,7 +156,7 @@ fn a_misnamed_variable_gets_a_warning_with_the_right_name() {
             "use HOLDFAST_STORAGE_LOG_BYTES_MAX",
         ),
         ("ETCD_LISTEN_CLIENT_URLS", "use HOLDFAST_NODE_CLIENT_ADDR"),
-        ("ETCD_CERT_FILE", "this version has no TLS"),
+        ("ETCD_CERT_FILE", "use HOLDFAST_TLS_CERT_FILE"),
         ("HOLDFAST_NODE_IDD", "see `holdfast start --help`"),
     ] {
         let warnings = variable(name, "x").1;
@@ -230,7 +230,7 @@ fn etcd_flags_with_the_same_meaning_are_accepted() {
 fn other_etcd_flags_are_refused_with_tips() {
     refused(
         &flags("--discovery-srv x --snapshot-count=5 --auto-tls"),
-        &["--join", "--log-entries-max", "no TLS"],
+        &["--join", "--log-entries-max", "holdfastctl cert"],
     );
     for (line, tip) in [
         (

@@ -71,8 +71,12 @@ fn help_documents_every_value_with_default_variable_and_field() {
     let squeeze = |text: &str| text.split_whitespace().collect::<String>();
     let help = squeeze(&stdout(&output));
     for setting in SETTINGS {
+        let value = match setting.kind.placeholder() {
+            "BOOL" => "[<BOOL>]".to_owned(),
+            required => format!("<{required}>"),
+        };
         for part in [
-            format!("--{} <{}>", setting.flag, setting.kind.placeholder()),
+            format!("--{} {value}", setting.flag),
             setting.help.to_owned(),
             format!("[env: {}]", setting.variable()),
             format!("[file: {}]", setting.field()),

@@ -46,7 +46,13 @@ impl Cluster {
     fn audited(&self, ids: &[u64]) -> Vec<AuditedNode> {
         let node = |id: &u64| {
             let url = self.node(*id).client_url();
-            AuditedNode::new(format!("node {id}"), url, READ_WITHIN).expect("a URL")
+            AuditedNode::with_tls(
+                format!("node {id}"),
+                url,
+                self.node(*id).client_tls.clone(),
+                READ_WITHIN,
+            )
+            .expect("a URL")
         };
         ids.iter().map(node).collect()
     }

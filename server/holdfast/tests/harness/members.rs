@@ -8,7 +8,7 @@ use holdfast_server::config::{Config, Rejoin};
 use rand::rngs::StdRng;
 use tonic::transport::Channel;
 
-use super::{Cluster, Node, PATIENCE, channel, free_ports, until, within};
+use super::{Cluster, Node, PATIENCE, free_ports, until, within};
 
 /// Settings for tests of a node that has lost data, and is not to heal.
 pub fn never_rejoin(config: &mut Config) {
@@ -17,7 +17,7 @@ pub fn never_rejoin(config: &mut Config) {
 
 impl Node {
     pub fn membership(&self) -> MembershipClient<Channel> {
-        MembershipClient::new(channel(&self.client_url()))
+        MembershipClient::new(self.channel.clone())
     }
 
     pub async fn members(&self) -> Result<ListMembersResponse, String> {

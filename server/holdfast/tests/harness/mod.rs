@@ -202,6 +202,7 @@ impl Cluster {
     async fn connect(&self, near: u64, set: impl FnOnce(ClientBuilder) -> ClientBuilder) -> Client {
         let client = Client::builder()
             .endpoints(self.nodes.iter().map(|node| node.client_url()))
+            .tls(self.nodes[0].client_tls.clone())
             .zone(zone(near));
         set(client)
             .connect_timeout(Duration::from_secs(20))

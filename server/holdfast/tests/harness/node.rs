@@ -15,6 +15,7 @@ use holdfast_proto::{
     },
 };
 use holdfast_server::config::Config;
+use holdfast_tls::{Credentials, Dialer, Files};
 use tonic::transport::{Channel, Endpoint};
 
 use super::{PATIENCE, until, within};
@@ -33,8 +34,10 @@ const LOG_TAIL_LINES: usize = 40;
 pub struct Node {
     pub id: u64,
     pub config: Config,
+    /// What the test connects with, if it uses TLS.
+    pub client_tls: Option<Files>,
     child: Option<Child>,
-    channel: Channel,
+    pub(super) channel: Channel,
 }
 
 impl Node {
@@ -44,8 +47,16 @@ impl Node {
             id: config.node.id,
             channel: channel(&url),
             config,
+            client_tls: None,
             child: None,
         }
+    }
+
+    /// From now on, the test connects to this node with TLS.
+    pub fn connect_with(&mut self, files: Files) {
+        let dialer = Dialer::ToHost(Credentials::load(files.clone()).unwrap());
+        self.channel = dialer.channel(&Endpoint::from_shared(self.client_url()).unwrap());
+        self.client_tls = Some(files);
     }
 
     /// Starts the process with the node's configuration.

@@ -50,6 +50,7 @@ mod retry_table;
 mod rolling;
 mod stale_reads;
 mod stopping;
+mod tls;
 mod verify;
 mod waiting_groups;
 mod watches;

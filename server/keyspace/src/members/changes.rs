@@ -97,7 +97,7 @@ pub fn admit(
     if former.is_some_and(|former| with_incarnation(former.incarnation).is_some()) {
         return Ok(Admission::NotNeeded);
     }
-    let at_same_url = staying(roster).find(|member| member.peer_url == node.peer_url);
+    let at_same_url = staying(roster).find(|member| has_same_port(member, &node));
     let predecessor = match former {
         // A name is no proof here: a replaced machine that wakes up has the name of its successor.
         Some(former) => {
@@ -239,9 +239,14 @@ fn append(roster: &mut Roster) -> Result<NodeId, RuleError> {
 }
 
 /// Refuses a name or a peer URL that a member other than `except` has.
+/// Whether two peer URLs differ at most in their scheme, which changes when a node gets a certificate.
+fn has_same_port(one: &Member, other: &Member) -> bool {
+    one.peer_url.rsplit("://").next() == other.peer_url.rsplit("://").next()
+}
+
 fn check_unique(roster: &Roster, except: NodeId, member: &Member) -> Result<(), RuleError> {
     for other in staying(roster).filter(|other| other.id != except) {
-        if other.peer_url == member.peer_url {
+        if has_same_port(other, member) {
             return Err(RuleError::Taken {
                 what: "peer URL",
                 id: other.id,

@@ -3,6 +3,8 @@
 //! etcd has one keyspace, so its gauges describe `default` and have no label. The gauges `holdfast_keyspace_*`
 //! describe every replica on this node.
 
+use std::time::UNIX_EPOCH;
+
 use holdfast_consensus::group::Group;
 use holdfast_detector::State;
 use holdfast_host::Durations;
@@ -208,6 +210,15 @@ impl Families {
 /// Reads the metrics. It may block on the disk.
 pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
     let mut families = Families::default();
+    let ends = context.tls.expiries().into_iter().map(|(file, end)| {
+        let since_1970 = end.duration_since(UNIX_EPOCH).unwrap_or_default();
+        ([file.display().to_string()], since_1970.as_secs_f64())
+    });
+    let help = "When a certificate file or CA file in use ends, in seconds since 1970.";
+    families.gauges("holdfast_certificate_expiry_seconds", help, ["file"], ends);
+    let help = "Number of warnings that `holdfastctl status` shows for this node.";
+    let warnings = context.warnings().len() as f64;
+    families.gauge("holdfast_warnings", help, Some(warnings));
     let groups = context.keyspaces.all();
     let replicas: Vec<_> = groups.iter().map(|g| Replica::of(context, g)).collect();
     let default = replicas.iter().find(|replica| replica.keyspace == DEFAULT);

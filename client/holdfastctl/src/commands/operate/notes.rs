@@ -1,9 +1,10 @@
-//! What `status` adds about membership: a pause, members on their way in or out, and features to enable.
+//! What `status` adds in words: a pause, members on their way in or out, features to enable, and warnings of nodes.
 //!
 //! Errors are left out. etcd and older nodes have nothing to add, and `status` reports silent nodes itself.
 
 use std::{collections::BTreeMap, time::Duration};
 
+use futures_util::future::join_all;
 use holdfast_client::{
     Client,
     proto::v1::{ListMembersResponse, Node},
@@ -19,6 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Notes {
     list: Option<ListMembersResponse>,
     available_features: Vec<String>,
+    /// By node.
+    pub warnings: BTreeMap<u64, Vec<String>>,
 }
 
 impl Notes {
@@ -28,10 +31,19 @@ impl Notes {
             return Self::default();
         }
         let quick = client.with_timeout(TIMEOUT);
-        let (list, features) =
-            tokio::join!(quick.node_list(), Features::ask(&quick, nodes.values()));
+        let warnings = nodes.values().map(async |node| {
+            let warnings = quick.warnings(&node.client_url).await;
+            (node.id, warnings.unwrap_or_default())
+        });
+        let (list, features, mut warnings) = tokio::join!(
+            quick.node_list(),
+            Features::ask(&quick, nodes.values()),
+            join_all(warnings)
+        );
+        warnings.retain(|(_, warnings)| !warnings.is_empty());
         Self {
             list: list.ok(),
+            warnings: warnings.into_iter().collect(),
             available_features: features.available(),
         }
     }
@@ -47,6 +59,13 @@ impl Notes {
                 "all nodes support new features ({}): `holdfastctl feature enable {last}` enables them for good",
                 self.available_features.join(", ")
             ));
+        }
+        for (id, warnings) in &self.warnings {
+            lines.extend(
+                warnings
+                    .iter()
+                    .map(|it| format!("warning: node {id}: {it}")),
+            );
         }
         lines
     }

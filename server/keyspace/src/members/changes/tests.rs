@@ -181,3 +181,16 @@ fn a_node_that_must_not_join_again_replaces_no_member() {
         Ok(Admission::Joined(4))
     );
 }
+
+#[test]
+fn a_node_with_tls_gets_the_id_that_was_reserved_without_it() {
+    let (mut roster, mut member) = (three(), node(4, 90));
+    let id = reserve(&mut roster, "", &member.peer_url, MemberState::Active).unwrap();
+    member.peer_url = member.peer_url.replace("http:", "https:");
+    let request = JoinRequest {
+        member: Some(member),
+        ..JoinRequest::default()
+    };
+    let admitted = admit(&mut roster, &request, FOUNDING_ID);
+    assert_eq!(admitted, Ok(Admission::Joined(id)));
+}

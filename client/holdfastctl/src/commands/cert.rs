@@ -1,0 +1,114 @@
+//! cert: makes a CA, and certificates for nodes and clients. It needs no cluster.
+
+use std::{
+    net::IpAddr,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use clap::{Args, Subcommand};
+use holdfast_tls::{
+    Files,
+    authority::{self, Authority, Holder},
+    rustls::pki_types::DnsName,
+};
+use serde_json::json;
+
+use crate::{
+    exit::{Code, Failure, warn},
+    output::{Format, Screen},
+};
+
+pub const EXAMPLES: &str = "\
+Examples:
+  holdfastctl cert node node-1 10.0.1.5 db1.example.com
+  holdfastctl cert client orders --days 30";
+
+#[derive(Debug, Args)]
+pub struct CertArgs {
+    /// Directory of the CA and of the new files. A CA is made if there is none
+    #[arg(long, global = true, default_value = "certs", value_name = "DIR")]
+    dir: PathBuf,
+    /// How long the certificate is valid
+    #[arg(long, global = true, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    days: u32,
+    /// Replace an existing certificate and its key, to renew them
+    #[arg(long, global = true)]
+    force: bool,
+    #[command(subcommand)]
+    holder: CertCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum CertCommand {
+    /// Make the certificate of a node, for both of its ports
+    Node {
+        /// The --name of the node. Without that flag, a founder is called node-ID
+        #[arg(value_parser = name)]
+        name: String,
+        /// The DNS names and IP addresses at which clients reach it. Loopback is always included
+        #[arg(value_parser = host, value_delimiter = ',', value_name = "HOST")]
+        hosts: Vec<String>,
+    },
+    /// Make the certificate of a client
+    Client {
+        /// Its common name
+        #[arg(value_parser = name)]
+        name: String,
+    },
+}
+
+fn name(text: &str) -> Result<String, &'static str> {
+    authority::name_problem(text).map_or(Ok(text.to_owned()), Err)
+}
+
+fn host(text: &str) -> Result<String, &'static str> {
+    let host = text.trim().trim_matches(['[', ']']);
+    let name = DnsName::try_from(host.strip_prefix("*.").unwrap_or(host));
+    if host.parse::<IpAddr>().is_ok() || name.is_ok() {
+        Ok(host.to_owned())
+    } else {
+        Err("write a DNS name or an IP address, without a scheme or a port")
+    }
+}
+
+pub fn run(args: &CertArgs, screen: &mut Screen) -> Result<Code, Failure> {
+    let (name, holder) = match &args.holder {
+        CertCommand::Node { name, hosts } => (name, Holder::Node(hosts)),
+        CertCommand::Client { name } => (name, Holder::Client),
+    };
+    let Files { cert, key, ca } = authority::files(&args.dir, name);
+    let [cert, key, ca] = [cert, key, ca].map(Option::unwrap_or_default);
+    if let Some(file) = [&cert, &key].iter().find(|it| it.exists() && !args.force) {
+        let why = format!("{} exists; --force replaces it", file.display());
+        return Err(Failure::usage(why));
+    }
+    let is_new = !Authority::exists(&args.dir);
+    let until = SystemTime::now() + Duration::from_secs(24 * 3600) * args.days;
+    Authority::open(&args.dir)?.issue(name, holder, until)?;
+    if is_new {
+        warn(format_args!(
+            "made a new CA in {}. Keep ca-key.pem secret, and away from the nodes",
+            args.dir.display()
+        ));
+    }
+    let until = humantime::format_rfc3339_seconds(until).to_string();
+    let [cert, key, ca] = [&cert, &key, &ca].map(|path| Path::display(path).to_string());
+    if screen.format == Format::Json {
+        screen.json(&json!({ "cert": cert, "key": key, "ca": ca, "until": until }))?;
+        return Ok(Code::Ok);
+    }
+    screen.line(format!("{cert} is valid until {until}. Use it with:"))?;
+    let [cert, key, ca] = [&cert, &key, &ca].map(|path| super::operate::quote(path));
+    match holder {
+        Holder::Client => screen.line(format!("  --cacert {ca} --cert {cert} --key {key}"))?,
+        Holder::Node(_) => {
+            for (port, end) in [("", " \\"), ("peer-", "")] {
+                screen.line(format!(
+                    "  --{port}cert-file {cert} --{port}key-file {key} --{port}trusted-ca-file {ca}{end}"
+                ))?;
+            }
+        }
+    }
+    Ok(Code::Ok)
+}

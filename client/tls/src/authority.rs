@@ -1,0 +1,200 @@
+//! A small certificate authority in a directory.
+//!
+//! ```text
+//!   ca.pem, ca-key.pem        the CA
+//!   NAME.pem, NAME-key.pem    a node or a client
+//! ```
+//!
+//! Keys are ECDSA P-256, and only their owner can read them. Each file is replaced in one step.
+
+use std::{
+    ffi::OsString,
+    fs,
+    io::Write,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose,
+};
+
+use crate::{Files, error::FileError, pem};
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// How long a new CA is valid.
+const CA_VALIDITY: Duration = DAY.saturating_mul(3650);
+/// How long a new certificate is valid by default.
+pub const VALIDITY: Duration = DAY.saturating_mul(365);
+/// A new certificate also works on a machine whose clock is this far behind.
+const BACKDATED_BY: Duration = DAY;
+const CA: &str = "ca";
+
+/// The files of a node or a client in a directory.
+pub fn files(dir: &Path, name: &str) -> Files {
+    let (cert, key) = paths(dir, name);
+    Files {
+        cert: Some(cert),
+        key: Some(key),
+        ca: Some(paths(dir, CA).0),
+    }
+}
+
+/// The flags with which `holdfast start` and etcd use these files for both ports.
+pub fn node_flags(files: &Files) -> Vec<OsString> {
+    let files = [
+        ("cert", &files.cert),
+        ("key", &files.key),
+        ("trusted-ca", &files.ca),
+    ];
+    let mut flags = Vec::new();
+    for port in ["", "peer-"] {
+        for (name, path) in files {
+            if let Some(path) = path {
+                flags.extend([format!("--{port}{name}-file").into(), path.into()]);
+            }
+        }
+    }
+    flags
+}
+
+fn paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
+    let path = |ending| dir.join(format!("{name}{ending}.pem"));
+    (path(""), path("-key"))
+}
+
+/// Who gets a certificate.
+#[derive(Clone, Copy, Debug)]
+pub enum Holder<'a> {
+    /// A node, with the DNS names and IP addresses at which it is reached. Loopback is always among them.
+    Node(&'a [String]),
+    /// A client. It cannot pose as a node.
+    Client,
+}
+
+/// A CA with its key.
+pub struct Authority {
+    dir: PathBuf,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl Authority {
+    /// Whether the directory has a CA, or a part of one.
+    pub fn exists(dir: &Path) -> bool {
+        let (cert, key) = paths(dir, CA);
+        cert.exists() || key.exists()
+    }
+
+    /// Opens the CA of a directory, and makes both if they are missing.
+    pub fn open(dir: &Path) -> Result<Self, FileError> {
+        if !Self::exists(dir) {
+            create(dir)?;
+        }
+        let (cert, key) = paths(dir, CA);
+        let certificates = pem::read(&cert).and_then(|text| pem::certificates(&text));
+        let certificates = certificates.map_err(|why| FileError::new(&cert, why))?;
+        let private = pem::read(&key).and_then(|text| pem::key(&text));
+        let private = private.map_err(|why| FileError::new(&key, why))?;
+        let pair = KeyPair::try_from(&private);
+        let pair = pair.map_err(|_| FileError::new(&key, "the key must be in PKCS#8 format"))?;
+        // A bundle with an old and a new CA has only one that belongs to the key.
+        let public = pair.public_key_raw();
+        let mut certificates = certificates.iter();
+        let own = certificates.find(|der| der.windows(public.len()).any(|part| part == public));
+        let own = own.ok_or_else(|| FileError::new(&key, "the key does not belong to ca.pem"))?;
+        let issuer = Issuer::from_ca_cert_der(own, pair);
+        Ok(Self {
+            dir: dir.to_owned(),
+            issuer: issuer.map_err(|error| FileError::new(&cert, error))?,
+        })
+    }
+
+    /// Writes a new key and certificate, also over existing ones.
+    pub fn issue(
+        &self,
+        name: &str,
+        holder: Holder<'_>,
+        until: SystemTime,
+    ) -> Result<Files, FileError> {
+        let (cert, key) = paths(&self.dir, name);
+        if let Some(why) = name_problem(name) {
+            return Err(FileError::new(&cert, why));
+        }
+        let failed = |error| FileError::new(&cert, error);
+        let mut usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        let mut hosts = Vec::new();
+        if let Holder::Node(given) = holder {
+            usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+            hosts.extend_from_slice(given);
+            hosts.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+        }
+        let mut params = params(name, hosts, until).map_err(failed)?;
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = usages;
+        params.use_authority_key_identifier_extension = true;
+        let pair = KeyPair::generate().map_err(failed)?;
+        let signed = params.signed_by(&pair, &self.issuer).map_err(failed)?;
+        write(&key, &pair.serialize_pem(), 0o600)?;
+        write(&cert, &signed.pem(), 0o644)?;
+        Ok(files(&self.dir, name))
+    }
+}
+
+/// What is wrong with the name of a node or a client. It is also the name of its files.
+pub fn name_problem(name: &str) -> Option<&'static str> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
+    if !(1..=64).contains(&name.len()) || !name.chars().all(is_allowed) {
+        Some("a name has 1 to 64 letters, digits, '-', '_', '.' or '@'")
+    } else if name.eq_ignore_ascii_case(CA) || name.to_ascii_lowercase().ends_with("-key") {
+        Some("this name is needed for the file of a CA or a key")
+    } else {
+        None
+    }
+}
+
+fn create(dir: &Path) -> Result<(), FileError> {
+    fs::create_dir_all(dir).map_err(|error| FileError::new(dir, error))?;
+    let (cert, key) = paths(dir, CA);
+    let failed = |error| FileError::new(&cert, error);
+    let pair = KeyPair::generate().map_err(failed)?;
+    // Two CAs in one bundle are easier to tell apart with different names.
+    let id = pair.public_key_raw().iter().rev().take(4);
+    let id: String = id.map(|byte| format!("{byte:02x}")).collect();
+    let until = SystemTime::now() + CA_VALIDITY;
+    let mut params = params(&format!("Holdfast CA {id}"), Vec::new(), until).map_err(failed)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    let signed = params.self_signed(&pair).map_err(failed)?;
+    write(&key, &pair.serialize_pem(), 0o600)?;
+    write(&cert, &signed.pem(), 0o644)
+}
+
+fn params(
+    name: &str,
+    hosts: Vec<String>,
+    until: SystemTime,
+) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = CertificateParams::new(hosts)?;
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.not_before = (SystemTime::now().min(until) - BACKDATED_BY).into();
+    params.not_after = until.into();
+    Ok(params)
+}
+
+fn write(path: &Path, text: &str, mode: u32) -> Result<(), FileError> {
+    let unfinished = path.with_extension("new");
+    // A file that is left over may have other permissions.
+    let _ = fs::remove_file(&unfinished);
+    let mut options = fs::File::options();
+    let created = options.write(true).create_new(true).mode(mode);
+    let written = created.open(&unfinished).and_then(|mut file| {
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&unfinished, path)
+    });
+    written.map_err(|error| FileError::new(path, error))
+}

@@ -1,0 +1,86 @@
+//! What a certificate says about its holder.
+
+use std::{
+    net::IpAddr,
+    time::{Duration, SystemTime},
+};
+
+use rustls::CommonState;
+use x509_parser::{
+    error::X509Error,
+    prelude::{FromDer, GeneralName, X509Certificate},
+};
+
+/// The facts of one certificate. They count only if a handshake has verified it.
+#[derive(Clone, Debug)]
+pub struct Certificate {
+    /// The common name of its subject. It may be empty.
+    pub common_name: String,
+    /// The DNS names and IP addresses for which it is valid.
+    pub hosts: Vec<String>,
+    /// When it ends.
+    pub not_after: SystemTime,
+    /// Whether it may be that of a server. A client's certificate may not, so a client cannot pose as a node.
+    pub may_serve: bool,
+    pub(crate) subject: Vec<u8>,
+    pub(crate) issuer: Vec<u8>,
+}
+
+impl Certificate {
+    /// The certificate that the other side of a connection has shown.
+    pub fn of_peer(connection: &CommonState) -> Option<Self> {
+        Self::parse(connection.peer_certificates()?.first()?).ok()
+    }
+
+    pub(crate) fn parse(der: &[u8]) -> Result<Self, X509Error> {
+        let (_, parsed) = X509Certificate::from_der(der)?;
+        let common_name = parsed.subject().iter_common_name().next();
+        let common_name = common_name.and_then(|name| name.as_str().ok());
+        let names = parsed.subject_alternative_name()?;
+        let names = names.iter().flat_map(|names| &names.value.general_names);
+        let usage = parsed.extended_key_usage()?;
+        let seconds = parsed.validity().not_after.timestamp();
+        Ok(Self {
+            common_name: common_name.unwrap_or_default().to_owned(),
+            hosts: names.filter_map(host).collect(),
+            not_after: SystemTime::UNIX_EPOCH
+                + Duration::from_secs(seconds.try_into().unwrap_or(0)),
+            may_serve: usage.is_none_or(|usage| usage.value.server_auth),
+            subject: parsed.subject().as_raw().to_vec(),
+            issuer: parsed.issuer().as_raw().to_vec(),
+        })
+    }
+
+    /// Whether this is its common name or one of its DNS names.
+    pub fn has_name(&self, name: &str) -> bool {
+        let mut names = self.hosts.iter().chain([&self.common_name]);
+        !name.is_empty() && names.any(|known| known == name)
+    }
+
+    /// Whether it is valid for a DNS name or an IP address. `*` stands for one label.
+    pub fn is_for_host(&self, host: &str) -> bool {
+        let host = host.trim_matches(['[', ']']);
+        if let Ok(address) = host.parse::<IpAddr>() {
+            return self.hosts.iter().any(|known| known.parse() == Ok(address));
+        }
+        let domain = host.split_once('.').map(|(_, domain)| domain);
+        self.hosts
+            .iter()
+            .any(|known| match known.strip_prefix("*.") {
+                Some(wanted) => domain.is_some_and(|domain| domain.eq_ignore_ascii_case(wanted)),
+                None => known.eq_ignore_ascii_case(host),
+            })
+    }
+}
+
+fn host(name: &GeneralName<'_>) -> Option<String> {
+    match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+            let v6 = <[u8; 16]>::try_from(*bytes).map(IpAddr::from);
+            v4.or(v6).ok().map(|address| address.to_string())
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,38 @@
+//! gRPC channels through a [`Dialer`].
+
+mod preface;
+
+use holdfast_proto::gathering::{Gathering, connect_lazy, tcp_connector};
+use hyper_util::rt::TokioIo;
+use tonic::{
+    codegen::StdError,
+    transport::{Channel, Endpoint, Uri},
+};
+use tower::{ServiceExt, service_fn};
+
+use self::preface::Prefaced;
+use crate::dialer::{Dialer, failed};
+
+impl Dialer {
+    /// A channel that connects when it is first used. Its small writes are gathered before they are encrypted.
+    pub fn channel(&self, endpoint: &Endpoint) -> Channel {
+        if !self.is_secure() {
+            return connect_lazy(endpoint);
+        }
+        let (dialer, tcp) = (self.clone(), tcp_connector(endpoint));
+        endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| {
+            let (dialer, tcp) = (dialer.clone(), tcp.clone());
+            async move {
+                let socket = tcp.oneshot(uri.clone()).await?.into_inner();
+                let host = uri.host().unwrap_or_default();
+                let stream = dialer.secure(host, socket).await?;
+                let stream = match dialer {
+                    Self::ToHost(_) => Prefaced::now(stream).await.map_err(failed)?,
+                    // A node logs why it refuses a peer, so the round trip is saved.
+                    _ => Prefaced::later(stream),
+                };
+                Ok::<_, StdError>(TokioIo::new(Gathering::new(stream)))
+            }
+        }))
+    }
+}

@@ -1,0 +1,287 @@
+//! A certificate, its key and the trusted CAs, which follow their files.
+//!
+//! A reload takes all three files or none. So a new certificate is not used before its key has arrived.
+
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::{Arc, LazyLock},
+    time::{Duration, SystemTime},
+};
+
+use parking_lot::RwLock;
+use rustls::{
+    ClientConfig, RootCertStore, ServerConfig,
+    client::Resumption,
+    crypto::{CryptoProvider, ring},
+    server::{NoServerSessionStorage, WebPkiClientVerifier},
+    sign::{CertifiedKey, SingleCertAndKey},
+};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
+
+use crate::{certificate::Certificate, error::FileError, pem, verifier::ChainVerifier};
+
+/// The ALPN name of the protocol between failure detectors.
+pub const DETECTOR_PROTOCOL: &[u8] = b"holdfast-detector";
+/// How long a refused client has to read the reason.
+const ALERT_DELIVERY_MAX: Duration = Duration::from_secs(1);
+const HAS_VERSIONS: &str = "ring supports the default versions of TLS";
+
+#[allow(deprecated, reason = "the other provider needs a much longer build")]
+static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(ring::default_provider()));
+
+/// Paths of PEM files.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Files {
+    /// The own certificate, followed by its intermediate certificates.
+    pub cert: Option<PathBuf>,
+    /// Its private key.
+    pub key: Option<PathBuf>,
+    /// The CAs to trust. Without it, a client trusts those of the system, and a server asks for no certificate.
+    pub ca: Option<PathBuf>,
+}
+
+/// What was last loaded from [`Files`].
+pub struct Credentials {
+    files: Files,
+    loaded: RwLock<Arc<Loaded>>,
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.files.fmt(f)
+    }
+}
+
+impl Credentials {
+    /// Reads and checks the files.
+    pub fn load(files: Files) -> Result<Arc<Self>, FileError> {
+        let loaded = Loaded::new(Texts::read(&files)?)?;
+        Ok(Arc::new(Self {
+            files,
+            loaded: RwLock::new(Arc::new(loaded)),
+        }))
+    }
+
+    /// Reads the files again, and returns whether they have changed. After an error, the former ones stay in use.
+    pub fn reload(&self) -> Result<bool, FileError> {
+        let texts = Texts::read(&self.files)?;
+        let has_changed = texts != self.loaded.read().texts;
+        if has_changed {
+            let loaded = Arc::new(Loaded::new(texts)?);
+            *self.loaded.write() = loaded;
+        }
+        Ok(has_changed)
+    }
+
+    /// The files.
+    pub fn files(&self) -> &Files {
+        &self.files
+    }
+
+    /// The own certificate.
+    pub fn certificate(&self) -> Option<Certificate> {
+        self.loaded.read().chain.first().cloned()
+    }
+
+    /// When the certificate file and the CA file stop working.
+    ///
+    /// A CA file may hold many CAs. The one that has signed the own certificate counts, or else the one that ends last.
+    pub fn expiries(&self) -> Vec<(&Path, SystemTime)> {
+        let loaded = self.loaded.read();
+        let issuer = loaded.chain.last().map(|last| &last.issuer);
+        let cas = loaded.authorities.iter();
+        let ca = cas.max_by_key(|ca| (Some(&ca.subject) == issuer, ca.not_after));
+        let own = loaded.chain.iter().map(|link| link.not_after).min();
+        let own = self.files.cert.as_deref().zip(own);
+        let ca = self.files.ca.as_deref().zip(ca.map(|ca| ca.not_after));
+        own.into_iter().chain(ca).collect()
+    }
+
+    /// Does the server's side of a handshake. With a CA file, the client must show a certificate.
+    pub async fn accept(&self, socket: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let config = self.loaded.read().server.clone();
+        let config = config.ok_or_else(|| io::Error::other("a server needs a certificate"))?;
+        let accepted = TlsAcceptor::from(config).accept(socket).into_fallible();
+        let (error, mut socket) = match accepted.await {
+            Ok(stream) => return Ok(stream),
+            Err(failure) => failure,
+        };
+        // Closing a socket with unread bytes resets it, and the client would lose the alert that says why.
+        let mut nowhere = tokio::io::sink();
+        let drained = tokio::io::copy(&mut socket, &mut nowhere);
+        let _ = tokio::time::timeout(ALERT_DELIVERY_MAX, drained).await;
+        Err(error)
+    }
+
+    /// For connections to a server whose certificate must be valid for its host.
+    pub(crate) fn to_host(&self) -> Arc<ClientConfig> {
+        self.loaded.read().to_host.clone()
+    }
+
+    /// For connections to a server whose names the caller checks.
+    pub(crate) fn to_any(&self) -> Arc<ClientConfig> {
+        self.loaded.read().to_any.clone()
+    }
+}
+
+#[derive(PartialEq)]
+struct Text {
+    path: PathBuf,
+    pem: String,
+}
+
+impl Text {
+    fn read(path: &Path) -> Result<Self, FileError> {
+        Ok(Self {
+            pem: pem::read(path).map_err(|why| FileError::new(path, why))?,
+            path: path.to_owned(),
+        })
+    }
+
+    fn error(&self, why: impl ToString) -> FileError {
+        FileError::new(&self.path, why)
+    }
+}
+
+#[derive(PartialEq)]
+struct Texts {
+    /// The certificate and the key.
+    identity: Option<(Text, Text)>,
+    ca: Option<Text>,
+}
+
+impl Texts {
+    fn read(files: &Files) -> Result<Self, FileError> {
+        let identity = match (&files.cert, &files.key) {
+            (Some(cert), Some(key)) => Some((Text::read(cert)?, Text::read(key)?)),
+            (Some(cert), None) => return Err(FileError::new(cert, "its key is not given")),
+            (None, Some(key)) => return Err(FileError::new(key, "its certificate is not given")),
+            (None, None) => None,
+        };
+        let ca = files.ca.as_deref().map(Text::read).transpose()?;
+        Ok(Self { identity, ca })
+    }
+}
+
+struct Loaded {
+    texts: Texts,
+    chain: Vec<Certificate>,
+    authorities: Vec<Certificate>,
+    server: Option<Arc<ServerConfig>>,
+    to_host: Arc<ClientConfig>,
+    to_any: Arc<ClientConfig>,
+}
+
+impl Loaded {
+    fn new(texts: Texts) -> Result<Self, FileError> {
+        let identity = texts.identity.as_ref();
+        let identity = identity.map(|(cert, key)| read_identity(cert, key));
+        let (identity, chain) = identity.transpose()?.unzip();
+        let (roots, authorities) = match &texts.ca {
+            Some(ca) => read_roots(ca)?,
+            None => (system_roots(), Vec::new()),
+        };
+        let to_host = client_config(roots.clone(), identity.clone());
+        let mut to_any = to_host.clone();
+        let verifier = ChainVerifier {
+            roots: roots.clone(),
+            algorithms: PROVIDER.signature_verification_algorithms,
+        };
+        to_any
+            .dangerous()
+            .set_certificate_verifier(Arc::new(verifier));
+        let client_roots = texts.ca.is_some().then_some(roots);
+        Ok(Self {
+            texts,
+            chain: chain.unwrap_or_default(),
+            authorities,
+            server: identity.map(|identity| Arc::new(server_config(client_roots, identity))),
+            to_host: Arc::new(to_host),
+            to_any: Arc::new(to_any),
+        })
+    }
+}
+
+type Identity = Arc<SingleCertAndKey>;
+
+fn read_identity(cert: &Text, key: &Text) -> Result<(Identity, Vec<Certificate>), FileError> {
+    let chain = pem::certificates(&cert.pem).map_err(|why| cert.error(why))?;
+    let facts = chain.iter().map(|link| parse(cert, link));
+    let facts = facts.collect::<Result<_, _>>()?;
+    let private = pem::key(&key.pem).map_err(|why| key.error(why))?;
+    let private = PROVIDER
+        .key_provider
+        .load_private_key(private)
+        .map_err(|_| {
+            key.error("the key must be RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")
+        })?;
+    let certified = CertifiedKey::new(chain, private);
+    certified.keys_match().map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => key.error(format!(
+            "the key does not belong to the first certificate in {}",
+            cert.path.display()
+        )),
+        error => cert.error(format!("{error}; it must be of X.509 version 3")),
+    })?;
+    Ok((Arc::new(certified.into()), facts))
+}
+
+fn read_roots(ca: &Text) -> Result<(Arc<RootCertStore>, Vec<Certificate>), FileError> {
+    let (mut roots, mut facts) = (RootCertStore::empty(), Vec::new());
+    for root in pem::certificates(&ca.pem).map_err(|why| ca.error(why))? {
+        facts.push(parse(ca, &root)?);
+        roots.add(root).map_err(|error| ca.error(error))?;
+    }
+    Ok((Arc::new(roots), facts))
+}
+
+fn parse(file: &Text, der: &[u8]) -> Result<Certificate, FileError> {
+    Certificate::parse(der)
+        .map_err(|error| file.error(format!("a certificate is damaged: {error}")))
+}
+
+fn system_roots() -> Arc<RootCertStore> {
+    static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        Arc::new(roots)
+    });
+    ROOTS.clone()
+}
+
+fn client_config(roots: Arc<RootCertStore>, identity: Option<Identity>) -> ClientConfig {
+    let builder = ClientConfig::builder_with_provider(PROVIDER.clone());
+    let builder = builder.with_safe_default_protocol_versions();
+    let builder = builder.expect(HAS_VERSIONS).with_root_certificates(roots);
+    let mut config = match identity {
+        Some(identity) => builder.with_client_cert_resolver(identity),
+        None => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    // A resumed session would not check the certificates again.
+    config.resumption = Resumption::disabled();
+    config
+}
+
+fn server_config(client_roots: Option<Arc<RootCertStore>>, identity: Identity) -> ServerConfig {
+    let verifier = match client_roots {
+        Some(roots) => WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone())
+            .build()
+            .expect("a CA file has at least one certificate"),
+        None => WebPkiClientVerifier::no_client_auth(),
+    };
+    let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())
+        .with_safe_default_protocol_versions()
+        .expect(HAS_VERSIONS)
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(identity);
+    config.alpn_protocols = [b"h2", &b"http/1.1"[..], DETECTOR_PROTOCOL]
+        .map(<[u8]>::to_vec)
+        .into();
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    config
+}

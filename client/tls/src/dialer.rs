@@ -1,0 +1,98 @@
+//! The client's side of a connection: without TLS, to a host, or to a node of a cluster.
+
+use std::{fmt, io, sync::Arc};
+
+use rustls::{ClientConfig, ClientConnection, CommonState, pki_types::ServerName};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::{Either, Stream, certificate::Certificate, credentials::Credentials, error::explain};
+
+/// Accepts a certificate of a trusted CA, or says why it is not the wanted one.
+pub type Check = Arc<dyn Fn(&Certificate) -> Result<(), String> + Send + Sync>;
+
+/// How connections are made. It uses TLS or not, whatever the scheme of a URL says.
+#[derive(Clone, Default)]
+pub enum Dialer {
+    /// Without TLS.
+    #[default]
+    Plain,
+    /// The server's certificate must be valid for the host in the URL. The files are read again for each connection.
+    ToHost(Arc<Credentials>),
+    /// The server's certificate must pass the check.
+    ToNode(Arc<Credentials>, Check),
+}
+
+impl fmt::Debug for Dialer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Plain => f.write_str("Plain"),
+            Self::ToHost(credentials) | Self::ToNode(credentials, _) => credentials.fmt(f),
+        }
+    }
+}
+
+impl Dialer {
+    /// Whether it uses TLS.
+    pub fn is_secure(&self) -> bool {
+        !matches!(self, Self::Plain)
+    }
+
+    /// Does the handshake on a socket that is connected to `host`.
+    pub async fn secure(&self, host: &str, socket: TcpStream) -> io::Result<Stream> {
+        let Some(config) = self.config() else {
+            return Ok(Either::Left(socket));
+        };
+        let connector = TlsConnector::from(config);
+        let stream = connector.connect(server_name(host)?, socket).await;
+        let stream = stream.map_err(failed)?;
+        self.check(stream.get_ref().1)?;
+        Ok(Either::Right(Box::new(stream.into())))
+    }
+
+    /// Begins a session for a caller that drives its socket itself. After the handshake, it must call [`Self::check`].
+    pub fn begin(&self, host: &str, protocol: &[u8]) -> io::Result<Option<ClientConnection>> {
+        let Some(config) = self.config() else {
+            return Ok(None);
+        };
+        let protocols = vec![protocol.to_vec()];
+        let session = ClientConnection::new_with_alpn(config, server_name(host)?, protocols);
+        session.map(Some).map_err(io::Error::other)
+    }
+
+    /// Checks the server of a finished handshake.
+    pub fn check(&self, session: &CommonState) -> io::Result<()> {
+        let Self::ToNode(_, check) = self else {
+            return Ok(());
+        };
+        let certificate = Certificate::of_peer(session);
+        let certificate = certificate.ok_or_else(|| refusal("its certificate is damaged"))?;
+        check(&certificate).map_err(|why| refusal(&why))
+    }
+
+    fn config(&self) -> Option<Arc<ClientConfig>> {
+        match self {
+            Self::Plain => None,
+            Self::ToHost(credentials) => {
+                // Files that are half replaced do not load, and the former ones still work.
+                let _ = credentials.reload();
+                Some(credentials.to_host())
+            }
+            Self::ToNode(credentials, _) => Some(credentials.to_any()),
+        }
+    }
+}
+
+fn server_name(host: &str) -> io::Result<ServerName<'static>> {
+    let host = host.trim_matches(['[', ']']).to_owned();
+    ServerName::try_from(host).map_err(|error| refusal(&error.to_string()))
+}
+
+pub(crate) fn failed(error: io::Error) -> io::Error {
+    refusal(&explain(&error).unwrap_or_else(|| format!("{error}; does it serve TLS?")))
+}
+
+fn refusal(why: &str) -> io::Error {
+    let why = format!("TLS with the server failed: {why}");
+    io::Error::new(io::ErrorKind::PermissionDenied, why)
+}

@@ -1,0 +1,50 @@
+//! Errors of files and of handshakes, in words that say what to change.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use rustls::{AlertDescription, CertificateError, Error};
+
+/// A certificate, key or CA file that cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {why}", path.display())]
+pub struct FileError {
+    /// The file.
+    pub path: PathBuf,
+    /// What is wrong with it.
+    pub why: String,
+}
+
+impl FileError {
+    pub(crate) fn new(path: &Path, why: impl ToString) -> Self {
+        Self {
+            path: path.to_owned(),
+            why: why.to_string(),
+        }
+    }
+}
+
+/// Says why TLS failed. `None` if the error is not one of TLS.
+pub fn explain(error: &io::Error) -> Option<String> {
+    let error = error.get_ref()?.downcast_ref::<Error>()?;
+    let why = match error {
+        Error::NoCertificatesPresented => "it sent no certificate",
+        Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        ) => "its certificate is not from a trusted CA",
+        Error::InvalidMessage(_) => "it does not speak TLS",
+        Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            "it requires a client certificate"
+        }
+        Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => {
+            "it does not trust the CA of our certificate"
+        }
+        Error::AlertReceived(AlertDescription::CertificateExpired) => {
+            "by its clock, our certificate has expired or is not valid yet"
+        }
+        other => return Some(other.to_string()),
+    };
+    Some(why.to_owned())
+}

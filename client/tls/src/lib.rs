@@ -1,0 +1,40 @@
+//! TLS for the nodes, clients and tools of Holdfast, on rustls.
+//!
+//! ```text
+//!   Files ── pem ──▶ Credentials ─┬─▶ accept ─▶ Stream, and the Certificate of the other side
+//!     ▲      reload ──┘           └─▶ Dialer ─▶ Stream, or a gRPC channel
+//!   authority
+//! ```
+//!
+//! Certificates are checked once, in the handshake. So new files count for new connections, and end none.
+
+#[cfg(feature = "authority")]
+pub mod authority;
+mod certificate;
+#[cfg(feature = "grpc")]
+mod channel;
+mod credentials;
+mod dialer;
+mod error;
+#[cfg(test)]
+mod fuzz;
+mod pem;
+mod verifier;
+
+pub use rustls;
+use tokio::net::TcpStream;
+pub use tokio_rustls::TlsStream;
+pub use tokio_util::either::Either;
+
+pub use self::{
+    certificate::Certificate,
+    credentials::{Credentials, DETECTOR_PROTOCOL, Files},
+    dialer::{Check, Dialer},
+    error::{FileError, explain},
+};
+
+/// A connection without TLS (left) or with it (right).
+pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+
+/// The first byte of every TLS connection (RFC 8446, 5.1).
+pub const FIRST_BYTE: u8 = 22;

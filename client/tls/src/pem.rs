@@ -1,0 +1,86 @@
+//! Reads PEM files as people have them: with text around the blocks, CRLF, a byte order mark, or indented.
+//!
+//! An error names the cause and never quotes the file, because it may hold a key.
+
+use std::{fs::File, io::Read, path::Path};
+
+use rustls::pki_types::{
+    CertificateDer, PrivateKeyDer,
+    pem::{Error, PemObject},
+};
+
+/// The CA bundle of a system has about 220 KiB.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+/// The tag with which every DER file starts.
+const DER_SEQUENCE: u8 = 0x30;
+
+/// Reads a file, and removes what an editor or a YAML file has added.
+pub(crate) fn read(path: &Path) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let file = File::open(path).map_err(|error| error.to_string())?;
+    let read = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
+    if read.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
+        return Err("is larger than 4 MiB, so it is no PEM file".to_owned());
+    }
+    clean(&bytes)
+}
+
+pub(crate) fn clean(bytes: &[u8]) -> Result<String, String> {
+    match bytes {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err("is in UTF-16; save it as UTF-8".to_owned()),
+        [DER_SEQUENCE, 0x81..=0x83, ..] => {
+            Err("is binary (DER or PKCS#12); convert it to PEM with openssl".to_owned())
+        }
+        _ => {
+            let text = String::from_utf8_lossy(bytes).replace('\u{feff}', "");
+            // `cat` joins two blocks if the first file lacks its last line break.
+            let text = text.replace("-----BEGIN", "\n-----BEGIN");
+            let lines = text.split(['\r', '\n']).map(str::trim);
+            let lines = lines.filter(|line| !line.is_empty());
+            Ok(lines.flat_map(|line| [line, "\n"]).collect())
+        }
+    }
+}
+
+/// All certificates, in the order of the file.
+pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    match found {
+        Ok(found) if found.is_empty() => Err(missing("certificate", text)),
+        found => found.map_err(damaged),
+    }
+}
+
+/// The first private key: PKCS#8, PKCS#1 or SEC1.
+pub(crate) fn key(text: &str) -> Result<PrivateKeyDer<'static>, String> {
+    if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
+        return Err("the key is encrypted; remove its password with `openssl pkey`".to_owned());
+    }
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
+        Error::NoItemsFound => missing("private key", text),
+        error => damaged(error),
+    })
+}
+
+fn missing(wanted: &str, text: &str) -> String {
+    let others = [
+        ("BEGIN CERTIFICATE REQUEST", "a certificate request"),
+        ("BEGIN CERTIFICATE", "a certificate"),
+        ("BEGIN OPENSSH", "an SSH key"),
+        ("PRIVATE KEY", "a private key"),
+        ("PUBLIC KEY", "a public key"),
+    ];
+    match others.iter().find(|(label, _)| text.contains(label)) {
+        Some((_, found)) => format!("has {found}, but no {wanted}"),
+        None if text.is_empty() => "is empty".to_owned(),
+        None => format!("has no {wanted} in PEM format"),
+    }
+}
+
+fn damaged(error: Error) -> String {
+    match error {
+        Error::MissingSectionEnd { .. } => "is cut short: a block has no END line",
+        _ => "has a damaged PEM block",
+    }
+    .to_owned()
+}

@@ -1,0 +1,168 @@
+//! What each port answers to whom: the table in `docs/security.md`.
+
+use holdfast_client::{Client, Effect};
+use holdfast_proto::{
+    etcdserverpb::{RangeRequest, kv_client::KvClient},
+    metadata,
+    peer::{RosterNews, rosters_client::RostersClient},
+};
+use holdfast_tls::{Credentials, Dialer};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+use tonic::{
+    Code, Request, Status,
+    transport::{Channel, Endpoint},
+};
+
+use super::*;
+
+fn dialer(files: Option<Files>) -> Dialer {
+    let credentials = files.map(|files| Credentials::load(files).unwrap());
+    credentials.map_or(Dialer::Plain, Dialer::ToHost)
+}
+
+fn channel(url: String, files: Option<Files>) -> Channel {
+    dialer(files).channel(&Endpoint::from_shared(url).unwrap())
+}
+
+/// Sends bytes, and returns what comes back until the connection ends.
+pub(super) async fn exchange(url: &str, files: Option<Files>, request: &[u8]) -> String {
+    let socket = TcpStream::connect(url.trim_start_matches("http://")).await;
+    let stream = dialer(files).secure("127.0.0.1", socket.unwrap()).await;
+    let (mut stream, mut answer) = (stream.unwrap(), Vec::new());
+    let _ = stream.write_all(request).await;
+    let _ = stream.read_to_end(&mut answer).await;
+    String::from_utf8_lossy(&answer).into_owned()
+}
+
+fn founding_id(node: &Node) -> u64 {
+    let identity = fs::read(node.data_dir().join("identity.json")).unwrap();
+    let identity: serde_json::Value = serde_json::from_slice(&identity).unwrap();
+    identity["cluster_id"].as_u64().unwrap()
+}
+
+/// Reads a key at the peer port of node 1, in the name of node 2.
+async fn read_as_node_2(cluster: &Cluster, files: Option<Files>) -> Result<(), Status> {
+    let mut request = Request::new(RangeRequest {
+        key: "a".into(),
+        ..RangeRequest::default()
+    });
+    let signature = request.metadata_mut();
+    signature.insert(metadata::CLUSTER_ID, founding_id(cluster.node(1)).into());
+    signature.insert(metadata::NODE_ID, 2_u64.into());
+    signature.insert(metadata::TO_NODE, 1_u64.into());
+    let mut kv = KvClient::new(channel(cluster.node(1).peer_url(), files));
+    kv.range(request).await.map(drop)
+}
+
+#[test]
+fn both_ports_refuse_whoever_has_no_valid_certificate() {
+    run(async |rng| {
+        let cluster = secure_cluster(rng).await;
+        let (dir, node) = (certs(&cluster), cluster.node(1));
+        let ca = Some(dir.join("ca.pem"));
+        let foreign = issue(&cluster.dir().join("other"), "node-2", Holder::Node(&[]));
+        let authority = Authority::open(&dir).unwrap();
+        let expired = authority.issue("old", Holder::Node(&[]), SystemTime::now() - DAY);
+        let anonymous = Files {
+            ca: ca.clone(),
+            ..Files::default()
+        };
+        for (files, logged, told) in [
+            (None, "it speaks plain text to a TLS port", ""),
+            (
+                Some(anonymous),
+                "it sent no certificate",
+                "requires a client certificate",
+            ),
+            (
+                Some(Files { ca, ..foreign }),
+                "not from a trusted CA",
+                "does not trust the CA",
+            ),
+            (
+                Some(expired.unwrap()),
+                "certificate expired",
+                "our certificate has expired",
+            ),
+        ] {
+            let client = Client::builder().endpoints([node.client_url()]);
+            let client = client
+                .tls(files.clone())
+                .connect_timeout(Duration::from_secs(1));
+            let error = client.connect().await.map(drop).unwrap_err();
+            assert!(error.to_string().contains(told), "{error}");
+            assert_eq!(error.effect(), Effect::None);
+            let request = b"GET /health HTTP/1.0\r\n\r\n";
+            assert_eq!(
+                exchange(&node.client_url(), files.clone(), request).await,
+                ""
+            );
+            read_as_node_2(&cluster, files).await.unwrap_err();
+            cluster
+                .until_logged(1, 0, &[logged, "from=127.0.0.1"])
+                .await;
+        }
+    });
+}
+
+#[test]
+fn the_peer_port_answers_a_node_only_in_its_own_name() {
+    run(async |rng| {
+        let cluster = secure_cluster(rng).await;
+        let (dir, node) = (certs(&cluster), cluster.node(1));
+        let of = |name| Some(authority::files(&dir, name));
+        read_as_node_2(&cluster, of("node-2")).await.unwrap();
+        let refusal = read_as_node_2(&cluster, of("node-3")).await.unwrap_err();
+        assert_eq!(refusal.code(), Code::PermissionDenied, "{refusal}");
+
+        let news = RosterNews {
+            founding_id: founding_id(node),
+            node_id: 2,
+            ..RosterNews::default()
+        };
+        let mut rosters = RostersClient::new(channel(node.peer_url(), of("node-3")));
+        let refusal = rosters.exchange(news).await.unwrap_err();
+        assert_eq!(refusal.code(), Code::PermissionDenied, "{refusal}");
+
+        // The name is right, but it is the certificate of a client.
+        let posing = issue(&dir, "node-2", Holder::Client);
+        read_as_node_2(&cluster, Some(posing)).await.unwrap_err();
+        cluster
+            .until_logged(1, 0, &["that of a client, not of a node"])
+            .await;
+    });
+}
+
+#[test]
+fn a_node_with_the_certificate_of_another_gets_no_connection() {
+    run(async |rng| {
+        let mut cluster = secure_cluster(rng).await;
+        let anothers = authority::files(&certs(&cluster), "node-3");
+        cluster.node_mut(2).kill9();
+        secure(cluster.node_mut(2), anothers);
+        let from = cluster.node(1).log().len();
+        cluster.node_mut(2).start();
+        cluster
+            .until_logged(2, 0, &["other nodes refuse this node"])
+            .await;
+        cluster
+            .until_logged(1, from, &[r#"is not that of node-2"#])
+            .await;
+        // Both failure detectors have had their turn when the others have served a load.
+        let client = cluster.client(1).await;
+        for count in 0..100 {
+            client.put("a", count.to_string()).await.unwrap();
+        }
+        let seen = cluster
+            .node(1)
+            .admin()
+            .peers(PeersRequest {})
+            .await
+            .unwrap();
+        let second = seen.get_ref().peers.iter().find(|peer| peer.node_id == 2);
+        assert_ne!(second.unwrap().state(), PeerState::Alive);
+    });
+}
