@@ -191,11 +191,15 @@ fn with_causes(error: &anyhow::Error) -> String {
 }
 
 fn dispatch(Cli { command, tls }: Cli) -> anyhow::Result<ExitCode> {
-    if tls.tls
-        && let Command::Run { scenario, .. } = &command
-        && scenario.cluster != ClusterKind::Local
-    {
-        bail!("--tls needs --cluster local; for an existing cluster, give --cacert");
+    let can_start_tls = match &command {
+        Command::Run { scenario, .. } => {
+            scenario.cluster == ClusterKind::Local && scenario.target == Target::Holdfast
+        }
+        Command::Suite(args) => args.target == Target::Holdfast,
+        _ => false,
+    };
+    if tls.tls && !can_start_tls {
+        bail!("--tls needs a local cluster of Holdfast; for an existing cluster, give --cacert");
     }
     let _certificates = tls.choose()?;
     match command {

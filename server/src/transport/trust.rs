@@ -167,7 +167,7 @@ mod tests {
         let members = (1..).zip(members).map(|(id, (name, host))| Member {
             id,
             first_id: id,
-            incarnation: id,
+            client_url: format!("https://{host}:2379"),
             name: name.to_owned(),
             peer_url: format!("https://{host}:{id}"),
             ..Member::default()
