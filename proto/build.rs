@@ -6,6 +6,7 @@ use prost::Message;
 
 const ETCD_FILES: &[&str] = &[
     "etcd/auth.proto",
+    "etcd/authpb.proto",
     "etcd/election.proto",
     "etcd/kv.proto",
     "etcd/lease.proto",
@@ -23,6 +24,7 @@ const HOLDFAST_FILES: &[&str] = &[
     "holdfast/membership.proto",
     "holdfast/peer.proto",
     "holdfast/placement.proto",
+    "holdfast/policy.proto",
     "holdfast/registry.proto",
     "holdfast/roster.proto",
     "holdfast/sessions.proto",
@@ -41,6 +43,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build_client(services)
         .build_server(services)
         .bytes(".")
+        .btree_map(".holdfast.registry.v1.PolicyRecord")
         // A node keeps its roster in a JSON file.
         .message_attribute(".holdfast.v1.Roster", SERDE)
         .message_attribute(".holdfast.v1.Member", SERDE)

@@ -8,9 +8,10 @@ use holdfast_proto::{
     metadata::TIMEOUT,
     v1::{BackupLocationRequest, BeginRestoreRequest, BeginRestoreResponse, LoadRequest},
 };
-use tonic::{Request, Response, Status, Streaming, transport::Channel};
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
+    channel::Channel,
     client::Client,
     error::{Effect, Error, Result},
     rpc::{Class, Rpc},

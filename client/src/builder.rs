@@ -10,6 +10,7 @@ use crate::{
     Client,
     budget::Budget,
     call::{Core, Limits, Policy},
+    channel::Login,
     cluster::{Cluster, Settings},
     endpoint::{ServerKind, Transport, normalize},
     error::{Effect, Error, ErrorKind, Result},
@@ -38,6 +39,7 @@ impl Client {
 /// | --- | --- |
 /// | [`endpoints`](Self::endpoints) | `127.0.0.1:2379` |
 /// | [`tls`](Self::tls) | only for `https://` |
+/// | [`user`](Self::user) | none |
 /// | [`zone`](Self::zone) | measured |
 /// | [`timeout`](Self::timeout) of a request, retries included | 5 s |
 /// | [`connect_timeout`](Self::connect_timeout) | 2 s |
@@ -83,6 +85,7 @@ impl Transport {
             keepalive_timeout: Duration::from_secs(1),
             authority: None,
             dialer: Dialer::Plain,
+            login: None,
         }
     }
 }
@@ -136,6 +139,12 @@ impl ClientBuilder {
     /// ```
     pub fn tls(mut self, files: impl Into<Option<Files>>) -> Self {
         self.tls = files.into();
+        self
+    }
+
+    /// Signs in as this user, and again whenever its token has ended. While authentication is off, it is not needed.
+    pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
+        self.transport.login = Some(Arc::new(Login::new(name.into(), password.into())));
         self
     }
 
@@ -264,6 +273,8 @@ impl ClientBuilder {
             let refused = |error| Error::new(ErrorKind::InvalidTls(error), Effect::None);
             self.transport.dialer = Dialer::ToHost(Credentials::load(files).map_err(refused)?);
         }
+        // A clone of this builder may be for another cluster, which must not see the token.
+        self.transport.login = self.transport.login.map(|login| Arc::new(login.again()));
         let is_secure = self.transport.dialer.is_secure();
         let mut seeds = Vec::<Arc<str>>::new();
         for endpoint in &self.endpoints {
@@ -306,7 +317,13 @@ impl ClientBuilder {
         let client = self.connect_lazy()?;
         let mut kind = client.cluster().watch_kind();
         let known = kind.wait_for(|kind| *kind != ServerKind::Unknown);
-        if let Ok(Ok(_)) = timeout_at(deadline, known).await {
+        let answered = async {
+            tokio::select! {
+                known = known => Ok(known.is_ok()),
+                refusal = client.cluster().wait_for_denial() => Err(refusal),
+            }
+        };
+        if timeout_at(deadline, answered).await.unwrap_or(Ok(false))? {
             return Ok(client);
         }
         let last = client.cluster().last_failure();

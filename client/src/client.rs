@@ -27,6 +27,7 @@ use tonic::{
 use crate::{
     breaker::{Breaker, BreakerState},
     call::{Core, Limits, Scope},
+    channel::INVALID_TOKEN,
     cluster::Cluster,
     endpoint::{Endpoint, EndpointStatus, ServerKind, Transport, normalize},
     error::{Effect, Error, ErrorKind, Result},
@@ -308,6 +309,7 @@ impl Client {
             None => {
                 let once = Transport {
                     dialer,
+                    login: self.core.cluster.settings.transport.login.clone(),
                     ..Transport::single()
                 };
                 let breaker = Breaker::closed();
@@ -315,17 +317,27 @@ impl Client {
             }
         };
         let class = message.class();
-        let mut request = Request::new(message);
-        request.set_timeout(self.limits.timeout);
-        if let Some(keyspace) = &self.scope.keyspace {
-            request.metadata_mut().insert(KEYSPACE, keyspace.clone());
-        }
+        let send = || {
+            let mut request = Request::new(message.clone());
+            request.set_timeout(self.limits.timeout);
+            if let Some(keyspace) = &self.scope.keyspace {
+                request.metadata_mut().insert(KEYSPACE, keyspace.clone());
+            }
+            R::send(channel.clone(), request)
+        };
+        let answer = async {
+            match send().await {
+                // Nothing was done, and the channel signs in again.
+                Err(status) if status.message() == INVALID_TOKEN => send().await,
+                answer => answer,
+            }
+        };
         let in_doubt = if class == Class::Read {
             Effect::None
         } else {
             Effect::Unknown
         };
-        match timeout(self.limits.timeout, R::send(channel, request)).await {
+        match timeout(self.limits.timeout, answer).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => {
                 let verdict = judge(&status);

@@ -7,8 +7,9 @@ use holdfast_proto::{
     v1::{NodesRequest, admin_client::AdminClient},
 };
 use tokio::time::Instant;
-use tonic::{Code, Request, Status, transport::Channel};
+use tonic::{Code, Request, Status};
 
+use crate::channel::Channel;
 use crate::endpoint::{ServerKind, is_reachable_address, normalize};
 
 /// A question that takes longer has failed.

@@ -12,10 +12,11 @@ use std::{
 use holdfast_tls::Dialer;
 use parking_lot::{Mutex, RwLock};
 use tokio::{sync::Notify, time::Instant};
-use tonic::transport::{Channel, Uri};
+use tonic::transport::Uri;
 
 use crate::{
     breaker::{Breaker, BreakerState},
+    channel::{Channel, Login},
     distance::Distance,
     error::{Effect, Error, ErrorKind},
 };
@@ -71,6 +72,13 @@ pub(crate) struct Transport {
     /// The host that requests name; the endpoint if it is not given.
     pub(crate) authority: Option<String>,
     pub(crate) dialer: Dialer,
+    pub(crate) login: Option<Arc<Login>>,
+}
+
+impl Transport {
+    fn channel(&self, endpoint: &tonic::transport::Endpoint) -> Channel {
+        Channel::new(self.dialer.channel(endpoint), self.login.clone())
+    }
 }
 
 pub(crate) struct Endpoint {
@@ -173,7 +181,7 @@ impl Endpoint {
         let endpoint = configure(&self.url, kind, transport)?
             .initial_stream_window_size(WATCH_WINDOW_BYTES)
             .initial_connection_window_size(WATCH_CONNECTION_WINDOW_BYTES);
-        let channel = Arc::new(transport.dialer.channel(&endpoint));
+        let channel = Arc::new(transport.channel(&endpoint));
         channels.push(channel.clone());
         Ok(channel)
     }
@@ -231,7 +239,7 @@ impl Endpoint {
 fn connect(url: &str, kind: ServerKind, transport: &Transport) -> Result<Arc<[Channel]>, Error> {
     let endpoint = configure(url, kind, transport)?;
     Ok((0..transport.connections_per_endpoint.max(1))
-        .map(|_| transport.dialer.channel(&endpoint))
+        .map(|_| transport.channel(&endpoint))
         .collect())
 }
 

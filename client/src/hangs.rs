@@ -22,6 +22,8 @@ use crate::{
     cluster::Cluster,
     discovery::{QUESTION_TIMEOUT, discover},
     endpoint::Endpoint,
+    error::ErrorKind,
+    verdict::judge,
 };
 
 impl Cluster {
@@ -48,7 +50,8 @@ async fn examine(cluster: Weak<Cluster>, endpoint: Arc<Endpoint>) {
         // Who runs out of time by itself would look like a broken connection.
         let time = patience + QUESTION_TIMEOUT;
         let question = discover(
-            endpoint.channel(),
+            // A refusal shows as well that the endpoint lives.
+            endpoint.channel().without_login(),
             endpoint.is_secure(),
             cluster.kind(),
             time,
@@ -62,6 +65,7 @@ async fn examine(cluster: Weak<Cluster>, endpoint: Arc<Endpoint>) {
     endpoint.ends_examination();
     match answer {
         Ok(Ok(_)) => endpoint.heard(),
+        Ok(Err(status)) if matches!(judge(&status).kind, ErrorKind::Denied(_)) => endpoint.heard(),
         // The connection is broken, which the requests on it find out too.
         Ok(Err(_)) => {}
         Err(_) => {

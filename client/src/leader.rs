@@ -76,14 +76,24 @@ impl Leader {
         let answer = StatusRequest::send(endpoint.channel(), request);
         let leader = Arc::downgrade(self);
         tokio::spawn(async move {
-            if let Ok(Ok(status)) = timeout(QUESTION_TIMEOUT, answer).await
-                && let Some(leader) = leader.upgrade()
-            {
-                let status = status.into_inner();
-                leader.node.store(status.leader, Ordering::Relaxed);
-                if status.leader != 0 {
-                    leader.term.store(status.raft_term, Ordering::Relaxed);
+            let (answer, Some(leader)) =
+                (timeout(QUESTION_TIMEOUT, answer).await, leader.upgrade())
+            else {
+                return;
+            };
+            match answer {
+                Ok(Ok(status)) => {
+                    let status = status.into_inner();
+                    leader.node.store(status.leader, Ordering::Relaxed);
+                    if status.leader != 0 {
+                        leader.term.store(status.raft_term, Ordering::Relaxed);
+                    }
                 }
+                // Only root may ask, so another question in this term is in vain.
+                Ok(Err(refusal)) if refusal.code() == tonic::Code::PermissionDenied => {
+                    leader.term.store(term, Ordering::Relaxed)
+                }
+                _ => {}
             }
         });
     }

@@ -76,11 +76,13 @@
 //!
 //! The tracing target `holdfast_client` tells what the background tasks find out.
 
+mod auth;
 mod backup;
 mod breaker;
 mod budget;
 mod builder;
 mod call;
+mod channel;
 mod client;
 mod cluster;
 mod discovery;
@@ -106,6 +108,7 @@ mod txn;
 mod verdict;
 mod watch;
 
+pub use auth::Password;
 pub use backup::SnapshotStream;
 pub use breaker::BreakerState;
 pub use builder::{ClientBuilder, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT};
@@ -115,6 +118,7 @@ pub use election::{Leadership, ObserveStream};
 pub use endpoint::{EndpointStatus, ServerKind};
 pub use error::{Effect, Error, ErrorKind, Result};
 pub use holdfast_proto::{
+    authpb::{Permission, permission::Type as PermissionType},
     etcdserverpb::{AlarmType, WatchResponse, alarm_request::AlarmAction, compare::CompareResult},
     metadata::{CLIENT_ID, KEYSPACE, REQUEST_SEQ, RETRY},
     mvccpb::{Event, KeyValue, event::EventType},

@@ -6,7 +6,10 @@ use holdfast_proto::etcdserverpb::{
     alarm_request::AlarmAction,
 };
 
-use crate::{client::Client, error::Result};
+use crate::{
+    client::Client,
+    error::{ErrorKind, Result},
+};
 
 impl Client {
     /// Lists, raises or clears alarms. To list all, pass `AlarmAction::Get`, `AlarmType::None` and the member 0.
@@ -36,6 +39,12 @@ impl Client {
             count_only: true,
             ..Default::default()
         };
-        self.ask(endpoint, request).await.map(drop)
+        match self.ask(endpoint, request).await {
+            // As for etcdctl, a node that checks permissions is well.
+            Err(error) if matches!(error.kind(), ErrorKind::Denied(why) if why.ends_with("permission denied")) => {
+                Ok(())
+            }
+            answer => answer.map(drop),
+        }
     }
 }

@@ -11,9 +11,9 @@ use holdfast_proto::{
         LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
         LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse, MoveLeaderRequest,
         MoveLeaderResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-        StatusRequest, StatusResponse, TxnRequest, TxnResponse, cluster_client::ClusterClient,
-        kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient,
-        request_op::Request as Op,
+        StatusRequest, StatusResponse, TxnRequest, TxnResponse, auth_client::AuthClient,
+        cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
+        maintenance_client::MaintenanceClient, request_op::Request as Op,
     },
     v1::{
         self, AlterKeyspaceRequest, AlterKeyspaceResponse, BackupLocationRequest,
@@ -31,7 +31,9 @@ use holdfast_proto::{
         placement_client::PlacementClient, sessions_client::SessionsClient,
     },
 };
-use tonic::{Request, Response, Status, transport::Channel};
+use tonic::{Request, Response, Status};
+
+use crate::channel::Channel;
 
 /// What repeating a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +122,23 @@ rpc!(etcd::MemberAddRequest => etcd::MemberAddResponse, ClusterClient.member_add
 rpc!(etcd::MemberRemoveRequest => etcd::MemberRemoveResponse, ClusterClient.member_remove, |_| Class::Once);
 rpc!(etcd::MemberUpdateRequest => etcd::MemberUpdateResponse, ClusterClient.member_update, |_| Class::Once);
 rpc!(etcd::MemberPromoteRequest => etcd::MemberPromoteResponse, ClusterClient.member_promote, |_| Class::Once);
+rpc!(etcd::AuthEnableRequest => etcd::AuthEnableResponse, AuthClient.auth_enable, |_| Class::Idempotent);
+rpc!(etcd::AuthDisableRequest => etcd::AuthDisableResponse, AuthClient.auth_disable, |_| Class::Idempotent);
+rpc!(etcd::AuthStatusRequest => etcd::AuthStatusResponse, AuthClient.auth_status, |_| Class::Read);
+rpc!(etcd::AuthenticateRequest => etcd::AuthenticateResponse, AuthClient.authenticate, |_| Class::Read);
+rpc!(etcd::AuthUserAddRequest => etcd::AuthUserAddResponse, AuthClient.user_add, |_| Class::Once);
+rpc!(etcd::AuthUserGetRequest => etcd::AuthUserGetResponse, AuthClient.user_get, |_| Class::Read);
+rpc!(etcd::AuthUserListRequest => etcd::AuthUserListResponse, AuthClient.user_list, |_| Class::Read);
+rpc!(etcd::AuthUserDeleteRequest => etcd::AuthUserDeleteResponse, AuthClient.user_delete, |_| Class::Once);
+rpc!(etcd::AuthUserChangePasswordRequest => etcd::AuthUserChangePasswordResponse, AuthClient.user_change_password, |_| Class::Once);
+rpc!(etcd::AuthUserGrantRoleRequest => etcd::AuthUserGrantRoleResponse, AuthClient.user_grant_role, |_| Class::Idempotent);
+rpc!(etcd::AuthUserRevokeRoleRequest => etcd::AuthUserRevokeRoleResponse, AuthClient.user_revoke_role, |_| Class::Once);
+rpc!(etcd::AuthRoleAddRequest => etcd::AuthRoleAddResponse, AuthClient.role_add, |_| Class::Once);
+rpc!(etcd::AuthRoleGetRequest => etcd::AuthRoleGetResponse, AuthClient.role_get, |_| Class::Read);
+rpc!(etcd::AuthRoleListRequest => etcd::AuthRoleListResponse, AuthClient.role_list, |_| Class::Read);
+rpc!(etcd::AuthRoleDeleteRequest => etcd::AuthRoleDeleteResponse, AuthClient.role_delete, |_| Class::Once);
+rpc!(etcd::AuthRoleGrantPermissionRequest => etcd::AuthRoleGrantPermissionResponse, AuthClient.role_grant_permission, |_| Class::Idempotent);
+rpc!(etcd::AuthRoleRevokePermissionRequest => etcd::AuthRoleRevokePermissionResponse, AuthClient.role_revoke_permission, |_| Class::Once);
 rpc!(v1::ListMembersRequest => v1::ListMembersResponse, MembershipClient.list_members, |_| Class::Read);
 rpc!(v1::AddMemberRequest => v1::AddMemberResponse, MembershipClient.add_member, |_| Class::Idempotent);
 rpc!(v1::DrainMemberRequest => v1::DrainMemberResponse, MembershipClient.drain_member, |_| Class::Idempotent);

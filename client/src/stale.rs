@@ -21,11 +21,11 @@ use holdfast_proto::{
 use tonic::{
     Request, Response, Status,
     metadata::{Ascii, MetadataMap, MetadataValue},
-    transport::Channel,
 };
 
 use crate::{
     Result,
+    channel::Channel,
     client::{BoxFuture, Client},
     kv::Get,
     namespace::{Namespace, Namespaced},

@@ -129,6 +129,11 @@ pub(crate) fn judge(status: &Status) -> Verdict {
         (_, "no leader" | "not leader" | "rpc not supported for learner") => {
             nothing_done(ErrorKind::NoLeader, Fault::Unclear)
         }
+        // The channel has forgotten the token, and signs in again.
+        (_, "invalid auth token") => nothing_done(ErrorKind::Denied(text.into()), Fault::None),
+        (_, "user name is empty") => refused(ErrorKind::Denied(format!(
+            "{text}: the cluster needs a user"
+        ))),
         (_, "server stopped") => unknown(ErrorKind::Stopping, Fault::Gone),
         // How gRPC servers, in Go and in Rust, refuse a message above their own limit.
         (Code::ResourceExhausted, m) if m.contains("larger than max") => {

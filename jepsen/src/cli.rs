@@ -33,6 +33,7 @@ use crate::{
     suite::{self, Suite, Surroundings, planted},
     terminal,
     tls::TlsArgs,
+    users::UserArgs,
     workload::Workload,
 };
 use anyhow::{Context, bail};
@@ -81,6 +82,8 @@ struct Cli {
     command: Command,
     #[command(flatten)]
     tls: TlsArgs,
+    #[command(flatten)]
+    users: UserArgs,
 }
 
 #[derive(Subcommand)]
@@ -190,17 +193,27 @@ fn with_causes(error: &anyhow::Error) -> String {
     text
 }
 
-fn dispatch(Cli { command, tls }: Cli) -> anyhow::Result<ExitCode> {
-    let can_start_tls = match &command {
+fn dispatch(
+    Cli {
+        command,
+        tls,
+        users,
+    }: Cli,
+) -> anyhow::Result<ExitCode> {
+    let starts_holdfast = match &command {
         Command::Run { scenario, .. } => {
             scenario.cluster == ClusterKind::Local && scenario.target == Target::Holdfast
         }
         Command::Suite(args) => args.target == Target::Holdfast,
         _ => false,
     };
-    if tls.tls && !can_start_tls {
+    if tls.tls && !starts_holdfast {
         bail!("--tls needs a local cluster of Holdfast; for an existing cluster, give --cacert");
     }
+    if users.users && !starts_holdfast {
+        bail!("--users needs a local cluster of Holdfast; for an existing cluster, give --user");
+    }
+    users.choose();
     let _certificates = tls.choose()?;
     match command {
         Command::Run { scenario, out } => {

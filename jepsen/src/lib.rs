@@ -33,4 +33,5 @@ pub mod run;
 pub mod suite;
 mod terminal;
 mod tls;
+pub mod users;
 pub mod workload;

@@ -8,6 +8,9 @@ use holdfast_tls::{
     authority::{self, Authority, Holder},
 };
 use tempfile::TempDir;
+use tonic::{service::interceptor::InterceptedService, transport};
+
+use crate::users::{self, WithToken};
 
 static CHOSEN: OnceLock<Chosen> = OnceLock::new();
 
@@ -66,9 +69,21 @@ fn until() -> SystemTime {
     SystemTime::now() + authority::VALIDITY
 }
 
-/// The start of every client of the harness.
+/// The start of every client of the harness. It signs in as the operator.
 pub fn client() -> ClientBuilder {
-    Client::builder().tls(CHOSEN.get().map(|chosen| chosen.files.clone()))
+    let client = Client::builder().tls(CHOSEN.get().map(|chosen| chosen.files.clone()));
+    match users::operator() {
+        Some((name, password)) => client.user(name, password),
+        None => client,
+    }
+}
+
+/// A gRPC channel beside the client library.
+pub type Channel = InterceptedService<transport::Channel, WithToken>;
+
+/// Makes one. It connects when it is first used.
+pub fn channel(endpoint: &transport::Endpoint) -> Channel {
+    InterceptedService::new(dialer().channel(endpoint), WithToken)
 }
 
 /// For connections beside the client library.

@@ -7,11 +7,15 @@ use std::{
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::atomic::{AtomicU32, Ordering},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use anyhow::{Context, Result, bail};
 use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
+use holdfast_tls::{
+    Credentials, Dialer, Files,
+    authority::{self, Authority, Holder},
+};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
@@ -40,6 +44,8 @@ pub struct Program {
     pub version: String,
     /// Further flags for every node.
     pub flags: Vec<String>,
+    /// Whether all connections use TLS, with a certificate on both sides.
+    pub has_tls: bool,
 }
 
 impl Program {
@@ -57,6 +63,7 @@ impl Program {
             kind: if is_etcd { Kind::Etcd } else { Kind::Holdfast },
             version: version.replace(" Version:", ""),
             flags: Vec::new(),
+            has_tls: false,
         })
     }
 
@@ -67,6 +74,7 @@ impl Program {
             kind: Kind::Ceiling,
             version: "ceiling".to_owned(),
             flags: Vec::new(),
+            has_tls: false,
         })
     }
 
@@ -99,7 +107,11 @@ impl Program {
                 format!("{id}=zone-{id}=http://{peer}=http://{client}")
             }
         });
-        let members = members.collect::<Vec<_>>().join(",");
+        let scheme = if self.has_tls { "https:" } else { "http:" };
+        let members = members
+            .collect::<Vec<_>>()
+            .join(",")
+            .replace("http:", scheme);
         let flags = if is_etcd {
             format!(
                 "--name node-{id} --log-level error --quota-backend-bytes 8589934592 \
@@ -112,7 +124,7 @@ impl Program {
                  --worker-threads 1"
             )
         };
-        command.args(flags.split(' '));
+        command.args(flags.replace("http:", scheme).split(' '));
         command.args(["--initial-cluster", &members]);
         command.arg("--data-dir").arg(data).args(&self.flags);
         if is_etcd && purpose == Purpose::Answers {
@@ -135,6 +147,8 @@ pub enum Purpose {
 /// One server process.
 pub struct Node {
     pub address: SocketAddr,
+    /// The files of a client, if the node has TLS.
+    pub tls: Option<Files>,
     kind: Kind,
     command: Command,
     process: Child,
@@ -145,6 +159,15 @@ pub struct Node {
 impl Node {
     pub fn pid(&self) -> u32 {
         self.process.id()
+    }
+
+    async fn connect(&self) -> Result<Connection> {
+        let credentials = self.tls.clone().map(Credentials::load).transpose()?;
+        Connection::open(
+            self.address,
+            &credentials.map_or(Dialer::Plain, Dialer::ToHost),
+        )
+        .await
     }
 
     /// Where the node keeps its keys, and where it keeps its Raft log.
@@ -194,7 +217,7 @@ impl Node {
         let (deadline, address) = (Instant::now() + START_TIMEOUT, self.address);
         loop {
             let probe = async {
-                let connection = Connection::open(address).await?;
+                let connection = self.connect().await?;
                 let read = RangeRequest {
                     key: "ready".into(),
                     ..Default::default()
@@ -247,12 +270,26 @@ impl Cluster {
         let directory = TempDir::with_prefix_in("holdfast-parity-", parent)?;
         let addresses = (0..size).map(|_| Ok([free_address()?, free_address()?]));
         let addresses = addresses.collect::<Result<Vec<_>>>()?;
+        let authority = program
+            .has_tls
+            .then(|| Authority::open(&directory.path().join("certs")));
+        let authority = authority.transpose()?;
+        let until = SystemTime::now() + authority::VALIDITY;
+        let issue = |name: &str, holder| {
+            authority
+                .as_ref()
+                .map(|it| it.issue(name, holder, until))
+                .transpose()
+        };
+        let client_files = issue("client", Holder::Client)?;
         let mut nodes = Vec::new();
         for (node, [address, _]) in addresses.iter().enumerate() {
             let log = directory.path().join(format!("{node}.log"));
             let output = File::create(&log)?;
             let data = directory.path().join(node.to_string());
             let mut command = program.command(node, &addresses, &data, purpose);
+            let files = issue(&format!("node-{}", node + 1), Holder::Node(&[]))?;
+            command.args(files.iter().flat_map(authority::node_flags));
             let process = command
                 .stdin(Stdio::null())
                 .stdout(output.try_clone()?)
@@ -260,6 +297,7 @@ impl Cluster {
                 .spawn()?;
             nodes.push(Node {
                 address: *address,
+                tls: client_files.clone(),
                 kind: program.kind,
                 command,
                 process,
@@ -311,7 +349,7 @@ impl Cluster {
 
     /// Connects to a node. Consecutive numbers spread over all nodes.
     pub async fn connect(&self, number: usize) -> Result<Connection> {
-        Connection::open(self.nodes[number % self.nodes.len()].address).await
+        self.nodes[number % self.nodes.len()].connect().await
     }
 }
 

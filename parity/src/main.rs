@@ -3,6 +3,7 @@
 //! The program starts its own servers on loopback and removes them at the end, also after a signal.
 //! It shares no code with the server except the protocol.
 
+mod auth;
 mod bench;
 mod ceiling;
 mod check;
@@ -32,6 +33,8 @@ use tokio::{
 enum Command {
     /// Send the same random requests to both servers and compare the answers
     Check(check::Options),
+    /// The same for users, roles and permissions
+    Auth(auth::Options),
     /// Measure watches and leases on both servers
     Bench(bench::Options),
     /// Measure puts and gets on both servers through the `etcd-client` library
@@ -85,6 +88,7 @@ async fn run(command: Command) -> Result<bool> {
     let work = async {
         match command {
             Command::Check(options) => check::run(&options).await,
+            Command::Auth(options) => auth::run(&options).await,
             Command::Bench(options) => bench::run(&options).await,
             Command::Speed(options) => speed::run(&options).await.map(|()| true),
             Command::Kubernetes(options) => kubernetes::run(&options).await.map(|()| true),

@@ -32,6 +32,9 @@ pub struct Options {
     /// A second Holdfast program to measure, such as the build before a change
     #[arg(long, value_name = "PATH")]
     baseline: Option<PathBuf>,
+    /// Also measure both servers with TLS on all connections
+    #[arg(long)]
+    tls: bool,
     /// The contenders to leave out
     #[arg(long, value_delimiter = ',')]
     without: Vec<Role>,
@@ -61,6 +64,8 @@ enum Role {
     Baseline,
     Etcd,
     Ceiling,
+    HoldfastTls,
+    EtcdTls,
 }
 
 struct Contender {
@@ -101,12 +106,16 @@ pub async fn run(options: &Options) -> Result<()> {
 async fn start(options: &Options) -> Result<Vec<Contender>> {
     let mut contenders = Vec::new();
     for &role in Role::value_variants() {
-        let program = match (role, &options.baseline) {
+        let has_tls = matches!(role, Role::HoldfastTls | Role::EtcdTls);
+        let mut program = match (role, &options.baseline) {
+            _ if has_tls && !options.tls => continue,
             _ if options.without.contains(&role) => continue,
-            (Role::Holdfast, _) => Program::identify(&options.programs.holdfast)?,
+            (Role::Holdfast | Role::HoldfastTls, _) => {
+                Program::identify(&options.programs.holdfast)?
+            }
             (Role::Baseline, Some(path)) => Program::identify(path)?,
             (Role::Baseline, None) => continue,
-            (Role::Etcd, _) => Program::identify(&options.programs.etcd)?,
+            (Role::Etcd | Role::EtcdTls, _) => Program::identify(&options.programs.etcd)?,
             (Role::Ceiling, _) => Program::ceiling()?,
         };
         let name = if role == Role::Baseline {
@@ -114,7 +123,8 @@ async fn start(options: &Options) -> Result<Vec<Contender>> {
         } else {
             &program.version
         };
-        let name = name.to_owned();
+        let name = [name, if has_tls { ", TLS" } else { "" }].concat();
+        program.has_tls = has_tls;
         let cluster = Cluster::start(&program, NODES, Purpose::Measurement).await?;
         cluster.print_pids(&name);
         let filled = load::fill(&load::connect(&cluster).await?).await;
@@ -199,8 +209,12 @@ impl Results {
         ];
         let mut rows = Vec::new();
         for (load, all) in &self.loads {
-            let (etcd, ceiling) = (self.of(Role::Etcd, all), self.of(Role::Ceiling, all));
-            for (at, ((_, name), own)) in self.contenders.iter().zip(all).enumerate() {
+            let ceiling = self.of(Role::Ceiling, all);
+            for (at, ((role, name), own)) in self.contenders.iter().zip(all).enumerate() {
+                let etcd = match role {
+                    Role::HoldfastTls | Role::EtcdTls => self.of(Role::EtcdTls, all),
+                    _ => self.of(Role::Etcd, all),
+                };
                 rows.push(vec![
                     if at == 0 { load.title() } else { "" }.to_owned(),
                     name.clone(),

@@ -14,6 +14,7 @@ use holdfast_proto::{
     framing::{PREFIX_BYTES, framed},
     gathering::Gathering,
 };
+use holdfast_tls::Dialer;
 use http::{HeaderMap, HeaderValue, Request, Uri, header, uri::Authority};
 use prost::Message;
 use tokio::net::TcpStream;
@@ -51,12 +52,14 @@ pub struct Refusal {
 pub struct Connection {
     authority: Authority,
     sender: SendRequest<Bytes>,
+    token: Option<HeaderValue>,
 }
 
 impl Connection {
-    pub async fn open(address: SocketAddr) -> Result<Self> {
+    pub async fn open(address: SocketAddr, dialer: &Dialer) -> Result<Self> {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
+        let socket = dialer.secure(&address.ip().to_string(), socket).await?;
         let (sender, driver) = h2::client::Builder::new()
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -65,7 +68,20 @@ impl Connection {
         // The task ends with the connection. Waiting calls then get its error.
         tokio::spawn(driver);
         let authority = address.to_string().parse()?;
-        Ok(Connection { authority, sender })
+        Ok(Connection {
+            authority,
+            sender,
+            token: None,
+        })
+    }
+
+    /// The same connection, for the calls of a user.
+    pub fn with_token(&self, token: &str) -> Result<Self> {
+        let token = Some(token.parse()?);
+        Ok(Connection {
+            token,
+            ..self.clone()
+        })
     }
 
     /// Starts a streaming call.
@@ -75,10 +91,13 @@ impl Connection {
             .authority(self.authority.clone())
             .path_and_query(method);
         let grpc = HeaderValue::from_static("application/grpc");
-        let request = Request::post(uri.build()?)
+        let mut request = Request::post(uri.build()?)
             .header(header::CONTENT_TYPE, grpc)
             .header(header::TE, HeaderValue::from_static("trailers"))
             .body(())?;
+        if let Some(token) = &self.token {
+            request.headers_mut().insert("token", token.clone());
+        }
         let mut sender = self.sender.clone().ready().await?;
         let (head, body) = sender.send_request(request, false)?;
         let responses = Responses {
@@ -133,7 +152,12 @@ pub struct Requests(SendStream<Bytes>);
 impl Requests {
     /// Queues a request. The caller limits how many are unanswered.
     pub fn send(&mut self, request: &impl Message) -> Result<()> {
-        Ok(self.0.send_data(frame(request), false)?)
+        self.send_frame(frame(request), false)
+    }
+
+    /// The same for a request that is framed already.
+    pub fn send_frame(&mut self, frame: Bytes, is_last: bool) -> Result<()> {
+        Ok(self.0.send_data(frame, is_last)?)
     }
 }
 
@@ -152,6 +176,17 @@ impl Responses {
         match self.next_or_end().await? {
             Some(message) => Ok(message),
             None => bail!("the stream ended: {:?}", self.status().await?),
+        }
+    }
+
+    /// Returns the next encoded message, or the error status that ends the stream.
+    pub async fn next_or_refusal(&mut self) -> Result<Result<Bytes, Refusal>> {
+        match self.next_or_end().await? {
+            Some(message) => Ok(Ok(message)),
+            None => Ok(Err(self
+                .status()
+                .await?
+                .context("the stream ended without an answer")?)),
         }
     }
 

@@ -25,6 +25,11 @@ pub mod gathering;
 pub mod metadata;
 mod roster;
 
+/// Users, roles and permissions of the etcd v3 API.
+pub mod authpb {
+    include!(concat!(env!("OUT_DIR"), "/authpb.rs"));
+}
+
 /// Keys, values and events of the etcd v3 API.
 pub mod mvccpb {
     include!(concat!(env!("OUT_DIR"), "/mvccpb.rs"));

@@ -3,9 +3,9 @@
 //! `docs/client-protocol.md` describes them for those who write a client of their own.
 //!
 //! ```text
-//!   client ──▶ node   KEYSPACE  CLIENT_ID  REQUEST_SEQ  RETRY  HAS_LEADER  TIMEOUT  MAX_STALENESS
+//!   client ──▶ node   KEYSPACE  CLIENT_ID  REQUEST_SEQ  RETRY  HAS_LEADER  TIMEOUT  MAX_STALENESS  TOKEN
 //!   client ◀── node   OUTCOME  STALENESS_MS
-//!   node   ──▶ node   CLUSTER_ID  NODE_ID  INCARNATION  TO_NODE
+//!   node   ──▶ node   CLUSTER_ID  NODE_ID  INCARNATION  TO_NODE  CALLER  CALLER_ADDRESS
 //! ```
 
 /// Name of the keyspace that a request is for; without it `default`.
@@ -18,6 +18,8 @@ pub const REQUEST_SEQ: &str = "holdfast-request-seq";
 pub const RETRY: &str = "holdfast-retry";
 /// With the value `true`: refuse at once when the node sees no leader. etcd's own key.
 pub const HAS_LEADER: &str = "hasleader";
+/// The token that `Authenticate` has returned. etcd's own key.
+pub const TOKEN: &str = "token";
 /// The client's deadline (gRPC over HTTP/2, "Timeout").
 pub const TIMEOUT: &str = "grpc-timeout";
 
@@ -134,3 +136,7 @@ pub const NODE_ID: &str = "holdfast-node-id";
 pub const INCARNATION: &str = "holdfast-incarnation";
 /// Node that it is meant for.
 pub const TO_NODE: &str = "holdfast-to-node";
+/// Beside a forwarded request: who sent it, signed with the secret of the cluster.
+pub const CALLER: &str = "holdfast-caller";
+/// Beside a forwarded request: the address of its client, for the audit log.
+pub const CALLER_ADDRESS: &str = "holdfast-caller-address";

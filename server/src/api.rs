@@ -1,13 +1,14 @@
 //! The client API: etcd's services, Holdfast's own services, and HTTP.
 //!
 //! ```text
-//!   client port ─▶ Kv, Watch, Lease, Lock, Election, Cluster, Admin, … ─▶ keyspace ─▶ group
+//!   client port ─▶ access ─▶ Kv, Watch, Lease, Lock, Election, Cluster, Admin, … ─▶ keyspace ─▶ group
 //!               ─▶ http_api: JSON gateway, probes, metrics
 //!   peer port   ─▶ the same services, for requests that another node forwards
 //! ```
 //!
 //! This module uses no peer message. It reaches other nodes through [`crate::transport`].
 
+mod access;
 mod admin;
 mod auth;
 mod authority_fixup;
@@ -50,6 +51,7 @@ mod watch;
 mod watch_budget;
 
 pub use self::{
+    access::{Access, AccessError},
     context::ServiceContext,
     forwarder::Forwarder,
     server::{serve_clients, serve_forwarded},

@@ -3,6 +3,7 @@
 //! This crate has the client API, the transport between nodes, and the node that puts all parts together. Only the
 //! configuration, the node, its exit codes and its bounds are public.
 
+pub mod build;
 pub mod exit;
 #[cfg(feature = "internals")]
 pub mod internals;
@@ -23,6 +24,5 @@ pub use holdfast_planted as planted;
 
 pub use self::{
     descriptors::raise as raise_open_files,
-    net::tls::NodeTls,
     node::{Node, NodeFailure, StartError, StoppedNode},
 };

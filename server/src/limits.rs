@@ -172,6 +172,8 @@ pub const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A certificate that ends within this time is a warning.
 pub const CERTIFICATE_WARNS_BEFORE: Duration = Duration::from_secs(14 * 24 * 3600);
+/// Age of the commit of this program. At the bound: a warning, because it lacks the fixes of its libraries.
+pub const BUILD_AGE_MAX: Duration = Duration::from_secs(183 * 24 * 3600);
 
 /// A warning about TLS that still holds is logged again after this time.
 pub const WARNING_REPEATS_AFTER: Duration = Duration::from_secs(3600);

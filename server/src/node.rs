@@ -17,6 +17,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use holdfast_access::Tokens;
 use holdfast_config::Config;
 use holdfast_consensus::{
     group::{Failover, Group, HandOverError, MemberVersions},
@@ -27,7 +28,7 @@ use holdfast_host::{Cause, StallMonitor, disk_space::DiskSpace};
 use holdfast_integrity::Integrity;
 use holdfast_keyspace::{
     Keyspaces, Registry,
-    backup::Backups,
+    backup::{BackupError, Backups, Recipients},
     members::{Members, features},
     membership::Membership,
     placement::{local_view::LocalView, observe::Observer, reports::Reports},
@@ -38,7 +39,9 @@ use parking_lot::{Mutex, RwLock};
 use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{
-    api::{Forwarder, ServiceContext, WatchBudget, serve_clients, serve_forwarded},
+    api::{
+        Access, AccessError, Forwarder, ServiceContext, WatchBudget, serve_clients, serve_forwarded,
+    },
     descriptors, limits,
     net::{Serving, tls::NodeTls},
     stop::Step,
@@ -128,6 +131,14 @@ impl Node {
         Box::pin(Self::assemble(config))
     }
 
+    /// Reads the certificates and keys that a configuration names. It changes nothing.
+    pub fn check(config: &Config) -> Result<(), StartError> {
+        NodeTls::load(config)?;
+        Tokens::load(&config.auth).map_err(AccessError::from)?;
+        Recipients::parse(&config.backup.encrypt_to).map_err(BackupError::from)?;
+        Ok(())
+    }
+
     async fn assemble(mut config: Config) -> Result<Self, StartError> {
         let tls = Arc::new(NodeTls::load(&config)?);
         let data = Arc::new(admission::open_data_dir(&config, &tls).await?);
@@ -210,6 +221,7 @@ impl Node {
         let integrity = Integrity::open(identity.node_id, keyspaces.clone(), data.path());
         let context = Arc::new(ServiceContext {
             integrity: Arc::new(integrity.map_err(StartError::Quarantine)?),
+            access: Access::new(&config, registry.clone())?,
             config,
             data: data.clone(),
             keyspaces,
@@ -301,6 +313,7 @@ impl Node {
                     inner.follow_members(peer_list),
                     inner.rejoin_if_needed(),
                     tls.follow_files(),
+                    inner.context.access.policies.follow(),
                 );
             }
         });
@@ -353,6 +366,9 @@ impl Node {
         step.send_replace(Step::DrainPeers);
         self.peers.stop(limits::PEER_DRAIN_MAX).await;
         step.send_replace(Step::FlushState);
+        if let Some(audit) = &self.context.access.audit {
+            tokio::task::block_in_place(|| audit.flush());
+        }
         if let Err(e) = tokio::task::block_in_place(|| self.context.data.save_promises()) {
             tracing::warn!(error = %e, "what peers have promised was not written down");
         }

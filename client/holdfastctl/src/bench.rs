@@ -208,7 +208,10 @@ impl Target {
                     .parse()
                     .map_err(|e: InvalidUri| refused(e.to_string()))?;
                 let wire = Wire::new(&uri, dialer.clone(), keyspace.clone(), global.timeout);
-                wires.push(wire.map_err(|why| refused(why.to_string()))?);
+                wires.push(
+                    wire.map_err(|why| refused(why.to_string()))?
+                        .with_token(global.token.clone()),
+                );
             }
         }
         let mut value = vec![0; args.value_size];

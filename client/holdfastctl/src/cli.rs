@@ -9,6 +9,7 @@ use crate::{
         examples,
     },
     commands::{
+        auth::AccessCommand,
         cert::{self, CertArgs},
         debug::DebugCommand,
         keyspace::KeyspaceCommand,
@@ -135,6 +136,8 @@ pub enum Command {
     /// serves no client while it is loaded. If the command is interrupted, run it again.
     #[command(after_help = restore::EXAMPLES)]
     Restore(RestoreArgs),
+    #[command(flatten)]
+    Access(AccessCommand),
     /// Make a CA, and certificates for nodes and clients
     #[command(after_help = cert::EXAMPLES)]
     Cert(CertArgs),
@@ -178,6 +181,15 @@ impl Command {
             Self::Operate(command) => command.is_check(),
             _ => false,
         }
+    }
+
+    /// Whether it talks to a cluster.
+    pub fn connects(&self) -> bool {
+        !matches!(
+            self,
+            Self::Cert(_)
+                | Self::Snapshot(SnapshotCommand::Status { .. } | SnapshotCommand::Keygen { .. })
+        )
     }
 
     /// The form of the output if none is asked for.

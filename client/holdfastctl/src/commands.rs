@@ -1,6 +1,7 @@
 //! One module for each family of commands. A command takes the client and its arguments, writes to
 //! the screen, and says with which code the program ends.
 
+pub mod auth;
 pub mod cert;
 pub mod cluster;
 pub mod debug;

@@ -66,7 +66,16 @@ fn run(args: Args) -> Result<Code, Failure> {
 }
 
 async fn dispatch(args: Args) -> Result<Code, Failure> {
-    let Args { global, command } = args;
+    let Args {
+        mut global,
+        command,
+    } = args;
+    if command.connects() {
+        global.complete_user()?;
+    }
+    if let Command::Bench(_) = command {
+        global.sign_in().await?;
+    }
     let format = global.output.or(global.write_out.map(WriteOut::format));
     let mut screen = Screen::new(
         format.unwrap_or_else(|| command.format()),
@@ -146,6 +155,7 @@ async fn execute(
         Command::Members => cluster::members(client, screen).await,
         Command::Member(command) => member::run(client, command, screen).await,
         Command::Operate(command) => command.run(client, screen).await,
+        Command::Access(command) => command.run(client, screen).await,
         Command::MoveLeader(args) => cluster::move_leader(client, &args, screen).await,
         Command::Keyspace(command) => keyspace::run(client, command, screen).await,
         Command::Placement(command) => placement::run(client, command, screen).await,

@@ -21,6 +21,21 @@ fn is_pending(endpoint: &Arc<Endpoint>) -> bool {
 }
 
 impl Cluster {
+    /// Waits until every seed has answered or failed, if the last failure is that the user was refused.
+    pub(crate) async fn wait_for_denial(&self) -> Error {
+        let mut contacts = self.contacts.subscribe();
+        loop {
+            let denial = self
+                .last_failure()
+                .filter(|it| matches!(it.kind(), ErrorKind::Denied(_)));
+            if let Some(denial) = denial.filter(|_| !self.endpoints().iter().any(is_pending)) {
+                return denial;
+            }
+            // The sender lives in `self`.
+            let _ = contacts.changed().await;
+        }
+    }
+
     pub(crate) fn id(&self) -> Option<u64> {
         Some(self.cluster_id.load(Ordering::Relaxed)).filter(|id| *id != 0)
     }

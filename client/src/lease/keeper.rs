@@ -26,9 +26,10 @@ use tokio::{
     task::AbortHandle,
     time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
-use tonic::{Request, Response, Status, metadata::MetadataValue, transport::Channel};
+use tonic::{Request, Response, Status, metadata::MetadataValue};
 
 use crate::{
+    channel::Channel,
     client::Client,
     error::{Effect, Error, ErrorKind, Result},
     rpc::{Class, Rpc},

@@ -28,9 +28,10 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval_at, sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Channel};
+use tonic::{Request, Status, Streaming, metadata::MetadataValue};
 
 use crate::{
+    channel::{Channel, INVALID_TOKEN},
     client::Client,
     cluster::Sent,
     endpoint::{Endpoint, ServerKind},
@@ -185,6 +186,7 @@ impl Watcher {
             WatchClient::new(Channel::clone(&connection)).max_decoding_message_size(usize::MAX);
         let mut responses = service.watch(request).await?.into_inner();
         let created = responses.message().await?.ok_or_else(closed)?;
+        self.check_token(&created)?;
         let open = Open {
             sent: sent.clone(),
             requests,
@@ -231,6 +233,9 @@ impl Watcher {
                     continue;
                 }
             };
+            if let Err(status) = self.check_token(&response) {
+                return Ok(status);
+            }
             self.check_canceled(&response)?;
             if !fragments.is_empty() && response.watch_id == PROGRESS_ID {
                 // It would pass the revision that is still incomplete.
@@ -268,6 +273,15 @@ impl Watcher {
             response,
             next_revision: self.next_revision(),
         })
+    }
+
+    /// Fails if the watch was canceled for its token. A new stream signs in again.
+    fn check_token(&self, response: &WatchResponse) -> Result<(), Status> {
+        let login = self.client.cluster().transport().login.as_ref();
+        if login.is_some_and(|login| login.forget_after(&response.cancel_reason)) {
+            return Err(Status::unauthenticated(INVALID_TOKEN));
+        }
+        Ok(())
     }
 
     fn check_canceled(&self, response: &WatchResponse) -> Result<()> {

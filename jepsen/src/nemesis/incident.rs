@@ -44,6 +44,8 @@ pub enum Incident {
     RestoreInPlace,
     /// Three of five nodes are lost, the others are recovered, and the lost ones return
     QuorumLost,
+    /// A user oversteps its permission, and loses it while one node is paused
+    PermissionEnds,
 }
 
 /// The cluster of an incident. It has three zones.
@@ -71,7 +73,9 @@ impl Incident {
             Incident::HalfDoneReplacement => (3, 2, 3, 50),
             Incident::SickUpgrade | Incident::FaultySwitch => (3, 0, 3, 35),
             Incident::EmptyDisk => (3, 0, 0, 8),
-            Incident::ReplicaDiffers | Incident::RestoreInPlace => (3, 0, 0, 15),
+            Incident::ReplicaDiffers | Incident::RestoreInPlace | Incident::PermissionEnds => {
+                (3, 0, 0, 15)
+            }
         };
         Layout {
             nodes,

@@ -11,6 +11,7 @@ mod dead_nodes;
 mod lost_disks;
 mod monitor;
 mod outages;
+mod permissions;
 mod programs;
 mod rolling_restart;
 mod script;
@@ -58,6 +59,7 @@ async fn steps(script: &mut Script<'_>, incident: Incident) -> Outcome {
         Incident::EmptyDisk => lost_disks::empty_disk(script).await?,
         Incident::QuorumLost => outages::quorum_lost(script).await?,
         Incident::ReplicaDiffers => wrong_data::replica_differs(script).await?,
+        Incident::PermissionEnds => permissions::permission_ends(script).await?,
         Incident::RestoreInPlace => wrong_data::restore_in_place(script).await?,
     }
     script.finish().await

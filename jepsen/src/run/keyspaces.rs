@@ -74,6 +74,7 @@ pub(super) async fn make(
             let why = format!("keyspace {name} at home in {home}: {error}{left}");
             return Err(RunError::Keyspaces(why));
         }
+        crate::users::admit_load(&operator.keyspace(name)?).await?;
     }
     let begun = Instant::now();
     while let Some(astray) = astray(keyspaces, nodes, &observer.leaders_of_groups().await) {

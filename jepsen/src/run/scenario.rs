@@ -184,7 +184,17 @@ impl Scenario {
     pub fn server_arguments(&self) -> Vec<String> {
         let of_incident = self.incident.map(|_| Incident::server_arguments());
         let of_incident = of_incident.into_iter().flatten();
-        of_incident.chain(self.server_arg.clone()).collect()
+        // Each client of the load signs in, and the run is not about the cost of that.
+        let of_users = self.has_users().then(|| "--bcrypt-cost=4".to_owned());
+        of_incident
+            .chain(of_users)
+            .chain(self.server_arg.clone())
+            .collect()
+    }
+
+    /// Whether the harness switches authentication on.
+    pub fn has_users(&self) -> bool {
+        crate::users::are_wanted() || self.incident == Some(Incident::PermissionEnds)
     }
 
     /// What is done to the cluster, for people.
@@ -290,7 +300,11 @@ impl Scenario {
     pub fn command(&self, seed: u64) -> String {
         let tls = crate::tls::own_flags().into_iter();
         let tls = tls.map(|word| word.to_string_lossy().into_owned());
-        let words = self.arguments(seed).into_iter().chain(tls);
+        let words = self
+            .arguments(seed)
+            .into_iter()
+            .chain(tls)
+            .chain(crate::users::are_wanted().then(|| "--users".to_owned()));
         let words = words.map(|word| quote(&word));
         let words: Vec<String> = words.collect();
         format!("holdfast-jepsen {}", words.join(" "))

@@ -35,6 +35,7 @@ use crate::{
     history::jsonl::Recorder,
     journal::Journal,
     terminal,
+    users::SignedIn,
     workload::Settings,
 };
 
@@ -92,11 +93,23 @@ pub async fn run_scenario(
         return Err(SessionError::Occupied(dir));
     }
     let cluster = start(scenario, seed, &dir).await?;
-    let observed = observe(scenario, seed, &dir, &cluster, interrupted, started);
+    let observed = async {
+        let _signed_in = sign_in(scenario, &*cluster).await?;
+        observe(scenario, seed, &dir, &cluster, interrupted, started).await
+    };
     let concluded = AssertUnwindSafe(observed).catch_unwind().await;
     // A mistake of the harness is no reason to leave a cluster broken either.
     cluster.shut_down().await;
     concluded.unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+async fn sign_in(scenario: &Scenario, cluster: &dyn Cluster) -> Result<SignedIn, SessionError> {
+    let client = crate::tls::client()
+        .endpoints(cluster.nodes().iter().map(|node| &node.direct))
+        .discover(false)
+        .timeout(REMOVED_WITHIN);
+    let signed_in = SignedIn::begin(client, scenario.has_users()).await;
+    signed_in.map_err(|error| SessionError::Cluster(format!("cannot sign in: {error}")))
 }
 
 async fn observe(

@@ -154,7 +154,7 @@ pub struct Asks<'a> {
 
 /// The client of a worker.
 pub fn client(nodes: &[Node], asks: Asks<'_>, settings: &Settings) -> Result<Client, Error> {
-    let mut builder = crate::tls::client()
+    let mut builder = crate::users::as_load(crate::tls::client())
         .discover(false)
         .retry_ids(!asks.stock)
         .timeout(settings.timeout);

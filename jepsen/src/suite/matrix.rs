@@ -461,6 +461,7 @@ pub fn scenarios(suite: Suite, target: Target) -> Vec<Entry> {
                     Incident::ReplicaDiffers,
                     Incident::RestoreInPlace,
                     Incident::QuorumLost,
+                    Incident::PermissionEnds,
                 ];
                 entries_of_all.extend(incidents.map(|it| healing::entry(it, Register)));
             }

@@ -28,8 +28,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{
     Request, Status,
     metadata::{Ascii, MetadataValue},
-    transport::{Channel, Endpoint},
+    transport::Endpoint,
 };
+
+use crate::tls::Channel;
 
 /// Requests of one client that the store remembers at least, with room to spare.
 const REMEMBERED: usize = 100;
@@ -85,7 +87,7 @@ impl Repeater {
                 .connect_timeout(ATTEMPT_WITHIN)
                 .http2_keep_alive_interval(ATTEMPT_WITHIN)
                 .keep_alive_timeout(ATTEMPT_WITHIN);
-            Ok(crate::tls::dialer().channel(&endpoint))
+            Ok(crate::tls::channel(&endpoint))
         });
         let nodes = nodes.collect::<Result<_, _>>()?;
         Ok(Self {

@@ -6,18 +6,31 @@ pub use library::Client;
 
 #[cfg(feature = "stock-client")]
 mod library {
-    use std::net::SocketAddr;
+    use std::{fs, path::PathBuf};
 
-    use anyhow::Result;
-    use etcd_client::{GetOptions, KvClient};
+    use anyhow::{Context, Result};
+    use etcd_client::{Certificate, ConnectOptions, GetOptions, Identity, KvClient, TlsOptions};
+
+    use crate::cluster::Node;
 
     /// Clones share the connection.
     #[derive(Clone)]
     pub struct Client(KvClient);
 
     impl Client {
-        pub async fn connect(address: SocketAddr) -> Result<Self> {
-            let client = etcd_client::Client::connect([address.to_string()], None).await?;
+        pub async fn connect(node: &Node) -> Result<Self> {
+            let (mut endpoint, mut options) = (node.address.to_string(), None);
+            if let Some(files) = &node.tls {
+                let read = |file: &Option<PathBuf>| {
+                    anyhow::Ok(fs::read(file.as_ref().context("no file")?)?)
+                };
+                let tls = TlsOptions::new()
+                    .ca_certificate(Certificate::from_pem(read(&files.ca)?))
+                    .identity(Identity::from_pem(read(&files.cert)?, read(&files.key)?));
+                options = Some(ConnectOptions::new().with_tls(tls));
+                endpoint.insert_str(0, "https://");
+            }
+            let client = etcd_client::Client::connect([endpoint], options).await?;
             let mut client = client.kv_client();
             // The library connects at the first request.
             client.get("ready", None).await?;
@@ -40,9 +53,9 @@ mod library {
 
 #[cfg(not(feature = "stock-client"))]
 mod library {
-    use std::net::SocketAddr;
-
     use anyhow::{Result, bail};
+
+    use crate::cluster::Node;
 
     const MISSING: &str = "the feature `stock-client` is off";
 
@@ -50,7 +63,7 @@ mod library {
     pub struct Client;
 
     impl Client {
-        pub async fn connect(_: SocketAddr) -> Result<Self> {
+        pub async fn connect(_: &Node) -> Result<Self> {
             bail!(MISSING)
         }
 

@@ -72,7 +72,7 @@ fn key(number: usize) -> String {
 pub async fn connect(cluster: &Cluster) -> Result<Vec<Client>> {
     let mut clients = Vec::new();
     for node in cluster.nodes.iter().cycle().take(CONNECTIONS) {
-        clients.push(Client::connect(node.address).await?);
+        clients.push(Client::connect(node).await?);
     }
     Ok(clients)
 }

@@ -39,6 +39,8 @@ fn colour(role: Role) -> &'static str {
         Role::Baseline => "#56b4e9",
         Role::Etcd => "#e69f00",
         Role::Ceiling => "#b4bac1",
+        Role::HoldfastTls => "#009e73",
+        Role::EtcdTls => "#d55e00",
     }
 }
 

@@ -24,6 +24,7 @@ use tokio::io::AsyncWriteExt;
 pub use self::replay::{At, Point};
 use crate::{
     Error, Location,
+    encryption::{Identities, Recipients, Sealer},
     format::{self, Parts},
     limits,
 };
@@ -33,12 +34,16 @@ const CHANGES: &str = "changes";
 
 /// The backups in one location.
 #[derive(Clone)]
-pub struct Archive(Arc<dyn ObjectStore>);
+pub struct Archive {
+    store: Arc<dyn ObjectStore>,
+    identities: Identities,
+}
 
 /// The backups of one keyspace of one cluster.
 #[derive(Clone)]
 pub struct History {
     store: Arc<dyn ObjectStore>,
+    identities: Identities,
     path: Path,
 }
 
@@ -65,20 +70,29 @@ pub enum Keep {
 }
 
 /// An object that is being written. It does not exist before [`Upload::finish`].
-pub struct Upload(BufWriter);
+pub struct Upload(BufWriter, Sealer);
 
 impl Archive {
     /// Opens an archive. `create` makes a missing directory.
     pub async fn open(location: &Location, create: bool) -> Result<Self, Error> {
         let location = location.clone();
         let store = tokio::task::spawn_blocking(move || location.open(create)).await;
-        Ok(Self(store.map_err(std::io::Error::other)??))
+        Ok(Self {
+            store: store.map_err(std::io::Error::other)??,
+            identities: Identities::default(),
+        })
+    }
+
+    /// Reads encrypted objects with these keys.
+    pub fn with_identities(self, identities: Identities) -> Self {
+        Self { identities, ..self }
     }
 
     /// One history of a keyspace. It may be empty.
     pub fn history(&self, keyspace: &str, id: &str) -> History {
         History {
-            store: self.0.clone(),
+            store: self.store.clone(),
+            identities: self.identities.clone(),
             path: Path::from_iter([keyspace, id]),
         }
     }
@@ -95,7 +109,11 @@ impl Archive {
     }
 
     async fn folders(&self, parent: Option<&Path>) -> Result<Vec<String>, Error> {
-        let folders = self.0.list_with_delimiter(parent).await?.common_prefixes;
+        let folders = self
+            .store
+            .list_with_delimiter(parent)
+            .await?
+            .common_prefixes;
         let names = folders.iter().filter_map(Path::filename);
         let mut names: Vec<String> = names.map(str::to_owned).collect();
         names.sort();
@@ -181,9 +199,9 @@ impl History {
     }
 
     /// Begins to write an object.
-    pub fn upload(&self, object: &Object) -> Upload {
+    pub fn upload(&self, object: &Object, recipients: &Recipients) -> Upload {
         let writer = BufWriter::new(self.store.clone(), self.path_of(object));
-        Upload(writer.with_max_concurrency(2))
+        Upload(writer.with_max_concurrency(2), recipients.sealer())
     }
 
     fn read(&self, object: &Object) -> Parts {
@@ -200,7 +218,9 @@ impl History {
             name: name.clone(),
             error: Box::new(error),
         };
-        format::decode(pieces).map_err(named).boxed()
+        format::decode(self.identities.open(pieces))
+            .map_err(named)
+            .boxed()
     }
 
     /// Deletes what `keep` does not need. The newest base always stays.
@@ -241,11 +261,12 @@ impl History {
 impl Upload {
     /// Adds bytes. It waits while the store is behind.
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
-        Ok(self.0.put(bytes).await?)
+        Ok(self.0.put(self.1.seal(bytes)).await?)
     }
 
     /// Makes the object durable and visible.
     pub async fn finish(mut self) -> Result<(), Error> {
+        self.0.put(self.1.finish()).await?;
         Ok(self.0.shutdown().await?)
     }
 

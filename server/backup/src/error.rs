@@ -21,6 +21,15 @@ pub enum Error {
          (then pass --skip-hash-check)"
     )]
     NoChecksum,
+    /// It is encrypted, and no key was given.
+    #[error("it is encrypted; give its private key with --identity")]
+    NeedsKey,
+    /// It is encrypted for other keys.
+    #[error("it is encrypted for another key than those of --identity")]
+    WrongKey,
+    /// A key is not one of age.
+    #[error("{0}")]
+    Key(String),
     /// The location of an archive is wrong or incomplete.
     #[error("{0}")]
     Location(String),

@@ -1,9 +1,11 @@
-//! Reads the live keys and the leases from a snapshot of etcd.
+//! Reads the live keys, the leases and the users from a snapshot of etcd.
 //!
 //! | bucket | key | value |
 //! | --- | --- | --- |
 //! | `key` | main revision (8), `_`, sub-revision (8), and `t` for a deletion | `KeyValue` |
 //! | `lease` | id (8) | id, time to live, remaining time |
+//! | `authUsers`, `authRoles` | name | `User`, `Role` |
+//! | `auth` | `authEnabled` | 1 or 0 |
 //! | `meta` | `finishedCompactRev`, `scheduledCompactRev` | a revision |
 //!
 //! The bucket `key` is ordered by revision. One walk finds the last version of each key. Only the keys stay in memory;
@@ -14,7 +16,11 @@ pub(crate) mod bbolt;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use holdfast_proto::{command::LeaseRecord, mvccpb::KeyValue};
+use holdfast_proto::{
+    authpb::{Role, User},
+    command::LeaseRecord,
+    mvccpb::KeyValue,
+};
 use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
@@ -23,11 +29,46 @@ use crate::{Error, format::BLOCK_BYTES, limits};
 
 const REVISION_BYTES: usize = 17;
 
+/// The users and roles of an etcd cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Accounts {
+    /// Whether authentication was on.
+    pub is_enabled: bool,
+    /// With the hashes of their passwords.
+    pub users: Vec<User>,
+    /// With their permissions.
+    pub roles: Vec<Role>,
+}
+
+impl Accounts {
+    fn read<R: ReadAt>(database: &Database<'_, R>) -> Result<Self, Error> {
+        let mut accounts = Self::default();
+        database.walk_bucket("auth", |entry| {
+            accounts.is_enabled |= entry.key == "authEnabled" && entry.value[..] == [1];
+            Ok(())
+        })?;
+        database.walk_bucket("authUsers", |entry| {
+            accounts
+                .users
+                .push(User::decode(entry.value).map_err(Error::damaged)?);
+            Ok(())
+        })?;
+        database.walk_bucket("authRoles", |entry| {
+            accounts
+                .roles
+                .push(Role::decode(entry.value).map_err(Error::damaged)?);
+            Ok(())
+        })?;
+        Ok(accounts)
+    }
+}
+
 /// The contents of a snapshot.
 pub(crate) struct Snapshot<R> {
     file: R,
     pub revision: i64,
     pub leases: Vec<LeaseRecord>,
+    pub accounts: Accounts,
     /// Position, length and CRC32C of the `KeyValue` of each live key, in the order of the keys.
     live: Vec<(u64, usize, u32)>,
 }
@@ -94,6 +135,7 @@ impl<R: ReadAt> Snapshot<R> {
             Ok(())
         })?;
         Ok(Self {
+            accounts: Accounts::read(&database)?,
             file,
             revision,
             leases,

@@ -9,6 +9,7 @@
 //! This crate knows neither consensus nor gRPC. The node writes backups with it, and `holdfastctl` reads them.
 
 pub mod archive;
+pub mod encryption;
 mod error;
 mod etcd;
 pub mod format;
@@ -19,6 +20,7 @@ pub mod time;
 
 pub use self::{
     error::Error,
+    etcd::Accounts,
     location::Location,
     source::{Contents, Source},
 };

@@ -20,3 +20,5 @@ pub const READS_RUNNING_MAX: usize = 16;
 pub const STORE_RETRIES_MAX: usize = 3;
 /// Time after which a request to S3 is not repeated any more.
 pub const STORE_RETRY_TIME_MAX: Duration = Duration::from_secs(15);
+/// Size of a file with private keys. At the bound: the rest is not read.
+pub const KEY_FILE_BYTES_MAX: u64 = 1 << 20;

@@ -14,7 +14,8 @@ use prost::Message;
 use crate::{
     Error,
     archive::Point,
-    etcd::{self, bbolt::ReadAt},
+    encryption::{self, Identities},
+    etcd::{self, Accounts, bbolt::ReadAt},
     format::{self, Part, Parts},
     limits,
 };
@@ -23,7 +24,11 @@ use crate::{
 pub struct Source(Kind);
 
 enum Kind {
-    Holdfast { file: Arc<File>, length: u64 },
+    Holdfast {
+        file: Arc<File>,
+        length: u64,
+        identities: Identities,
+    },
     Etcd(Arc<etcd::Snapshot<File>>),
     Archive(Arc<Point>),
 }
@@ -58,7 +63,11 @@ impl From<Point> for Source {
 
 impl Source {
     /// Opens a snapshot file. `skip_hash_check` accepts a database of etcd that has no checksum.
-    pub async fn open(path: &Path, skip_hash_check: bool) -> Result<Self, Error> {
+    pub async fn open(
+        path: &Path,
+        skip_hash_check: bool,
+        identities: Identities,
+    ) -> Result<Self, Error> {
         let path = path.to_owned();
         blocking(move || {
             if !std::fs::metadata(&path)?.is_file() {
@@ -68,9 +77,15 @@ impl Source {
             let length = file.metadata()?.len();
             let mut start = Vec::new();
             (&file).take(64).read_to_end(&mut start)?;
-            if start.starts_with(format::MAGIC) || format::MAGIC.starts_with(&start) {
+            let is_encrypted = start.starts_with(encryption::MAGIC);
+            if is_encrypted || start.starts_with(format::MAGIC) || format::MAGIC.starts_with(&start)
+            {
                 let file = Arc::new(file);
-                return Ok(Self(Kind::Holdfast { file, length }));
+                return Ok(Self(Kind::Holdfast {
+                    file,
+                    length,
+                    identities,
+                }));
             }
             if !etcd::bbolt::is_database(&start) {
                 return Err(Error::NotABackup);
@@ -90,10 +105,22 @@ impl Source {
         matches!(self.0, Kind::Etcd(_))
     }
 
+    /// The users and roles in a snapshot of etcd.
+    pub fn accounts(&self) -> Option<&Accounts> {
+        match &self.0 {
+            Kind::Etcd(snapshot) => Some(&snapshot.accounts),
+            _ => None,
+        }
+    }
+
     /// Reads it from the start: each keyspace, followed by its records.
     pub fn parts(&self) -> Parts {
         match &self.0 {
-            Kind::Holdfast { file, length } => parts_of_file(file.clone(), *length),
+            Kind::Holdfast {
+                file,
+                length,
+                identities,
+            } => parts_of_file(file.clone(), *length, identities),
             Kind::Etcd(snapshot) => parts_of_etcd(snapshot.clone()),
             Kind::Archive(point) => point.clone().parts(),
         }
@@ -152,7 +179,7 @@ impl Contents {
     }
 }
 
-fn parts_of_file(file: Arc<File>, length: u64) -> Parts {
+fn parts_of_file(file: Arc<File>, length: u64, identities: &Identities) -> Parts {
     let positions = stream::iter((0..length).step_by(limits::CHUNK_BYTES));
     let read = move |position: u64| {
         let (file, length) = (
@@ -161,7 +188,7 @@ fn parts_of_file(file: Arc<File>, length: u64) -> Parts {
         );
         blocking(move || Ok(ReadAt::read_at(&*file, position, length as usize)?))
     };
-    format::decode(positions.map(read).buffered(2))
+    format::decode(identities.open(positions.map(read).buffered(2)))
 }
 
 fn parts_of_etcd(snapshot: Arc<etcd::Snapshot<File>>) -> Parts {

@@ -22,6 +22,9 @@ pub struct BackupConfig {
     /// How far back a restore can go: a time, or a number of bases.
     #[serde(deserialize_with = "text_or_number")]
     pub keep: String,
+    /// Public keys of age. Each of their private keys can read the backups. Empty means no encryption.
+    #[serde(deserialize_with = "value::list")]
+    pub encrypt_to: Vec<String>,
 }
 
 /// What is written.
@@ -50,6 +53,7 @@ impl Default for BackupConfig {
             mode: BackupMode::Continuous,
             interval_ms: 24 * 3_600_000,
             keep: "7d".to_owned(),
+            encrypt_to: Vec::new(),
         }
     }
 }

@@ -95,10 +95,6 @@ const TIPS: &[(&[&str], &str)] = &[
         "leave it out; Holdfast uses TLS 1.2 and 1.3 with modern cipher suites only",
     ),
     (
-        &["auth-token*", "bcrypt-cost"],
-        "this version has no users and roles; require client certificates with --trusted-ca-file",
-    ),
-    (
         &["unsafe-no-fsync"],
         "leave it out; every write is synced to disk",
     ),

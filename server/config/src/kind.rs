@@ -36,6 +36,10 @@ pub enum Kind {
     Urls,
     /// `ID=URL`, separated by commas.
     Routes,
+    /// Rules of the audit log, separated by commas.
+    Rules,
+    /// Public keys, separated by commas.
+    Keys,
 }
 
 impl Kind {
@@ -55,6 +59,8 @@ impl Kind {
             Kind::Domains => "DOMAIN,...",
             Kind::Urls => "URL,...",
             Kind::Routes => "ID=URL,...",
+            Kind::Rules => "RULE,...",
+            Kind::Keys => "KEY,...",
         }
     }
 
@@ -62,7 +68,13 @@ impl Kind {
     pub fn is_list(self) -> bool {
         matches!(
             self,
-            Kind::Addresses | Kind::Members | Kind::Domains | Kind::Urls | Kind::Routes
+            Kind::Addresses
+                | Kind::Members
+                | Kind::Domains
+                | Kind::Urls
+                | Kind::Routes
+                | Kind::Rules
+                | Kind::Keys
         )
     }
 
@@ -92,7 +104,9 @@ impl Kind {
                 .map(|word| (*word).into())
                 .ok_or_else(|| format!("must be {}", words.join(" or "))),
             Kind::Members => parse_members(text),
-            Kind::Domains | Kind::Urls => Ok(split(text).collect::<Vec<_>>().into()),
+            Kind::Domains | Kind::Urls | Kind::Rules | Kind::Keys => {
+                Ok(split(text).collect::<Vec<_>>().into())
+            }
             Kind::Routes => parse_routes(text),
         }
     }

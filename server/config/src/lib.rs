@@ -16,6 +16,8 @@
 //! does not start. All broken rules are reported together, each with its field, value and remedy.
 
 mod address;
+mod audit;
+mod auth;
 mod backup;
 mod compaction;
 mod environment;
@@ -33,6 +35,8 @@ pub mod settings;
 mod tls;
 mod warnings;
 
+pub use audit::{AuditConfig, AuditKind, AuditRule};
+pub use auth::{AuthConfig, ClientsConfig, JwtOptions, TokenKind};
 pub use backup::{BackupConfig, BackupKeep, BackupMode};
 pub use compaction::{CompactionConfig, CompactionMode};
 pub use error::{ConfigError, Origin, Problem};

@@ -93,7 +93,12 @@ pub fn load_with_warnings(
     let data_dir = expand_home(&config.node.data_dir);
     config.node.data_dir = data_dir.path;
     warnings.extend(data_dir.warning);
-    for path in config.tls.paths_mut() {
+    for path in config
+        .tls
+        .paths_mut()
+        .into_iter()
+        .chain([&mut config.audit.to])
+    {
         let expanded = expand_home(path);
         *path = expanded.path;
         warnings.extend(expanded.warning);

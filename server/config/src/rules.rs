@@ -125,7 +125,13 @@ fn problems(config: &Config) -> Vec<Problem> {
     if let Err(remedy) = config.compaction.policy() {
         rules.refuse("compaction.retention", &config.compaction.retention, remedy);
     }
-    for (field, value, remedy) in config.backup.problems() {
+    for (field, value, remedy) in [
+        config.auth.problems(),
+        config.audit.problems(),
+        config.backup.problems(),
+    ]
+    .concat()
+    {
         rules.refuse(field, &value, remedy);
     }
     rules.tls(config);

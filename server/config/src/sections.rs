@@ -7,7 +7,10 @@ use std::time::Duration;
 use holdfast_settings::value;
 use serde::{Deserialize, Serialize};
 
-use super::{BackupConfig, CompactionConfig, TlsConfig, node_section::NodeConfig, quantity};
+use super::{
+    AuditConfig, AuthConfig, BackupConfig, ClientsConfig, CompactionConfig, TlsConfig,
+    node_section::NodeConfig, quantity,
+};
 use crate::limits;
 
 /// The configuration of a node. After [`Config::resolve`]:
@@ -24,6 +27,12 @@ pub struct Config {
     pub cluster: ClusterConfig,
     /// Certificates.
     pub tls: TlsConfig,
+    /// Tokens and passwords.
+    pub auth: AuthConfig,
+    /// The audit log.
+    pub audit: AuditConfig,
+    /// What one client may use.
+    pub clients: ClientsConfig,
     /// Timing and retention of the Raft groups.
     pub raft: RaftConfig,
     /// Bounds that an operator may move.

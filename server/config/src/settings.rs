@@ -4,11 +4,24 @@
 //! variables, and the paths in the TOML file. A test checks that the list and [`Config`](super::Config) have the same
 //! values.
 
+mod security;
+
+use self::security::SECURITY;
 use super::setting::setting;
 pub use super::{kind::Kind, setting::Setting};
 
 /// Everything that can be configured, in the order of `--help`.
-pub const SETTINGS: &[Setting] = &[
+pub const SETTINGS: &[Setting] = &{
+    let mut all = [IDENTITY[0]; IDENTITY.len() + SECURITY.len() + OPERATION.len()];
+    let (identity, rest) = all.split_at_mut(IDENTITY.len());
+    let (security, operation) = rest.split_at_mut(SECURITY.len());
+    identity.copy_from_slice(IDENTITY);
+    security.copy_from_slice(SECURITY);
+    operation.copy_from_slice(OPERATION);
+    all
+};
+
+const IDENTITY: &[Setting] = &[
     setting(
         "node",
         "id",
@@ -129,78 +142,9 @@ pub const SETTINGS: &[Setting] = &[
         Some("this node alone"),
         "The nodes that found the cluster, including this one. Use the same list on each of them. Later nodes use --join. May be repeated",
     ),
-    setting(
-        "tls",
-        "cert_file",
-        "cert-file",
-        Kind::File,
-        Some("no TLS for clients"),
-        "Certificate of the client port in PEM format, followed by its chain. All TLS files are read again when they change",
-    ),
-    setting(
-        "tls",
-        "key_file",
-        "key-file",
-        Kind::File,
-        Some("none"),
-        "Private key of --cert-file",
-    ),
-    setting(
-        "tls",
-        "trusted_ca_file",
-        "trusted-ca-file",
-        Kind::File,
-        Some("clients need no certificate"),
-        "CAs of the clients. With this file, every client must show a certificate, as in etcd",
-    ),
-    setting(
-        "tls",
-        "client_cert_auth",
-        "client-cert-auth",
-        Kind::Switch,
-        None,
-        "Refuse to start without --trusted-ca-file",
-    ),
-    setting(
-        "tls",
-        "peer_cert_file",
-        "peer-cert-file",
-        Kind::File,
-        Some("no TLS between nodes"),
-        "Certificate with which this node serves and calls other nodes. It must have the name of this node, or the host of its peer URL",
-    ),
-    setting(
-        "tls",
-        "peer_key_file",
-        "peer-key-file",
-        Kind::File,
-        Some("none"),
-        "Private key of --peer-cert-file",
-    ),
-    setting(
-        "tls",
-        "peer_trusted_ca_file",
-        "peer-trusted-ca-file",
-        Kind::File,
-        Some("none"),
-        "CAs of the nodes. Only a node with a certificate from them can connect or join",
-    ),
-    setting(
-        "tls",
-        "peer_client_cert_auth",
-        "peer-client-cert-auth",
-        Kind::Switch,
-        None,
-        "Refuse to start without --peer-trusted-ca-file",
-    ),
-    setting(
-        "tls",
-        "allow_plain",
-        "allow-plain",
-        Kind::Switch,
-        None,
-        "Also accept connections without TLS, while a running cluster moves to TLS. The node is not secure until you remove this",
-    ),
+];
+
+const OPERATION: &[Setting] = &[
     setting(
         "raft",
         "heartbeat_interval_ms",
@@ -456,6 +400,14 @@ pub const SETTINGS: &[Setting] = &[
         Kind::Text,
         None,
         "How far back a restore can go: a time such as 7d, or a number of full copies",
+    ),
+    setting(
+        "backup",
+        "encrypt_to",
+        "backup-encrypt-to",
+        Kind::Keys,
+        Some("no encryption"),
+        "Public keys of age (age1pq1...) for which backups are encrypted. Use the same value on every node. May be repeated",
     ),
     setting(
         "log",

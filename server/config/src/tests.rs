@@ -695,7 +695,7 @@ fn the_example_file_shows_every_setting_and_changes_no_default() {
     assert_eq!(example.raft, default.raft);
     assert_eq!(example.limits, default.limits);
     assert_eq!(example.storage, default.storage);
-    assert_eq!(example.log, default.log);
+    assert_eq!((&example.log, &example.auth), (&default.log, &default.auth));
     assert_eq!(example.cluster.name, default.cluster.name);
     let resolved = example.resolve().unwrap();
     assert!(resolved.warnings().is_empty(), "{:?}", resolved.warnings());

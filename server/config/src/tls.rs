@@ -15,7 +15,7 @@ pub struct TlsConfig {
     pub key_file: PathBuf,
     /// The CAs of clients. With it, each client must show a certificate, as in etcd.
     pub trusted_ca_file: PathBuf,
-    /// Refuses a configuration without `trusted_ca_file`.
+    /// The common name of a client's certificate is its user. It needs `trusted_ca_file`.
     #[serde(deserialize_with = "value::switch")]
     pub client_cert_auth: bool,
     /// The certificate with which this node serves and calls other nodes. It switches TLS on for the peer port.

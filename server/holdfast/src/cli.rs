@@ -10,10 +10,12 @@ mod help;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args as _, Command, FromArgMatches as _};
 
+use holdfast_server::build::Commit;
 use holdfast_server::config::settings::{Kind, SETTINGS, Setting};
 use holdfast_server::config::{self, Config, Given};
 
@@ -243,21 +245,24 @@ fn given(matches: &ArgMatches, environment: BTreeMap<String, String>) -> Given {
     }
 }
 
+/// The commit of this program. A debug build does not know it.
+pub fn commit() -> Option<Commit> {
+    Commit::parse(env!("BUILT_COMMIT"))
+}
+
 /// What `--version` says after the name. A program with planted bugs confesses it.
 fn version() -> &'static str {
-    #[cfg(feature = "planted-bugs")]
-    {
-        static VERSION: std::sync::OnceLock<String> = std::sync::OnceLock::new();
-        VERSION.get_or_init(|| {
-            let package = env!("CARGO_PKG_VERSION");
-            format!(
-                "{package} ({})",
-                holdfast_server::planted::describe(&environment())
-            )
-        })
-    }
-    #[cfg(not(feature = "planted-bugs"))]
-    env!("CARGO_PKG_VERSION")
+    static VERSION: LazyLock<String> = LazyLock::new(|| {
+        let commit = commit().map(|it| format!(" (commit {} of {})", it.hash, it.date()));
+        let version = [env!("CARGO_PKG_VERSION"), &commit.unwrap_or_default()].concat();
+        #[cfg(feature = "planted-bugs")]
+        let version = format!(
+            "{version} ({})",
+            holdfast_server::planted::describe(&environment())
+        );
+        version
+    });
+    &VERSION
 }
 
 /// The variables of the environment that concern the configuration. Names and values that are not

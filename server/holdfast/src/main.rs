@@ -99,10 +99,13 @@ fn start(given: &Given, check: bool) -> ExitCode {
         Err(error) => return fail(EXIT_REFUSED, error),
     };
     if check {
-        if let Err(error) = holdfast_server::NodeTls::load(&config) {
+        if let Err(error) = holdfast_server::Node::check(&config) {
             return fail(EXIT_REFUSED, error);
         }
         return print(config.to_toml().as_bytes());
+    }
+    if let Some(commit) = cli::commit() {
+        holdfast_server::build::COMMIT.get_or_init(|| commit);
     }
     if let Err(error) = logging::init(&config.log) {
         return fail(EXIT_REFUSED, error);

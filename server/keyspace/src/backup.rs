@@ -44,6 +44,8 @@ use tokio::{
     task::{AbortHandle, JoinSet},
 };
 
+pub use holdfast_backup::encryption::Recipients;
+
 pub use self::restore::RestoreError;
 use self::{archiver::Archiver, export::Export, progress::Progress};
 use crate::{ChangeError, Keyspaces, Registry, SYSTEM_GROUP, events::Kind, limits};
@@ -89,6 +91,7 @@ pub struct Backups {
 /// The archive, with what all its writers on this node share.
 struct Target {
     location: Location,
+    recipients: Recipients,
     keep: Keep,
     interval: Duration,
     is_continuous: bool,
@@ -123,6 +126,7 @@ impl Target {
         location.check()?;
         Ok(Self {
             location,
+            recipients: Recipients::parse(&config.encrypt_to)?,
             keep: match config.keep().map_err(BackupError::Interrupted)? {
                 BackupKeep::Period(period) => Keep::Period(period),
                 BackupKeep::Bases(count) => Keep::Bases(count),

@@ -18,6 +18,7 @@
 mod backup;
 mod cluster;
 mod error;
+mod policy;
 mod records;
 
 use std::{sync::Arc, time::Instant};

@@ -26,6 +26,7 @@ pub enum Bug {
     LockWithTwoHolders,
     LogPurgedPastDurable,
     OldVotersGoOn,
+    OnlyFirstOperationChecked,
     QuarantineIgnored,
     ReadIndexNotAwaited,
     RecoveryKeepsClusterId,
@@ -44,6 +45,7 @@ pub enum Bug {
     VoteNotPersisted,
     VoteWithLostLog,
     VoterBeforeCaughtUp,
+    WatchOutlivesPermission,
     WipedVoterVotes,
 }
 
@@ -59,7 +61,7 @@ pub struct UnknownBug(String);
 
 impl Bug {
     /// All of them, by name.
-    const ALL: [Bug; 37] = [
+    const ALL: [Bug; 39] = [
         Bug::AckBeforeFsync,
         Bug::ApplySkippedOnRestart,
         Bug::AuthorityFallsBack,
@@ -78,6 +80,7 @@ impl Bug {
         Bug::LockWithTwoHolders,
         Bug::LogPurgedPastDurable,
         Bug::OldVotersGoOn,
+        Bug::OnlyFirstOperationChecked,
         Bug::QuarantineIgnored,
         Bug::ReadIndexNotAwaited,
         Bug::RecoveryKeepsClusterId,
@@ -96,6 +99,7 @@ impl Bug {
         Bug::VoteNotPersisted,
         Bug::VoteWithLostLog,
         Bug::VoterBeforeCaughtUp,
+        Bug::WatchOutlivesPermission,
         Bug::WipedVoterVotes,
     ];
 
@@ -120,6 +124,7 @@ impl Bug {
             Bug::LockWithTwoHolders => "lock-with-two-holders",
             Bug::LogPurgedPastDurable => "log-purged-past-durable",
             Bug::OldVotersGoOn => "old-voters-go-on",
+            Bug::OnlyFirstOperationChecked => "only-first-operation-checked",
             Bug::QuarantineIgnored => "quarantine-ignored",
             Bug::ReadIndexNotAwaited => "read-index-not-awaited",
             Bug::RecoveryKeepsClusterId => "recovery-keeps-cluster-id",
@@ -138,6 +143,7 @@ impl Bug {
             Bug::VoteNotPersisted => "vote-not-persisted",
             Bug::VoteWithLostLog => "vote-with-lost-log",
             Bug::VoterBeforeCaughtUp => "voter-before-caught-up",
+            Bug::WatchOutlivesPermission => "watch-outlives-permission",
             Bug::WipedVoterVotes => "wiped-voter-votes",
         }
     }
@@ -189,6 +195,10 @@ impl Bug {
                 "a node that is told to quarantine its replica keeps serving it"
             }
             Bug::ReadIndexNotAwaited => "reads do not wait until the read index is applied",
+            Bug::OnlyFirstOperationChecked => {
+                "only the first operation of a transaction needs a permission"
+            }
+            Bug::WatchOutlivesPermission => "a watch goes on after its permission was revoked",
             Bug::RecoveryKeepsClusterId => "a recovered cluster keeps its former id",
             Bug::RestoreSetsRevisionsBack => {
                 "a restored keyspace continues at the revision of its backup"

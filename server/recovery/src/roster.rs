@@ -63,7 +63,11 @@ pub(crate) fn recovered(
         cluster_id: rand::random_range(1..=u64::MAX),
         version: former.version + 1,
         next_id: former.next_id + SKIPPED_IDS,
-        features: features::names(),
+        features: if former.has_feature(features::AUTH) {
+            features::known()
+        } else {
+            features::names()
+        },
         has_changed: true,
         ..former.clone()
     };

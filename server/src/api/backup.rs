@@ -37,7 +37,7 @@ fn not_restored(error: RestoreError) -> Status {
     match error {
         RestoreError::Invalid(why) => keyspaces::invalid(why),
         RestoreError::InUse(..) => Status::already_exists(format!("holdfast: {error}")),
-        RestoreError::Registry(error) => keyspaces::refused(error),
+        RestoreError::Registry(error) => status::registry(error),
         RestoreError::Group(error) => status::group(&error),
     }
 }
@@ -82,10 +82,10 @@ impl Backups for BackupsService {
         // Two groups must never serve one name.
         let until_over = || async {
             let left = service.until_free(name, deadline).await;
-            if left.map_err(keyspaces::refused)?.is_empty() {
+            if left.map_err(status::registry)?.is_empty() {
                 return Ok(());
             }
-            Err(keyspaces::refused(ChangeError::Deletion(name.to_owned())))
+            Err(status::registry(ChangeError::Deletion(name.to_owned())))
         };
         until_over().await?;
         let cluster = service.cluster();

@@ -1,7 +1,7 @@
 //! Sends each request on the client port to gRPC or to HTTP, and counts the gRPC calls.
 //!
 //! ```text
-//!   request ─ gRPC? ─┬─ yes ───────────────────────────┬─▶ count ─▶ fast_path.rs
+//!   request ─ gRPC? ─┬─ yes ───────────────────────────┬─▶ count ─▶ access/gate.rs ─▶ fast_path.rs
 //!                    └─ no ─▶ http_api.rs ─▶ gateway ──┘
 //! ```
 
@@ -16,6 +16,7 @@ use tonic::body::Body;
 use tower::Service;
 
 use super::{
+    access::{Origin, Port},
     context::ServiceContext,
     fast_path::{Answer, FastPath},
     http_api::{self, Gateway, HttpApi},
@@ -33,8 +34,25 @@ pub(super) struct ClientPort<S> {
 }
 
 struct Grpc<S> {
+    context: Arc<ServiceContext>,
     fast_path: FastPath<S>,
     calls: Calls,
+}
+
+impl<S> Grpc<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone,
+{
+    async fn guarded(&self, origin: &Origin, mut request: Request<Body>) -> Response<Answer> {
+        let serve = |request| async {
+            let Ok(response) = self.fast_path.answer(request).await;
+            response
+        };
+        let keyspace = self.context.named_by(&mut request);
+        (self.context.access)
+            .guard(Port::Clients(origin), &keyspace, request, serve)
+            .await
+    }
 }
 
 fn counted(call: Option<Call>, response: Response<Answer>) -> Response<Answer> {
@@ -61,14 +79,19 @@ where
         let descriptors = DescriptorPool::decode(FILE_DESCRIPTOR_SET);
         let descriptors = descriptors.expect("the build has checked the descriptors");
         let calls = Calls::new(&context.metrics, &descriptors, services);
-        let grpc = Arc::new(Grpc { fast_path, calls });
+        let grpc = Arc::new(Grpc {
+            context: context.clone(),
+            fast_path,
+            calls,
+        });
         let entry = grpc.clone();
         let entry = move |request: Request<Body>| {
             let grpc = entry.clone();
             let response = async move {
                 let call = grpc.calls.start(request.uri().path());
-                let Ok(response) = grpc.fast_path.answer(request).await;
-                counted(call, response).map(Body::new)
+                let origin = request.extensions().get::<Arc<Origin>>().cloned();
+                let origin = origin.expect("`answer` has put it there");
+                counted(call, grpc.guarded(&origin, request).await).map(Body::new)
             };
             response.boxed()
         };
@@ -82,14 +105,20 @@ where
 
     pub(super) async fn answer(
         self: Arc<Self>,
-        request: Request<Incoming>,
+        origin: Arc<Origin>,
+        mut request: Request<Incoming>,
     ) -> Result<Response<Answer>, Infallible> {
         if !http_api::is_grpc(&request) {
+            request.extensions_mut().insert(origin);
             // Boxed, so that the future of a gRPC call has no room for it.
             let response = Box::pin(self.http.answer(request.map(Body::new))).await;
             return Ok(response.map(Answer::Library));
         }
         let call = self.grpc.calls.start(request.uri().path());
+        if !self.grpc.context.access.is_open_to(Port::Clients(&origin)) {
+            let response = Box::pin(self.grpc.guarded(&origin, request.map(Body::new))).await;
+            return Ok(counted(call, response));
+        }
         let Ok(response) = self.grpc.fast_path.answer(request).await;
         Ok(counted(call, response))
     }

@@ -14,6 +14,7 @@ use holdfast_proto::v1::{self, MemberState};
 use tonic::{Request, Response, Status};
 
 use super::{
+    access::Caller,
     context::{self, ServiceContext},
     elsewhere::Elsewhere,
     membership, status,
@@ -107,6 +108,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
+        Caller::of(request.extensions()).is_about(request.get_ref().peer_ur_ls.join(","));
         let deadline = context::deadline(request.metadata());
         let asked = request.get_ref();
         let state = if asked.is_learner {
@@ -130,6 +132,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
+        Caller::of(request.extensions()).is_about(format_args!("member {}", request.get_ref().id));
         let (id, deadline) = (request.get_ref().id, context::deadline(request.metadata()));
         let header = self.header(&request).await;
         if self
@@ -162,6 +165,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
+        Caller::of(request.extensions()).is_about(format_args!("member {}", request.get_ref().id));
         let deadline = context::deadline(request.metadata());
         let url = only_url(&request.get_ref().peer_ur_ls)?;
         let change = |member: &mut v1::Member| url.clone_into(&mut member.peer_url);
@@ -180,6 +184,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
+        Caller::of(request.extensions()).is_about(format_args!("member {}", request.get_ref().id));
         let deadline = context::deadline(request.metadata());
         let promoted = self
             .context

@@ -1,4 +1,4 @@
-//! Serves client connections, HTTP/1 and HTTP/2, within this node's bounds. All connections share one service.
+//! Serves client connections, HTTP/1 and HTTP/2, within this node's bounds.
 //!
 //! ```text
 //!   incoming ─▶ task of the connection ─ request ─▶ service ─▶ response
@@ -31,11 +31,10 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Tasks {
     }
 }
 
-/// Serves connections until `stopped`, and then what is under way on them.
+/// Serves connections until `stopped`, and then what is under way on them. Each comes with its service.
 pub(super) async fn serve<I, S, F, B>(
-    incoming: impl Stream<Item = io::Result<I>>,
+    incoming: impl Stream<Item = io::Result<(I, S)>>,
     stopped: impl Future<Output = ()>,
-    service: S,
 ) where
     I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     S: Fn(Request<Incoming>) -> F + Clone + Send + 'static,
@@ -65,7 +64,7 @@ pub(super) async fn serve<I, S, F, B>(
         let mut incoming = std::pin::pin!(incoming);
         let mut stopped = std::pin::pin!(stopped);
         loop {
-            let connection = tokio::select! {
+            let (connection, service) = tokio::select! {
                 () = &mut stopped => break,
                 connection = incoming.next() => match connection {
                     Some(Ok(connection)) => connection,
@@ -76,7 +75,7 @@ pub(super) async fn serve<I, S, F, B>(
                     None => break,
                 },
             };
-            let service = hyper::service::service_fn(service.clone());
+            let service = hyper::service::service_fn(service);
             let served = http.serve_connection(TokioIo::new(connection), service);
             let served = connections.watch(served.into_owned());
             tokio::spawn(async move {
@@ -124,8 +123,8 @@ mod tests {
                 Ok(Response::new(Empty::new()))
             }
         };
-        let incoming = stream::iter([Ok(server)]).chain(stream::pending());
-        tokio::spawn(serve(incoming, pending(), service));
+        let incoming = stream::iter([Ok((server, service))]).chain(stream::pending());
+        tokio::spawn(serve(incoming, pending()));
 
         let mut sent = [PREFACE, &frame(SETTINGS, 0, &[])].concat();
         for id in (0..streams).map(|n| 2 * n + 1) {

@@ -29,7 +29,8 @@ use tokio::sync::oneshot;
 use tonic::{Code, Request, Status};
 
 use super::{
-    context::ServiceContext, kv::KvService, lease::LeaseService, status, watch::replica_lost,
+    access::Caller, context::ServiceContext, kv::KvService, lease::LeaseService, status,
+    watch::replica_lost,
 };
 
 /// Time to live of the lease that a contender without one gets, as in etcd.
@@ -40,6 +41,7 @@ const OWN_LEASE_TTL_SECONDS: i64 = 60;
 pub(super) struct Queues {
     context: Arc<ServiceContext>,
     group: Arc<Group>,
+    caller: Arc<Caller>,
 }
 
 /// A contender that is first in its queue.
@@ -115,7 +117,10 @@ pub(super) fn revision(answer: &TxnResponse) -> i64 {
 
 /// etcd reports a wrong request to these services with the code `Unknown`. Codes that ask for a retry are kept.
 fn as_in_etcd(status: Status) -> Status {
-    let is_wrong_request = matches!(status.code(), Code::InvalidArgument | Code::NotFound);
+    let is_wrong_request = matches!(
+        status.code(),
+        Code::InvalidArgument | Code::NotFound | Code::PermissionDenied
+    );
     if is_wrong_request && status.message().starts_with("etcdserver:") {
         return Status::unknown(status.message());
     }
@@ -130,7 +135,12 @@ impl Queues {
     ) -> Result<Self, Status> {
         let group = context.group(request).await?;
         let context = context.clone();
-        Ok(Queues { context, group })
+        let caller = Caller::of(request.extensions()).clone();
+        Ok(Queues {
+            context,
+            group,
+            caller,
+        })
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
@@ -138,6 +148,7 @@ impl Queues {
         let name = self.group.keyspace().parse();
         let name = name.expect("the name of a keyspace is ASCII");
         request.metadata_mut().insert(KEYSPACE, name);
+        request.extensions_mut().insert(self.caller.clone());
         request
     }
 
@@ -153,6 +164,8 @@ impl Queues {
             success: operations.map(|request| RequestOp { request }).collect(),
             failure: Vec::new(),
         };
+        // The call may have waited for long.
+        self.context.access.policies.confirm().await?;
         let kv = KvService::new(self.context.clone(), self.context.reads.clone());
         let answer = kv.answer_txn(self.request(txn)).await;
         Ok(answer.map_err(as_in_etcd)?.into_inner())
@@ -259,7 +272,7 @@ impl Queues {
                 no_put: true,
                 ..Watch::default()
             });
-            self.next_events(&mut self.feed(deletions)).await?;
+            self.next_events(name, &mut self.feed(deletions)).await?;
             holdfast_planted::planted!(LockWithTwoHolders => return Ok(()));
         }
     }
@@ -273,12 +286,19 @@ impl Queues {
         feed
     }
 
-    /// Waits for events. `None` if some were lost to a compaction: the caller must read the keys again.
-    pub async fn next_events(&self, feed: &mut Feed) -> Result<Option<Vec<Event>>, Status> {
-        let mut all = Vec::new();
+    /// Waits for events of the queue `name`. `None` if the caller must read the keys again: events were lost to a
+    /// compaction, or permissions have changed.
+    pub async fn next_events(
+        &self,
+        name: &[u8],
+        feed: &mut Feed,
+    ) -> Result<Option<Vec<Event>>, Status> {
+        let access = &self.context.access;
+        let (mut all, mut policies) = (Vec::new(), access.policies.changes());
         while all.is_empty() {
             tokio::select! {
                 () = feed.ready() => {}
+                _ = policies.changed() => return Ok(None),
                 status = self.lost() => return Err(status),
             }
             for update in feed.updates().await.map_err(status::not_served)? {
@@ -289,7 +309,11 @@ impl Queues {
                 all.extend(events.messages().map(decode));
             }
         }
-        Ok(Some(all))
+        access.policies.confirm().await?;
+        let permitted = access
+            .permit_keys(&self.caller, self.group.keyspace(), &first_of(name))
+            .await;
+        Ok(permitted.ok().map(|()| all))
     }
 
     /// Waits until the keyspace has left this node. Returns the status that sends the client elsewhere.

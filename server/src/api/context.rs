@@ -7,10 +7,11 @@ mod fuzz;
 
 use std::{
     sync::{Arc, OnceLock},
-    time::Instant,
+    time::{Instant, SystemTime},
 };
 
 use bytes::Bytes;
+use holdfast_access::{UsesKeys, audit::AuditLog};
 use holdfast_config::Config;
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_detector::Reporter;
@@ -31,10 +32,17 @@ use tokio::sync::watch;
 use tonic::{Request, Status, metadata::MetadataMap};
 
 use super::{
-    deadline, elsewhere::Elsewhere, forwarder::Forwarder, metrics::Metrics, reads::LargeReads,
-    status, watch_budget::WatchBudget,
+    access::{Access, Caller},
+    deadline,
+    elsewhere::Elsewhere,
+    forwarder::Forwarder,
+    metrics::Metrics,
+    reads::LargeReads,
+    status,
+    watch_budget::WatchBudget,
 };
 use crate::{
+    build,
     identity::DataDir,
     limits::{self, REQUEST_TIMEOUT_DEFAULT},
     net::tls::NodeTls,
@@ -111,12 +119,14 @@ pub struct ServiceContext {
     pub backups: Arc<Backups>,
     /// Its certificates.
     pub tls: Arc<NodeTls>,
+    /// Users, the audit log and the limits of clients.
+    pub access: Access,
 }
 
 holdfast_consensus::thread_safe! {
     ServiceContext {
         config, data, keyspaces, stays_out, reporter, stopping, lifecycle, registry, placement, membership,
-        gossip, started, reads, metrics, forwarder, watches, integrity, backups, tls
+        gossip, started, reads, metrics, forwarder, watches, integrity, backups, tls, access
     }
 }
 
@@ -146,7 +156,36 @@ impl ServiceContext {
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = self.tls.warnings();
         warnings.extend(self.gossip.transport.trust.own_problem(self.config.node.id));
+        if self.access.policies.known().is_enabled() && !self.tls.peers.is_required() {
+            let warning = "authentication is on, but the peer port has no TLS, so whoever reaches it can pose as a node; see docs/security.md";
+            warnings.push(warning.to_owned());
+        }
+        let dropped = self.access.audit.as_ref().map_or(0, AuditLog::dropped);
+        warnings.extend((dropped > 0).then(|| format!("the audit log has lost {dropped} lines")));
+        warnings.extend(
+            build::COMMIT
+                .get()
+                .and_then(|it| it.age_warning(SystemTime::now())),
+        );
         warnings
+    }
+
+    /// The retry id of a write, if it carries one that was given to its caller.
+    pub(super) fn own_retry_id<T>(&self, request: &Request<T>) -> Result<RetryId, Status> {
+        let mut id = retry_id(request.metadata())?;
+        if !id.client_id.is_empty() {
+            let given = String::from_utf8_lossy(&id.client_id);
+            let identity = &Caller::of(request.extensions()).identity;
+            let own = self
+                .access
+                .policies
+                .known()
+                .verify_client_id(&given, identity)
+                .map(str::len);
+            id.client_id
+                .truncate(own.ok_or_else(status::foreign_client_id)?);
+        }
+        Ok(id)
     }
 
     /// Gives the services a hand on the groups of the node. Once.
@@ -207,6 +246,27 @@ impl ServiceContext {
             }
             name => Ok(name.unwrap_or(holdfast_keyspace::DEFAULT)),
         }
+    }
+
+    /// The same before the request has reached a service. It is empty if the name is refused.
+    pub(super) fn named_by<B>(&self, request: &mut http::Request<B>) -> String {
+        if let Some(authority) = Authority::of(request) {
+            request.extensions_mut().insert(authority);
+        }
+        let name = self.named(request.headers(), request.extensions());
+        name.unwrap_or_default().to_owned()
+    }
+
+    /// The group of a request whose caller may use all its keys.
+    pub(super) async fn permitted_group<T: UsesKeys + Sync>(
+        &self,
+        request: &Request<T>,
+    ) -> Result<Arc<Group>, Status> {
+        let (group, caller) = (self.group(request).await?, Caller::of(request.extensions()));
+        self.access
+            .permit(caller, &group, request.get_ref(), &self.reads)
+            .await?;
+        Ok(group)
     }
 
     /// The group of a keyspace that does not run here at the moment: it may have been created just now, or its
@@ -365,7 +425,7 @@ pub(super) fn deadline(metadata: &MetadataMap) -> Instant {
 }
 
 /// The retry id of a write, if it carries one.
-pub(super) fn retry_id(metadata: &MetadataMap) -> Result<RetryId, Status> {
+fn retry_id(metadata: &MetadataMap) -> Result<RetryId, Status> {
     let text = |name: &'static str| -> Result<Option<&str>, Status> {
         metadata
             .get(name)

@@ -65,7 +65,7 @@ async fn observe(
             next: header.revision + 1,
             ..Watch::default()
         }]);
-        while let Some(events) = queues.next_events(&mut feed).await? {
+        while let Some(events) = queues.next_events(name, &mut feed).await? {
             for event in events {
                 let is_deletion = event.r#type() == EventType::Delete;
                 let kv = event.kv.unwrap_or_default();

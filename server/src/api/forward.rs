@@ -24,6 +24,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use holdfast_access::Identity;
 use holdfast_consensus::{
     group::GroupError,
     raft::{NodeId, TransportError},
@@ -43,6 +44,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status, body::Body};
 
 use super::{
+    access::AnsweredByPeer,
     context::{ServiceContext, wants_leader},
     elsewhere::Elsewhere,
     read_shape::ReadShape,
@@ -233,7 +235,8 @@ impl ServiceContext {
                 match answered {
                     Ok(answer) if is_for_others(&answer) => {}
                     Ok(answer) if in_doubt && !settles_doubt(&answer) => return Err(unknown()),
-                    Ok(answer) => {
+                    Ok(mut answer) => {
+                        answer.extensions_mut().insert(AnsweredByPeer);
                         let body = |body| {
                             Body::new(ForwardedBody {
                                 body,
@@ -340,6 +343,7 @@ impl ServiceContext {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         let grpc = HeaderValue::from_static("application/grpc");
         headers.insert(header::CONTENT_TYPE, grpc);
+        self.access.policies.sign(&Identity::Node, &mut headers);
         let elsewhere = Elsewhere::new(keyspace, headers);
         let frame = framed(&anything).expect("it is small");
         let answer = self.try_forward(RANGE, &elsewhere, frame, Some(deadline));

@@ -16,6 +16,7 @@ use holdfast_proto::v1::{
 use tonic::{Request, Response, Status};
 
 use super::{
+    access::Caller,
     context::{self, ServiceContext},
     staleness, status,
 };
@@ -93,20 +94,6 @@ fn before(deadline: Instant) -> Instant {
     deadline - (left / 4).min(Duration::from_secs(1))
 }
 
-/// A change that was not made.
-pub(super) fn refused(error: ChangeError) -> Status {
-    let why = format!("holdfast: {error}");
-    match error {
-        ChangeError::Exists(_) => Status::already_exists(why),
-        ChangeError::Unknown(name) => status::unknown_keyspace(&name),
-        ChangeError::Refused(_) | ChangeError::Deletion(_) => Status::failed_precondition(why),
-        ChangeError::NotRunning => Status::unavailable(why),
-        // One that was lost on the way may yet take effect, and the status says so.
-        ChangeError::System(error) => status::group(&error),
-        ChangeError::Read(_) | ChangeError::Answer(_) => Status::internal(why),
-    }
-}
-
 /// A request that cannot be.
 pub(super) fn invalid(why: impl std::fmt::Display) -> Status {
     Status::invalid_argument(format!("holdfast: {why}"))
@@ -150,6 +137,8 @@ impl Keyspaces for KeyspacesService {
         &self,
         request: Request<CreateKeyspaceRequest>,
     ) -> Result<Response<CreateKeyspaceResponse>, Status> {
+        Caller::of(request.extensions())
+            .is_about(format_args!("keyspace {}", request.get_ref().name));
         let deadline = context::deadline(request.metadata());
         let request = request.into_inner();
         let settings = request.settings.unwrap_or_default();
@@ -163,11 +152,11 @@ impl Keyspaces for KeyspacesService {
         let mut created = registry.create(&request.name, place, deadline).await;
         if matches!(created, Err(ChangeError::Deletion(_))) {
             let left = self.until_free(&request.name, deadline).await;
-            if left.map_err(refused)?.is_empty() {
+            if left.map_err(status::registry)?.is_empty() {
                 created = registry.create(&request.name, place, deadline).await;
             }
         }
-        let keyspace = created.map_err(refused)?;
+        let keyspace = created.map_err(status::registry)?;
         tracing::info!(
             keyspace = keyspace.name,
             group = keyspace.group_id,
@@ -187,7 +176,7 @@ impl Keyspaces for KeyspacesService {
     ) -> Result<Response<ListKeyspacesResponse>, Status> {
         let deadline = context::deadline(request.metadata());
         let contents = self.context.registry.read(deadline).await;
-        let contents = contents.map_err(refused)?;
+        let contents = contents.map_err(status::registry)?;
         Ok(Response::new(ListKeyspacesResponse {
             keyspaces: contents.keyspaces.values().cloned().collect(),
         }))
@@ -201,7 +190,7 @@ impl Keyspaces for KeyspacesService {
         let name = request.into_inner().name;
         name::check(&name).map_err(invalid)?;
         let described = self.context.registry.describe(&name, deadline).await;
-        let keyspace = described.map_err(refused)?;
+        let keyspace = described.map_err(status::registry)?;
         let replica = self.context.keyspaces.by_name(&name).map(|group| {
             // The age first: what is read after it is no older.
             let staleness = group.staleness();
@@ -221,6 +210,8 @@ impl Keyspaces for KeyspacesService {
         &self,
         request: Request<AlterKeyspaceRequest>,
     ) -> Result<Response<AlterKeyspaceResponse>, Status> {
+        Caller::of(request.extensions())
+            .is_about(format_args!("keyspace {}", request.get_ref().name));
         let deadline = context::deadline(request.metadata());
         let request = request.into_inner();
         let given = request.settings.unwrap_or_default();
@@ -239,7 +230,7 @@ impl Keyspaces for KeyspacesService {
             .registry
             .alter(&request.name, alter, deadline)
             .await;
-        let keyspace = altered.map_err(refused)?;
+        let keyspace = altered.map_err(status::registry)?;
         tracing::info!(keyspace = keyspace.name, fields = ?request.fields, "keyspace altered");
         Ok(Response::new(AlterKeyspaceResponse {
             keyspace: Some(keyspace),
@@ -250,6 +241,8 @@ impl Keyspaces for KeyspacesService {
         &self,
         request: Request<DropKeyspaceRequest>,
     ) -> Result<Response<DropKeyspaceResponse>, Status> {
+        Caller::of(request.extensions())
+            .is_about(format_args!("keyspace {}", request.get_ref().name));
         let deadline = context::deadline(request.metadata());
         let DropKeyspaceRequest {
             name,
@@ -271,7 +264,7 @@ impl Keyspaces for KeyspacesService {
             self.check_unused(&name, deadline).await?;
         }
         let dropped = self.context.registry.drop_keyspace(&name, deadline).await;
-        let keyspace = dropped.map_err(refused)?;
+        let keyspace = dropped.map_err(status::registry)?;
         tracing::info!(
             keyspace = name,
             group = keyspace.group_id,
@@ -293,7 +286,7 @@ impl Keyspaces for KeyspacesService {
         let keyspace = Some(keyspace.as_str()).filter(|name| !name.is_empty());
         let records = self.context.registry.history(keyspace, deadline).await;
         Ok(Response::new(PlacementHistoryResponse {
-            records: records.map_err(refused)?,
+            records: records.map_err(status::registry)?,
         }))
     }
 }
@@ -302,7 +295,7 @@ impl KeyspacesService {
     /// Refuses to drop a keyspace that was ever written to.
     async fn check_unused(&self, name: &str, deadline: Instant) -> Result<(), Status> {
         let described = self.context.registry.describe(name, deadline).await;
-        let described = described.map_err(refused)?;
+        let described = described.map_err(status::registry)?;
         let is_here = self.is_here(&described);
         let owner = described.settings.unwrap_or_default().owner;
         let owner = match owner.as_str() {

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_access::UsesKeys;
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_mvcc as mvcc;
 use holdfast_mvcc::{ReadError, Revisions, validate};
@@ -49,14 +50,14 @@ impl KvService {
     }
 
     /// Proposes a write, and gives its outcome with the term it was applied in.
-    pub(super) async fn write<T: Sync>(
+    pub(super) async fn write<T: UsesKeys + Sync>(
         &self,
         request: Request<T>,
         op: impl FnOnce(T) -> Op,
     ) -> Result<(Outcome, u64), Status> {
-        let group = self.context.group(&request).await?;
+        let group = self.context.permitted_group(&request).await?;
         group.admit_request().map_err(|e| status::group(&e))?;
-        let retry_id = context::retry_id(request.metadata())?;
+        let retry_id = self.context.own_retry_id(&request)?;
         let deadline = context::deadline(request.metadata());
         if request.extensions().get::<Forwarded>().is_none() {
             if group.is_degraded() {
@@ -116,10 +117,10 @@ impl KvService {
         + 'static,
     ) -> Result<(A, u64, Beside), Status>
     where
-        Q: Send + Sync + 'static,
+        Q: UsesKeys + Send + Sync + 'static,
         A: Send + 'static,
     {
-        let group = self.context.group(&request).await?;
+        let group = self.context.permitted_group(&request).await?;
         group.admit_request().map_err(|e| status::group(&e))?;
         let mut beside = Beside::default();
         if shape.is_serializable() {

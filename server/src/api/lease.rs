@@ -7,6 +7,7 @@ mod keep_alive;
 
 use std::{sync::Arc, time::Instant};
 
+use holdfast_access::Mode;
 use holdfast_consensus::group::Group;
 use holdfast_mvcc as mvcc;
 use holdfast_mvcc::{Reader, Revisions, StateError};
@@ -22,6 +23,7 @@ use holdfast_proto::{
 use tonic::{Request, Response, Status, Streaming, codegen::BoxStream};
 
 use super::{
+    access::Caller,
     context::{self, ServiceContext},
     kv::{KvService, mismatch},
     reads::{self, Held, WalkError, Walked},
@@ -65,6 +67,27 @@ impl LeaseService {
         Ok((answer.map_err(|e| reads::refused(&e.into()))?, held))
     }
 
+    /// Succeeds if the caller may use the keys that leases have now. `None` means all leases.
+    async fn permit<T: Sync>(
+        &self,
+        request: &Request<T>,
+        mode: Mode,
+        leases: Option<Vec<i64>>,
+    ) -> Result<(), Status> {
+        let (access, caller) = (&self.context.access, Caller::of(request.extensions()));
+        let group = self.context.group(request).await?;
+        if access.permits_all(caller, group.keyspace(), mode) {
+            return Ok(());
+        }
+        let confirmed = group
+            .linearizable(context::deadline(request.metadata()))
+            .await;
+        confirmed.map_err(|e| status::group(&e))?;
+        access
+            .permit_leases(caller, &group, mode, leases, &self.context.reads)
+            .await
+    }
+
     /// Whether all members of the request's keyspace know leases. If not, the reason.
     async fn has_leases<T: Sync>(
         &self,
@@ -94,6 +117,7 @@ impl Lease for LeaseService {
         if request.get_ref().id == 0 {
             request.get_mut().id = rand::random_range(1..=i64::MAX);
         }
+        Caller::of(request.extensions()).is_about(format_args!("lease {:x}", request.get_ref().id));
         match self.kv.write(request, Op::LeaseGrant).await? {
             (Outcome::LeaseGrant(mut answer), term) => {
                 self.context.complete(&mut answer.header, term);
@@ -110,6 +134,9 @@ impl Lease for LeaseService {
         if let Err(why) = self.has_leases(&request).await? {
             return Err(status::no_leases_yet(&why));
         }
+        let id = request.get_ref().id;
+        Caller::of(request.extensions()).is_about(format_args!("lease {id:x}"));
+        self.permit(&request, Mode::Write, Some(vec![id])).await?;
         match self.kv.write(request, Op::LeaseRevoke).await? {
             (Outcome::LeaseRevoke(mut answer), term) => {
                 self.context.complete(&mut answer.header, term);
@@ -132,7 +159,12 @@ impl Lease for LeaseService {
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let (group, deadline) = self.admit(&request).await?;
-        let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
+        let LeaseTimeToLiveRequest { id, keys } = *request.get_ref();
+        let (caller, keyspace) = (
+            Caller::of(request.extensions()),
+            group.keyspace().to_owned(),
+        );
+        caller.is_about(format_args!("lease {id:x}"));
         let query = LeaseQuery {
             ids: vec![id],
             renew: false,
@@ -159,6 +191,11 @@ impl Lease for LeaseService {
             Ok((revisions.current, mvcc::lease(state, id)?.map(|_| keys)))
         });
         let ((revision, keys), held) = read.await?;
+        let shown = keys.as_deref().unwrap_or_default();
+        self.context
+            .access
+            .permit_each(caller, &keyspace, Mode::Read, shown)
+            .await?;
         let mut answer = answer(revision, keys);
         held.until_sent(&mut answer);
         Ok(answer)
@@ -168,6 +205,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
+        self.permit(&request, Mode::Read, None).await?;
         let (group, deadline) = self.admit(&request).await?;
         let leadership = group.leadership();
         let read = self.read(group, deadline, |state, revisions| {

@@ -19,6 +19,7 @@ use holdfast_proto::etcdserverpb::{
 use tonic::{Request, Response, Status, codegen::BoxStream};
 
 use super::{
+    access::Caller,
     backup,
     context::{self, ServiceContext},
     elsewhere::Elsewhere,
@@ -146,6 +147,15 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
+        if request.get_ref().action() != AlarmAction::Get {
+            let identity = &Caller::of(request.extensions()).identity;
+            let decided = self
+                .context
+                .access
+                .policies
+                .decide(|it| it.check_root(identity));
+            decided.await.map_err(status::refused)?;
+        }
         let replica = self.replica(&request).await?;
         // The alarms are those of nodes, and every node runs `system`.
         let group = replica.clone().ok();

@@ -1,6 +1,9 @@
 //! The Membership service: members, events, the pause of automatic actions, and features.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use holdfast_keyspace::{
     members::{changes::RuleError, features},
@@ -17,8 +20,9 @@ use holdfast_proto::v1::{
 use tonic::{Request, Response, Status};
 
 use super::{
+    access::Caller,
     context::{self, ServiceContext},
-    keyspaces, version,
+    keyspaces, status, version,
 };
 use crate::{identity::FORMAT, transport::rosters::answer_join};
 
@@ -29,7 +33,7 @@ pub(super) struct MembershipService(pub(super) Arc<ServiceContext>);
 pub(super) fn refused(error: MembershipError) -> Status {
     let why = format!("holdfast: {error}");
     match error {
-        MembershipError::Registry(error) => keyspaces::refused(error),
+        MembershipError::Registry(error) => status::registry(error),
         MembershipError::Rule(RuleError::Invalid(..)) | MembershipError::PauseTooLong => {
             Status::invalid_argument(why)
         }
@@ -40,6 +44,15 @@ pub(super) fn refused(error: MembershipError) -> Status {
 }
 
 impl MembershipService {
+    /// Enables features, if every node knows the last of them.
+    pub(super) async fn enable(&self, names: &[String], deadline: Instant) -> Result<(), Status> {
+        let initial = self
+            .poll_nodes(names.last().map_or("", String::as_str))
+            .await?;
+        let enabled = self.0.membership.enable(names, &initial, deadline).await;
+        enabled.map_err(refused)
+    }
+
     /// Checks that every node knows a feature. Returns the roster with the incarnation of each.
     async fn poll_nodes(&self, feature: &str) -> Result<Roster, Status> {
         let context = &self.0;
@@ -77,8 +90,8 @@ impl MembershipService {
 #[tonic::async_trait]
 impl Membership for MembershipService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        // Only the peer port asks for the certificate of a node.
-        if self.0.tls.peers.is_required() {
+        // Only the peer port asks for the certificate of a node. A node has no user.
+        if self.0.tls.peers.is_required() || self.0.access.policies.may_be_enabled() {
             return Ok(Response::new(JoinResponse {
                 ask_at: self.0.config.node.advertise_peer_url.clone(),
                 ..JoinResponse::default()
@@ -107,6 +120,7 @@ impl Membership for MembershipService {
     ) -> Result<Response<AddMemberResponse>, Status> {
         let deadline = context::deadline(request.metadata());
         let AddMemberRequest { name, peer_url } = request.get_ref();
+        Caller::of(request.extensions()).is_about(peer_url);
         let member = match self
             .0
             .membership
@@ -135,6 +149,7 @@ impl Membership for MembershipService {
     ) -> Result<Response<DrainMemberResponse>, Status> {
         let deadline = context::deadline(request.metadata());
         let DrainMemberRequest { id, cancel, force } = *request.get_ref();
+        Caller::of(request.extensions()).is_about(format_args!("member {id}"));
         let state = if cancel {
             MemberState::Active
         } else {
@@ -154,6 +169,7 @@ impl Membership for MembershipService {
     ) -> Result<Response<RemoveMemberResponse>, Status> {
         let deadline = context::deadline(request.metadata());
         let RemoveMemberRequest { id, force } = *request.get_ref();
+        Caller::of(request.extensions()).is_about(format_args!("member {id}"));
         match self
             .0
             .membership
@@ -227,12 +243,7 @@ impl Membership for MembershipService {
         names.truncate(at + 1);
         if !self.0.registry.members.now().has_feature(name) {
             let deadline = context::deadline(request.metadata());
-            let initial = self.poll_nodes(name).await?;
-            self.0
-                .membership
-                .enable(&names, &initial, deadline)
-                .await
-                .map_err(refused)?;
+            self.enable(&names, deadline).await?;
         }
         Ok(Response::new(EnableFeatureResponse {}))
     }

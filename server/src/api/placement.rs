@@ -11,7 +11,8 @@ use tonic::{Request, Response, Status};
 
 use super::{
     context::{self, ServiceContext},
-    keyspaces::{invalid, refused},
+    keyspaces::invalid,
+    status,
 };
 use crate::limits;
 
@@ -29,7 +30,7 @@ impl PlacementService {
 /// A question that has no answer.
 fn unanswered(error: ReportError) -> Status {
     match error {
-        ReportError::Registry(error) => refused(error),
+        ReportError::Registry(error) => status::registry(error),
         ReportError::NothingOfThatName(_) => invalid(error),
         ReportError::NobodyDecides | ReportError::Silent { .. } | ReportError::NotYet(_) => {
             Status::unavailable(format!("holdfast: {error}"))

@@ -1,11 +1,14 @@
 //! Puts the services together: all of them for the client port, and some for requests that peers forward.
 
 use std::{
+    convert::Infallible,
+    io,
     sync::Arc,
     task::{Context, Poll},
 };
 
-use futures_util::{TryFutureExt, future::MapOk};
+use futures_util::future::BoxFuture;
+use holdfast_access::Identity;
 use holdfast_proto::{
     FILE_DESCRIPTOR_SET,
     etcdserverpb::{
@@ -38,9 +41,10 @@ use tonic::{
 };
 use tonic_health::pb::health_server;
 use tonic_reflection::pb::v1::server_reflection_server;
-use tower::{Service, util::MapResponse};
+use tower::{Service, ServiceExt, util::MapResponse};
 
 use super::{
+    access::{Origin, Port},
     admin::AdminService,
     auth::AuthService,
     authority_fixup::AuthorityStream,
@@ -69,7 +73,7 @@ use crate::{
     limits,
     net::{
         ServeError, Serving, bind,
-        listener::{self, Settles},
+        listener::{self, Opened, Settles},
         run,
     },
     transport::PeerPort,
@@ -133,6 +137,20 @@ fn backups_server(context: &Arc<ServiceContext>) -> BackupsServer<BackupsService
     compressed!(server.max_decoding_message_size(message_max(context)))
 }
 
+/// Where a connection comes from. Fails if its address has too many.
+fn origin(context: &ServiceContext, connection: &Opened) -> io::Result<Arc<Origin>> {
+    let certificate = connection
+        .certificate()
+        .filter(|_| context.config.tls.client_cert_auth);
+    let identity = certificate.map_or(Identity::Anonymous, |it| {
+        Identity::of_certificate(&it.common_name)
+    });
+    Origin::new(connection.address()?, identity, &context.access.quotas).map_err(|exceeded| {
+        tracing::warn!(server = "clients", why = %exceeded, "a connection was refused");
+        io::Error::other(exceeded)
+    })
+}
+
 /// Serves clients on the address that the configuration names, over so many connections.
 pub async fn serve_clients(
     context: Arc<ServiceContext>,
@@ -142,7 +160,6 @@ pub async fn serve_clients(
     for address in context.config.node.client_addrs() {
         sockets.push(bind("node.client_addr", address).await?);
     }
-    let traffic = context.metrics.traffic.clone();
     let incoming = listener::accept(
         sockets,
         "clients",
@@ -150,12 +167,7 @@ pub async fn serve_clients(
         Settles::ByHandshake,
         context.tls.clients.clone(),
         None,
-    )
-    .map(move |connection| {
-        let socket =
-            ClientSocket::new(connection?, traffic.clone(), limits::CLIENT_WRITE_STALL_MAX);
-        Ok(Gathering::new(AuthorityStream::new(socket)))
-    });
+    );
     let message_max = message_max(&context);
     let reads = context.reads.clone();
     let (reporter, health_service) = tonic_health::server::health_reporter();
@@ -203,15 +215,22 @@ pub async fn serve_clients(
     let library = Protocol::new(library, CLIENT_SERVICES);
     let fast_path = FastPath::new(context.clone(), kv, library, message_max);
     let port = Arc::new(ClientPort::new(
-        context,
+        context.clone(),
         fast_path,
         CLIENT_SERVICES,
         message_max,
     ));
+    let incoming = incoming.map(move |connection| {
+        let (connection, port) = (connection?, port.clone());
+        let origin = origin(&context, &connection)?;
+        let traffic = context.metrics.traffic.clone();
+        let socket = ClientSocket::new(connection, traffic, limits::CLIENT_WRITE_STALL_MAX);
+        let answer = move |request| port.clone().answer(origin.clone(), request);
+        Ok((Gathering::new(AuthorityStream::new(socket)), answer))
+    });
     Ok(run("clients", |stopped| {
         Box::pin(async move {
-            let answer = move |request| port.clone().answer(request);
-            connections::serve(incoming, stopped, answer).await;
+            connections::serve(incoming, stopped).await;
             reporting.abort();
             Ok(())
         })
@@ -226,38 +245,56 @@ pub fn serve_forwarded(port: PeerPort, context: &Arc<ServiceContext>) -> PeerPor
     let hashes = MaintenanceService::new(context.clone(), context.reads.clone());
     let hashes = compressed!(MaintenanceServer::new(hashes));
     let sessions = compressed!(SessionsServer::new(SessionsService::new(context.clone())));
-    port.with_forwarded(Paced(with_own_body(watch_server(context))))
-        .with_forwarded(Paced(lock_server(context)))
-        .with_forwarded(Paced(election_server(context)))
-        .with_forwarded(Paced(backups_server(context)))
-        .with_forwarded(Paced(kv))
-        .with_forwarded(Paced(leases))
-        .with_forwarded(Paced(sessions))
-        .with_forwarded(Paced(hashes))
-        .with_integrity(context.integrity.clone())
+    port.with_forwarded(ForPeers(
+        with_own_body(watch_server(context)),
+        context.clone(),
+    ))
+    .with_forwarded(ForPeers(lock_server(context), context.clone()))
+    .with_forwarded(ForPeers(election_server(context), context.clone()))
+    .with_forwarded(ForPeers(backups_server(context), context.clone()))
+    .with_forwarded(ForPeers(kv, context.clone()))
+    .with_forwarded(ForPeers(leases, context.clone()))
+    .with_forwarded(ForPeers(sessions, context.clone()))
+    .with_forwarded(ForPeers(hashes, context.clone()))
+    .with_integrity(context.integrity.clone())
 }
 
-/// A service whose large answers go out in slices.
+/// A service on the peer port. Its requests pass the gate, and its large answers go out in slices.
 #[derive(Clone)]
-struct Paced<S>(S);
+struct ForPeers<S>(S, Arc<ServiceContext>);
 
-impl<S: NamedService> NamedService for Paced<S> {
+impl<S: NamedService> NamedService for ForPeers<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Service<Request<Body>> for Paced<S>
+impl<S> Service<Request<Body>> for ForPeers<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>>,
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>,
+    S: Clone + Send + 'static,
 {
     type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = MapOk<S::Future, fn(Response<Body>) -> Response<Body>>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.0.poll_ready(cx)
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        self.0.call(request).map_ok(reads::paced as fn(_) -> _)
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let Self(service, context) = self.clone();
+        let serve = |request| async {
+            let Ok(response) = service.oneshot(request).await;
+            reads::paced(response)
+        };
+        Box::pin(async move {
+            if context.access.is_open_to(Port::Peers) {
+                return Ok(serve(request).await);
+            }
+            let keyspace = context.named_by(&mut request);
+            Ok(context
+                .access
+                .guard(Port::Peers, &keyspace, request, serve)
+                .await)
+        })
     }
 }

@@ -10,6 +10,7 @@ use holdfast_proto::{
 use tonic::{Request, Response, Status};
 
 use super::{
+    access::Caller,
     context::{self, ServiceContext},
     status,
 };
@@ -53,10 +54,16 @@ impl Sessions for SessionsService {
         match proposed.answer.result {
             Some(Outcome::Register(registered)) => {
                 let client_id = std::str::from_utf8(&registered.client_id);
+                let client_id = client_id
+                    .map_err(|_| Status::internal("holdfast: the client id is not text"))?;
+                let identity = &Caller::of(request.extensions()).identity;
                 Ok(Response::new(RegisterResponse {
-                    client_id: client_id
-                        .map_err(|_| Status::internal("holdfast: the client id is not text"))?
-                        .to_owned(),
+                    client_id: self
+                        .context
+                        .access
+                        .policies
+                        .known()
+                        .sign_client_id(client_id, identity),
                     requests_in_flight_max: SLOTS_PER_CLIENT,
                 }))
             }

@@ -11,16 +11,40 @@
 
 use std::{fmt::Display, time::Duration};
 
+use holdfast_access::{Exceeded, Refusal, limits::RATE_DELAY_MAX};
 use holdfast_consensus::group::{GroupError, TooStale};
+use holdfast_keyspace::ChangeError;
 use holdfast_mvcc::{LEASES, ReadError, validate::Invalid};
 use holdfast_proto::{
     command::{Error, error::Kind},
     metadata::{MAX_STALENESS, OUTCOME, outcome},
 };
-use tonic::{Status, metadata::MetadataValue};
+use http::HeaderMap;
+use tonic::{Code, Status, metadata::MetadataValue};
 
 /// When a request may be sent again, in milliseconds, for clients that retry by themselves (gRPC's retry design, A6).
 const RETRY_PUSHBACK: &str = "grpc-retry-pushback-ms";
+
+/// Names of the status codes in Go, by number.
+pub(super) const CODES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
 
 fn vouched(mut status: Status, outcome: &'static str) -> Status {
     let value = MetadataValue::from_static(outcome);
@@ -174,6 +198,75 @@ pub(super) fn group(error: &GroupError) -> Status {
     }
 }
 
+/// A change of the system keyspace that failed.
+pub(super) fn registry(error: ChangeError) -> Status {
+    let why = format!("holdfast: {error}");
+    match error {
+        ChangeError::Exists(_) => Status::already_exists(why),
+        ChangeError::Unknown(name) => unknown_keyspace(&name),
+        ChangeError::Refused(_) | ChangeError::Deletion(_) => Status::failed_precondition(why),
+        ChangeError::NotRunning => Status::unavailable(why),
+        // One that was lost on the way may yet take effect, and the status says so.
+        ChangeError::System(error) => group(&error),
+        ChangeError::Read(_) | ChangeError::Answer(_) => Status::internal(why),
+    }
+}
+
+/// A caller or a change of users that the policy refuses.
+pub(super) fn refused(refusal: Refusal) -> Status {
+    let code = match refusal {
+        Refusal::PermissionDenied => Code::PermissionDenied,
+        Refusal::InvalidToken => Code::Unauthenticated,
+        Refusal::HasNoPassword => Code::Unknown,
+        Refusal::TooManyHashes | Refusal::PolicyTooLarge => Code::ResourceExhausted,
+        Refusal::WrongPassword
+        | Refusal::UserEmpty
+        | Refusal::RoleEmpty
+        | Refusal::PermissionNotGiven
+        | Refusal::InvalidManagement
+        | Refusal::BadHash
+        | Refusal::PasswordTooLong
+        | Refusal::NameTooLong => Code::InvalidArgument,
+        Refusal::NotEnabled
+        | Refusal::UserExists
+        | Refusal::UserNotFound
+        | Refusal::RoleExists
+        | Refusal::RoleNotFound
+        | Refusal::RoleNotGranted
+        | Refusal::PermissionNotGranted
+        | Refusal::NoRootUser
+        | Refusal::NoRootRole => Code::FailedPrecondition,
+    };
+    not_appended(Status::new(code, refusal.to_string()))
+}
+
+/// A client that is at one of its own limits. The node is well.
+pub(super) fn exceeded(exceeded: &Exceeded) -> Status {
+    group(&GroupError::TooFast {
+        why: exceeded.to_string(),
+        wait: exceeded.wait.unwrap_or(RATE_DELAY_MAX),
+    })
+}
+
+/// A client id that was given to another user, or before authentication was on. The client registers again.
+pub(super) fn foreign_client_id() -> Status {
+    answered(&Error {
+        kind: Kind::ClientUnknown.into(),
+        message: "this client id was not given to this user".to_owned(),
+    })
+}
+
+/// The name of a code in Go, as etcd's metrics and clients have it.
+pub(super) fn code_name(code: Code) -> &'static str {
+    CODES[code as usize]
+}
+
+/// The status that stands in these headers or trailers.
+pub(super) fn code_in(headers: &HeaderMap) -> Option<Code> {
+    let code = headers.get("grpc-status")?;
+    Some(Code::from_bytes(code.as_bytes()))
+}
+
 /// A read that would be answered with something older than it allows. Another node may have newer: stock
 /// clients go on to it after this code.
 pub(super) fn too_stale(refused: &TooStale) -> Status {
@@ -199,8 +292,6 @@ pub(super) fn too_stale(refused: &TooStale) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use tonic::Code;
-
     use super::*;
 
     #[test]

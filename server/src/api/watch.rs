@@ -24,6 +24,7 @@ use self::{body::WatchBody, session::Session, source::Target};
 pub(super) use self::{body::with_own_body, source::replica_lost};
 
 use super::{
+    access::Caller,
     context::{self, ServiceContext},
     elsewhere::Elsewhere,
 };
@@ -52,6 +53,7 @@ impl WatchService {
             context: self.context.clone(),
             keyspace: keyspace.to_owned(),
             group_id,
+            caller: Caller::of(request.extensions()).clone(),
             wants_leader: context::wants_leader(headers),
             is_relayed,
         })

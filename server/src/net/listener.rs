@@ -23,6 +23,7 @@
 use std::{
     collections::BTreeMap,
     io,
+    net::SocketAddr,
     pin::Pin,
     sync::{
         Arc, OnceLock,
@@ -286,6 +287,21 @@ pub(crate) struct Connection<S> {
     unverified: Option<Unverified>,
     admission: Admission,
     held: Held,
+}
+
+impl Opened {
+    /// The address of the other side.
+    pub(crate) fn address(&self) -> io::Result<SocketAddr> {
+        match &self.socket {
+            Either::Left(plain) => plain.peer_addr(),
+            Either::Right(secure) => secure.get_ref().0.peer_addr(),
+        }
+    }
+
+    /// The certificate that the other side has shown.
+    pub(crate) fn certificate(&self) -> Option<&Certificate> {
+        self.admission.certificate()
+    }
 }
 
 impl Connection<()> {

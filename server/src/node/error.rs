@@ -40,6 +40,9 @@ pub enum StartError {
     /// A certificate, key or CA file cannot be used.
     #[error("TLS: {0}")]
     Tls(#[from] holdfast_tls::FileError),
+    /// A key for tokens or the audit file cannot be used.
+    #[error(transparent)]
+    Access(#[from] crate::api::AccessError),
     /// The place for backups is wrong, or its credentials are missing.
     #[error("backup.to: {0}")]
     Backup(#[from] holdfast_keyspace::backup::BackupError),
@@ -58,6 +61,7 @@ impl StartError {
             | Self::Vote(_)
             | Self::Backup(_)
             | Self::Tls(_)
+            | Self::Access(_)
             | Self::NotAdmitted(_) => Cause::Other,
         }
     }

@@ -133,7 +133,7 @@ impl Gossip {
             },
             version: roster.version,
             roster: (roster.version > their_version).then(|| (*roster).clone()),
-            features: features::names(),
+            features: features::known(),
             is_superseded: false,
         }
     }
@@ -255,7 +255,7 @@ impl Contact {
         if answer.ask_at.is_empty() {
             return Ok(answer);
         }
-        if tls.peers.credentials.is_none() {
+        if tls.peers.credentials.is_none() && answer.ask_at.starts_with("https://") {
             let why = "its nodes use TLS, so this node needs --peer-cert-file";
             return Err(NoAdmission::Refused(why.to_owned()));
         }

@@ -7,7 +7,7 @@ use holdfast_client::{Client, ClientBuilder, TlsFiles};
 use holdfast_tls::{Credentials, Dialer, FileError};
 
 use super::duration;
-use crate::{encoding::Encoding, output::Format};
+use crate::{encoding::Encoding, exit::Failure, output::Format};
 
 #[derive(Debug, ClapArgs)]
 #[command(next_help_heading = "Global options")]
@@ -31,6 +31,26 @@ pub struct Global {
     /// Private key of --cert
     #[arg(long = "key", global = true, env = "HOLDFAST_KEY", value_name = "FILE")]
     pub cert_key: Option<PathBuf>,
+    /// Sign in as this user; a missing password is asked for
+    #[arg(
+        long,
+        global = true,
+        env = "HOLDFAST_USER",
+        hide_env_values = true,
+        value_name = "NAME[:PASSWORD]"
+    )]
+    pub user: Option<String>,
+    /// Password of --user, whose name can then have a colon
+    #[arg(
+        long,
+        global = true,
+        env = "HOLDFAST_PASSWORD",
+        hide_env_values = true,
+        value_name = "PASSWORD"
+    )]
+    pub password: Option<String>,
+    #[arg(skip)]
+    pub token: Option<http::HeaderValue>,
     /// Keyspace to use [default: default]
     #[arg(long, global = true, env = "HOLDFAST_KEYSPACE", value_name = "NAME")]
     pub keyspace: Option<String>,
@@ -71,6 +91,28 @@ impl Global {
         }
     }
 
+    /// Separates the password from the name of the user, or asks for it.
+    pub fn complete_user(&mut self) -> Result<(), Failure> {
+        if let Some(user) = &self.user {
+            let (name, password) = name_and_password(user, self.password.as_deref())?;
+            (self.user, self.password) = (Some(name), Some(password));
+        }
+        Ok(())
+    }
+
+    /// Gets the token for requests beside the client library, if a user is given and the cluster needs it.
+    pub async fn sign_in(&mut self) -> Result<(), Failure> {
+        let (Some(user), Some(password)) = (&self.user, &self.password) else {
+            return Ok(());
+        };
+        let client = self.client().connect().await?;
+        match client.authenticate(user, password).await {
+            Err(error) if error.to_string().contains("authentication is not enabled") => {}
+            token => self.token = token?.parse().ok(),
+        }
+        Ok(())
+    }
+
     /// The files for TLS, if any is given.
     pub fn tls(&self) -> Option<TlsFiles> {
         tls_files(&self.cacert, &self.cert, &self.cert_key)
@@ -91,6 +133,9 @@ impl Global {
             .tls(self.tls())
             .timeout(self.timeout)
             .connect_timeout(self.timeout);
+        if let (Some(user), Some(password)) = (&self.user, &self.password) {
+            builder = builder.user(user, password);
+        }
         if let Some(zone) = &self.zone {
             builder = builder.zone(zone);
         }
@@ -107,6 +152,31 @@ impl Global {
             _ => Encoding::Text,
         }
     }
+}
+
+/// Reads `NAME[:PASSWORD]` as etcdctl does. A password that is given nowhere is asked for.
+pub fn name_and_password(user: &str, password: Option<&str>) -> Result<(String, String), Failure> {
+    Ok(
+        match password
+            .map(|password| (user, password))
+            .or(user.split_once(':'))
+        {
+            Some((name, password)) => (name.to_owned(), password.to_owned()),
+            None => (
+                user.to_owned(),
+                ask_password(&format!("Password of {user}: "))?,
+            ),
+        },
+    )
+}
+
+/// Reads a password from the terminal, which does not show it.
+pub fn ask_password(prompt: &str) -> Result<String, Failure> {
+    rpassword::prompt_password(prompt).map_err(|error| {
+        Failure::usage(format!(
+            "cannot ask for the password on a terminal ({error}); pass NAME:PASSWORD"
+        ))
+    })
 }
 
 /// `None` if no file is given.

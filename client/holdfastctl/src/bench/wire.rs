@@ -17,7 +17,7 @@ use holdfast_client::{
     proto::{
         framing::{PREFIX_BYTES, framed},
         gathering::Gathering,
-        metadata::TIMEOUT,
+        metadata::{TIMEOUT, TOKEN},
     },
 };
 use holdfast_tls::Dialer;
@@ -88,6 +88,13 @@ impl Wire {
             made: AtomicU64::new(0),
             connection: Mutex::default(),
         })
+    }
+
+    /// Sends this token with every call.
+    pub(super) fn with_token(mut self, token: Option<HeaderValue>) -> Self {
+        self.headers
+            .extend(token.map(|token| (header::HeaderName::from_static(TOKEN), token)));
+        self
     }
 
     /// Calls `method` (`/service/name`), and checks what it answers.

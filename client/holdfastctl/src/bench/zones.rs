@@ -319,7 +319,10 @@ fn target(
     let keyspace = keyspace.map_err(|_| refused("no name of a keyspace".to_owned()))?;
     let wire = Wire::new(&uri, global.dialer()?, keyspace, global.timeout);
     Ok(Target {
-        wires: vec![wire.map_err(|why| refused(why.to_owned()))?],
+        wires: vec![
+            wire.map_err(|why| refused(why.to_owned()))?
+                .with_token(global.token.clone()),
+        ],
         names: Keys::new(Some("bench/".to_owned())),
         keys: 1,
         value: vec![b'v'; value_size].into(),

@@ -29,7 +29,7 @@ use self::{
     leases::{LeaseMode, Leases},
 };
 use crate::{
-    args::{Global, tls_files},
+    args::{Global, name_and_password, tls_files},
     exit::{Code, Failure, warn},
     output::{Format, Screen},
 };
@@ -51,6 +51,17 @@ pub struct MirrorArgs {
     /// Like --key, for the destination
     #[arg(long, value_name = "FILE")]
     dest_key: Option<PathBuf>,
+    /// Like --user, for the destination
+    #[arg(
+        long,
+        env = "HOLDFAST_DEST_USER",
+        hide_env_values = true,
+        value_name = "NAME[:PASSWORD]"
+    )]
+    dest_user: Option<String>,
+    /// Like --password, for the destination
+    #[arg(long, requires = "dest_user", value_name = "PASSWORD")]
+    dest_password: Option<String>,
     /// Keyspace in the destination [default: default]
     #[arg(long, value_name = "NAME")]
     dest_keyspace: Option<String>,
@@ -282,6 +293,10 @@ async fn connect(
         .timeout(global.timeout)
         .connect_timeout(global.timeout)
         .retry_unprotected_writes(true);
+    if let Some(user) = &args.dest_user {
+        let (name, password) = name_and_password(user, args.dest_password.as_deref())?;
+        builder = builder.user(name, password);
+    }
     if let Some(keyspace) = &args.dest_keyspace {
         builder = builder.keyspace(keyspace);
     }

@@ -1,14 +1,16 @@
 //! `restore`: brings keyspaces back from the archive of scheduled and continuous backups.
 
+pub(super) mod accounts;
 pub(super) mod load;
 pub(super) mod progress;
 
-use std::io;
+use std::{io, path::PathBuf};
 
 use clap::Args as ClapArgs;
 use holdfast_backup::{
     Error, Location, Source,
     archive::{self, Archive, At, History},
+    encryption::Identities,
     time,
 };
 use holdfast_client::DEFAULT_KEYSPACE;
@@ -45,7 +47,25 @@ pub struct RestoreArgs {
     #[arg(long, conflicts_with_all = ["at", "history", "name", "replace"])]
     list: bool,
     #[command(flatten)]
+    keys: Keys,
+    #[command(flatten)]
     options: Options,
+}
+
+#[derive(Debug, ClapArgs)]
+pub struct Keys {
+    /// File with the private key of an encrypted backup
+    #[arg(long, env = "HOLDFAST_IDENTITY", value_name = "FILE")]
+    identity: Option<PathBuf>,
+}
+
+impl Keys {
+    pub fn read(&self) -> Result<Identities, Failure> {
+        let read = self.identity.as_deref().map(Identities::read).transpose();
+        Ok(read
+            .map_err(|error| Failure::usage(error.to_string()))?
+            .unwrap_or_default())
+    }
 }
 
 fn point(text: &str) -> Result<At, String> {
@@ -82,6 +102,7 @@ pub async fn run(global: &Global, args: RestoreArgs, screen: &mut Screen) -> Res
     };
     let location: Location = from.parse().map_err(failed)?;
     let archive = Archive::open(&location, false).await.map_err(failed)?;
+    let archive = archive.with_identities(args.keys.read()?);
     let names = match &global.keyspace {
         Some(name) if !args.all => vec![name.clone()],
         None if !args.all && !args.list => vec![DEFAULT_KEYSPACE.to_owned()],

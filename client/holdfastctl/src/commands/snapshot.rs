@@ -1,6 +1,7 @@
 //! `snapshot save`, `status` and `restore`: backups in files.
 
 use std::{
+    ffi::OsStr,
     fs::{self, File},
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
@@ -10,19 +11,21 @@ use std::{
 use clap::Subcommand;
 use holdfast_backup::{
     Contents, Source,
+    encryption::{self, Identities, Recipients},
     format::{Decoder, Encoder},
     time,
 };
-use holdfast_client::Client;
+use holdfast_client::{Bytes, Client};
 use serde_json::{Value, json};
 
 use super::restore::{
+    Keys, accounts,
     load::{self, Options},
     progress::Progress,
 };
 use crate::{
     args::Global,
-    exit::{Code, Failure},
+    exit::{Code, Failure, warn},
     output::{self, Format, Screen},
     signals::Signals,
 };
@@ -32,6 +35,9 @@ Examples:
   holdfastctl snapshot save default.backup
   holdfastctl snapshot save --all all.backup
   holdfastctl snapshot status all.backup
+  holdfastctl snapshot keygen backup.key > backup.pub
+  holdfastctl snapshot save --encrypt-to \"$(cat backup.pub)\" secret.backup
+  holdfastctl snapshot status --identity backup.key secret.backup
   holdfastctl snapshot restore default.backup --as copy
   holdfastctl keyspace drop copy --confirm copy --force";
 
@@ -46,6 +52,14 @@ pub enum SnapshotCommand {
         /// Save all keyspaces; each is consistent by itself
         #[arg(long)]
         all: bool,
+        /// Encrypt the file for this public key of age. May be repeated
+        #[arg(long, value_name = "KEY", value_delimiter = ',')]
+        encrypt_to: Vec<String>,
+    },
+    /// Make a private key for encrypted backups, and print its public key
+    Keygen {
+        /// The file to write; it must not exist
+        file: PathBuf,
     },
     /// Check a snapshot of Holdfast or etcd, and show what it holds
     Status {
@@ -54,6 +68,8 @@ pub enum SnapshotCommand {
         /// Accept a database that was copied from etcd's data directory
         #[arg(long)]
         skip_hash_check: bool,
+        #[command(flatten)]
+        keys: Keys,
     },
     /// Load a snapshot of Holdfast or etcd into the running cluster
     ///
@@ -65,6 +81,11 @@ pub enum SnapshotCommand {
         /// Accept a database that was copied from etcd's data directory
         #[arg(long)]
         skip_hash_check: bool,
+        /// Also take over the users and roles of a snapshot of etcd, and switch authentication on if it was on
+        #[arg(long)]
+        users: bool,
+        #[command(flatten)]
+        keys: Keys,
         #[command(flatten)]
         options: Options,
     },
@@ -76,27 +97,67 @@ pub async fn run(
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
     match command {
-        SnapshotCommand::Save { file, all } => {
+        SnapshotCommand::Save {
+            file,
+            all,
+            encrypt_to,
+        } => {
+            let recipients = Recipients::parse(&encrypt_to);
+            let recipients = recipients.map_err(|error| Failure::usage(error.to_string()))?;
             let client = global.client().connect().await?;
             let signals = Signals::catch("a file whose name ends in .part may be left")?;
-            match signals.race(save(&client, &file, all)).await {
+            match signals.race(save(&client, &file, all, recipients)).await {
                 Some(contents) => show(&contents?, screen),
                 None => Ok(signals.received().unwrap_or(Code::Interrupted)),
             }
         }
+        SnapshotCommand::Keygen { file } => {
+            let (private, public) = encryption::generate_key();
+            let created = create_private(file.as_os_str());
+            let written =
+                created.and_then(|mut it| it.write_all(private.as_bytes()).and(it.sync_all()));
+            written.map_err(|error| of_file(&file, error))?;
+            screen.line(public).map(|()| Code::Ok)
+        }
         SnapshotCommand::Status {
             file,
             skip_hash_check,
-        } => show(&open(&file, skip_hash_check).await?.1, screen),
+            keys,
+        } => show(&open(&file, skip_hash_check, keys.read()?).await?.1, screen),
         SnapshotCommand::Restore {
             file,
             skip_hash_check,
+            users,
+            keys,
             options,
         } => {
-            let (source, contents) = open(&file, skip_hash_check).await?;
+            let (source, contents) = open(&file, skip_hash_check, keys.read()?).await?;
+            let accounts = source
+                .accounts()
+                .filter(|it| !it.users.is_empty() || !it.roles.is_empty())
+                .cloned();
+            match (&accounts, users) {
+                (None, true) => {
+                    return Err(Failure::usage(
+                        "--users needs a snapshot of etcd that has users or roles",
+                    ));
+                }
+                (Some(_), false) => warn(
+                    "warning: the users and roles of this snapshot are left out; pass --users to take them over",
+                ),
+                _ => {}
+            }
             let plan = load::plan(source, contents, global.keyspace.as_deref(), &options)?;
             let client = global.client().connect().await?;
-            load::run(&client, &[plan], &options, screen).await
+            let (accounts, keyspace) = (
+                accounts.filter(|_| users),
+                plan.names().next().map(str::to_owned),
+            );
+            let code = load::run(&client, &[plan], &options, screen).await?;
+            if let (Some(accounts), Some(keyspace)) = (accounts, keyspace) {
+                accounts::import(&client.keyspace(&keyspace)?, &accounts).await?;
+            }
+            Ok(code)
         }
     }
 }
@@ -105,9 +166,13 @@ fn of_file(file: &Path, error: impl std::fmt::Display) -> Failure {
     Failure::Io(io::Error::other(format!("{}: {error}", file.display())))
 }
 
-async fn open(file: &Path, skip_hash_check: bool) -> Result<(Source, Vec<Contents>), Failure> {
+async fn open(
+    file: &Path,
+    skip_hash_check: bool,
+    identities: Identities,
+) -> Result<(Source, Vec<Contents>), Failure> {
     let checked = async {
-        let source = Source::open(file, skip_hash_check).await?;
+        let source = Source::open(file, skip_hash_check, identities).await?;
         let contents = load::check(&source).await?;
         Ok::<_, holdfast_backup::Error>((source, contents))
     };
@@ -123,7 +188,20 @@ impl Drop for Partial {
     }
 }
 
-async fn save(client: &Client, path: &Path, all: bool) -> Result<Vec<Contents>, Failure> {
+fn create_private(path: &OsStr) -> io::Result<File> {
+    File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+}
+
+async fn save(
+    client: &Client,
+    path: &Path,
+    all: bool,
+    mut recipients: Recipients,
+) -> Result<Vec<Contents>, Failure> {
     let failed = |error: io::Error| of_file(path, error);
     // The rename would replace a device or a pipe.
     if fs::metadata(path).is_ok_and(|present| !present.is_file()) {
@@ -134,15 +212,16 @@ async fn save(client: &Client, path: &Path, all: bool) -> Result<Vec<Contents>, 
     }
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{}.part", std::process::id()));
-    let mut options = File::options();
-    let file = options.write(true).create_new(true).mode(0o600).open(&name);
-    let mut file = file.map_err(failed)?;
+    let mut file = create_private(&name).map_err(failed)?;
+    let identities = recipients.add_own_key();
+    let mut sealer = recipients.sealer();
     let partial = Partial(name.into());
     let (mut progress, mut saved) = (Progress::default(), 0);
     let mut write = |bytes: &[u8]| {
         saved += bytes.len() as i64;
         progress.show(|| format!("saved {}", output::size(saved)));
-        file.write_all(bytes).map_err(failed)
+        file.write_all(&sealer.seal(Bytes::copy_from_slice(bytes)))
+            .map_err(failed)
     };
     if all {
         copy_all(client, &mut write).await?;
@@ -153,8 +232,9 @@ async fn save(client: &Client, path: &Path, all: bool) -> Result<Vec<Contents>, 
             write(&bytes)?;
         }
     }
+    file.write_all(&sealer.finish()).map_err(failed)?;
     file.sync_all().map_err(failed)?;
-    let (_, contents) = open(&partial.0, false).await?;
+    let (_, contents) = open(&partial.0, false, identities).await?;
     fs::rename(&partial.0, path).map_err(failed)?;
     let directory = path.parent().filter(|it| !it.as_os_str().is_empty());
     let directory = File::open(directory.unwrap_or(Path::new(".")));

@@ -19,7 +19,8 @@ fn a_voter_that_cannot_be_replicated_to_does_not_count() {
         });
         assert_eq!(status.code, 6);
         assert!(status.stdout.contains("\tnot replicating\t"), "{status:?}");
-        let ran = cluster.exits(6, &format!("{what_if} {options}"));
+        // A leader that has just taken over has not yet tried to replicate.
+        let ran = cluster.until(&format!("{what_if} {options}"), |ran| ran.code == 6);
         assert!(ran.stdout.contains("no quorum"), "{ran:?}");
     }
     cluster.until("holdfastctl what-if --lose node-2 --check", |ran| {

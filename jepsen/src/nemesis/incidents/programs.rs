@@ -31,6 +31,9 @@ pub(super) fn holdfastctl(cluster: &dyn Cluster) -> Command {
     let endpoints: Vec<&str> = cluster.nodes().iter().map(|n| &*n.endpoint).collect();
     command.args(["--endpoints", &endpoints.join(",")]);
     command.args(crate::tls::client_flags());
+    if let Some((name, password)) = crate::users::operator() {
+        command.envs([("HOLDFAST_USER", name), ("HOLDFAST_PASSWORD", password)]);
+    }
     command
 }
 

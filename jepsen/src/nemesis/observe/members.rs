@@ -12,12 +12,13 @@ use holdfast_client::{
     },
 };
 use tokio::time::{Instant, sleep};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
 use super::{OPERATOR_WAITS, Observer, POLL_INTERVAL};
 use crate::{
     history::{KeyspaceId, NodeId, keyspace_name},
     nemesis::roster::{Member, Roster},
+    tls::Channel,
 };
 
 /// Longest wait for a list of members. The node asks its peers, of which some may be silent.
@@ -92,9 +93,7 @@ impl Observer {
         let address = address.trim_start_matches("http://");
         let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
         let endpoint = endpoint.connect_timeout(within).timeout(within);
-        Some(MembershipClient::new(
-            crate::tls::dialer().channel(&endpoint),
-        ))
+        Some(MembershipClient::new(crate::tls::channel(&endpoint)))
     }
 
     /// Whether the cluster keeps its members itself. Only then can nodes join, leave and heal.

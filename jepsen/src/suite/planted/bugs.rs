@@ -132,6 +132,11 @@ pub(super) const BUGS: &[Bug] = &[
         "keyspaces-move",
     ),
     bug(
+        "only-first-operation-checked",
+        "only the first operation of a transaction needs a permission",
+        "permission-ends",
+    ),
+    bug(
         "quarantine-ignored",
         "a node that is told to quarantine its replica keeps serving it",
         "replica-differs",
@@ -220,6 +225,11 @@ pub(super) const BUGS: &[Bug] = &[
         "voter-before-caught-up",
         "a node that joins counts as caught up when the head of the state has arrived",
         "keyspaces-move-short-log",
+    ),
+    bug(
+        "watch-outlives-permission",
+        "a watch goes on after its permission was revoked",
+        "permission-ends",
     ),
     bug(
         "wiped-voter-votes",

@@ -23,7 +23,7 @@ use holdfast_client::{
 use tonic::{
     Request, Status,
     metadata::{Ascii, MetadataValue},
-    transport::{Channel, Endpoint},
+    transport::Endpoint,
 };
 
 use super::{Completion, LOCK_LOST, NO_LEASE, Store, Unreadable, revision, text};
@@ -31,6 +31,7 @@ use crate::history::{
     Data, Key, Kind, Reply,
     call::{Answer, Call},
 };
+use crate::tls::Channel;
 
 pub use self::watching::SILENT;
 
@@ -76,7 +77,7 @@ impl Service {
             .keep_alive_timeout(PING);
         Ok(Self {
             store,
-            channel: crate::tls::dialer().channel(&endpoint),
+            channel: crate::tls::channel(&endpoint),
             keyspace: keyspace.map(|name| name.parse().expect("names of keyspaces are ASCII")),
             timeout,
             resumes: false,

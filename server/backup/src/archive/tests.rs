@@ -76,7 +76,10 @@ async fn write(history: &History, after: i64, through: i64) {
         time_ms,
         bytes: 0,
     };
-    let (mut upload, mut encoder) = (history.upload(&object), Encoder::default());
+    let (mut upload, mut encoder) = (
+        history.upload(&object, &Recipients::default()),
+        Encoder::default(),
+    );
     for part in parts {
         upload.write(encoder.encode(part)).await.unwrap();
     }

@@ -10,6 +10,7 @@
 mod harness;
 
 mod archive;
+mod encrypted;
 mod files;
 mod needs_etcd;
 mod needs_s3;

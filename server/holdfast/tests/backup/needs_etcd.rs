@@ -2,12 +2,12 @@
 
 use std::{path::Path, process::Stdio};
 
-use holdfast_client::Client;
+use holdfast_client::{Client, ErrorKind};
 use tokio::process::Command;
 
 use crate::{
     harness::{Cluster, PATIENCE, free_ports, run, until},
-    tool::{ctl, keys, put, refused},
+    tool::{ctl, keys, put, refused, try_ctl},
 };
 
 async fn save_with_etcdctl(url: &str, file: &Path) {
@@ -80,6 +80,19 @@ fn a_snapshot_of_etcd_is_restored_with_equal_keys_revisions_versions_and_leases(
 
         let own = format!("--endpoints {} snapshot save again.db", urls[0]);
         assert_eq!(ctl(&cluster, &own).await["keys"], expected.len());
+        for line in [
+            "user add root:secret",
+            "user add ann:secret",
+            "role add shop",
+            "role grant-permission shop readwrite last",
+            "user grant-role ann shop",
+            "auth enable",
+            "--user root:secret snapshot save users.db",
+        ] {
+            try_ctl(&cluster, &format!("--endpoints {} {line}", urls[0]))
+                .await
+                .unwrap();
+        }
         server.kill().await.unwrap();
         let line = "snapshot status etcd/member/snap/db";
         refused(&cluster, line, 1, "--skip-hash-check").await;
@@ -90,5 +103,14 @@ fn a_snapshot_of_etcd_is_restored_with_equal_keys_revisions_versions_and_leases(
         save_with_etcdctl(&url, &cluster.dir().join("holdfast.db")).await;
         ctl(&cluster, "snapshot restore holdfast.db --as again").await;
         assert_eq!(keys(&client, "again", 0).await, expected);
+
+        ctl(&cluster, "snapshot restore users.db --as shop --users").await;
+        let shop = cluster
+            .connect(1, |it| it.user("ann", "secret").keyspace("shop"))
+            .await;
+        shop.put("last", "mine").await.unwrap();
+        for refused in [shop.get("key").await, client.get("last").await] {
+            assert!(matches!(refused.unwrap_err().kind(), ErrorKind::Denied(_)));
+        }
     });
 }

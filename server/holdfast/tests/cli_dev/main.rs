@@ -19,6 +19,7 @@ mod cluster_file;
 mod help_samples;
 mod kill_command;
 mod shell;
+mod users;
 
 use cluster_file::ClusterFile;
 use holdfast_client::Client;

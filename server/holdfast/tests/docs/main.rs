@@ -20,6 +20,7 @@ use terminal::Terminal;
 const NOT_RUN: &[(&str, &str)] = &[
     ("cargo ", "it compiles for minutes"),
     ("HOLDFAST_TEST_FULL_SIZE=1 cargo ", "it needs root"),
+    ("deploy/release", "it compiles for minutes"),
     (".ci/run", "it runs this test"),
     ("sudo ", "it changes the machine"),
     ("echo '127.0.0.1 orders.", "it changes /etc/hosts"),
@@ -76,6 +77,8 @@ fn run_command(mut line: String, terminal: &mut Terminal) -> String {
     if let Some((_, reason)) = NOT_RUN.iter().find(|(start, _)| line.starts_with(start)) {
         println!("not run: {reason}");
         check_without_running(&line, terminal);
+    } else if line.starts_with("export HOLDFAST_") {
+        terminal.export(&line);
     } else if line == "holdfast dev" || line.starts_with("holdfast dev --") {
         terminal.start_cluster(&line);
     } else if line.starts_with("holdfast start") && !line.contains("--check") {
@@ -130,7 +133,9 @@ fn the_samples_of_every_page_work() {
 #[test]
 fn the_packaged_configuration_is_accepted() {
     let text = fs::read_to_string(root().join("deploy/holdfast.toml")).unwrap();
-    check_config(&text, &Terminal::new());
+    let terminal = Terminal::new();
+    terminal.run("holdfastctl cert node node-1 10.0.0.1");
+    check_config(&text.replace("/etc/holdfast/", ""), &terminal);
 }
 
 #[test]

@@ -33,6 +33,8 @@ pub struct Terminal {
     jobs: Vec<Background>,
     cluster: Option<Background>,
     base_port: u16,
+    /// The `export` commands so far.
+    exports: String,
     /// Dropped last, after the processes that write to it.
     directory: TempDir,
 }
@@ -43,6 +45,7 @@ impl Terminal {
             jobs: Vec::new(),
             cluster: None,
             base_port: free_base_port(),
+            exports: String::new(),
             directory: TempDir::new().unwrap(),
         }
     }
@@ -54,6 +57,11 @@ impl Terminal {
     /// Runs a command that must succeed, and returns its standard output.
     pub fn run(&self, line: &str) -> String {
         self.try_run(line).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    /// Sets variables for all later commands.
+    pub fn export(&mut self, line: &str) {
+        self.exports += &format!("{line}\n");
     }
 
     pub fn repeat_until_success(&self, line: &str) -> String {
@@ -111,7 +119,7 @@ impl Terminal {
 
     fn command(&self, line: &str) -> Command {
         let address = |offset: u16| format!("127.0.0.1:{}", self.base_port + offset);
-        let mut line = line.to_owned();
+        let mut line = [&self.exports, line].concat();
         for (port, offset) in PORTS {
             line = line.replace(&format!("localhost:{port}"), &address(offset));
         }

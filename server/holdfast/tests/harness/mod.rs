@@ -199,7 +199,11 @@ impl Cluster {
         self.connect(near, |client| client.max_attempts(1)).await
     }
 
-    async fn connect(&self, near: u64, set: impl FnOnce(ClientBuilder) -> ClientBuilder) -> Client {
+    pub async fn connect(
+        &self,
+        near: u64,
+        set: impl FnOnce(ClientBuilder) -> ClientBuilder,
+    ) -> Client {
         let client = Client::builder()
             .endpoints(self.nodes.iter().map(|node| node.client_url()))
             .tls(self.nodes[0].client_tls.clone())

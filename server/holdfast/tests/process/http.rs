@@ -59,7 +59,7 @@ fn the_gateway_has_the_names_and_errors_of_etcd() {
             ("kv/put", &large, 400, 3, "etcdserver: request is too large"),
             ("kv/nope", "", 404, 5, "Not Found"),
             ("auth/authenticate", "", 400, 9, "is not enabled"),
-            ("auth/user/add", "", 501, 12, "not supported"),
+            ("auth/role/add", "", 400, 3, "role name is empty"),
             (
                 "maintenance/downgrade",
                 r#"{"version":"3.4"}"#,

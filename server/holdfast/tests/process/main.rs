@@ -51,6 +51,7 @@ mod rolling;
 mod stale_reads;
 mod stopping;
 mod tls;
+mod users;
 mod verify;
 mod waiting_groups;
 mod watches;

@@ -1,6 +1,6 @@
 //! Clusters with TLS: new certificates and the move to TLS under load, joining and healing, and warnings.
 
-mod ports;
+pub mod ports;
 
 use std::{
     fs,
@@ -279,4 +279,44 @@ mod needs_etcd {
                 .await;
         });
     }
+}
+
+#[test]
+fn the_common_name_of_a_certificate_is_a_user() {
+    run(async |rng| {
+        let mut cluster = Cluster::down(rng, |_| {});
+        secure_all(&mut cluster);
+        let dir = certs(&cluster);
+        for node in &mut cluster.nodes {
+            (
+                node.config.tls.client_cert_auth,
+                node.config.auth.bcrypt_cost,
+            ) = (true, 4);
+            node.connect_with(issue(&dir, "root", Holder::Client));
+            node.start();
+        }
+        cluster.until_leaders().await;
+        let root = cluster.client(1).await;
+        let connect = async |name| {
+            cluster
+                .connect(1, |it| it.tls(issue(&dir, name, Holder::Client)))
+                .await
+        };
+        let (ann, stranger) = (connect("ann").await, connect("stranger").await);
+        // A watch from before goes on, because its certificate has named a user all along.
+        let mut watch = ann.watch("a/1").await.unwrap();
+        crate::users::enable(&root).await;
+        ann.put("a/1", "v").await.unwrap();
+        assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
+        for (client, key) in [(&ann, "b"), (&stranger, "a/1")] {
+            until("the permission counts", PATIENCE, async || {
+                match client.get(key).await {
+                    Err(error) if error.to_string().contains("permission denied") => Ok(()),
+                    other => Err(format!("{other:?}")),
+                }
+            })
+            .await;
+        }
+        until_warnings(cluster.node(1), &[]).await;
+    });
 }

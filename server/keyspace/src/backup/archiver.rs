@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::{
-    BackupError, Backups, Target,
+    BackupError, Backups, Recipients, Target,
     changes::Changes,
     export::Export,
     pinned::{Pinned, running},
@@ -52,6 +52,7 @@ async fn unless_stalled<T>(step: impl Future<Output = T>) -> Result<T, BackupErr
 /// Writes the pieces that `next` makes of `source` as one object. Returns its size.
 async fn upload<S, F>(
     history: &History,
+    recipients: &Recipients,
     object: &Object,
     source: S,
     next: impl Fn(S) -> F,
@@ -59,7 +60,7 @@ async fn upload<S, F>(
 where
     F: Future<Output = Result<(Bytes, Option<S>), BackupError>>,
 {
-    let (mut upload, mut size) = (history.upload(object), 0);
+    let (mut upload, mut size) = (history.upload(object, recipients), 0);
     let written = async {
         let mut rest = Some(source);
         while let Some(source) = rest {
@@ -213,7 +214,14 @@ impl Archiver {
                 bytes: 0,
             };
             let changes = Changes::new(end.later(after)?, object.through, marks);
-            let bytes = upload(history, &object, changes, Changes::next).await?;
+            let bytes = upload(
+                history,
+                &self.target.recipients,
+                &object,
+                changes,
+                Changes::next,
+            )
+            .await?;
             drop(turn);
             end = end.later(object.through)?;
             self.progress.archived(object.through);
@@ -272,7 +280,14 @@ impl Archiver {
             bytes: 0,
         };
         let pinned = export.pinned().later(base.through)?;
-        base.bytes = upload(history, &base, export, Export::next).await?;
+        base.bytes = upload(
+            history,
+            &self.target.recipients,
+            &base,
+            export,
+            Export::next,
+        )
+        .await?;
         *self.since_base.lock() = (0, 0);
         self.succeeded();
         let (keyspace, revision, bytes) = (&self.progress.keyspace, base.through, base.bytes);

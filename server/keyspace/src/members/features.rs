@@ -9,6 +9,11 @@ pub const MEMBERS: &str = "members";
 /// Keyspaces use the commands that restore a backup.
 pub const RESTORE: &str = "restore";
 
+/// The cluster has used authentication. The first `auth enable` sets it, so it is not in [`ALL`].
+///
+/// A node has its roster before it has a replica of anything. So it knows from its start that it must ask for the users.
+pub const AUTH: &str = "auth";
+
 /// Names and descriptions. Each feature needs those before it.
 pub const ALL: &[(&str, &str)] = &[
     (MEMBERS, "nodes join, leave and heal while the cluster runs"),
@@ -21,6 +26,11 @@ const STATE_VERSION_WITHOUT_RESTORE: u32 = 4;
 /// The names of all features.
 pub fn names() -> Vec<String> {
     ALL.iter().map(|(name, _)| (*name).to_owned()).collect()
+}
+
+/// The names of all features that this program can work with.
+pub fn known() -> Vec<String> {
+    [names(), vec![AUTH.to_owned()]].concat()
 }
 
 /// The latest version that the state of a keyspace may be raised to.

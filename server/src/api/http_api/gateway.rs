@@ -18,7 +18,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, future::BoxFuture, stream};
-use holdfast_proto::metadata::{HAS_LEADER, TIMEOUT};
+use holdfast_proto::metadata::{HAS_LEADER, TIMEOUT, TOKEN};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
     header, request::Parts,
@@ -31,7 +31,7 @@ use tonic::{Status, body::Body};
 
 use self::{requests::Requests, responses::Messages};
 use super::{TEXT, whole};
-use crate::{api::status, limits};
+use crate::limits;
 
 /// HTTP headers with this prefix carry gRPC metadata, in both directions.
 const METADATA_PREFIX: &str = "grpc-metadata-";
@@ -65,11 +65,7 @@ impl Gateway {
     pub(super) async fn answer(&self, route: &str, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
         let Some((uri, method)) = self.routes.get(route) else {
-            return responses::error(&if routes::is_unsupported(route) {
-                status::unsupported(&format!("/v3/{route}"))
-            } else {
-                Status::not_found("Not Found")
-            });
+            return responses::error(&Status::not_found("Not Found"));
         };
         match head.method {
             Method::POST => {}
@@ -132,12 +128,13 @@ fn call(uri: &Uri, head: &Parts, frames: Body) -> Request<Body> {
     *call.method_mut() = Method::POST;
     *call.version_mut() = Version::HTTP_2;
     *call.uri_mut() = uri.clone();
+    *call.extensions_mut() = head.extensions.clone();
     let headers = call.headers_mut();
     for (name, value) in &head.headers {
         let name = name.as_str();
         let name = name.strip_prefix(METADATA_PREFIX).unwrap_or(name);
         let is_metadata = name.starts_with(OWN_PREFIX)
-            || [HAS_LEADER, TIMEOUT, "token", "authorization"].contains(&name);
+            || [HAS_LEADER, TIMEOUT, TOKEN, "authorization"].contains(&name);
         if is_metadata && let Ok(name) = HeaderName::try_from(name) {
             headers.append(name, value.clone());
         }

@@ -14,6 +14,7 @@ use std::{future::ready, sync::Arc, time::Instant};
 
 use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_access::Mode;
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_proto::{
     etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse},
@@ -28,6 +29,7 @@ use tonic::{Code, Request, Status, Streaming, codegen::BoxStream};
 
 use crate::{
     api::{
+        access::Caller,
         context::{self, ServiceContext},
         elsewhere::Elsewhere,
         forward::KEEP_ALIVE,
@@ -53,6 +55,7 @@ pub(super) async fn serve(
     let ids = requests.map_ok(|request| request.id);
     let keyspace = Arc::new(Keyspace {
         name: context.named(headers, head.extensions())?.to_owned(),
+        caller: Caller::of(head.extensions()).clone(),
         context,
     });
     let group = keyspace.context.group(&head).await;
@@ -61,7 +64,7 @@ pub(super) async fn serve(
         // go elsewhere if this one fails.
         let ids = ids.take(KEEP_ALIVE_BATCH_MAX).try_collect().await?;
         let deadline = context::deadline(head.metadata());
-        let answers = keyspace.renew_here(&*group?, ids, deadline).await?;
+        let answers = keyspace.renew_here(&group?, ids, deadline).await?;
         return Ok(stream::iter(answers).map(Ok).boxed());
     }
     let wants_leader = context::wants_leader(headers);
@@ -99,6 +102,7 @@ pub(super) async fn serve(
 struct Keyspace {
     context: Arc<ServiceContext>,
     name: String,
+    caller: Arc<Caller>,
 }
 
 impl Keyspace {
@@ -179,10 +183,17 @@ impl Keyspace {
 
     async fn renew_here(
         &self,
-        group: &Group,
+        group: &Arc<Group>,
         ids: Vec<i64>,
         deadline: Instant,
     ) -> Result<Answers, Status> {
+        let (access, reads) = (&self.context.access, &self.context.reads);
+        if access.policies.may_be_enabled() {
+            access.policies.confirm().await?;
+            let permitted =
+                access.permit_leases(&self.caller, group, Mode::Write, Some(ids.clone()), reads);
+            Box::pin(permitted).await?;
+        }
         let query = LeaseQuery { ids, renew: true };
         let times = group.lease_times(&query, deadline).await;
         let times = times.map_err(|e| status::group(&e))?;
@@ -210,6 +221,10 @@ impl Keyspace {
         if wants_leader {
             headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
         }
+        self.context
+            .access
+            .policies
+            .sign(&self.caller.identity, &mut headers);
         let elsewhere = Elsewhere::new(&self.name, headers);
         let frames = ids
             .iter()

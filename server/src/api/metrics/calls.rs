@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderMap, Response};
+use http::Response;
 use http_body::{Frame, SizeHint};
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, exponential_buckets,
@@ -20,28 +20,11 @@ use prost_reflect::DescriptorPool;
 use tonic::{Code, Status, body::Body};
 
 use super::{Metrics, VALID, register};
-use crate::api::{fast_path::Answer, protocol::Served};
-
-/// Names of the status codes in Go, by number.
-const CODES: [&str; 17] = [
-    "OK",
-    "Canceled",
-    "Unknown",
-    "InvalidArgument",
-    "DeadlineExceeded",
-    "NotFound",
-    "AlreadyExists",
-    "PermissionDenied",
-    "ResourceExhausted",
-    "FailedPrecondition",
-    "Aborted",
-    "OutOfRange",
-    "Unimplemented",
-    "Internal",
-    "Unavailable",
-    "DataLoss",
-    "Unauthenticated",
-];
+use crate::api::{
+    fast_path::Answer,
+    protocol::Served,
+    status::{CODES, code_in},
+};
 
 /// The counters of all methods.
 pub(in crate::api) struct Calls {
@@ -155,11 +138,6 @@ impl Drop for Call {
         let seconds = method.seconds.get_or_init(create);
         seconds.observe(self.began.elapsed().as_secs_f64());
     }
-}
-
-fn code_in(headers: &HeaderMap) -> Option<Code> {
-    let code = headers.get("grpc-status")?;
-    Some(Code::from_bytes(code.as_bytes()))
 }
 
 /// A body that notes the status in its trailers.

@@ -219,6 +219,25 @@ pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
     let help = "Number of warnings that `holdfastctl status` shows for this node.";
     let warnings = context.warnings().len() as f64;
     families.gauge("holdfast_warnings", help, Some(warnings));
+    let commit = crate::build::COMMIT.get();
+    let (hash, date) = commit
+        .map(|it| (it.hash.to_owned(), it.date()))
+        .unwrap_or_default();
+    let build = [([version::HOLDFAST.to_owned(), hash, date], 1.0)];
+    let help = "The version of this program, with its commit and the date of that.";
+    families.gauges(
+        "holdfast_build_info",
+        help,
+        ["version", "commit", "date"],
+        build,
+    );
+    let help = "Lines that the audit log has lost.";
+    let lost = context
+        .access
+        .audit
+        .as_ref()
+        .map(|log| log.dropped() as f64);
+    families.gauge("holdfast_audit_lines_lost", help, lost);
     let groups = context.keyspaces.all();
     let replicas: Vec<_> = groups.iter().map(|g| Replica::of(context, g)).collect();
     let default = replicas.iter().find(|replica| replica.keyspace == DEFAULT);

@@ -10,6 +10,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, StreamExt, stream};
+use holdfast_access::Identity;
 use holdfast_consensus::{
     raft::NodeId,
     watch::{Selection, Update, Watch},
@@ -63,6 +64,11 @@ impl Relay {
             let (requests, unsent) = mpsc::channel::<Vec<WatchRequest>>(1);
             let mut request = Request::new(ReceiverStream::new(unsent).flat_map(stream::iter));
             let metadata = request.metadata_mut();
+            // The session checks the watches of its client.
+            context
+                .access
+                .policies
+                .sign(&Identity::Node, metadata.as_mut());
             metadata.insert(KEYSPACE, keyspace.parse().ok()?);
             metadata.insert(HAS_LEADER, MetadataValue::from_static("true"));
             let patience = 2 * limits::LEADER_SILENCE_MAX;

@@ -2,12 +2,17 @@
 //!
 //! - A watch gets no event before its `created` response or after its `canceled` response.
 //! - The revision in the header of an event response is never ahead of the events that the watch has got.
+//! - A watch ends when its permission does. Events are checked after they were read, and before they are sent.
 //! - The session works only when the connection has room, so a slow client makes no queue grow.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use holdfast_access::{Held, Mode, Policy, Refusal, Use};
 use holdfast_consensus::watch::{KeyRange, Update, Watch};
 use holdfast_proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest, WatchResponse, watch_create_request::FilterType,
@@ -17,7 +22,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, mpsc},
     time::{Instant, Interval, MissedTickBehavior},
 };
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::{
     body::Outgoing,
@@ -33,7 +38,10 @@ type Requests = futures_util::stream::ReadyChunks<Streaming<WatchRequest>>;
 
 /// What the session itself keeps of a watch.
 struct Registration {
+    range: KeyRange,
     fragment: bool,
+    /// Its share of the watches of its user and its address.
+    _held: Vec<Held>,
     /// Its share of the node's watches.
     units: OwnedSemaphorePermit,
 }
@@ -44,6 +52,8 @@ pub(super) struct Session {
     target: Target,
     watches: HashMap<i64, Registration>,
     units: usize,
+    /// The policy that has allowed all watches.
+    checked: Arc<Policy>,
     next_id: i64,
     /// Watches that a compaction has ended. As in etcd, the client may still cancel them and gets an answer.
     compacted: BTreeSet<i64>,
@@ -64,9 +74,17 @@ fn every(period: std::time::Duration) -> Interval {
     interval
 }
 
+/// Clients of etcd match this form, which is that of an error in Go. They sign in again if the token is the cause.
+fn cancel_reason(refusal: Refusal) -> String {
+    let status = status::refused(refusal);
+    let code = status::code_name(status.code());
+    format!("rpc error: code = {code} desc = {}", status.message())
+}
+
 impl Session {
     pub fn new(target: Target) -> Self {
         Session {
+            checked: target.context.access.policies.known(),
             target,
             watches: HashMap::new(),
             units: 0,
@@ -117,6 +135,9 @@ impl Session {
         let mut ticks = every(bounds::WATCH_PROGRESS_INTERVAL);
         let mut leader_checks = every(bounds::WATCH_LEADER_CHECK_INTERVAL);
         let mut was_leaderless = false;
+        let mut policies = self.target.context.access.policies.changes();
+        // The policy may have changed while there was no source.
+        policies.mark_changed();
         let is_relay = matches!(source, Source::Relay(_));
         loop {
             let room = tokio::select! {
@@ -130,7 +151,11 @@ impl Session {
             let takes_requests = !self.requests_ended && source.takes_requests();
             let step = tokio::select! {
                 () = &mut lost => return Interrupted::Lost,
-                () = source.ready() => source.updates().await.map(|all| self.report(source, all)),
+                () = source.ready() => self.deliver(source).await,
+                _ = policies.changed() => {
+                    self.end_forbidden(source);
+                    Ok(())
+                }
                 next = requests.next(), if takes_requests => {
                     self.requests_ended = next.is_none();
                     let answered = self.answer(source, next.unwrap_or_default()).await;
@@ -157,6 +182,40 @@ impl Session {
         }
     }
 
+    async fn deliver(&mut self, source: &mut Source) -> Result<(), Interrupted> {
+        let updates = source.updates().await?;
+        let policies = &self.target.context.access.policies;
+        policies.confirm().await.map_err(Interrupted::Fatal)?;
+        self.end_forbidden(source);
+        self.report(source, updates);
+        Ok(())
+    }
+
+    /// Cancels the watches that the present policy does not allow.
+    fn end_forbidden(&mut self, source: &mut Source) {
+        holdfast_planted::planted!(WatchOutlivesPermission => return);
+        let policy = self.target.context.access.policies.known();
+        if Arc::ptr_eq(&policy, &self.checked) {
+            return;
+        }
+        let Target {
+            caller, keyspace, ..
+        } = &self.target;
+        let forbidden = self.watches.iter().filter_map(|(id, watch)| {
+            let used = Use::new(Mode::Read, &watch.range.key, &watch.range.end);
+            let checked = policy.check(&caller.identity, |grants| grants.allows(keyspace, used));
+            Some((*id, checked.err()?))
+        });
+        for (id, refusal) in forbidden.collect::<Vec<_>>() {
+            self.forget(id);
+            source.remove(id);
+            let mut ended = self.response(source, id, 0);
+            (ended.canceled, ended.cancel_reason) = (true, cancel_reason(refusal));
+            self.responses.push(ended.into());
+        }
+        self.checked = policy;
+    }
+
     async fn answer(
         &mut self,
         source: &mut Source,
@@ -181,7 +240,7 @@ impl Session {
             match request {
                 RequestUnion::CreateRequest(request) => {
                     response.created = true;
-                    match self.create(source, &request, revision) {
+                    match self.create_if_allowed(source, &request, revision).await? {
                         Ok(id) => response.watch_id = id,
                         Err(reason) => (response.canceled, response.cancel_reason) = (true, reason),
                     }
@@ -198,12 +257,40 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the id of the new watch, or why it is refused.
+    /// Returns the id of the new watch, or why it is refused. An error ends the stream.
+    async fn create_if_allowed(
+        &mut self,
+        source: &mut Source,
+        request: &WatchCreateRequest,
+        now: i64,
+    ) -> Result<Result<i64, String>, Status> {
+        let (context, caller) = (self.target.context.clone(), self.target.caller.clone());
+        let access = &context.access;
+        access.policies.confirm().await?;
+        let permitted = access
+            .permit_keys(&caller, &self.target.keyspace, request)
+            .await;
+        let (result, created) = match permitted.map(|()| caller.hold_watch(&access.quotas)) {
+            Err(refusal) => (status::refused(refusal).code(), Err(cancel_reason(refusal))),
+            Ok(Err(exceeded)) => (
+                Code::ResourceExhausted,
+                Err(format!("holdfast: {exceeded}")),
+            ),
+            Ok(Ok(held)) => match self.create(source, request, now, held) {
+                Ok(id) => (Code::Ok, Ok(id)),
+                Err(reason) => (Code::InvalidArgument, Err(reason)),
+            },
+        };
+        access.audit_watch(&caller, request, result);
+        Ok(created)
+    }
+
     fn create(
         &mut self,
         source: &mut Source,
         request: &WatchCreateRequest,
         now: i64,
+        held: Vec<Held>,
     ) -> Result<i64, String> {
         // Copied, because the request shares the memory of a much larger buffer.
         let key: &[u8] = if request.key.is_empty() {
@@ -231,7 +318,7 @@ impl Session {
         };
         let filters = |filter: FilterType| request.filters.contains(&filter.into());
         let watch = Watch {
-            range,
+            range: range.clone(),
             next: match request.start_revision {
                 0 => now + 1,
                 start => holdfast_planted::start_revision(start),
@@ -243,8 +330,13 @@ impl Session {
         };
         source.add(id, watch);
         self.notifies |= request.progress_notify;
-        let fragment = request.fragment;
-        self.watches.insert(id, Registration { fragment, units });
+        let registration = Registration {
+            range,
+            fragment: request.fragment,
+            _held: held,
+            units,
+        };
+        self.watches.insert(id, registration);
         Ok(id)
     }
 
@@ -299,6 +391,9 @@ impl Session {
         };
         for update in updates {
             match update {
+                // Its permission has ended since the update was read.
+                Update::Events { id, .. } | Update::Compacted { id, .. }
+                    if !self.watches.contains_key(&id) => {}
                 Update::Events {
                     id,
                     through,

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::relay::Relay;
 use crate::{
-    api::{context::ServiceContext, status},
+    api::{access::Caller, context::ServiceContext, status},
     limits,
 };
 
@@ -26,6 +26,7 @@ pub(super) struct Target {
     pub keyspace: String,
     /// A keyspace that is created again under the same name has another id, and another history.
     pub group_id: GroupId,
+    pub caller: Arc<Caller>,
     pub wants_leader: bool,
     /// The client is another node. Its stream is never relayed further.
     pub is_relayed: bool,

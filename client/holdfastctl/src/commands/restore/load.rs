@@ -53,6 +53,13 @@ pub struct Plan {
     keyspaces: HashMap<String, (String, Contents)>,
 }
 
+impl Plan {
+    /// The names that its keyspaces get.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.keyspaces.values().map(|(name, _)| name.as_str())
+    }
+}
+
 /// Reads and checks a whole source.
 pub async fn check(source: &Source) -> Result<Vec<Contents>, Error> {
     let mut progress = Progress::default();

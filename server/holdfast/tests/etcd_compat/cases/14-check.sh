@@ -1,4 +1,4 @@
-# check: it writes an unknown number of revisions, so this case is the last. Figures are masked.
+# check: it writes an unknown number of revisions, so no later case may show one. Figures are masked.
 client_has 3.5 || return 0
 e check perf --prefix copy/
 e check perf --load none

@@ -37,7 +37,7 @@ pub(super) async fn exchange(url: &str, files: Option<Files>, request: &[u8]) ->
     String::from_utf8_lossy(&answer).into_owned()
 }
 
-fn founding_id(node: &Node) -> u64 {
+pub fn founding_id(node: &Node) -> u64 {
     let identity = fs::read(node.data_dir().join("identity.json")).unwrap();
     let identity: serde_json::Value = serde_json::from_slice(&identity).unwrap();
     identity["cluster_id"].as_u64().unwrap()

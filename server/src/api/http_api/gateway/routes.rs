@@ -59,6 +59,21 @@ const ROUTES: &[(&str, &[(&str, &str)])] = &[
         &[
             ("auth/status", "AuthStatus"),
             ("auth/authenticate", "Authenticate"),
+            ("auth/enable", "AuthEnable"),
+            ("auth/disable", "AuthDisable"),
+            ("auth/user/add", "UserAdd"),
+            ("auth/user/get", "UserGet"),
+            ("auth/user/list", "UserList"),
+            ("auth/user/delete", "UserDelete"),
+            ("auth/user/changepw", "UserChangePassword"),
+            ("auth/user/grant", "UserGrantRole"),
+            ("auth/user/revoke", "UserRevokeRole"),
+            ("auth/role/add", "RoleAdd"),
+            ("auth/role/get", "RoleGet"),
+            ("auth/role/list", "RoleList"),
+            ("auth/role/delete", "RoleDelete"),
+            ("auth/role/grant", "RoleGrantPermission"),
+            ("auth/role/revoke", "RoleRevokePermission"),
         ],
     ),
     (
@@ -91,9 +106,4 @@ pub(super) fn resolve(pool: &DescriptorPool) -> HashMap<&'static str, (Uri, Meth
         }
     }
     resolved
-}
-
-/// Whether etcd has this route and Holdfast has no method for it.
-pub(super) fn is_unsupported(route: &str) -> bool {
-    route.starts_with("auth/")
 }

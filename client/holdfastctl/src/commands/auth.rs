@@ -1,0 +1,253 @@
+//! `auth`, `user` and `role`, with the words and the output of etcdctl.
+
+mod role;
+
+use std::io::{self, IsTerminal};
+
+use clap::{Args as ClapArgs, Subcommand};
+use holdfast_client::{Client, Password};
+use serde_json::json;
+
+use crate::{
+    args::ask_password,
+    exit::{Code, Failure},
+    output::{Format, Screen},
+};
+
+const ROOT: &str = "root";
+
+const AUTH_EXAMPLES: &str = "Examples:
+  holdfastctl user add root:secret
+  holdfastctl auth enable
+  holdfastctl --user root:secret auth status
+  holdfastctl --user root:secret auth disable
+  holdfastctl user delete root";
+
+const USER_EXAMPLES: &str = "Examples:
+  echo secret | holdfastctl user add ann
+  holdfastctl user add orders --no-password
+  holdfastctl user list
+  holdfastctl user delete ann
+  holdfastctl user delete orders";
+
+#[derive(Debug, Subcommand)]
+pub enum AccessCommand {
+    /// Switch authentication on or off
+    #[command(subcommand, after_help = AUTH_EXAMPLES)]
+    Auth(AuthCommand),
+    /// Add users and give them roles
+    #[command(subcommand, after_help = USER_EXAMPLES)]
+    User(UserCommand),
+    /// Add roles and give them permissions
+    #[command(subcommand, after_help = role::EXAMPLES)]
+    Role(role::RoleCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum AuthCommand {
+    /// Require a user for every request. The user root must exist, and gets the role root
+    Enable,
+    /// Allow every request again
+    Disable,
+    /// Show whether authentication is on
+    Status,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum UserCommand {
+    /// Add a user. Without a password, it is asked for or read from standard input
+    Add {
+        #[arg(value_name = "NAME[:PASSWORD]")]
+        name: String,
+        /// The user signs in only with a certificate that has its name
+        #[arg(long, conflicts_with = "new_user_password")]
+        no_password: bool,
+        /// The password. With this option, the name can have a colon
+        #[arg(long, value_name = "PASSWORD")]
+        new_user_password: Option<String>,
+        #[command(flatten)]
+        input: Input,
+    },
+    /// Delete a user
+    Delete { name: String },
+    /// Show the roles of a user
+    Get {
+        name: String,
+        /// Also show the permissions of each role
+        #[arg(long)]
+        detail: bool,
+    },
+    /// List the users
+    List,
+    /// Change the password of a user. It is asked for or read from standard input
+    Passwd {
+        name: String,
+        #[command(flatten)]
+        input: Input,
+    },
+    /// Give a role to a user
+    GrantRole { name: String, role: String },
+    /// Take a role from a user
+    RevokeRole { name: String, role: String },
+}
+
+#[derive(Debug, ClapArgs)]
+pub struct Input {
+    /// With false, read the password from standard input even if that is a terminal
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    interactive: Option<bool>,
+}
+
+impl Input {
+    fn new_password(&self, name: &str) -> Result<String, Failure> {
+        if self.interactive.unwrap_or(io::stdin().is_terminal()) {
+            let password = ask_password(&format!("Password of {name}: "))?;
+            if password != ask_password("Type it again: ")? {
+                return Err(Failure::usage("the passwords differ"));
+            }
+            return Ok(password);
+        }
+        let line = io::stdin().lines().next().transpose()?.unwrap_or_default();
+        Ok(line.trim_start_matches('\u{feff}').to_owned())
+    }
+}
+
+fn not_empty(password: &str) -> Result<&str, Failure> {
+    let refusal = || {
+        Failure::usage(
+            "the password is empty; for a user with only a certificate, pass --no-password",
+        )
+    };
+    Some(password)
+        .filter(|it| !it.is_empty())
+        .ok_or_else(refusal)
+}
+
+/// A name may hold control characters.
+fn shown(name: &str) -> String {
+    let escaped = |c: char| {
+        if c.is_control() {
+            c.escape_default().collect()
+        } else {
+            String::from(c)
+        }
+    };
+    name.chars().map(escaped).collect()
+}
+
+fn done(screen: &mut Screen, text: String) -> Result<(), Failure> {
+    match screen.format {
+        Format::Json => screen.json(&json!({})),
+        _ => screen.line(shown(&text)),
+    }
+}
+
+fn list(screen: &mut Screen, field: &str, names: &[String]) -> Result<(), Failure> {
+    match screen.format {
+        Format::Json => screen.json(&json!({ field: names })),
+        _ => names.iter().try_for_each(|name| screen.line(shown(name))),
+    }
+}
+
+impl AccessCommand {
+    pub async fn run(self, client: &Client, screen: &mut Screen) -> Result<Code, Failure> {
+        match self {
+            Self::Auth(command) => auth(client, command, screen).await?,
+            Self::User(command) => user(client, command, screen).await?,
+            Self::Role(command) => role::run(client, command, screen).await?,
+        }
+        Ok(Code::Ok)
+    }
+}
+
+async fn auth(client: &Client, command: AuthCommand, screen: &mut Screen) -> Result<(), Failure> {
+    match command {
+        AuthCommand::Enable => {
+            if !client.user_list().await?.iter().any(|name| name == ROOT) {
+                let why = "the user root does not exist; add it with `holdfastctl user add root`";
+                return Err(Failure::Stopped(Code::Failed, why.to_owned()));
+            }
+            client.user_grant_role(ROOT, ROOT).await?;
+            client.auth_enable().await?;
+            done(screen, "Authentication Enabled".to_owned())
+        }
+        AuthCommand::Disable => {
+            client.auth_disable().await?;
+            done(screen, "Authentication Disabled".to_owned())
+        }
+        AuthCommand::Status => {
+            let status = client.auth_status().await?;
+            if screen.format == Format::Json {
+                return screen.json(
+                    &json!({ "enabled": status.enabled, "authRevision": status.auth_revision }),
+                );
+            }
+            screen.line(format!("Authentication Status: {}", status.enabled))?;
+            screen.line(format!("AuthRevision: {}", status.auth_revision))
+        }
+    }
+}
+
+async fn user(client: &Client, command: UserCommand, screen: &mut Screen) -> Result<(), Failure> {
+    match command {
+        UserCommand::Add {
+            name,
+            no_password: true,
+            ..
+        } => {
+            client.user_add(&name, Password::None).await?;
+            done(screen, format!("User {name} created"))
+        }
+        UserCommand::Add {
+            name,
+            new_user_password,
+            input,
+            ..
+        } => {
+            let (name, password) = match (new_user_password, name.split_once(':')) {
+                (Some(password), _) => (&*name, password),
+                (None, Some((name, password))) => (name, password.to_owned()),
+                (None, None) => (&*name, input.new_password(&name)?),
+            };
+            client
+                .user_add(name, Password::Text(not_empty(&password)?))
+                .await?;
+            done(screen, format!("User {name} created"))
+        }
+        UserCommand::Delete { name } => {
+            client.user_delete(&name).await?;
+            done(screen, format!("User {name} deleted"))
+        }
+        UserCommand::Get { name, detail } => {
+            let roles = client.user_get(&name).await?;
+            if screen.format == Format::Json {
+                return screen.json(&json!({ "roles": roles }));
+            }
+            screen.line(shown(&format!("User: {name}")))?;
+            if !detail {
+                return screen.line(shown(format!("Roles: {}", roles.join(" ")).trim_end()));
+            }
+            for name in roles {
+                screen.line("")?;
+                role::show(client, &name, screen).await?;
+            }
+            Ok(())
+        }
+        UserCommand::List => list(screen, "users", &client.user_list().await?),
+        UserCommand::Passwd { name, input } => {
+            let password = input.new_password(&name)?;
+            client
+                .user_change_password(&name, not_empty(&password)?)
+                .await?;
+            done(screen, "Password updated".to_owned())
+        }
+        UserCommand::GrantRole { name, role } => {
+            client.user_grant_role(&name, &role).await?;
+            done(screen, format!("Role {role} is granted to user {name}"))
+        }
+        UserCommand::RevokeRole { name, role } => {
+            client.user_revoke_role(&name, &role).await?;
+            done(screen, format!("Role {role} is revoked from user {name}"))
+        }
+    }
+}

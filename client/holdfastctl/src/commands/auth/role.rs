@@ -1,0 +1,173 @@
+//! `role`: roles and their permissions.
+
+use std::ffi::OsString;
+
+use clap::{Args as ClapArgs, Subcommand, ValueEnum};
+use holdfast_client::{Bytes, Client, DEFAULT_KEYSPACE, Permission, PermissionType, prefix_end};
+use serde_json::{Value, json};
+
+use super::{ROOT, done, list, shown};
+use crate::{
+    encoding::Encoding,
+    exit::Failure,
+    output::{Format, Screen},
+};
+
+pub const EXAMPLES: &str = "Examples:
+  holdfastctl role add shop
+  holdfastctl role grant-permission shop readwrite --prefix cart/
+  holdfastctl --keyspace orders role grant-permission shop read --prefix ''
+  holdfastctl role get shop
+  holdfastctl role delete shop";
+
+#[derive(Debug, Subcommand)]
+pub enum RoleCommand {
+    /// Add a role
+    Add { role: String },
+    /// Delete a role, and take it from all users
+    Delete { role: String },
+    /// Show the permissions of a role in all keyspaces
+    Get { role: String },
+    /// List the roles
+    List,
+    /// Allow a role to use keys of the keyspace
+    GrantPermission {
+        role: String,
+        #[arg(value_enum, ignore_case = true)]
+        access: Access,
+        #[command(flatten)]
+        keys: Keys,
+    },
+    /// Revoke the permission that was granted for exactly these keys
+    RevokePermission {
+        role: String,
+        #[command(flatten)]
+        keys: Keys,
+    },
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Access {
+    Read,
+    Write,
+    Readwrite,
+}
+
+#[derive(Debug, ClapArgs)]
+pub struct Keys {
+    /// The key, or the start of the range
+    key: OsString,
+    /// End of the range, not included
+    #[arg(conflicts_with_all = ["prefix", "from_key"])]
+    range_end: Option<OsString>,
+    /// All keys that start with KEY; all keys if it is empty
+    #[arg(long, conflicts_with = "from_key")]
+    prefix: bool,
+    /// All keys greater than or equal to KEY
+    #[arg(long)]
+    from_key: bool,
+}
+
+impl Keys {
+    fn range(&self, encoding: Encoding) -> Result<(Bytes, Bytes), Failure> {
+        let (key, no_end) = (encoding.decode_arg(&self.key)?, Bytes::from_static(b"\0"));
+        Ok(match &self.range_end {
+            Some(end) => (key, encoding.decode_arg(end)?),
+            None if key.is_empty() && (self.prefix || self.from_key) => (no_end.clone(), no_end),
+            None if self.prefix => (key.clone(), prefix_end(&key)),
+            None if self.from_key => (key, no_end),
+            None => (key, Bytes::new()),
+        })
+    }
+}
+
+pub async fn run(
+    client: &Client,
+    command: RoleCommand,
+    screen: &mut Screen,
+) -> Result<(), Failure> {
+    match command {
+        RoleCommand::Add { role } => {
+            client.role_add(&role).await?;
+            done(screen, format!("Role {role} created"))
+        }
+        RoleCommand::Delete { role } => {
+            client.role_delete(&role).await?;
+            done(screen, format!("Role {role} deleted"))
+        }
+        RoleCommand::Get { role } => show(client, &role, screen).await,
+        RoleCommand::List => list(screen, "roles", &client.role_list().await?),
+        RoleCommand::GrantPermission { role, access, keys } => {
+            let (key, range_end) = keys.range(screen.encoding)?;
+            let perm_type = match access {
+                Access::Read => PermissionType::Read,
+                Access::Write => PermissionType::Write,
+                Access::Readwrite => PermissionType::Readwrite,
+            };
+            let permission = Permission {
+                perm_type: perm_type.into(),
+                key,
+                range_end,
+            };
+            client.role_grant_permission(&role, permission).await?;
+            done(screen, format!("Role {role} updated"))
+        }
+        RoleCommand::RevokePermission { role, keys } => {
+            let (key, end) = keys.range(screen.encoding)?;
+            let keys = describe(&key, &end, screen.encoding);
+            client.role_revoke_permission(&role, key, end).await?;
+            done(
+                screen,
+                format!("Permission of {keys} is revoked from role {role}"),
+            )
+        }
+    }
+}
+
+fn describe(key: &[u8], end: &[u8], encoding: Encoding) -> String {
+    let (first, last) = (encoding.show(key), encoding.show(end));
+    match (key, end) {
+        (_, b"") => first,
+        (b"" | b"\0", b"\0") => "all keys".to_owned(),
+        (_, b"\0") => format!("[{first}, <open ended>"),
+        _ if prefix_end(key) == end => format!("[{first}, {last}) (prefix {first})"),
+        _ => format!("[{first}, {last})"),
+    }
+}
+
+pub async fn show(client: &Client, role: &str, screen: &mut Screen) -> Result<(), Failure> {
+    if role == ROOT && screen.format != Format::Json {
+        return screen.line("Role root\nEverything, in all keyspaces");
+    }
+    let (held, encoding) = (client.role_get(role).await?, screen.encoding);
+    let held = || {
+        held.iter()
+            .filter_map(|it| Some((&it.keyspace, it.perm.as_ref()?)))
+    };
+    if screen.format == Format::Json {
+        let permissions = held().map(|(keyspace, it)| {
+            json!({
+                "keyspace": keyspace,
+                "access": it.perm_type().as_str_name().to_lowercase(),
+                "key": encoding.json(&it.key),
+                "range_end": encoding.json(&it.range_end),
+            })
+        });
+        return screen.json(&json!({ "permissions": permissions.collect::<Value>() }));
+    }
+    screen.line(shown(&format!("Role {role}")))?;
+    for (title, left_out) in [
+        ("KV Read:", PermissionType::Write),
+        ("KV Write:", PermissionType::Read),
+    ] {
+        screen.line(title)?;
+        for (keyspace, it) in held().filter(|(_, it)| it.perm_type() != left_out) {
+            let keys = describe(&it.key, &it.range_end, encoding);
+            screen.line(match keyspace.as_str() {
+                DEFAULT_KEYSPACE => format!("\t{keys}"),
+                _ => format!("\t{keys} in keyspace {keyspace}"),
+            })?;
+        }
+    }
+    Ok(())
+}

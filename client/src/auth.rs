@@ -1,0 +1,171 @@
+//! Users, roles and permissions. The functions work with Holdfast and with etcd.
+//!
+//! Users and roles belong to the cluster. A permission belongs to the keyspace of the handle that grants it.
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use holdfast_proto::{
+    authpb::{Permission, UserAddOptions},
+    etcdserverpb::{self as pb, AuthStatusResponse, KeyspacePermission},
+};
+
+use crate::{
+    client::{Client, DEFAULT_KEYSPACE},
+    error::{Effect, Error, ErrorKind, Result},
+};
+
+/// How a new user proves who it is.
+#[derive(Clone, Copy)]
+pub enum Password<'a> {
+    /// With this password.
+    Text(&'a str),
+    /// With the password of this bcrypt hash.
+    Hash(&'a [u8]),
+    /// Only with a certificate whose common name is the user's name.
+    None,
+}
+
+impl Client {
+    /// Switches authentication on. The user `root` must exist and have the role `root`.
+    pub async fn auth_enable(&self) -> Result<()> {
+        self.run(pb::AuthEnableRequest {}).await.map(drop)
+    }
+
+    /// Switches authentication off. Users and roles stay.
+    pub async fn auth_disable(&self) -> Result<()> {
+        self.run(pb::AuthDisableRequest {}).await.map(drop)
+    }
+
+    /// Whether authentication is on.
+    pub async fn auth_status(&self) -> Result<AuthStatusResponse> {
+        self.run(pb::AuthStatusRequest {}).await
+    }
+
+    /// A token for requests that do not go through this library.
+    pub async fn authenticate(&self, name: &str, password: &str) -> Result<String> {
+        let (name, password) = (name.to_owned(), password.to_owned());
+        Ok(self
+            .run(pb::AuthenticateRequest { name, password })
+            .await?
+            .token)
+    }
+
+    /// Adds a user without roles.
+    pub async fn user_add(&self, name: &str, password: Password<'_>) -> Result<()> {
+        if name.is_empty() {
+            // The server's words for this also mean that a token is missing.
+            let (code, message) = (tonic::Code::InvalidArgument, "a user needs a name".into());
+            return Err(Error::new(
+                ErrorKind::Refused { code, message },
+                Effect::None,
+            ));
+        }
+        let mut request = pb::AuthUserAddRequest {
+            name: name.to_owned(),
+            ..Default::default()
+        };
+        match password {
+            Password::Text(text) => request.password = text.to_owned(),
+            Password::Hash(hash) => request.hashed_password = BASE64_STANDARD.encode(hash),
+            Password::None => request.options = Some(UserAddOptions { no_password: true }),
+        }
+        self.run(request).await.map(drop)
+    }
+
+    /// Deletes a user. Its tokens and watches end.
+    pub async fn user_delete(&self, name: &str) -> Result<()> {
+        let name = name.to_owned();
+        self.run(pb::AuthUserDeleteRequest { name }).await.map(drop)
+    }
+
+    /// Changes a password. The user's tokens end.
+    pub async fn user_change_password(&self, name: &str, password: &str) -> Result<()> {
+        let request = pb::AuthUserChangePasswordRequest {
+            name: name.to_owned(),
+            password: password.to_owned(),
+            hashed_password: String::new(),
+        };
+        self.run(request).await.map(drop)
+    }
+
+    /// The names of all users.
+    pub async fn user_list(&self) -> Result<Vec<String>> {
+        Ok(self.run(pb::AuthUserListRequest {}).await?.users)
+    }
+
+    /// The roles of a user.
+    pub async fn user_get(&self, name: &str) -> Result<Vec<String>> {
+        let name = name.to_owned();
+        Ok(self.run(pb::AuthUserGetRequest { name }).await?.roles)
+    }
+
+    /// Gives a role to a user.
+    pub async fn user_grant_role(&self, user: &str, role: &str) -> Result<()> {
+        let (user, role) = (user.to_owned(), role.to_owned());
+        self.run(pb::AuthUserGrantRoleRequest { user, role })
+            .await
+            .map(drop)
+    }
+
+    /// Takes a role from a user.
+    pub async fn user_revoke_role(&self, user: &str, role: &str) -> Result<()> {
+        let (name, role) = (user.to_owned(), role.to_owned());
+        self.run(pb::AuthUserRevokeRoleRequest { name, role })
+            .await
+            .map(drop)
+    }
+
+    /// Adds a role without permissions.
+    pub async fn role_add(&self, name: &str) -> Result<()> {
+        let name = name.to_owned();
+        self.run(pb::AuthRoleAddRequest { name }).await.map(drop)
+    }
+
+    /// Deletes a role, and takes it from all users.
+    pub async fn role_delete(&self, name: &str) -> Result<()> {
+        let role = name.to_owned();
+        self.run(pb::AuthRoleDeleteRequest { role }).await.map(drop)
+    }
+
+    /// The names of all roles.
+    pub async fn role_list(&self) -> Result<Vec<String>> {
+        Ok(self.run(pb::AuthRoleListRequest {}).await?.roles)
+    }
+
+    /// The permissions of a role in all keyspaces.
+    pub async fn role_get(&self, name: &str) -> Result<Vec<KeyspacePermission>> {
+        let role = name.to_owned();
+        let answer = self.run(pb::AuthRoleGetRequest { role }).await?;
+        if !answer.holdfast_permissions.is_empty() {
+            return Ok(answer.holdfast_permissions);
+        }
+        let in_default = |perm| KeyspacePermission {
+            keyspace: DEFAULT_KEYSPACE.to_owned(),
+            perm: Some(perm),
+        };
+        Ok(answer.perm.into_iter().map(in_default).collect())
+    }
+
+    /// Grants a permission in this handle's keyspace. It replaces one for the same range. A namespace does not apply.
+    pub async fn role_grant_permission(&self, role: &str, permission: Permission) -> Result<()> {
+        let (name, perm) = (role.to_owned(), Some(permission));
+        self.run(pb::AuthRoleGrantPermissionRequest { name, perm })
+            .await
+            .map(drop)
+    }
+
+    /// Revokes the permission that was granted for exactly this range.
+    pub async fn role_revoke_permission(
+        &self,
+        role: &str,
+        key: impl Into<Bytes>,
+        range_end: impl Into<Bytes>,
+    ) -> Result<()> {
+        let request = pb::AuthRoleRevokePermissionRequest {
+            role: role.to_owned(),
+            key: key.into(),
+            range_end: range_end.into(),
+        };
+        self.run(request).await.map(drop)
+    }
+}

@@ -1,0 +1,211 @@
+//! A connection that signs in when it must, and adds the token to each request.
+//!
+//! ```text
+//!   request ─ token known? ── no ─▶ Authenticate at this endpoint ─┐
+//!                 └─ yes ──────────────────────────────────────────┴─▶ send ─▶ token refused? forget it
+//! ```
+//!
+//! All endpoints share one token. The caller repeats a request whose token was refused, as it repeats any other.
+
+use std::{
+    fmt,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures_util::{
+    FutureExt, TryFutureExt,
+    future::{BoxFuture, Either, ErrInto},
+};
+use holdfast_proto::{
+    etcdserverpb::{AuthenticateRequest, auth_client::AuthClient},
+    metadata::{OUTCOME, TOKEN, outcome},
+};
+use parking_lot::Mutex;
+use tonic::{
+    Code, Status,
+    body::Body,
+    codegen::{
+        Service, StdError,
+        http::{HeaderValue, Request, Response},
+    },
+    transport,
+};
+
+/// How etcd refuses a token.
+pub(crate) const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
+/// The refusals after which a new token helps. Without a user, authentication was switched on meanwhile.
+const NEEDS_TOKEN: [&str; 3] = [
+    INVALID_TOKEN,
+    "etcdserver: user name is empty",
+    "etcdserver: revision of auth store is old",
+];
+/// Longest wait for a token. Many clients may be in the queue for a password check.
+const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What `Authenticate` has answered.
+#[derive(Clone, PartialEq)]
+enum Token {
+    Issued(HeaderValue),
+    /// Authentication is off.
+    NotNeeded,
+}
+
+/// A user with a password, and its token.
+pub(crate) struct Login {
+    request: AuthenticateRequest,
+    token: Mutex<Option<Token>>,
+}
+
+impl fmt::Debug for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Login").field(&self.request.name).finish()
+    }
+}
+
+impl Login {
+    pub(crate) fn new(name: String, password: String) -> Self {
+        Self {
+            request: AuthenticateRequest { name, password },
+            token: Mutex::default(),
+        }
+    }
+
+    /// The same user without a token, for a client of its own.
+    pub(crate) fn again(&self) -> Self {
+        Self::new(self.request.name.clone(), self.request.password.clone())
+    }
+
+    /// Forgets the token if a watch was refused for it. Returns whether it was.
+    pub(crate) fn forget_after(&self, cancel_reason: &str) -> bool {
+        let is_cause = NEEDS_TOKEN.iter().any(|it| cancel_reason.ends_with(it));
+        if is_cause {
+            *self.token.lock() = None;
+        }
+        is_cause
+    }
+
+    async fn sign_in(&self, channel: transport::Channel) -> Result<Token, Status> {
+        let mut request = tonic::Request::new(self.request.clone());
+        request.set_timeout(SIGN_IN_TIMEOUT);
+        let token = match AuthClient::new(channel).authenticate(request).await {
+            Ok(answer) => {
+                let token = HeaderValue::try_from(answer.into_inner().token);
+                Token::Issued(token.map_err(|_| Status::unauthenticated("the token is not text"))?)
+            }
+            Err(status) if status.message().ends_with("authentication is not enabled") => {
+                Token::NotNeeded
+            }
+            Err(status) => return Err(status),
+        };
+        *self.token.lock() = Some(token.clone());
+        Ok(token)
+    }
+}
+
+/// One connection to an endpoint.
+#[derive(Clone, Debug)]
+pub(crate) struct Channel {
+    inner: transport::Channel,
+    login: Option<Arc<Login>>,
+    /// Held while this connection signs in. Another endpoint does not wait for it, because this one may hang.
+    signing_in: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Channel {
+    pub(crate) fn new(inner: transport::Channel, login: Option<Arc<Login>>) -> Self {
+        let signing_in = Arc::default();
+        Self {
+            inner,
+            login,
+            signing_in,
+        }
+    }
+
+    /// The same connection, for a request that must not wait for a token.
+    pub(crate) fn without_login(self) -> Self {
+        Self {
+            login: None,
+            ..self
+        }
+    }
+
+    async fn token(&self, login: &Arc<Login>) -> Result<Token, Status> {
+        let known = || login.token.lock().clone();
+        if let Some(token) = known() {
+            return Ok(token);
+        }
+        let turn = self.signing_in.clone().lock_owned().await;
+        if let Some(token) = known() {
+            return Ok(token);
+        }
+        // A task, so that a request with little time does not waste the password check.
+        let (login, channel) = (login.clone(), self.inner.clone());
+        let task = tokio::spawn(async move { (login.sign_in(channel).await, turn).0 });
+        task.await
+            .map_err(|error| Status::cancelled(error.to_string()))?
+    }
+
+    async fn send(
+        mut self,
+        login: Arc<Login>,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, StdError> {
+        let token = match self.token(&login).await {
+            Ok(token) => token,
+            Err(status) => return not_sent(status),
+        };
+        if let Token::Issued(token) = &token {
+            request.headers_mut().insert(TOKEN, token.clone());
+        }
+        std::future::poll_fn(|cx| self.inner.poll_ready(cx)).await?;
+        let response = self.inner.call(request).await?;
+        let status = Status::from_header_map(response.headers());
+        let is_refused = status.is_some_and(|status| NEEDS_TOKEN.contains(&status.message()));
+        if !is_refused {
+            return Ok(response);
+        }
+        login.token.lock().take_if(|known| *known == token);
+        Ok(Status::unauthenticated(INVALID_TOKEN).into_http())
+    }
+}
+
+/// The failure of signing in as that of a request, which has not left this client.
+fn not_sent(status: Status) -> Result<Response<Body>, StdError> {
+    if std::error::Error::source(&status).is_some() {
+        return Err(tonic::ConnectError(status.into()).into());
+    }
+    let code = match status.code() {
+        // A wrong password.
+        Code::InvalidArgument | Code::Unknown => Code::Unauthenticated,
+        code => code,
+    };
+    let mut response = Status::new(code, status.message()).into_http();
+    let nothing_done = HeaderValue::from_static(outcome::NOT_APPENDED);
+    response.headers_mut().insert(OUTCOME, nothing_done);
+    Ok(response)
+}
+
+impl Service<Request<Body>> for Channel {
+    type Response = Response<Body>;
+    type Error = StdError;
+    type Future = Either<
+        ErrInto<transport::channel::ResponseFuture, StdError>,
+        BoxFuture<'static, Result<Response<Body>, StdError>>,
+    >;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StdError>> {
+        match self.login {
+            Some(_) => Poll::Ready(Ok(())),
+            None => self.inner.poll_ready(cx).map_err(Into::into),
+        }
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        match self.login.clone() {
+            Some(login) => Either::Right(self.clone().send(login, request).boxed()),
+            None => Either::Left(self.inner.call(request).err_into()),
+        }
+    }
+}

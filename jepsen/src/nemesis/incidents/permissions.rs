@@ -1,0 +1,97 @@
+//! An incident in which a user tries what it may not, through every node.
+
+use std::time::Duration;
+
+use holdfast_client::{
+    Client, ErrorKind, Get, Op, Password, Permission, PermissionType, Put, Txn, WatchStream,
+};
+use tokio::time::{sleep, timeout};
+
+use super::script::{Outcome, Script};
+
+/// The user, its role and its password.
+const GUEST: &str = "guest";
+const OWN: &str = "guest/own";
+const FOREIGN: &str = "guest/foreign";
+/// How long a revoked permission may still work, as `docs/security.md` promises.
+const REVOKED_WITHIN: Duration = Duration::from_secs(5);
+/// How long a node may take to end a watch or to send an event.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+
+/// No transaction gets past a permission, and no watch outlives one, even on a node that missed the revocation.
+pub(super) async fn permission_ends(script: &mut Script<'_>) -> Outcome {
+    let root = script.client();
+    root.user_add(GUEST, Password::Text(GUEST)).await?;
+    root.role_add(GUEST).await?;
+    root.user_grant_role(GUEST, GUEST).await?;
+    let permission = Permission {
+        perm_type: PermissionType::Readwrite.into(),
+        key: OWN.into(),
+        ..Permission::default()
+    };
+    root.role_grant_permission(GUEST, permission).await?;
+    let mut watches = Vec::new();
+    for node in script.active.cluster().nodes() {
+        let guest = crate::tls::client()
+            .endpoints([&node.direct])
+            .discover(false);
+        let guest = guest
+            .user(GUEST, GUEST)
+            .timeout(ANSWERS_WITHIN)
+            .connect()
+            .await?;
+        oversteps_in_vain(script, &guest).await?;
+        watches.push((node.id, guest.watch(OWN).await?));
+    }
+    script.held("no transaction got past a permission".to_owned());
+
+    let paused = script.pause(3).await?;
+    // Unlike a revocation, a grant is safe to repeat while a leader is elected. This one replaces the right to read.
+    let only_write = Permission {
+        perm_type: PermissionType::Write.into(),
+        key: OWN.into(),
+        ..Permission::default()
+    };
+    root.role_grant_permission(GUEST, only_write).await?;
+    sleep(REVOKED_WITHIN).await;
+    root.put(OWN, "after the revocation").await?;
+    script.end(paused).await?;
+    for (node, watch) in watches {
+        if let Some(what) = goes_on(watch).await {
+            let text = format!("A watch on node {node} {what} after its permission had ended.");
+            return Err(script.violation("watch-outlives-permission", text));
+        }
+    }
+    script.held("every watch ended with its permission".to_owned());
+    Ok(())
+}
+
+async fn oversteps_in_vain(script: &Script<'_>, guest: &Client) -> Outcome {
+    let own = || Op::from(Get::new(OWN));
+    guest.txn().and_then([own()]).await?;
+    let nested = Txn::new().and_then([own(), Get::new(FOREIGN).into()]);
+    let foreign: [Op; 3] = [
+        Put::new(FOREIGN, "x").into(),
+        Get::new(FOREIGN).into(),
+        nested.into(),
+    ];
+    for operation in foreign {
+        let text =
+            format!("A transaction was carried out with {operation:?}, which its user may not do.");
+        match guest.txn().and_then([own(), operation]).await {
+            Err(error) if matches!(error.kind(), ErrorKind::Denied(_)) => {}
+            Err(error) => return Err(error.into()),
+            Ok(_) => return Err(script.violation("permission-ignored", text)),
+        }
+    }
+    Ok(())
+}
+
+/// What a watch does instead of ending.
+async fn goes_on(mut watch: WatchStream) -> Option<&'static str> {
+    match timeout(ANSWERS_WITHIN, watch.message()).await {
+        Ok(Ok(Some(_))) => Some("got an event"),
+        Ok(_) => None,
+        Err(_) => Some("stayed open"),
+    }
+}

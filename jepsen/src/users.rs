@@ -1,0 +1,159 @@
+//! The users with which the harness signs in. Runs follow each other, so they are kept for the process.
+//!
+//! On a cluster of its own, the harness operates as `root`. Its load runs as a user that may only use the keyspaces of
+//! the run, so every request takes the path of a permission check.
+
+use std::{sync::OnceLock, time::Duration};
+
+use holdfast_client::proto::metadata::TOKEN;
+use holdfast_client::{Client, ClientBuilder, Error, Password, Permission, PermissionType};
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tonic::{Request, Status, metadata::AsciiMetadataValue, service::Interceptor};
+
+const ROOT: &str = "root";
+/// The user of the load, and its role.
+const LOAD: &str = "load";
+/// Well within the life of a token.
+const TOKEN_RENEWED_AFTER: Duration = Duration::from_secs(60);
+
+static ARGS: OnceLock<UserArgs> = OnceLock::new();
+static RUN: Mutex<Run> = Mutex::new(Run {
+    password: None,
+    token: None,
+});
+
+struct Run {
+    /// Of both users, if this run has made them.
+    password: Option<String>,
+    /// For requests beside the client library.
+    token: Option<AsciiMetadataValue>,
+}
+
+/// The options for users.
+#[derive(clap::Args)]
+#[command(next_help_heading = "Users")]
+pub struct UserArgs {
+    /// Switch authentication on in the local cluster, and run the load as a user that is not root
+    #[arg(long, global = true, conflicts_with = "user")]
+    pub users: bool,
+    /// For an existing cluster: sign in as this user, who needs the role root
+    #[arg(long, global = true, env = "HOLDFAST_USER", hide_env_values = true, value_parser = name_and_password, value_name = "NAME:PASSWORD")]
+    user: Option<(String, String)>,
+}
+
+fn name_and_password(text: &str) -> Result<(String, String), &'static str> {
+    let (name, password) = text.split_once(':').ok_or("expected NAME:PASSWORD")?;
+    Ok((name.to_owned(), password.to_owned()))
+}
+
+impl UserArgs {
+    /// Makes the options count from now on.
+    pub fn choose(self) {
+        ARGS.get_or_init(|| self);
+    }
+}
+
+/// Whether `--users` was given.
+pub fn are_wanted() -> bool {
+    ARGS.get().is_some_and(|args| args.users)
+}
+
+fn login(own_name: &str) -> Option<(String, String)> {
+    let own = RUN
+        .lock()
+        .password
+        .clone()
+        .map(|it| (own_name.to_owned(), it));
+    own.or_else(|| ARGS.get()?.user.clone())
+}
+
+/// The name and password of the operator.
+pub fn operator() -> Option<(String, String)> {
+    login(ROOT)
+}
+
+/// Makes a client one of the load.
+pub fn as_load(client: ClientBuilder) -> ClientBuilder {
+    match login(LOAD) {
+        Some((name, password)) => client.user(name, password),
+        None => client,
+    }
+}
+
+/// Lets the load use the keyspace of `operator`, if this run has made its user.
+pub async fn admit_load(operator: &Client) -> Result<(), Error> {
+    if RUN.lock().password.is_none() {
+        return Ok(());
+    }
+    // All keys of the load begin so. A permission for every key would skip the check of leases.
+    let permission = Permission {
+        perm_type: PermissionType::Readwrite.into(),
+        key: "jepsen".into(),
+        range_end: holdfast_client::prefix_end(b"jepsen"),
+    };
+    operator.role_grant_permission(LOAD, permission).await
+}
+
+/// The users of one run. They are forgotten when it is dropped.
+#[derive(Default)]
+pub struct SignedIn {
+    renewing: JoinSet<()>,
+}
+
+impl SignedIn {
+    /// Gets the operator's token, if there is an operator. With `create`, it makes the users first.
+    pub async fn begin(cluster: ClientBuilder, create: bool) -> Result<Self, Error> {
+        let mut signed_in = Self::default();
+        if create {
+            let (client, password) = (
+                cluster.clone().connect_lazy()?,
+                format!("{:x}", rand::random::<u128>()),
+            );
+            client.role_add(LOAD).await?;
+            for user in [ROOT, LOAD] {
+                client.user_add(user, Password::Text(&password)).await?;
+                client.user_grant_role(user, user).await?;
+            }
+            RUN.lock().password = Some(password);
+            admit_load(&client).await?;
+            client.auth_enable().await?;
+        }
+        let Some((name, password)) = operator() else {
+            return Ok(signed_in);
+        };
+        let client = cluster.user(&name, &password).connect_lazy()?;
+        if client.auth_status().await?.enabled {
+            RUN.lock().token = client.authenticate(&name, &password).await?.parse().ok();
+            signed_in.renewing.spawn(async move {
+                loop {
+                    tokio::time::sleep(TOKEN_RENEWED_AFTER).await;
+                    if let Ok(token) = client.authenticate(&name, &password).await {
+                        RUN.lock().token = token.parse().ok();
+                    }
+                }
+            });
+        }
+        Ok(signed_in)
+    }
+}
+
+impl Drop for SignedIn {
+    fn drop(&mut self) {
+        let run = &mut *RUN.lock();
+        (run.password, run.token) = (None, None);
+    }
+}
+
+/// Adds the operator's token to a request.
+#[derive(Clone, Copy)]
+pub struct WithToken;
+
+impl Interceptor for WithToken {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(token) = RUN.lock().token.clone() {
+            request.metadata_mut().insert(TOKEN, token);
+        }
+        Ok(request)
+    }
+}

@@ -1,0 +1,191 @@
+//! The audit log: one line of JSON for each request that the rules select.
+//!
+//! ```text
+//!   Entry ─ rules ─▶ line ─▶ bounded queue ─▶ thread ─▶ file or standard output
+//! ```
+//!
+//! An entry has no field for a value, a password or a token. A request never waits for the log: lines that do not fit
+//! into the queue are dropped, and the log says how many.
+
+mod writer;
+
+use std::{fmt::Write, io, sync::Arc, time::SystemTime};
+
+use holdfast_config::{AuditConfig, AuditKind, AuditRule};
+use serde::Serialize;
+
+use self::writer::Writer;
+use crate::{Mode, Use, limits};
+
+/// What is known about one request.
+#[derive(Clone, Debug, Serialize)]
+pub struct Entry {
+    /// The user, if the request has proven one.
+    pub user: Option<Arc<str>>,
+    /// The address of the client.
+    pub from: String,
+    /// What the request is.
+    pub kind: AuditKind,
+    /// The service and the method, such as `KV/Put`.
+    pub method: &'static str,
+    /// The keyspace that the request names.
+    pub keyspace: String,
+    /// What else it is about: a user, a role, a lease, a member or a keyspace.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub about: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    keys: Vec<Keys>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    more_keys: Option<usize>,
+    /// For each rule with a prefix, by its place: whether a key has matched, and whether one has not.
+    #[serde(skip)]
+    matches: Vec<(bool, bool)>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct Keys {
+    access: &'static str,
+    key: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    end: String,
+}
+
+#[derive(Serialize)]
+struct Line<'a> {
+    time: String,
+    node: u64,
+    #[serde(flatten)]
+    entry: &'a Entry,
+    result: &'a str,
+}
+
+impl Entry {
+    /// An entry without a user and without keys.
+    pub fn new(kind: AuditKind, method: &'static str, keyspace: &str, from: String) -> Self {
+        Self {
+            user: None,
+            from,
+            kind,
+            method,
+            keyspace: text(keyspace.as_bytes()),
+            about: None,
+            keys: Vec::new(),
+            more_keys: None,
+            matches: Vec::new(),
+        }
+    }
+}
+
+/// Bytes as text, cut to the bound. A backslash is doubled, and a byte that is not UTF-8 becomes `\xNN`.
+pub fn text(bytes: &[u8]) -> String {
+    let shown = &bytes[..bytes.len().min(limits::AUDIT_TEXT_BYTES_MAX)];
+    let mut text = String::new();
+    for chunk in shown.utf8_chunks() {
+        text.push_str(&chunk.valid().replace('\\', "\\\\"));
+        for byte in chunk.invalid() {
+            write!(text, "\\x{byte:02x}").expect("a string takes any text");
+        }
+    }
+    if shown.len() < bytes.len() {
+        text.push_str("\\...");
+    }
+    text
+}
+
+fn now() -> String {
+    humantime::format_rfc3339_millis(SystemTime::now()).to_string()
+}
+
+/// The audit log of one node.
+pub struct AuditLog {
+    node: u64,
+    rules: Vec<AuditRule>,
+    shows_keys: bool,
+    writer: Writer,
+}
+
+impl AuditLog {
+    /// Opens the log that a resolved configuration names. `None` if it names none.
+    pub fn open(config: &AuditConfig, node: u64) -> io::Result<Option<Self>> {
+        if config.to.as_os_str().is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            node,
+            rules: config
+                .rules()
+                .expect("the configuration has checked the rules"),
+            shows_keys: config.keys,
+            writer: Writer::start(config)?,
+        }))
+    }
+
+    /// Adds a use of keys to an entry. The rules see it even if the line does not show it.
+    pub fn note(&self, entry: &mut Entry, used: Use<'_>) {
+        if used.mode == Mode::Write && entry.kind == AuditKind::Read {
+            entry.kind = AuditKind::Write;
+        }
+        entry.matches.resize(self.rules.len(), (false, false));
+        for (rule, (any_inside, any_outside)) in self.rules.iter().zip(&mut entry.matches) {
+            let Some(prefix) = &rule.prefix else { continue };
+            *any_inside |= used.overlaps_prefix(prefix.as_bytes());
+            *any_outside |= !used.is_within_prefix(prefix.as_bytes());
+        }
+        if !self.shows_keys {
+            return;
+        }
+        if entry.keys.len() == limits::AUDIT_KEYS_MAX {
+            *entry.more_keys.get_or_insert(0) += 1;
+            return;
+        }
+        entry.keys.push(Keys {
+            access: match used.mode {
+                Mode::Read => "read",
+                Mode::Write => "write",
+            },
+            key: text(used.key),
+            end: text(used.end),
+        });
+    }
+
+    /// The first rule that matches decides. One key is enough to log a request, but all keys must match to skip it.
+    fn selects(&self, entry: &Entry) -> bool {
+        let matches = |(at, rule): &(usize, &AuditRule)| {
+            let (any_inside, any_outside) = entry.matches.get(*at).copied().unwrap_or_default();
+            (rule.kinds.is_empty() || rule.kinds.contains(&entry.kind))
+                && (rule.user.is_none() || rule.user.as_deref() == entry.user.as_deref())
+                && (rule.keyspace.as_ref()).is_none_or(|keyspace| *keyspace == entry.keyspace)
+                && (rule.prefix.is_none() || any_inside && (rule.logs || !any_outside))
+        };
+        let rule = self.rules.iter().enumerate().find(matches);
+        rule.is_none_or(|(_, rule)| rule.logs)
+    }
+
+    /// Writes an entry if the rules select it. `result` is the name of its gRPC status.
+    pub fn record(&self, entry: &Entry, result: &str) {
+        if !self.selects(entry) {
+            return;
+        }
+        let line = Line {
+            time: now(),
+            node: self.node,
+            entry,
+            result,
+        };
+        self.writer
+            .send(serde_json::to_vec(&line).expect("a line has only text and numbers"));
+    }
+
+    /// Lines that were lost since the start, because the queue was full or the file failed.
+    pub fn dropped(&self) -> u64 {
+        self.writer.dropped()
+    }
+
+    /// Waits until the queued lines are written, for a moment at most. It blocks.
+    pub fn flush(&self) {
+        self.writer.flush();
+    }
+}
+
+#[cfg(test)]
+mod tests;

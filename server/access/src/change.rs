@@ -1,0 +1,234 @@
+//! Changes of users, roles and permissions, with etcd's rules.
+
+use std::fmt;
+
+use bytes::Bytes;
+use holdfast_proto::{
+    authpb::Permission,
+    etcdserverpb::KeyspacePermission,
+    registry::{PolicyRecord, RoleRecord, UserRecord},
+};
+
+use crate::{ROOT, Refusal, limits};
+
+/// One change of the policy.
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "each is a call of etcd's Auth service")]
+pub enum Change {
+    Enable,
+    Disable,
+    AddUser {
+        user: String,
+        password_hash: String,
+    },
+    DeleteUser {
+        user: String,
+    },
+    SetPassword {
+        user: String,
+        password_hash: String,
+    },
+    GrantRole {
+        user: String,
+        role: String,
+    },
+    RevokeRole {
+        user: String,
+        role: String,
+    },
+    AddRole {
+        role: String,
+    },
+    DeleteRole {
+        role: String,
+    },
+    GrantPermission {
+        role: String,
+        keyspace: String,
+        permission: Permission,
+    },
+    RevokePermission {
+        role: String,
+        keyspace: String,
+        key: Bytes,
+        end: Bytes,
+    },
+}
+
+fn refuse_if(condition: bool, refusal: Refusal) -> Result<(), Refusal> {
+    if condition { Err(refusal) } else { Ok(()) }
+}
+
+fn user_mut<'a>(record: &'a mut PolicyRecord, name: &str) -> Result<&'a mut UserRecord, Refusal> {
+    record.users.get_mut(name).ok_or(Refusal::UserNotFound)
+}
+
+fn role_mut<'a>(record: &'a mut PolicyRecord, name: &str) -> Result<&'a mut RoleRecord, Refusal> {
+    record.roles.get_mut(name).ok_or(Refusal::RoleNotFound)
+}
+
+/// What tells the permissions of a role apart, and orders them.
+fn place(given: &KeyspacePermission) -> (&str, &[u8], &[u8]) {
+    match &given.perm {
+        Some(perm) => (&given.keyspace, &perm.key, &perm.range_end),
+        None => (&given.keyspace, b"", b""),
+    }
+}
+
+impl Change {
+    /// Changes a record. After a refusal, the record must not be stored.
+    pub fn apply(&self, record: &mut PolicyRecord) -> Result<(), Refusal> {
+        if record.secret.is_empty() {
+            record.secret = Bytes::copy_from_slice(&rand::random::<[u8; 32]>());
+        }
+        let (next, is_enabled) = (record.revision + 1, record.is_enabled);
+        match self {
+            Self::Enable => {
+                let root = record.users.get(ROOT).ok_or(Refusal::NoRootUser)?;
+                refuse_if(
+                    !root.roles.iter().any(|role| role == ROOT),
+                    Refusal::NoRootRole,
+                )?;
+                record.is_enabled = true;
+                return Ok(());
+            }
+            Self::Disable if !is_enabled => return Ok(()),
+            Self::Disable => {
+                record.is_enabled = false;
+                record
+                    .users
+                    .values_mut()
+                    .for_each(|user| user.tokens_from = next);
+            }
+            Self::AddUser {
+                user,
+                password_hash,
+            } => {
+                refuse_if(user.is_empty(), Refusal::UserEmpty)?;
+                refuse_if(user.len() > limits::NAME_BYTES_MAX, Refusal::NameTooLong)?;
+                refuse_if(record.users.contains_key(user), Refusal::UserExists)?;
+                let added = UserRecord {
+                    password_hash: password_hash.clone(),
+                    roles: Vec::new(),
+                    tokens_from: next,
+                };
+                record.users.insert(user.clone(), added);
+            }
+            Self::DeleteUser { user } => {
+                refuse_if(is_enabled && user == ROOT, Refusal::InvalidManagement)?;
+                record.users.remove(user).ok_or(Refusal::UserNotFound)?;
+            }
+            Self::SetPassword {
+                user,
+                password_hash,
+            } => {
+                let user = user_mut(record, user)?;
+                // As in etcd, a user who was added without a password never gets one.
+                if !user.password_hash.is_empty() {
+                    user.password_hash.clone_from(password_hash);
+                }
+                user.tokens_from = next;
+            }
+            Self::GrantRole { user, role } => {
+                let is_known = role == ROOT || record.roles.contains_key(role);
+                let roles = &mut user_mut(record, user)?.roles;
+                refuse_if(!is_known, Refusal::RoleNotFound)?;
+                match roles.binary_search(role) {
+                    Ok(_) => return Ok(()),
+                    Err(at) => roles.insert(at, role.clone()),
+                }
+            }
+            Self::RevokeRole { user, role } => {
+                refuse_if(
+                    is_enabled && user == ROOT && role == ROOT,
+                    Refusal::InvalidManagement,
+                )?;
+                let roles = &mut user_mut(record, user)?.roles;
+                roles.remove(roles.binary_search(role).or(Err(Refusal::RoleNotGranted))?);
+            }
+            Self::AddRole { role } => {
+                refuse_if(role.is_empty(), Refusal::RoleEmpty)?;
+                refuse_if(role.len() > limits::NAME_BYTES_MAX, Refusal::NameTooLong)?;
+                refuse_if(record.roles.contains_key(role), Refusal::RoleExists)?;
+                record.roles.insert(role.clone(), RoleRecord::default());
+            }
+            Self::DeleteRole { role } => {
+                refuse_if(is_enabled && role == ROOT, Refusal::InvalidManagement)?;
+                record.roles.remove(role).ok_or(Refusal::RoleNotFound)?;
+                for user in record.users.values_mut() {
+                    user.roles.retain(|held| held != role);
+                }
+            }
+            Self::GrantPermission {
+                role,
+                keyspace,
+                permission,
+            } => {
+                let Permission {
+                    key,
+                    range_end: end,
+                    ..
+                } = permission;
+                let has_keys = !key.is_empty() && (end.is_empty() || end == "\0" || end > key);
+                refuse_if(!has_keys, Refusal::InvalidManagement)?;
+                let permissions = &mut role_mut(record, role)?.permissions;
+                let granted = KeyspacePermission {
+                    keyspace: keyspace.clone(),
+                    perm: Some(permission.clone()),
+                };
+                match permissions
+                    .iter()
+                    .position(|held| place(held) == place(&granted))
+                {
+                    Some(at) => permissions[at] = granted,
+                    None => permissions.push(granted),
+                }
+                // Permissions with one key stay in the order in which they were granted, as in etcd.
+                permissions.sort_by(|a, b| (place(a).0, place(a).1).cmp(&(place(b).0, place(b).1)));
+            }
+            Self::RevokePermission {
+                role,
+                keyspace,
+                key,
+                end,
+            } => {
+                let permissions = &mut role_mut(record, role)?.permissions;
+                let at = permissions
+                    .iter()
+                    .position(|held| place(held) == (keyspace, key, end));
+                permissions.remove(at.ok_or(Refusal::PermissionNotGranted)?);
+            }
+        }
+        record.revision = next;
+        Ok(())
+    }
+}
+
+/// For the audit log and the events. It shows neither a password nor a key.
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Enable => write!(f, "enable authentication"),
+            Self::Disable => write!(f, "disable authentication"),
+            Self::AddUser { user, .. } => write!(f, "add user {user}"),
+            Self::DeleteUser { user } => write!(f, "delete user {user}"),
+            Self::SetPassword { user, .. } => write!(f, "change the password of user {user}"),
+            Self::GrantRole { user, role } => write!(f, "grant role {role} to user {user}"),
+            Self::RevokeRole { user, role } => write!(f, "revoke role {role} from user {user}"),
+            Self::AddRole { role } => write!(f, "add role {role}"),
+            Self::DeleteRole { role } => write!(f, "delete role {role}"),
+            Self::GrantPermission {
+                role, permission, ..
+            } => {
+                write!(
+                    f,
+                    "grant {} to role {role}",
+                    permission.perm_type().as_str_name()
+                )
+            }
+            Self::RevokePermission { role, .. } => {
+                write!(f, "revoke a permission from role {role}")
+            }
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! What one user may do: the permissions of all its roles, joined so that a check is one binary search.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use holdfast_proto::{
+    authpb::{Permission, permission::Type},
+    etcdserverpb::KeyspacePermission,
+};
+
+use crate::{Mode, Use};
+
+/// The rights of a caller.
+#[derive(Debug, Default)]
+pub struct Grants {
+    is_root: bool,
+    keyspaces: HashMap<String, KeyspaceGrants>,
+}
+
+#[derive(Debug, Default)]
+struct KeyspaceGrants {
+    readable: Ranges,
+    writable: Ranges,
+}
+
+/// The first key after a range.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum End {
+    Before(Bytes),
+    Never,
+}
+
+/// After `join`: sorted, and no range touches the next.
+#[derive(Debug, Default)]
+struct Ranges(Vec<(Bytes, End)>);
+
+impl Ranges {
+    fn push(&mut self, permission: &Permission) {
+        let end = match &permission.range_end[..] {
+            b"" => End::Before([&permission.key[..], b"\0"].concat().into()),
+            b"\0" => End::Never,
+            _ => End::Before(permission.range_end.clone()),
+        };
+        self.0.push((permission.key.clone(), end));
+    }
+
+    fn join(&mut self) {
+        self.0.sort_unstable();
+        self.0.dedup_by(|(start, end), (_, end_before)| {
+            let touches = End::Before(start.clone()) <= *end_before;
+            if touches && end > end_before {
+                *end_before = end.clone();
+            }
+            touches
+        });
+    }
+
+    fn contain(&self, key: &[u8], end: &[u8]) -> bool {
+        let started = self.0.partition_point(|(start, _)| start <= key);
+        match (self.0[..started].last(), end) {
+            (None, _) => false,
+            (Some((_, End::Never)), _) => true,
+            (Some(_), b"\0") => false,
+            (Some((_, End::Before(limit))), _) => key < &limit[..] && end <= &limit[..],
+        }
+    }
+}
+
+impl Grants {
+    /// All rights.
+    pub(crate) fn root() -> Self {
+        Self {
+            is_root: true,
+            keyspaces: HashMap::new(),
+        }
+    }
+
+    pub(crate) fn of<'a>(permissions: impl Iterator<Item = &'a KeyspacePermission>) -> Self {
+        let mut keyspaces = HashMap::<String, KeyspaceGrants>::new();
+        for KeyspacePermission { keyspace, perm } in permissions {
+            let Some(permission) = perm else { continue };
+            let grants = keyspaces.entry(keyspace.clone()).or_default();
+            let kind = Type::try_from(permission.perm_type);
+            if matches!(kind, Ok(Type::Read | Type::Readwrite)) {
+                grants.readable.push(permission);
+            }
+            if matches!(kind, Ok(Type::Write | Type::Readwrite)) {
+                grants.writable.push(permission);
+            }
+        }
+        for grants in keyspaces.values_mut() {
+            grants.readable.join();
+            grants.writable.join();
+        }
+        Self {
+            is_root: false,
+            keyspaces,
+        }
+    }
+
+    /// Whether the caller may do everything.
+    pub fn is_root(&self) -> bool {
+        self.is_root
+    }
+
+    /// Whether the caller has any permission in a keyspace.
+    pub fn reaches(&self, keyspace: &str) -> bool {
+        self.is_root || self.keyspaces.contains_key(keyspace)
+    }
+
+    /// Whether every key of this use is permitted.
+    pub fn allows(&self, keyspace: &str, used: Use<'_>) -> bool {
+        self.is_root
+            || self.keyspaces.get(keyspace).is_some_and(|grants| {
+                let ranges = match used.mode {
+                    Mode::Read => &grants.readable,
+                    Mode::Write => &grants.writable,
+                };
+                ranges.contain(used.key, used.end)
+            })
+    }
+
+    /// Whether every key of a keyspace is permitted.
+    pub fn allows_all(&self, keyspace: &str, mode: Mode) -> bool {
+        self.allows(keyspace, Use::new(mode, b"\0", b"\0"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    fn holds(key: &[u8], end: &[u8], candidate: &[u8]) -> bool {
+        match end {
+            b"" => candidate == key,
+            b"\0" => candidate >= key,
+            _ => (key..end).contains(&candidate),
+        }
+    }
+
+    fn range() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
+        let is_valid =
+            |(key, end): &(Vec<u8>, Vec<u8>)| end.is_empty() || end == b"\0" || end > key;
+        (vec(0..3u8, 1..3), vec(0..3u8, 0..3)).prop_filter("an empty range", is_valid)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            failure_persistence: None,
+            cases: 2000,
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn a_range_is_allowed_exactly_if_each_of_its_keys_is(given in vec(range(), 0..5), (key, end) in range()) {
+            let permissions = given.iter().map(|(key, end)| KeyspacePermission {
+                keyspace: "a".into(),
+                perm: Some(Permission { perm_type: Type::Read.into(), key: key.clone().into(), range_end: end.clone().into() }),
+            });
+            let grants = Grants::of(permissions.collect::<Vec<_>>().iter());
+            let all_keys = (0..64u8).flat_map(|n| (1..=3).map(move |length| [n % 4, n / 4 % 4, n / 16][..length].to_vec()));
+            let mut asked = all_keys.filter(|candidate| holds(&key, &end, candidate));
+            let expected = asked.all(|candidate| given.iter().any(|(key, end)| holds(key, end, &candidate)));
+            prop_assert_eq!(grants.allows("a", Use::new(Mode::Read, &key, &end)), expected);
+            prop_assert!(!grants.allows("a", Use::new(Mode::Write, &key, &end)));
+            prop_assert!(!grants.allows("b", Use::new(Mode::Read, &key, &end)));
+        }
+    }
+}

@@ -1,0 +1,22 @@
+//! The bounds of this crate, and what happens at them.
+
+use std::time::Duration;
+
+/// Encoded size of all users, roles and permissions: about 8,000 users. At the bound: a change that adds is refused.
+pub const POLICY_BYTES_MAX: usize = 1 << 20;
+/// Length of the name of a user or a role. At the bound: refused.
+pub const NAME_BYTES_MAX: usize = 512;
+/// Length of a password. bcrypt reads no more. At the bound: refused.
+pub const PASSWORD_BYTES_MAX: usize = 72;
+/// Passwords that are being hashed or wait for it. At the bound: refused.
+pub const HASHES_WAITING_MAX: usize = 256;
+/// Verified tokens that a node remembers. At the bound: a token is verified again, and its use no longer extends it.
+pub const TOKENS_REMEMBERED_MAX: usize = 16_384;
+/// Time for which a client over its rate is held back. At the bound: its request is refused.
+pub const RATE_DELAY_MAX: Duration = Duration::from_secs(1);
+/// Bytes of audit lines that wait for their file. At the bound: lines are dropped and counted.
+pub const AUDIT_QUEUE_BYTES_MAX: usize = 16 << 20;
+/// Keys in one audit line. At the bound: the others are counted.
+pub const AUDIT_KEYS_MAX: usize = 256;
+/// Bytes of one key or name in an audit line. At the bound: cut.
+pub const AUDIT_TEXT_BYTES_MAX: usize = 1024;

@@ -1,0 +1,260 @@
+//! One version of all users, roles and permissions. It never changes; a new record makes a new policy.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock},
+};
+
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
+use holdfast_proto::registry::{PolicyRecord, UserRecord};
+use ring::hmac;
+
+use crate::{Grants, Identity, ROOT, Refusal};
+
+/// Ends the client id that the retry table knows. The signature of its owner follows.
+const OWNER_SEPARATOR: char = '~';
+/// Bytes of that signature.
+const OWNER_SIGNATURE_BYTES: usize = 12;
+
+/// Users, roles and permissions, ready to answer.
+pub struct Policy {
+    record: PolicyRecord,
+    key: hmac::Key,
+    all_rights: Grants,
+    /// Each is computed at its first use, so that a change costs nothing for idle users.
+    users: HashMap<String, OnceLock<Grants>>,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self::new(PolicyRecord {
+            revision: 1,
+            ..PolicyRecord::default()
+        })
+    }
+}
+
+impl Policy {
+    /// The policy that a record holds.
+    pub fn new(record: PolicyRecord) -> Self {
+        let users = record.users.keys();
+        Self {
+            key: hmac::Key::new(hmac::HMAC_SHA256, &record.secret),
+            all_rights: Grants::root(),
+            users: users.map(|name| (name.clone(), OnceLock::new())).collect(),
+            record,
+        }
+    }
+
+    /// The record behind it.
+    pub fn record(&self) -> &PolicyRecord {
+        &self.record
+    }
+
+    /// Whether callers need an identity.
+    pub fn is_enabled(&self) -> bool {
+        self.record.is_enabled
+    }
+
+    /// The rights of a caller. Everybody has all rights while authentication is off.
+    pub fn grants(&self, identity: &Identity) -> Result<&Grants, Refusal> {
+        let (name, signed_in_at) = match identity {
+            _ if !self.is_enabled() => return Ok(&self.all_rights),
+            Identity::Node => return Ok(&self.all_rights),
+            Identity::Anonymous => return Err(Refusal::UserEmpty),
+            Identity::Invalid => return Err(Refusal::InvalidToken),
+            Identity::User { name, signed_in_at } => (&**name, signed_in_at),
+        };
+        let user = self.record.users.get(name);
+        if let Some(at) = signed_in_at
+            && !user.is_some_and(|user| (user.tokens_from..=self.record.revision).contains(at))
+        {
+            return Err(Refusal::InvalidToken);
+        }
+        let user = user.ok_or(Refusal::PermissionDenied)?;
+        Ok(self.users[name].get_or_init(|| self.grants_of(user)))
+    }
+
+    fn grants_of(&self, user: &UserRecord) -> Grants {
+        if user.roles.iter().any(|role| role == ROOT) {
+            return Grants::root();
+        }
+        let roles = user.roles.iter();
+        let roles = roles.filter_map(|role| self.record.roles.get(role));
+        Grants::of(roles.flat_map(|role| &role.permissions))
+    }
+
+    /// Succeeds if `is_allowed` accepts the rights of the caller.
+    pub fn check(
+        &self,
+        identity: &Identity,
+        is_allowed: impl FnOnce(&Grants) -> bool,
+    ) -> Result<(), Refusal> {
+        let is_allowed = is_allowed(self.grants(identity)?);
+        is_allowed.then_some(()).ok_or(Refusal::PermissionDenied)
+    }
+
+    /// Succeeds if the caller has the role `root`.
+    pub fn check_root(&self, identity: &Identity) -> Result<(), Refusal> {
+        match self.grants(identity) {
+            Ok(grants) if grants.is_root() => Ok(()),
+            Ok(_) => Err(Refusal::PermissionDenied),
+            Err(Refusal::PermissionDenied) => Err(Refusal::UserNotFound),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// Tells another node who a caller is. Only a peer port accepts the text.
+    pub fn sign_caller(&self, identity: &Identity) -> Option<String> {
+        let claim = match identity {
+            Identity::Anonymous | Identity::Invalid => return None,
+            Identity::Node => ".".to_owned(),
+            Identity::User { name, signed_in_at } => {
+                format!("{}.{}", BASE64.encode(&**name), signed_in_at.unwrap_or(0))
+            }
+        };
+        let signature = hmac::sign(&self.key, &signed("caller", &claim));
+        Some(format!("{claim}.{}", BASE64.encode(signature)))
+    }
+
+    /// Reads what [`Self::sign_caller`] wrote.
+    pub fn verify_caller(&self, text: &[u8]) -> Identity {
+        let verified = || {
+            let (claim, signature) = str::from_utf8(text).ok()?.rsplit_once('.')?;
+            let signature = BASE64.decode(signature).ok()?;
+            hmac::verify(&self.key, &signed("caller", claim), &signature).ok()?;
+            let (name, signed_in_at) = claim.split_once('.')?;
+            if name.is_empty() {
+                return Some(Identity::Node);
+            }
+            Some(Identity::User {
+                name: Arc::from(String::from_utf8(BASE64.decode(name).ok()?).ok()?),
+                signed_in_at: Some(signed_in_at.parse().ok()?).filter(|at| *at > 0),
+            })
+        };
+        let identity = verified().filter(|_| !self.record.secret.is_empty());
+        identity.unwrap_or(Identity::Invalid)
+    }
+
+    /// The client id that a caller is given for an id of the retry table. No other user can use it.
+    pub fn sign_client_id(&self, id: &str, identity: &Identity) -> String {
+        let Some(user) = identity.user().filter(|_| self.is_enabled()) else {
+            return id.to_owned();
+        };
+        let signature = hmac::sign(&self.key, &signed("client", &format!("{id} {user}")));
+        let signature = BASE64.encode(&signature.as_ref()[..OWNER_SIGNATURE_BYTES]);
+        format!("{id}{OWNER_SEPARATOR}{signature}")
+    }
+
+    /// The id in the retry table, if the caller may use this client id.
+    pub fn verify_client_id<'a>(&self, given: &'a str, identity: &Identity) -> Option<&'a str> {
+        let id = given.rsplit_once(OWNER_SEPARATOR);
+        let id = id.filter(|(_, signature)| signature.len() == OWNER_SIGNATURE_BYTES / 3 * 4);
+        let id = id.map_or(given, |(id, _)| id);
+        if !self.is_enabled() {
+            return Some(id);
+        }
+        // Signed again, so that the time of the comparison tells nothing about the expected signature.
+        let blinded = hmac::sign(&self.key, &signed("compare", given));
+        let expected = signed("compare", &self.sign_client_id(id, identity));
+        let is_owner = hmac::verify(&self.key, &expected, blinded.as_ref()).is_ok();
+        is_owner.then_some(id)
+    }
+}
+
+/// A signature for one purpose is useless for another. No token starts like this, because tokens have no space.
+fn signed(purpose: &str, text: &str) -> Vec<u8> {
+    [purpose.as_bytes(), b" ", text.as_bytes()].concat()
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::Change;
+
+    /// Authentication is on, with the users `root` and `ann`.
+    pub(crate) fn enabled() -> Policy {
+        let mut record = Policy::default().record;
+        let add = |user: &str| Change::AddUser {
+            user: user.into(),
+            password_hash: "hash".into(),
+        };
+        let root = Change::GrantRole {
+            user: ROOT.into(),
+            role: ROOT.into(),
+        };
+        for change in [add(ROOT), add("ann"), root, Change::Enable] {
+            change.apply(&mut record).unwrap();
+        }
+        Policy::new(record)
+    }
+
+    #[test]
+    fn a_signed_caller_is_believed_only_in_its_cluster() {
+        let (policy, other) = (enabled(), enabled());
+        let with_token = Identity::User {
+            name: "a.\n\"b".into(),
+            signed_in_at: Some(3),
+        };
+        for identity in [Identity::Node, Identity::of_certificate("ann"), with_token] {
+            let signed = policy.sign_caller(&identity).unwrap();
+            assert_eq!(policy.verify_caller(signed.as_bytes()), identity);
+            assert_eq!(other.verify_caller(signed.as_bytes()), Identity::Invalid);
+        }
+        let without_secret = Policy::default();
+        let signed = without_secret.sign_caller(&Identity::Node).unwrap();
+        assert_eq!(
+            without_secret.verify_caller(signed.as_bytes()),
+            Identity::Invalid
+        );
+    }
+
+    #[test]
+    fn a_client_id_belongs_to_its_user() {
+        let policy = enabled();
+        let [ann, root] = ["ann", ROOT].map(Identity::of_certificate);
+        let given = policy.sign_client_id("17", &ann);
+        assert_eq!(policy.verify_client_id(&given, &ann), Some("17"));
+        assert_eq!(policy.verify_client_id(&given, &root), None);
+        assert_eq!(policy.verify_client_id("17", &root), None);
+        // Its retries stay safe when authentication is switched off.
+        assert_eq!(Policy::default().verify_client_id(&given, &ann), Some("17"));
+    }
+
+    #[test]
+    fn a_token_ends_with_the_password_the_user_or_authentication() {
+        let policy = enabled();
+        let user = || "ann".to_owned();
+        let ann = Identity::User {
+            name: "ann".into(),
+            signed_in_at: Some(policy.record.revision),
+        };
+        let password_hash = || "other".to_owned();
+        let after = |changes: &[Change]| {
+            let mut record = policy.record.clone();
+            for change in changes {
+                change.apply(&mut record).unwrap();
+            }
+            Policy::new(record).grants(&ann).err()
+        };
+        assert_eq!(after(&[Change::AddRole { role: "r".into() }]), None);
+        let deleted = Change::DeleteUser { user: user() };
+        for changes in [
+            &[Change::SetPassword {
+                user: user(),
+                password_hash: password_hash(),
+            }][..],
+            std::slice::from_ref(&deleted),
+            &[
+                deleted.clone(),
+                Change::AddUser {
+                    user: user(),
+                    password_hash: password_hash(),
+                },
+            ],
+            &[Change::Disable, Change::Enable],
+        ] {
+            assert_eq!(after(changes), Some(Refusal::InvalidToken), "{changes:?}");
+        }
+    }
+}

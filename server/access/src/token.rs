@@ -1,0 +1,275 @@
+//! Tokens. Each is a JWT with etcd's claims, so every node can verify it and none has to store it.
+//!
+//! - A simple token is signed with the secret of the cluster. As in etcd, each use extends its life on that node.
+//! - With `--auth-token jwt`, it is signed with the operator's key, and ends at its stated time.
+//!
+//! A token only proves when a password was checked. The [`Policy`] decides whether that still counts.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::SystemTime,
+};
+
+use holdfast_config::{AuthConfig, JwtOptions, TokenKind};
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use quick_cache::sync::Cache;
+use serde::{Deserialize, Serialize};
+
+use crate::{Identity, Policy, limits};
+
+/// A key for tokens that cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("auth.token: {}: {why}", file.display())]
+pub struct KeyError {
+    file: PathBuf,
+    why: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Claims {
+    username: String,
+    revision: u64,
+    /// In seconds since 1970.
+    exp: u64,
+}
+
+type FromPem<K> = fn(&[u8]) -> jsonwebtoken::errors::Result<K>;
+
+struct Keys {
+    algorithm: Algorithm,
+    /// A node without it only verifies.
+    signing: Option<EncodingKey>,
+    verifying: DecodingKey,
+}
+
+struct Verified {
+    identity: Identity,
+    expires_at: AtomicU64,
+}
+
+/// Issues and verifies the tokens of one node.
+pub struct Tokens {
+    /// `None` for simple tokens.
+    keys: Option<Keys>,
+    life_seconds: u64,
+    verified: Cache<Vec<u8>, Arc<Verified>>,
+}
+
+fn seconds(time: SystemTime) -> u64 {
+    let since_1970 = time.duration_since(SystemTime::UNIX_EPOCH);
+    since_1970.unwrap_or_default().as_secs()
+}
+
+impl Tokens {
+    /// Reads and checks the keys that a resolved configuration names.
+    pub fn load(config: &AuthConfig) -> Result<Self, KeyError> {
+        let (keys, life_seconds) = match config.token_kind() {
+            Ok(TokenKind::Jwt(options)) => (Some(Keys::load(&options)?), options.ttl.as_secs()),
+            _ => (None, config.token_ttl_seconds),
+        };
+        Ok(Self {
+            keys,
+            life_seconds,
+            verified: Cache::new(limits::TOKENS_REMEMBERED_MAX),
+        })
+    }
+
+    fn with_keys<T>(&self, policy: &Policy, work: impl FnOnce(&Keys) -> T) -> T {
+        match &self.keys {
+            Some(keys) => work(keys),
+            None => work(&Keys::shared(Algorithm::HS256, &policy.record().secret)),
+        }
+    }
+
+    /// A token for a user whose password was checked against `policy`. `None` if this node has no private key.
+    pub fn issue(&self, policy: &Policy, user: &str, now: SystemTime) -> Option<String> {
+        let claims = Claims {
+            username: user.to_owned(),
+            revision: policy.record().revision,
+            exp: seconds(now).saturating_add(self.life_seconds),
+        };
+        self.with_keys(policy, |keys| keys.sign(&claims))
+    }
+
+    /// Whom a token stands for.
+    pub fn identify(&self, policy: &Policy, token: &[u8], now: SystemTime) -> Identity {
+        let verified = self.verified.get(token).or_else(|| {
+            // Anybody could sign with an empty secret.
+            let has_secret = !policy.record().secret.is_empty();
+            let claims = self.with_keys(policy, |keys| keys.verify(token));
+            let claims = claims.filter(|_| has_secret)?;
+            let verified = Arc::new(Verified {
+                identity: Identity::User {
+                    name: claims.username.into(),
+                    signed_in_at: Some(claims.revision),
+                },
+                expires_at: claims.exp.into(),
+            });
+            self.verified.insert(token.to_vec(), verified.clone());
+            Some(verified)
+        });
+        let now = seconds(now);
+        let verified = verified.filter(|it| now <= it.expires_at.load(Ordering::Relaxed));
+        let Some(verified) = verified else {
+            return Identity::Invalid;
+        };
+        if self.keys.is_none() {
+            let extended = now.saturating_add(self.life_seconds);
+            verified.expires_at.fetch_max(extended, Ordering::Relaxed);
+        }
+        verified.identity.clone()
+    }
+}
+
+impl Keys {
+    fn shared(algorithm: Algorithm, secret: &[u8]) -> Self {
+        Self {
+            algorithm,
+            signing: Some(EncodingKey::from_secret(secret)),
+            verifying: DecodingKey::from_secret(secret),
+        }
+    }
+
+    fn load(options: &JwtOptions) -> Result<Self, KeyError> {
+        let method = options.sign_method;
+        let algorithm = method
+            .parse()
+            .expect("the configuration has checked the method");
+        let refused = |file: &Path, why: String| KeyError {
+            file: file.to_owned(),
+            why,
+        };
+        let read =
+            |file: &Path| std::fs::read(file).map_err(|error| refused(file, error.to_string()));
+        let (private, public) = (options.private_key.as_deref(), options.public_key.as_path());
+        if method.starts_with("HS") {
+            let file = private.expect("the configuration has checked that there is a secret");
+            let secret = Some(read(file)?).filter(|secret| !secret.is_empty());
+            let secret = secret.ok_or_else(|| refused(file, "it is empty".into()))?;
+            return Ok(Self::shared(algorithm, &secret));
+        }
+        let (signing, verifying): (FromPem<_>, FromPem<_>) = match &method[..2] {
+            "ES" => (EncodingKey::from_ec_pem, DecodingKey::from_ec_pem),
+            "Ed" => (EncodingKey::from_ed_pem, DecodingKey::from_ed_pem),
+            _ => (EncodingKey::from_rsa_pem, DecodingKey::from_rsa_pem),
+        };
+        let no_key = |file, form| refused(file, format!("it has no {form} for {method} in PEM"));
+        let signing = private.map(|file| {
+            let form = "unencrypted private key (PKCS#8, or PKCS#1 for RSA)";
+            signing(&read(file)?).map_err(|_| no_key(file, form))
+        });
+        let keys = Self {
+            algorithm,
+            signing: signing.transpose()?,
+            verifying: verifying(&read(public)?).map_err(|_| no_key(public, "public key"))?,
+        };
+        let sample = keys.sign(&Claims {
+            username: String::new(),
+            revision: 0,
+            exp: 0,
+        });
+        match (
+            private,
+            sample.and_then(|token| keys.verify(token.as_bytes())),
+        ) {
+            (Some(file), None) => Err(refused(
+                file,
+                format!("it does not fit pub-key or {method}"),
+            )),
+            _ => Ok(keys),
+        }
+    }
+
+    fn sign(&self, claims: &Claims) -> Option<String> {
+        jsonwebtoken::encode(&Header::new(self.algorithm), claims, self.signing.as_ref()?).ok()
+    }
+
+    /// The caller checks the time.
+    fn verify(&self, token: &[u8]) -> Option<Claims> {
+        let mut validation = Validation::new(self.algorithm);
+        validation.validate_exp = false;
+        let token = str::from_utf8(token).ok()?;
+        let decoded = jsonwebtoken::decode(token, &self.verifying, &validation);
+        Some(decoded.ok()?.claims)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::policy::tests::enabled;
+
+    fn at(seconds: u64) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
+    }
+
+    fn load(token: &str) -> Result<Tokens, KeyError> {
+        Tokens::load(&AuthConfig {
+            token: token.to_owned(),
+            ..AuthConfig::default()
+        })
+    }
+
+    #[test]
+    fn a_simple_token_lives_while_it_is_used() {
+        let (policy, here, elsewhere) =
+            (enabled(), load("simple").unwrap(), load("simple").unwrap());
+        let token = here.issue(&policy, "ann", at(0)).unwrap();
+        let is_valid = |node: &Tokens, time| {
+            node.identify(&policy, token.as_bytes(), at(time))
+                .user()
+                .is_some()
+        };
+        assert!(is_valid(&here, 200) && is_valid(&here, 450) && !is_valid(&here, 751));
+        assert!(!is_valid(&elsewhere, 301));
+        let of_other_cluster =
+            load("simple")
+                .unwrap()
+                .identify(&enabled(), token.as_bytes(), at(0));
+        assert_eq!(of_other_cluster, Identity::Invalid);
+    }
+
+    #[test]
+    fn a_jwt_needs_keys_that_fit_and_ends_at_its_time() {
+        let (dir, policy) = (tempfile::tempdir().unwrap(), enabled());
+        let write = |name: &str, pem: String| {
+            let text = format!("\u{feff}a note\n{pem}").replace('\n', "\r\n");
+            std::fs::write(dir.path().join(name), text).unwrap();
+            dir.path().join(name).display().to_string()
+        };
+        let [pair, other] =
+            [(); 2].map(|()| rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
+        let public = write("public", pair.public_key_pem());
+        let verifier = format!("jwt,pub-key={public},sign-method=ES256,ttl=1m");
+        let signer = |key: &rcgen::KeyPair| {
+            load(&format!(
+                "{verifier},priv-key={}",
+                write("private", key.serialize_pem())
+            ))
+        };
+        assert!(
+            signer(&other)
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("does not fit")
+        );
+        let token = signer(&pair).unwrap().issue(&policy, "ann", at(0)).unwrap();
+        let verifier = load(&verifier).unwrap();
+        assert_eq!(verifier.issue(&policy, "ann", at(0)), None);
+        let identify = |token: &str, time| verifier.identify(&policy, token.as_bytes(), at(time));
+        assert_eq!(identify(&token, 50).user().map(|name| &**name), Some("ann"));
+        assert_eq!(identify(&token, 61), Identity::Invalid);
+        let simple = load("simple")
+            .unwrap()
+            .issue(&policy, "ann", at(0))
+            .unwrap();
+        assert_eq!(identify(&simple, 0), Identity::Invalid);
+    }
+}

@@ -1,0 +1,252 @@
+//! Encryption of backups, in the format of [age](https://age-encryption.org).
+//!
+//! Whoever writes a backup needs only public keys, so a node cannot read its own archive. A whole file or object is one
+//! message of age. The keys are its post-quantum kind, because a stolen backup can be kept for years.
+
+use std::{
+    io::{self, Write},
+    path::Path,
+    sync::Arc,
+};
+
+use age::{DecryptError, pq, secrecy::ExposeSecret, stream::StreamWriter};
+use bytes::Bytes;
+use futures_util::{
+    AsyncReadExt, Stream, StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+
+use crate::{Error, limits};
+
+/// The start of every encrypted file.
+pub(crate) const MAGIC: &[u8] = b"age-encryption.org/";
+
+/// The public keys for which a backup is encrypted. Without any, it is not encrypted.
+#[derive(Clone, Default)]
+pub struct Recipients(Vec<pq::Recipient>);
+
+/// The private keys with which backups are read. With any, a backup that is not encrypted is still read.
+#[derive(Clone, Default)]
+pub struct Identities(Arc<[pq::Identity]>);
+
+/// Encrypts a stream, piece by piece. Without recipients, it passes the pieces on.
+pub struct Sealer(Option<(StreamWriter<Output>, std::sync::mpsc::Receiver<Vec<u8>>)>);
+
+/// Hands on what age writes, which keeps its writer until the end.
+struct Output(std::sync::mpsc::Sender<Vec<u8>>);
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.send(bytes.to_vec()).map_err(io::Error::other)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Recipients {
+    /// Reads keys of the form `age1pq1…`.
+    pub fn parse(keys: &[String]) -> Result<Self, Error> {
+        // The message does not repeat the text, which may be a private key.
+        let wrong = |_| {
+            Error::Key(
+                "a key to encrypt backups must be a post-quantum public key of age (age1pq1…); `holdfastctl snapshot keygen` makes one".into(),
+            )
+        };
+        let keys = keys.iter().map(|key| key.trim().parse().map_err(wrong));
+        keys.collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Adds a key that exists only in this process, so that the writer can check its file.
+    pub fn add_own_key(&mut self) -> Identities {
+        let own = (!self.0.is_empty()).then(pq::Identity::generate);
+        self.0.extend(own.iter().map(pq::Identity::to_public));
+        Identities(own.into_iter().collect())
+    }
+
+    /// Begins one file or object.
+    pub fn sealer(&self) -> Sealer {
+        let recipients = self.0.iter().map(|key| key as &dyn age::Recipient);
+        Sealer((!self.0.is_empty()).then(|| {
+            let (sender, written) = std::sync::mpsc::channel();
+            let encryptor =
+                age::Encryptor::with_recipients(recipients).expect("the keys are of one kind");
+            (
+                encryptor.wrap_output(Output(sender)).expect(IN_MEMORY),
+                written,
+            )
+        }))
+    }
+}
+
+const IN_MEMORY: &str = "the output is memory";
+
+impl Sealer {
+    /// The next bytes of the output. There may be none yet.
+    pub fn seal(&mut self, bytes: Bytes) -> Bytes {
+        let Some((writer, written)) = &mut self.0 else {
+            return bytes;
+        };
+        writer.write_all(&bytes).expect(IN_MEMORY);
+        written.try_iter().collect::<Vec<_>>().concat().into()
+    }
+
+    /// The last bytes.
+    pub fn finish(self) -> Bytes {
+        let Some((writer, written)) = self.0 else {
+            return Bytes::new();
+        };
+        writer.finish().expect(IN_MEMORY);
+        written.try_iter().collect::<Vec<_>>().concat().into()
+    }
+}
+
+/// A new key: the text of its file, as `age-keygen` writes it, and its public key.
+pub fn generate_key() -> (String, String) {
+    let identity = pq::Identity::generate();
+    let public = identity.to_public().to_string();
+    let file = format!(
+        "# public key: {public}\n{}\n",
+        identity.to_string().expose_secret()
+    );
+    (file, public)
+}
+
+impl Identities {
+    /// Reads a key file: one private key in each line, and comments after `#`.
+    pub fn read(file: &Path) -> Result<Self, Error> {
+        let refused =
+            |why: &dyn std::fmt::Display| Error::Key(format!("{}: {why}", file.display()));
+        let mut text = String::new();
+        let opened =
+            std::fs::File::open(file).map(|file| io::Read::take(file, limits::KEY_FILE_BYTES_MAX));
+        let read = opened.and_then(|mut file| io::Read::read_to_string(&mut file, &mut text));
+        read.map_err(|error| refused(&error))?;
+        Self::parse(&text).ok_or_else(|| {
+            refused(&"it must hold private keys of age (AGE-SECRET-KEY-PQ-1…), one in each line")
+        })
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        let keys = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let keys: Arc<[_]> = keys.map(|line| line.parse().ok()).collect::<Option<_>>()?;
+        (!keys.is_empty()).then_some(Self(keys))
+    }
+
+    /// The plain bytes of a stream. It may be encrypted or not. Its first piece must hold [`MAGIC`] if it is.
+    pub(crate) fn open(
+        &self,
+        input: impl Stream<Item = Result<Bytes, Error>> + Send + 'static,
+    ) -> BoxStream<'static, Result<Bytes, Error>> {
+        let (keys, mut input) = (self.0.clone(), input.boxed());
+        let opened = async move {
+            let first = input.try_next().await?.unwrap_or_default();
+            let is_encrypted = first.starts_with(MAGIC);
+            let input = stream::iter([Ok(first)]).chain(input);
+            if !is_encrypted {
+                return Ok(input.boxed());
+            }
+            if keys.is_empty() {
+                return Err(Error::NeedsKey);
+            }
+            let reader = input.map_err(io::Error::other).into_async_read();
+            let decryptor = age::Decryptor::new_async_buffered(reader).await;
+            let keys = keys.iter().map(|key| key as &dyn age::Identity);
+            let reader = decryptor
+                .and_then(|it| it.decrypt_async(keys))
+                .map_err(not_opened)?;
+            let pieces = stream::try_unfold(reader, async |mut reader| {
+                let mut piece = vec![0; 64 << 10];
+                let length = reader.read(&mut piece).await.map_err(not_read)?;
+                piece.truncate(length);
+                Ok((length > 0).then(|| (piece.into(), reader)))
+            });
+            Ok(pieces.boxed())
+        };
+        stream::once(opened).try_flatten().boxed()
+    }
+}
+
+fn not_opened(error: DecryptError) -> Error {
+    match error {
+        DecryptError::NoMatchingKeys => Error::WrongKey,
+        DecryptError::Io(error) => not_read(error),
+        _ => Error::damaged("the header of its encryption is wrong"),
+    }
+}
+
+fn not_read(error: io::Error) -> Error {
+    match error.downcast::<Error>() {
+        Ok(of_input) => of_input,
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Error::CutShort,
+        Err(_) => Error::damaged("it does not decrypt, so it was changed or cut short"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn key() -> (Identities, String) {
+        let (file, public) = generate_key();
+        let as_saved = format!("\u{feff}{file}\n").replace('\n', "\r\n");
+        (Identities::parse(&as_saved).unwrap(), public)
+    }
+
+    fn sealed(keys: &[String], plain: &[u8]) -> Vec<u8> {
+        let mut sealer = Recipients::parse(keys).unwrap().sealer();
+        let pieces = plain
+            .chunks(1000)
+            .flat_map(|piece| sealer.seal(Bytes::copy_from_slice(piece)));
+        let mut bytes: Vec<u8> = pieces.collect();
+        bytes.extend(sealer.finish());
+        bytes
+    }
+
+    fn opened(keys: &Identities, bytes: &[u8]) -> Result<Vec<u8>, Error> {
+        let pieces: Vec<_> = bytes
+            .chunks(777)
+            .map(Bytes::copy_from_slice)
+            .map(Ok)
+            .collect();
+        let plain = keys.open(stream::iter(pieces)).try_collect::<Vec<_>>();
+        Ok(plain.now_or_never().unwrap()?.concat())
+    }
+
+    #[test]
+    fn each_recipient_and_nobody_else_reads_a_backup() {
+        let ((first, first_public), (second, second_public)) = (key(), key());
+        let plain = b"secret ".repeat(20_000);
+        let bytes = sealed(&[first_public, second_public], &plain);
+        assert!(!bytes.windows(6).any(|window| window == b"secret"));
+        assert!(
+            opened(&first, &bytes).unwrap() == plain && opened(&second, &bytes).unwrap() == plain
+        );
+        assert!(matches!(opened(&key().0, &bytes), Err(Error::WrongKey)));
+        assert!(matches!(
+            opened(&Identities::default(), &bytes),
+            Err(Error::NeedsKey)
+        ));
+        assert!(opened(&first, &bytes[..bytes.len() - 1]).is_err());
+        assert!(opened(&first, &sealed(&[], &plain)).unwrap() == plain);
+    }
+
+    #[test]
+    fn fuzz_encrypted_backups_and_key_files() {
+        let (file, public) = generate_key();
+        let keys = std::panic::AssertUnwindSafe(Identities::parse(&file).unwrap());
+        let written = sealed(&[public], b"plain");
+        holdfast_testing::fuzz::check("encrypted", [written.clone(), file.into_bytes()], |bytes| {
+            if bytes.starts_with(MAGIC) {
+                assert_eq!(opened(&keys, bytes).is_ok(), bytes == written);
+            } else {
+                let _ = Identities::parse(&String::from_utf8_lossy(bytes));
+            }
+        });
+    }
+}

@@ -1,0 +1,98 @@
+//! The limits of one user and of one address.
+
+use futures_util::future::join_all;
+use tokio::{io::AsyncReadExt, net::TcpStream};
+
+use super::*;
+
+#[test]
+fn a_user_at_its_limits_is_refused_and_others_are_served() {
+    run(async |rng| {
+        let (cluster, root) = start(rng, 1, |config| {
+            config.clients.user_requests_per_second_max = 20;
+            config.clients.user_watches_max = 2;
+        })
+        .await;
+        let ann = through(&cluster, 1, "ann").await;
+        let watches = [
+            ann.watch("a/1").await.unwrap(),
+            ann.watch("a/2").await.unwrap(),
+        ];
+        let error = ann.watch("a/3").await.map(drop).unwrap_err().to_string();
+        assert!(
+            error.contains("too many watches: user \"ann\" may have 2"),
+            "{error}"
+        );
+        root.watch("a/3").await.unwrap();
+        drop(watches);
+        until("a watch is free", PATIENCE, async || {
+            ann.watch("a/3").await.map_err(|it| it.to_string())
+        })
+        .await;
+
+        let (wire, token) = (
+            Wire::connect(cluster.node(1)).await,
+            root.authenticate("ann", PASSWORD).await.unwrap(),
+        );
+        let (read, beside) = (get("a/1"), [(TOKEN, &*token)]);
+        let flood = join_all((0..500).map(|_| wire.ask(RANGE, &read, &beside)));
+        let other = async { root.get("a/1").await };
+        let (answers, other) = tokio::join!(flood, other);
+        other.unwrap();
+        let refusal = answers
+            .iter()
+            .find_map(|answer| answer.as_ref().err())
+            .unwrap();
+        assert_eq!(refusal.code(), Code::ResourceExhausted);
+        assert!(refusal.metadata().contains_key("grpc-retry-pushback-ms"));
+        assert!(answers.iter().any(Result::is_ok));
+        // The library waits for its turn.
+        ann.get("a/1").await.unwrap();
+    });
+}
+
+#[test]
+fn connections_count_for_their_user_and_their_address() {
+    run(async |rng| {
+        let (cluster, root) = start(rng, 1, |config| {
+            config.clients.user_connections_max = 1;
+            config.clients.address_connections_max = 20;
+        })
+        .await;
+        let (node, token) = (
+            cluster.node(1),
+            root.authenticate("ann", PASSWORD).await.unwrap(),
+        );
+        let ask = async |wire: &Wire| {
+            wire.ask(RANGE, &get("a/1"), &[(TOKEN, &token)])
+                .await
+                .map_err(|it| it.to_string())
+        };
+        let (first, second) = (Wire::connect(node).await, Wire::connect(node).await);
+        ask(&first).await.unwrap();
+        assert!(
+            ask(&second)
+                .await
+                .unwrap_err()
+                .contains("too many connections")
+        );
+        drop(first);
+        until("the connection is free", PATIENCE, async || {
+            ask(&second).await
+        })
+        .await;
+
+        let mut open = Vec::new();
+        for _ in 0..21 {
+            open.push(
+                TcpStream::connect(node.config.node.client_addr)
+                    .await
+                    .unwrap(),
+            );
+        }
+        assert_eq!(open[20].read(&mut [0]).await.unwrap(), 0);
+        cluster
+            .until_logged(1, 0, &["address 127.0.0.1 may have 20"])
+            .await;
+    });
+}

@@ -1,0 +1,79 @@
+//! What the gate knows about a connection and about a request. Services find it in the request's extensions.
+
+use std::{
+    fmt::Display,
+    net::SocketAddr,
+    sync::{Arc, LazyLock},
+};
+
+use holdfast_access::{
+    Client, Exceeded, Held, Identity, Quotas, Resource,
+    audit::{self, Entry},
+};
+use http::Extensions;
+use parking_lot::Mutex;
+
+/// One connection of a client.
+pub(in crate::api) struct Origin {
+    pub(super) address: SocketAddr,
+    /// The user of its certificate, if the node takes that.
+    pub(super) identity: Identity,
+    /// It counts for its address, and for each user who has used it.
+    held: Mutex<Vec<Held>>,
+}
+
+impl Origin {
+    /// Fails if the address has too many connections.
+    pub(in crate::api) fn new(
+        address: SocketAddr,
+        identity: Identity,
+        quotas: &Quotas,
+    ) -> Result<Arc<Self>, Exceeded> {
+        let origin = Self {
+            address: SocketAddr::new(address.ip().to_canonical(), address.port()),
+            identity,
+            held: Mutex::default(),
+        };
+        origin.count_for(Client::Address(origin.address.ip()), quotas)?;
+        Ok(Arc::new(origin))
+    }
+
+    pub(super) fn count_for(&self, client: Client, quotas: &Quotas) -> Result<(), Exceeded> {
+        let mut held = self.held.lock();
+        if !held.iter().any(|held| *held.client() == client) {
+            held.extend(quotas.hold(client, Resource::Connection)?);
+        }
+        Ok(())
+    }
+}
+
+/// The sender of one request.
+#[derive(Default)]
+pub(in crate::api) struct Caller {
+    pub identity: Identity,
+    /// Whose limits apply. A forwarded request has none, because it was counted where it arrived.
+    pub(super) clients: Vec<Client>,
+    /// Its line in the audit log, which the service completes.
+    pub(super) entry: Option<Mutex<Entry>>,
+}
+
+impl Caller {
+    /// The caller of a request. It is anonymous if the gate had nothing to do.
+    pub fn of(extensions: &Extensions) -> &Arc<Self> {
+        static ANONYMOUS: LazyLock<Arc<Caller>> = LazyLock::new(Arc::default);
+        extensions.get().unwrap_or(&ANONYMOUS)
+    }
+
+    /// Tells the audit log what the request is about. Keys do not belong here.
+    pub fn is_about(&self, subject: impl Display) {
+        if let Some(entry) = &self.entry {
+            entry.lock().about = Some(audit::text(subject.to_string().as_bytes()));
+        }
+    }
+
+    /// Counts a watch until the result is dropped.
+    pub fn hold_watch(&self, quotas: &Quotas) -> Result<Vec<Held>, Exceeded> {
+        let hold = |client: &Client| quotas.hold(client.clone(), Resource::Watch).transpose();
+        self.clients.iter().filter_map(hold).collect()
+    }
+}

@@ -1,0 +1,121 @@
+//! Who may call each method while authentication is on. A method that is missing here is refused to everybody.
+
+use holdfast_config::AuditKind::{self, Admin, Auth, Read, Status, Write};
+
+use self::Who::{Anyone, Observer, Root, RootObserver, User, Watcher};
+
+/// Who may call a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Who {
+    /// No identity is needed.
+    Anyone,
+    /// Anybody opens the stream. Each watch is checked, because clients of etcd expect the refusal there.
+    Watcher,
+    /// A user. The service checks the keys.
+    User,
+    /// A user with the role `root`.
+    Root,
+    /// A user, by a policy of any age.
+    Observer,
+    /// A user with the role `root`, by a policy of any age.
+    RootObserver,
+}
+
+/// A path, who may call it, and its kind in the audit log.
+pub(super) type Method = (&'static str, Who, AuditKind);
+
+/// The most frequent come first. A transaction becomes a write when its service sees one.
+const METHODS: &[Method] = &[
+    ("/etcdserverpb.KV/Range", User, Read),
+    ("/etcdserverpb.KV/Put", User, Write),
+    ("/etcdserverpb.KV/Txn", User, Read),
+    ("/etcdserverpb.KV/DeleteRange", User, Write),
+    ("/etcdserverpb.KV/RangeStream", User, Read),
+    ("/etcdserverpb.KV/Compact", Root, Admin),
+    ("/etcdserverpb.Watch/Watch", Watcher, Read),
+    ("/etcdserverpb.Lease/LeaseGrant", User, Write),
+    ("/etcdserverpb.Lease/LeaseRevoke", User, Write),
+    ("/etcdserverpb.Lease/LeaseKeepAlive", User, Write),
+    ("/etcdserverpb.Lease/LeaseTimeToLive", User, Read),
+    ("/etcdserverpb.Lease/LeaseLeases", User, Read),
+    ("/v3lockpb.Lock/Lock", User, Write),
+    ("/v3lockpb.Lock/Unlock", User, Write),
+    ("/v3electionpb.Election/Campaign", User, Write),
+    ("/v3electionpb.Election/Proclaim", User, Write),
+    ("/v3electionpb.Election/Resign", User, Write),
+    ("/v3electionpb.Election/Leader", User, Read),
+    ("/v3electionpb.Election/Observe", User, Read),
+    ("/holdfast.v1.Sessions/Register", User, Status),
+    ("/etcdserverpb.Auth/Authenticate", Anyone, Auth),
+    ("/etcdserverpb.Auth/AuthStatus", RootObserver, Auth),
+    ("/etcdserverpb.Auth/UserGet", Observer, Auth),
+    ("/etcdserverpb.Auth/RoleGet", Observer, Auth),
+    ("/etcdserverpb.Auth/AuthEnable", Root, Auth),
+    ("/etcdserverpb.Auth/AuthDisable", Root, Auth),
+    ("/etcdserverpb.Auth/UserAdd", Root, Auth),
+    ("/etcdserverpb.Auth/UserList", Root, Auth),
+    ("/etcdserverpb.Auth/UserDelete", Root, Auth),
+    ("/etcdserverpb.Auth/UserChangePassword", Root, Auth),
+    ("/etcdserverpb.Auth/UserGrantRole", Root, Auth),
+    ("/etcdserverpb.Auth/UserRevokeRole", Root, Auth),
+    ("/etcdserverpb.Auth/RoleAdd", Root, Auth),
+    ("/etcdserverpb.Auth/RoleList", Root, Auth),
+    ("/etcdserverpb.Auth/RoleDelete", Root, Auth),
+    ("/etcdserverpb.Auth/RoleGrantPermission", Root, Auth),
+    ("/etcdserverpb.Auth/RoleRevokePermission", Root, Auth),
+    ("/etcdserverpb.Cluster/MemberList", Observer, Status),
+    ("/etcdserverpb.Cluster/MemberAdd", Root, Admin),
+    ("/etcdserverpb.Cluster/MemberRemove", Root, Admin),
+    ("/etcdserverpb.Cluster/MemberUpdate", Root, Admin),
+    ("/etcdserverpb.Cluster/MemberPromote", Root, Admin),
+    ("/etcdserverpb.Maintenance/Status", RootObserver, Status),
+    ("/etcdserverpb.Maintenance/Alarm", Observer, Status),
+    ("/etcdserverpb.Maintenance/Defragment", Root, Admin),
+    ("/etcdserverpb.Maintenance/Hash", Root, Admin),
+    ("/etcdserverpb.Maintenance/HashKV", Root, Admin),
+    ("/etcdserverpb.Maintenance/Snapshot", Root, Admin),
+    ("/etcdserverpb.Maintenance/MoveLeader", Root, Admin),
+    ("/etcdserverpb.Maintenance/Downgrade", Root, Admin),
+    ("/holdfast.v1.Admin/Nodes", Observer, Status),
+    ("/holdfast.v1.Admin/Groups", Observer, Status),
+    ("/holdfast.v1.Admin/WatchGroups", Observer, Status),
+    ("/holdfast.v1.Admin/Peers", Observer, Status),
+    ("/holdfast.v1.Admin/Warnings", Observer, Status),
+    ("/holdfast.v1.Admin/TransferLeader", Root, Admin),
+    ("/holdfast.v1.Admin/DebugCreateGroups", Root, Admin),
+    ("/holdfast.v1.Admin/DebugDropGroups", Root, Admin),
+    ("/holdfast.v1.Admin/DebugStopGroups", Root, Admin),
+    ("/holdfast.v1.Admin/DebugStartGroups", Root, Admin),
+    ("/holdfast.v1.Backups/BeginRestore", Root, Admin),
+    ("/holdfast.v1.Backups/Load", Root, Admin),
+    ("/holdfast.v1.Backups/Location", Root, Admin),
+    ("/holdfast.v1.Keyspaces/List", Observer, Status),
+    ("/holdfast.v1.Keyspaces/Describe", Observer, Status),
+    ("/holdfast.v1.Keyspaces/History", Observer, Status),
+    ("/holdfast.v1.Keyspaces/Create", Root, Admin),
+    ("/holdfast.v1.Keyspaces/Alter", Root, Admin),
+    ("/holdfast.v1.Keyspaces/Drop", Root, Admin),
+    ("/holdfast.v1.Membership/Join", Anyone, Admin),
+    ("/holdfast.v1.Membership/ListMembers", Observer, Status),
+    ("/holdfast.v1.Membership/ListFeatures", Observer, Status),
+    ("/holdfast.v1.Membership/ListEvents", RootObserver, Status),
+    ("/holdfast.v1.Membership/AddMember", Root, Admin),
+    ("/holdfast.v1.Membership/DrainMember", Root, Admin),
+    ("/holdfast.v1.Membership/RemoveMember", Root, Admin),
+    ("/holdfast.v1.Membership/PauseAutopilot", Root, Admin),
+    ("/holdfast.v1.Membership/EnableFeature", Root, Admin),
+    ("/holdfast.v1.Placement/Overview", Observer, Status),
+    ("/holdfast.v1.Placement/Explain", Observer, Status),
+    ("/holdfast.v1.Placement/WhatIf", Observer, Status),
+    ("/grpc.health.v1.Health/Check", Anyone, Status),
+    ("/grpc.health.v1.Health/Watch", Anyone, Status),
+    (
+        "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+        Anyone,
+        Status,
+    ),
+];
+
+pub(super) fn find(path: &str) -> Option<Method> {
+    METHODS.iter().find(|(known, ..)| *known == path).copied()
+}

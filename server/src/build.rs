@@ -1,0 +1,60 @@
+//! Which source this program was built from. The program says so, which spares this crate a build for each commit.
+
+use std::{
+    sync::OnceLock,
+    time::{Duration, SystemTime},
+};
+
+use crate::limits::BUILD_AGE_MAX;
+
+/// The commit of this program, if it is known.
+pub static COMMIT: OnceLock<Commit> = OnceLock::new();
+
+/// One commit of the source.
+#[derive(Clone, Copy, Debug)]
+pub struct Commit {
+    /// Its short hash.
+    pub hash: &'static str,
+    /// When it was made.
+    pub time: SystemTime,
+}
+
+impl Commit {
+    /// Reads a hash, a space, and seconds since 1970.
+    pub fn parse(text: &'static str) -> Option<Self> {
+        let (hash, seconds) = text.trim().split_once(' ')?;
+        let time =
+            SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.parse::<u32>().ok()?.into());
+        Some(Self { hash, time })
+    }
+
+    /// Its day, such as `2026-03-01`.
+    pub fn date(&self) -> String {
+        humantime::format_rfc3339(self.time).to_string()[..10].to_owned()
+    }
+
+    /// What an operator is told about an old build.
+    pub(crate) fn age_warning(&self, now: SystemTime) -> Option<String> {
+        let is_old = now.duration_since(self.time).ok()? > BUILD_AGE_MAX;
+        is_old.then(|| {
+            format!(
+                "its build is from {}, more than six months ago; upgrade it",
+                self.date()
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_build_is_old_after_six_months() {
+        let commit = Commit::parse("0123abc 1772323200\n").unwrap();
+        assert_eq!(commit.age_warning(commit.time + BUILD_AGE_MAX), None);
+        let warning = commit.age_warning(commit.time + BUILD_AGE_MAX + Duration::from_secs(1));
+        assert!(warning.unwrap().contains("from 2026-03-01,"));
+        assert!(Commit::parse("").is_none());
+    }
+}
