@@ -330,7 +330,7 @@ mod tests {
 
     /// With checksums that fit, as who means harm would make them; and the machine takes what comes of it.
     #[test]
-    fn whatever_comes_is_read_or_refused() {
+    fn fuzz_messages_and_greetings() {
         let greeting = Greeting {
             cluster_id: 1,
             from: 2,

@@ -7,15 +7,15 @@
 //! ```
 //!
 //! The fuzzer runs with the other tests on stable Rust, with the same inputs every time. For more inputs, run
-//! `HOLDFAST_FUZZ_CASES=100000 cargo test --workspace --lib fuzz`. A failing input is reduced and printed. Add it to
-//! the corpus, which is tried first.
+//! `HOLDFAST_FUZZ_CASES=100000 cargo test --workspace fuzz`, or give each target a time with `HOLDFAST_FUZZ_SECONDS`.
+//! A failing input is reduced and printed. Add it to the corpus, which is tried first.
 
 #![allow(
     clippy::unwrap_used,
     reason = "clippy knows test functions, not the functions that they share"
 )]
 
-use std::{env, fmt, fs, panic::RefUnwindSafe, path::Path};
+use std::{env, fmt, fs, panic::RefUnwindSafe, path::Path, time::Instant};
 
 use proptest::{
     collection::vec,
@@ -115,15 +115,22 @@ pub fn check(
         9 => near,
         1 => vec(any::<u8>(), 0..200).prop_map(Input),
     ];
-    let outcome = TestRunner::new_with_rng(config, rng).run(&strategy, |input| {
-        decode(&input.0);
-        Ok(())
-    });
-    match outcome {
-        Ok(()) => {}
-        Err(TestError::Fail(why, input)) => {
-            panic!("{why}\nthe input belongs into corpus/{target}/:\nb\"{input:?}\"")
+    let seconds = env::var("HOLDFAST_FUZZ_SECONDS").ok();
+    let seconds = seconds.map_or(0, |seconds| seconds.parse().expect("a number of seconds"));
+    let (began, mut runner, mut tried) = (Instant::now(), TestRunner::new_with_rng(config, rng), 0);
+    while tried == 0 || began.elapsed().as_secs() < seconds {
+        let mut round = TestRunner::new_with_rng(runner.config().clone(), runner.new_rng());
+        let outcome = round.run(&strategy, |input| {
+            decode(&input.0);
+            Ok(())
+        });
+        match outcome {
+            Ok(()) => tried += u64::from(round.config().cases.max(1)),
+            Err(TestError::Fail(why, input)) => {
+                panic!("{why}\nthe input belongs into corpus/{target}/:\nb\"{input:?}\"")
+            }
+            Err(TestError::Abort(why)) => panic!("{why}"),
         }
-        Err(TestError::Abort(why)) => panic!("{why}"),
     }
+    println!("{target}: {tried} inputs in {:.0?}", began.elapsed());
 }

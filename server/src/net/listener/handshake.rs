@@ -109,4 +109,23 @@ mod tests {
         assert_eq!(done_after(&late), None);
         assert_eq!(done_after(b""), None);
     }
+
+    #[test]
+    fn fuzz_handshakes() {
+        let http2 = [
+            PREFACE,
+            &frame(SETTINGS, 0, &[0; 6]),
+            &frame(SETTINGS, ACK, &[]),
+        ]
+        .concat();
+        holdfast_testing::fuzz::check(
+            "connection",
+            [http2, b"GET / HTTP/1.1\r\n\r\n".to_vec()],
+            |bytes| {
+                let mut in_pieces = Handshake::default();
+                let is_done = bytes.chunks(1).any(|byte| in_pieces.is_done_after(byte));
+                assert_eq!(Handshake::default().is_done_after(bytes), is_done);
+            },
+        );
+    }
 }
