@@ -1,4 +1,6 @@
 //! An incident in which a user tries what it may not, through every node.
+//!
+//! It uses the keyspace [`BALLAST`], because the checkers must know every write in the keyspace of the load.
 
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use holdfast_client::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::script::{Outcome, Script};
+use super::script::{BALLAST, Outcome, Script};
 
 /// The user, its role and its password.
 const GUEST: &str = "guest";
@@ -20,7 +22,8 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
 /// No transaction gets past a permission, and no watch outlives one, even on a node that missed the revocation.
 pub(super) async fn permission_ends(script: &mut Script<'_>) -> Outcome {
-    let root = script.client();
+    script.load_ballast(0).await?;
+    let root = script.client().keyspace(BALLAST)?;
     root.user_add(GUEST, Password::Text(GUEST)).await?;
     root.role_add(GUEST).await?;
     root.user_grant_role(GUEST, GUEST).await?;
@@ -34,7 +37,8 @@ pub(super) async fn permission_ends(script: &mut Script<'_>) -> Outcome {
     for node in script.active.cluster().nodes() {
         let guest = crate::tls::client()
             .endpoints([&node.direct])
-            .discover(false);
+            .discover(false)
+            .keyspace(BALLAST);
         let guest = guest
             .user(GUEST, GUEST)
             .timeout(ANSWERS_WITHIN)
