@@ -386,6 +386,11 @@ fn random_changes_keep_one_quorum_lose_nothing_and_end_in_the_wanted_placement()
 }
 
 #[test]
+fn a_removed_voter_leads_if_only_it_has_its_removal() {
+    assert_eq!(simulate(752, Mistake::None), Ok(()));
+}
+
+#[test]
 fn the_checks_notice_deliberate_mistakes() {
     for (mistake, finding) in [
         (Mistake::WipedNodeKeepsItsId, "lacks an acknowledged write"),

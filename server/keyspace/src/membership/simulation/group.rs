@@ -124,8 +124,15 @@ impl Group {
                     .get(node)
                     .is_none_or(|other| other.end() <= log.end())
         };
-        log.config()
-            .is_some_and(|config| config.voters().contains(&candidate) && config.is_quorum(grants))
+        // As in openraft, a voter campaigns until its removal is committed. It may be the only node that has that entry
+        // (Raft dissertation, 4.2.2).
+        let last_committed = log.0[..log.shared(&self.committed)].last();
+        let mut configs = log
+            .config()
+            .into_iter()
+            .chain(last_committed.map(|entry| &entry.config));
+        configs.any(|config| config.voters().contains(&candidate))
+            && log.config().is_some_and(|config| config.is_quorum(grants))
     }
 
     /// One round: an election if needed, perhaps a write, and replication to some of the nodes that are up.
