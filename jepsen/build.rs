@@ -27,6 +27,10 @@ fn main() {
         .args(["--crate-type", "cdylib", "--edition", "2024", "-O"])
         .args(["-C", "panic=abort", "-C", "strip=symbols"])
         .args(["--target", &variable("TARGET")])
+        .arg(format!(
+            "--remap-path-prefix={}=jepsen",
+            variable("CARGO_MANIFEST_DIR")
+        ))
         .arg("-o")
         .arg(&out)
         .arg(PathBuf::from(variable("CARGO_MANIFEST_DIR")).join("shim/lib.rs"));

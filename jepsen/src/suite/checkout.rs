@@ -4,6 +4,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
+/// Where this program was built. A reproducible build must not depend on that.
+const BUILT_IN: Option<&str> = match option_env!("SOURCE_DATE_EPOCH") {
+    None => Some(env!("CARGO_MANIFEST_DIR")),
+    Some(_) => None,
+};
+
 /// Returns the checkout in which to build the server with planted bugs.
 pub(super) fn find(given: Option<&Path>) -> anyhow::Result<PathBuf> {
     if let Some(dir) = given {
@@ -16,7 +22,7 @@ pub(super) fn find(given: Option<&Path>) -> anyhow::Result<PathBuf> {
     }
     of_this_program()
         .or_else(|| containing(&std::env::current_dir().ok()?))
-        .or_else(|| containing(Path::new(env!("CARGO_MANIFEST_DIR"))))
+        .or_else(|| containing(Path::new(BUILT_IN?)))
         .context(
             "`suite planted` builds a server from source: run it in a checkout of Holdfast, or give \
              one with --source; the other suites need no checkout",
