@@ -20,8 +20,8 @@ fn fuzz_connections() {
             rewriter.push(part, &mut parts);
         }
         assert_eq!(whole, parts, "however the bytes arrive");
-        // A replaced value is as long as the one it stands for.
-        assert!(whole.len() <= bytes.len());
-        assert!(bytes.len() - whole.len() <= FRAME_HEADER + FRAME_BYTES_MAX);
+        // A replaced value is written without Huffman coding, whose shortest code has five bits.
+        assert!(whole.len() <= bytes.len() * 8 / 5);
+        assert!(bytes.len().saturating_sub(whole.len()) <= FRAME_HEADER + FRAME_BYTES_MAX);
     });
 }
