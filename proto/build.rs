@@ -16,12 +16,15 @@ const ETCD_FILES: &[&str] = &[
 ];
 
 const HOLDFAST_FILES: &[&str] = &[
+    "holdfast/activity.proto",
     "holdfast/admin.proto",
     "holdfast/backup.proto",
     "holdfast/command.proto",
     "holdfast/integrity.proto",
     "holdfast/keyspaces.proto",
     "holdfast/membership.proto",
+    "holdfast/monitor.proto",
+    "holdfast/observations.proto",
     "holdfast/peer.proto",
     "holdfast/placement.proto",
     "holdfast/policy.proto",

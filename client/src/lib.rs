@@ -99,6 +99,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod membership;
+mod monitor;
 mod namespace;
 mod placement;
 mod rpc;

@@ -137,7 +137,7 @@ impl Client {
     }
 
     /// Runs a read that older nodes do not know. During an upgrade, it finds a node that does.
-    async fn read_from_upgraded<R: Rpc>(&self, request: R) -> Result<R::Response> {
+    pub(crate) async fn read_from_upgraded<R: Rpc>(&self, request: R) -> Result<R::Response> {
         let error = match self.run(request.clone()).await {
             Err(error)
                 if matches!(error.kind(), ErrorKind::Unsupported(_))

@@ -28,7 +28,8 @@ use holdfast_proto::{
         TransferLeaderResponse, WarningsRequest, WarningsResponse, WhatIfRequest, WhatIfResponse,
         admin_client::AdminClient, backups_client::BackupsClient,
         keyspaces_client::KeyspacesClient, membership_client::MembershipClient,
-        placement_client::PlacementClient, sessions_client::SessionsClient,
+        monitor_client::MonitorClient, placement_client::PlacementClient,
+        sessions_client::SessionsClient,
     },
 };
 use tonic::{Request, Response, Status};
@@ -147,6 +148,13 @@ rpc!(v1::ListEventsRequest => v1::ListEventsResponse, MembershipClient.list_even
 rpc!(v1::PauseAutopilotRequest => v1::PauseAutopilotResponse, MembershipClient.pause_autopilot, |_| Class::Idempotent);
 rpc!(v1::ListFeaturesRequest => v1::ListFeaturesResponse, MembershipClient.list_features, |_| Class::Read);
 rpc!(v1::EnableFeatureRequest => v1::EnableFeatureResponse, MembershipClient.enable_feature, |_| Class::Idempotent);
+rpc!(v1::ActivityRequest => v1::ActivityResponse, MonitorClient.activity, |_| Class::Read);
+rpc!(v1::BudgetsRequest => v1::BudgetsResponse, MonitorClient.budgets, |_| Class::Read);
+rpc!(v1::ListIncidentsRequest => v1::ListIncidentsResponse, MonitorClient.list_incidents, |_| Class::Read);
+rpc!(v1::GetIncidentRequest => v1::GetIncidentResponse, MonitorClient.get_incident, |_| Class::Read);
+rpc!(v1::AddNoteRequest => v1::AddNoteResponse, MonitorClient.add_note, |_| Class::Once);
+rpc!(v1::RecordDrillRequest => v1::RecordDrillResponse, MonitorClient.record_drill, |_| Class::Idempotent);
+rpc!(v1::ListDrillsRequest => v1::ListDrillsResponse, MonitorClient.list_drills, |_| Class::Read);
 rpc!(StatusRequest => StatusResponse, MaintenanceClient.status, |_| Class::Read);
 rpc!(HashKvRequest => HashKvResponse, MaintenanceClient.hash_kv, |_| Class::Read);
 rpc!(MoveLeaderRequest => MoveLeaderResponse, MaintenanceClient.move_leader, |_| Class::Once);

@@ -18,6 +18,7 @@ use crate::{
         netns::{self, Entered},
         target::Target,
     },
+    drill::{DrillArgs, drill},
     evidence::{
         self, Results, compare::Comparison, results::exit_code, scoreboard::Scoreboard, summary,
     },
@@ -99,6 +100,11 @@ enum Command {
     },
     /// Run a list of scenarios and print a scoreboard
     Suite(SuiteArgs),
+    /// Practise a failure on a running cluster, and judge the objectives of its keyspaces.
+    ///
+    /// Checks that the cluster is steady, injects the faults of a plan, and always heals at the end.
+    /// Exits with 0 if the drill passed, with 1 if it failed, and with 2 if it was refused or aborted.
+    Drill(DrillArgs),
     /// Check the history of an earlier run again
     Check {
         /// Directory of the run, or a history.jsonl
@@ -225,6 +231,9 @@ fn dispatch(
             runtime()?.block_on(run(&scenario, out))
         }
         Command::Suite(args) => runtime()?.block_on(run_suite(args)),
+        Command::Drill(args) => {
+            runtime()?.block_on(async { drill(args, interruption()?).await.map(code) })
+        }
         Command::Check {
             dir,
             truncated,

@@ -25,6 +25,7 @@
 pub mod checker;
 pub mod cli;
 pub mod cluster;
+mod drill;
 pub mod evidence;
 pub mod history;
 pub mod journal;

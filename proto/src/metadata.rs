@@ -3,7 +3,7 @@
 //! `docs/client-protocol.md` describes them for those who write a client of their own.
 //!
 //! ```text
-//!   client ──▶ node   KEYSPACE  CLIENT_ID  REQUEST_SEQ  RETRY  HAS_LEADER  TIMEOUT  MAX_STALENESS  TOKEN
+//!   client ──▶ node   KEYSPACE  CLIENT_ID  REQUEST_SEQ  RETRY  HAS_LEADER  TIMEOUT  MAX_STALENESS  TOKEN  TRACEPARENT
 //!   client ◀── node   OUTCOME  STALENESS_MS
 //!   node   ──▶ node   CLUSTER_ID  NODE_ID  INCARNATION  TO_NODE  CALLER  CALLER_ADDRESS
 //! ```
@@ -22,6 +22,8 @@ pub const HAS_LEADER: &str = "hasleader";
 pub const TOKEN: &str = "token";
 /// The client's deadline (gRPC over HTTP/2, "Timeout").
 pub const TIMEOUT: &str = "grpc-timeout";
+/// The trace that a request belongs to (W3C Trace Context).
+pub const TRACEPARENT: &str = "traceparent";
 
 /// How old the answer to a serializable read may be, as [`staleness::parse`] reads it.
 pub const MAX_STALENESS: &str = "holdfast-max-staleness";

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   client port ─▶ access ─▶ Kv, Watch, Lease, Lock, Election, Cluster, Admin, … ─▶ keyspace ─▶ group
-//!               ─▶ http_api: JSON gateway, probes, metrics
+//!               ─▶ http_api: JSON gateway, console, probes, metrics
 //!   peer port   ─▶ the same services, for requests that another node forwards
 //! ```
 //!
@@ -35,6 +35,7 @@ mod lock;
 mod maintenance;
 mod membership;
 mod metrics;
+mod monitor;
 mod placement;
 #[cfg(feature = "planted-bugs")]
 mod planted;

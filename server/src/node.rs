@@ -33,6 +33,7 @@ use holdfast_keyspace::{
     membership::Membership,
     placement::{local_view::LocalView, observe::Observer, reports::Reports},
 };
+use holdfast_monitor::{Monitor, Sources, traces::Traces};
 use holdfast_store::state::Database;
 use holdfast_wal::Log;
 use parking_lot::{Mutex, RwLock};
@@ -219,8 +220,20 @@ impl Node {
             }),
         });
         let integrity = Integrity::open(identity.node_id, keyspaces.clone(), data.path());
+        let integrity = Arc::new(integrity.map_err(StartError::Quarantine)?);
+        let sources = Sources {
+            node: identity.node_id,
+            keyspaces: keyspaces.clone(),
+            registry: registry.clone(),
+            membership: gossip.membership.clone(),
+            reporter: detector.reporter(),
+            suspicions: detector.views(),
+            integrity: integrity.clone(),
+            backups: backups.clone(),
+        };
         let context = Arc::new(ServiceContext {
-            integrity: Arc::new(integrity.map_err(StartError::Quarantine)?),
+            integrity,
+            monitor: Arc::new(Monitor::new(sources, Traces::new(&config)?)),
             access: Access::new(&config, registry.clone())?,
             config,
             data: data.clone(),
@@ -267,7 +280,8 @@ impl Node {
             heard.clone(),
             failover.clone(),
             participation,
-        );
+        )
+        .with_traces(context.monitor.traces.clone());
         let peers = serve_forwarded(PeerPort::new(peer_server, gossip), &context)
             .serve(
                 peer_addr,
@@ -366,6 +380,7 @@ impl Node {
         step.send_replace(Step::DrainPeers);
         self.peers.stop(limits::PEER_DRAIN_MAX).await;
         step.send_replace(Step::FlushState);
+        tokio::task::block_in_place(|| self.context.monitor.traces.stop());
         if let Some(audit) = &self.context.access.audit {
             tokio::task::block_in_place(|| audit.flush());
         }

@@ -13,6 +13,7 @@
 //! another node, or from a node that has lost data. Until a node knows that its own data is complete, its [`Gate`] is
 //! closed: it neither votes nor acknowledges. With TLS, the sender must be the holder of the certificate ([`trust`]).
 
+mod activity;
 mod backoff;
 mod batches;
 mod carried;

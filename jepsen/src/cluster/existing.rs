@@ -165,10 +165,7 @@ impl ExistingCluster {
             node,
             name,
             what: format!("`{name}` of node {node}"),
-            script: script
-                .replace("{id}", &node.to_string())
-                .replace("{zone}", &entry.zone)
-                .replace("{endpoint}", &entry.endpoint),
+            script: entry.fill_in(script),
             within: self.command_within,
         })
     }

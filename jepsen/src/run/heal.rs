@@ -118,7 +118,7 @@ async fn heal_one(dir: &Path, healed: &mut Healed) -> io::Result<()> {
 }
 
 /// How it was mended, or why it could not be.
-async fn mend(open: &Open) -> Result<String, String> {
+pub(crate) async fn mend(open: &Open) -> Result<String, String> {
     match &open.remedy {
         Remedy::Command {
             node,

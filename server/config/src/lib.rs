@@ -26,6 +26,7 @@ pub mod etcd;
 mod kind;
 pub mod limits;
 mod load;
+mod monitoring;
 mod node_section;
 pub mod quantity;
 mod rules;
@@ -41,6 +42,7 @@ pub use backup::{BackupConfig, BackupKeep, BackupMode};
 pub use compaction::{CompactionConfig, CompactionMode};
 pub use error::{ConfigError, Origin, Problem};
 pub use load::{Given, load, load_with_warnings};
+pub use monitoring::{ConsoleConfig, TracesConfig};
 pub use node_section::{NodeConfig, PeerRoute, Rejoin};
 pub use rules::{name_problem, url_problem};
 pub use sections::{

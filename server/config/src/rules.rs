@@ -129,6 +129,8 @@ fn problems(config: &Config) -> Vec<Problem> {
         config.auth.problems(),
         config.audit.problems(),
         config.backup.problems(),
+        config.console.problems(),
+        config.traces.problems(),
     ]
     .concat()
     {

@@ -8,8 +8,8 @@ use holdfast_settings::value;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AuditConfig, AuthConfig, BackupConfig, ClientsConfig, CompactionConfig, TlsConfig,
-    node_section::NodeConfig, quantity,
+    AuditConfig, AuthConfig, BackupConfig, ClientsConfig, CompactionConfig, ConsoleConfig,
+    TlsConfig, TracesConfig, node_section::NodeConfig, quantity,
 };
 use crate::limits;
 
@@ -45,6 +45,10 @@ pub struct Config {
     pub compaction: CompactionConfig,
     /// Scheduled and continuous backup.
     pub backup: BackupConfig,
+    /// The web console.
+    pub console: ConsoleConfig,
+    /// OpenTelemetry traces.
+    pub traces: TracesConfig,
     /// What the process writes to standard error.
     pub log: LogConfig,
 }

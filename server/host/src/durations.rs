@@ -24,6 +24,11 @@ impl Durations {
         self.0.observe(duration.as_secs_f64());
     }
 
+    /// Returns the number of durations, and their sum in seconds.
+    pub fn totals(&self) -> (u64, f64) {
+        (self.0.get_sample_count(), self.0.get_sample_sum())
+    }
+
     /// Returns the buckets.
     pub fn metric(&self) -> proto::Metric {
         self.0.metric()

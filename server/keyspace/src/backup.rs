@@ -111,6 +111,12 @@ pub struct Archived {
     pub revision: i64,
     /// The age of the oldest write that is not in the archive.
     pub lag: Duration,
+    /// The lag is longer than the mode of backup explains.
+    pub is_behind: bool,
+    /// When the archive was last written, in milliseconds since 1970; 0 if that is not known.
+    pub written_at_ms: u64,
+    /// Why the last attempt failed, until one succeeds.
+    pub error: Option<String>,
 }
 
 async fn blocking<T: Send + 'static>(
@@ -138,6 +144,14 @@ impl Target {
             turns: Semaphore::new(limits::BACKUP_UPLOADS_MAX),
             failures: AtomicU64::new(0),
         })
+    }
+
+    /// The lag beyond which a backup is behind.
+    fn lag_max(&self) -> Duration {
+        if self.is_continuous {
+            return limits::BACKUP_LAG_MAX;
+        }
+        self.interval.saturating_add(limits::BACKUP_LAG_MAX)
     }
 }
 
@@ -249,14 +263,7 @@ impl Backups {
             before.values().for_each(AbortHandle::abort);
             let mut archived = self.archived.lock();
             archived.retain(|group, _| running.contains_key(group));
-            let due_after = if target.is_continuous {
-                Duration::ZERO
-            } else {
-                target.interval
-            };
-            for progress in archived.values() {
-                progress.warn_if_behind(due_after.saturating_add(limits::BACKUP_LAG_MAX));
-            }
+            archived.values().for_each(|it| it.warn_if_behind());
         }
     }
 }

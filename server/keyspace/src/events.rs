@@ -121,7 +121,7 @@ pub fn stamp(
 }
 
 /// Milliseconds since 1970. No guarantee about data depends on this clock.
-pub(crate) fn wall_clock_ms() -> u64 {
+pub fn wall_clock_ms() -> u64 {
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
     u64::try_from(since_1970.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }

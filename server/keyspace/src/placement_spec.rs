@@ -16,6 +16,9 @@ use crate::limits::{
 /// Zones from which none may be lost for good in a cluster that spreads a keyspace over zones.
 const ZONES_FOR_SURVIVAL: usize = 3;
 
+/// Objectives give shares in millionths.
+pub const MILLION: u32 = 1_000_000;
+
 /// What is told of a value that was sent: enough to know it by, for a status must stay small.
 pub fn beginning(value: &str) -> String {
     format!(
@@ -55,6 +58,19 @@ pub fn check(settings: &KeyspaceSettings) -> Result<(), String> {
     {
         let right = "must be 0 if period_ms is set";
         return refuse("auto_compaction.revisions", &policy.revisions, right);
+    }
+    let share = "must be below 1000000, because an objective of 100% leaves no budget";
+    if settings.availability_ppm >= MILLION {
+        return refuse("availability_ppm", &settings.availability_ppm, share);
+    }
+    match settings.latency {
+        Some(latency) if latency.target_ppm >= MILLION => {
+            return refuse("latency.target_ppm", &latency.target_ppm, share);
+        }
+        Some(latency) if latency.target_ppm == 0 || latency.within_ms == 0 => {
+            return refuse("latency", &0, "must have a share and a time above 0");
+        }
+        _ => {}
     }
     let owner = &settings.owner;
     if owner.chars().count() > OWNER_CHARACTERS_MAX || owner.chars().any(char::is_control) {
@@ -260,6 +276,8 @@ mod tests {
         };
         assert!(wrong(|s| s.survive = 7).starts_with("survive = 7"));
         assert!(wrong(|s| s.replicas = 11).starts_with("replicas = 11"));
+        assert!(wrong(|s| s.availability_ppm = MILLION).starts_with("availability_ppm"));
+        assert!(wrong(|s| s.latency = Some(Default::default())).starts_with("latency"));
         assert!(wrong(|s| s.failover.push(String::new())).starts_with("failover"));
         let long = wrong(|s| s.home = "z".repeat(1_000_000));
         assert!(

@@ -40,6 +40,7 @@
 //! a key is the first record at or after its prefix. Family `00` belongs to the caller.
 
 mod attachment;
+mod census;
 mod compare;
 mod deferred;
 pub mod digest;
@@ -68,6 +69,7 @@ mod version;
 mod write;
 
 pub use attachment::{is_small_lease, lease_keys};
+pub use census::sizes;
 pub use deferred::Deferred;
 pub use error::{Corrupt, ReadError, StateError};
 pub use execution::{TXN_LEVELS_MAX, is_read_only, read_txn};

@@ -27,7 +27,8 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FileError> {
     T::deserialize(document).map_err(|error| FileError::Toml(Box::new(error)))
 }
 
-fn decode(bytes: &[u8]) -> Result<String, FileError> {
+/// The text of a file, with `\n` at the end of each line. The spans of parsed values refer to it.
+pub fn decode(bytes: &[u8]) -> Result<String, FileError> {
     // TOML starts with an ASCII character, so a zero byte reveals UTF-16 without a byte order mark.
     let text = match bytes {
         [0xff, 0xfe, ..] | [_, 0, ..] => utf16(bytes, u16::from_le_bytes),

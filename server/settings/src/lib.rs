@@ -7,5 +7,5 @@ mod file;
 mod path;
 pub mod value;
 
-pub use file::{FileError, parse};
+pub use file::{FileError, decode, parse};
 pub use path::{Expanded, expand_home};

@@ -5,11 +5,11 @@
 //!                    └─ no ─▶ http_api.rs ─▶ gateway ──┘
 //! ```
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, pin::pin, sync::Arc};
 
 use futures_util::FutureExt;
 use holdfast_proto::FILE_DESCRIPTOR_SET;
-use http::{Request, Response};
+use http::{Request, Response, header::USER_AGENT};
 use hyper::body::Incoming;
 use prost_reflect::DescriptorPool;
 use tonic::body::Body;
@@ -43,15 +43,25 @@ impl<S> Grpc<S>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone,
 {
-    async fn guarded(&self, origin: &Origin, mut request: Request<Body>) -> Response<Answer> {
+    /// Answers a call that has to pass the gate, or is traced.
+    async fn guarded(
+        &self,
+        origin: &Origin,
+        call: Option<Call>,
+        mut request: Request<Body>,
+    ) -> Response<Answer> {
         let serve = |request| async {
             let Ok(response) = self.fast_path.answer(request).await;
             response
         };
         let keyspace = self.context.named_by(&mut request);
-        (self.context.access)
-            .guard(Port::Clients(origin), &keyspace, request, serve)
-            .await
+        let access = &self.context.access;
+        let answer = pin!(access.guard(Port::Clients(origin), &keyspace, request, serve));
+        let response = match call.as_ref().and_then(Call::span) {
+            Some(span) => span.around(answer).await,
+            None => answer.await,
+        };
+        counted(call, response)
     }
 }
 
@@ -85,13 +95,13 @@ where
             calls,
         });
         let entry = grpc.clone();
-        let entry = move |request: Request<Body>| {
+        let entry = move |mut request: Request<Body>| {
             let grpc = entry.clone();
             let response = async move {
-                let call = grpc.calls.start(request.uri().path());
                 let origin = request.extensions().get::<Arc<Origin>>().cloned();
                 let origin = origin.expect("`answer` has put it there");
-                counted(call, grpc.guarded(&origin, request).await).map(Body::new)
+                let call = grpc.calls.start(&grpc.context, &origin, &mut request);
+                grpc.guarded(&origin, call, request).await.map(Body::new)
             };
             response.boxed()
         };
@@ -109,15 +119,18 @@ where
         mut request: Request<Incoming>,
     ) -> Result<Response<Answer>, Infallible> {
         if !http_api::is_grpc(&request) {
+            let agent = || request.headers().get(USER_AGENT)?.to_str().ok();
+            origin.listed.note_agent(agent);
             request.extensions_mut().insert(origin);
             // Boxed, so that the future of a gRPC call has no room for it.
             let response = Box::pin(self.http.answer(request.map(Body::new))).await;
             return Ok(response.map(Answer::Library));
         }
-        let call = self.grpc.calls.start(request.uri().path());
-        if !self.grpc.context.access.is_open_to(Port::Clients(&origin)) {
-            let response = Box::pin(self.grpc.guarded(&origin, request.map(Body::new))).await;
-            return Ok(counted(call, response));
+        let context = &self.grpc.context;
+        let call = self.grpc.calls.start(context, &origin, &mut request);
+        let is_traced = call.as_ref().is_some_and(|call| call.span().is_some());
+        if is_traced || !context.access.is_open_to(Port::Clients(&origin)) {
+            return Ok(Box::pin(self.grpc.guarded(&origin, call, request.map(Body::new))).await);
         }
         let Ok(response) = self.grpc.fast_path.answer(request).await;
         Ok(counted(call, response))

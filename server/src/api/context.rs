@@ -2,6 +2,7 @@
 //!
 //! These steps find the request's keyspace and group, its deadline and its retry id.
 
+mod authority;
 #[cfg(test)]
 mod fuzz;
 
@@ -20,6 +21,7 @@ use holdfast_keyspace::{
     Contents, Keyspaces, Lifecycle, Registry, backup::Backups, membership::Membership,
     placement::reports::Reports,
 };
+use holdfast_monitor::Monitor;
 use holdfast_planted::planted;
 use holdfast_proto::{
     command::{Command, command::Op},
@@ -31,6 +33,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use tonic::{Request, Status, metadata::MetadataMap};
 
+pub(super) use self::authority::Authority;
 use super::{
     access::{Access, Caller},
     deadline,
@@ -48,36 +51,6 @@ use crate::{
     net::tls::NodeTls,
     transport::rosters::Gossip,
 };
-
-/// The authority that a request was sent to, put beside it by the server.
-#[derive(Clone, Debug)]
-pub(super) struct Authority(http::uri::Authority);
-
-impl Authority {
-    /// That of a request, if it may name a keyspace: the name of a host, of more than one label, and never an
-    /// address. A proxy may send it as `Host` instead (RFC 9113, 8.3.1).
-    pub(super) fn of<B>(request: &http::Request<B>) -> Option<Self> {
-        let sent = request.uri().authority().cloned();
-        let authority = sent.or_else(|| {
-            let host = request.headers().get(http::header::HOST)?;
-            http::uri::Authority::try_from(host.as_bytes()).ok()
-        })?;
-        let host = authority.host();
-        let names = host.contains('.') && host.parse::<std::net::Ipv4Addr>().is_err();
-        names.then(|| Authority(authority))
-    }
-
-    /// The first label of a host right below one of these domains.
-    fn keyspace(&self, domains: &[String]) -> Option<&str> {
-        let host = self.0.host();
-        // A name may be written with its root (RFC 1034, 3.1).
-        let (label, domain) = host.strip_suffix('.').unwrap_or(host).split_once('.')?;
-        let below = domains
-            .iter()
-            .any(|known| known.eq_ignore_ascii_case(domain));
-        below.then_some(label)
-    }
-}
 
 /// What every service of a node needs.
 pub struct ServiceContext {
@@ -121,12 +94,14 @@ pub struct ServiceContext {
     pub tls: Arc<NodeTls>,
     /// Users, the audit log and the limits of clients.
     pub access: Access,
+    /// Load, objectives, incidents and traces.
+    pub monitor: Arc<Monitor>,
 }
 
 holdfast_consensus::thread_safe! {
     ServiceContext {
         config, data, keyspaces, stays_out, reporter, stopping, lifecycle, registry, placement, membership,
-        gossip, started, reads, metrics, forwarder, watches, integrity, backups, tls, access
+        gossip, started, reads, metrics, forwarder, watches, integrity, backups, tls, access, monitor
     }
 }
 
@@ -478,21 +453,5 @@ mod tests {
         assert!(retry_id(&metadata).unwrap().retried);
         metadata.remove(CLIENT_ID);
         assert!(retry_id(&metadata).is_err(), "a number without a client");
-    }
-
-    #[test]
-    fn a_host_counts_as_the_authority_where_that_is_missing() {
-        let domains = ["db.example.com".to_owned()];
-        let named = |uri: &str, host: &str| {
-            let request = http::Request::builder().uri(uri).header("host", host);
-            let authority = Authority::of(&request.body(()).unwrap());
-            authority.and_then(|authority| authority.keyspace(&domains).map(str::to_owned))
-        };
-        let of = |name: &str| Some(name.to_owned());
-        assert_eq!(named("/", "orders.db.example.com:2379"), of("orders"));
-        let both = named("http://stock.db.example.com/", "orders.db.example.com");
-        assert_eq!(both, of("stock"));
-        assert_eq!(named("/", "10.0.0.1:2379"), None);
-        assert_eq!(named("/", "no host"), None);
     }
 }

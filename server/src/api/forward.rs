@@ -59,6 +59,7 @@ const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 const BEGIN_RESTORE: &str = "/holdfast.v1.Backups/BeginRestore";
 const LOAD: &str = "/holdfast.v1.Backups/Load";
+const SIZES: &str = "/holdfast.v1.Monitor/Sizes";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const REGISTER: &str = "/holdfast.v1.Sessions/Register";
 const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
@@ -73,7 +74,7 @@ pub(super) fn is_forwarded(path: &str) -> bool {
         || path.starts_with("/v3electionpb.Election/")
         || matches!(
             path,
-            REGISTER | HASH | HASH_KV | SNAPSHOT | BEGIN_RESTORE | LOAD
+            REGISTER | HASH | HASH_KV | SNAPSHOT | BEGIN_RESTORE | LOAD | SIZES
         )
         || (path.starts_with("/etcdserverpb.Lease/") && path != KEEP_ALIVE)
 }
@@ -109,7 +110,7 @@ impl Kind {
                 let txn = txn.filter(mvcc::is_read_only);
                 txn.map_or(Kind::Write, |txn| read(ReadShape::of_txn(&txn)))
             }
-            HASH | HASH_KV | SNAPSHOT | LOAD => Kind::Read,
+            HASH | HASH_KV | SNAPSHOT | LOAD | SIZES => Kind::Read,
             // An id that nobody uses gives way by itself.
             REGISTER => Kind::Read,
             LEASE_TIME_TO_LIVE | LEASE_LEASES | KEEP_ALIVE => Kind::Read,

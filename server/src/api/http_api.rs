@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   /v3/…, /v3beta/…           gateway.rs   JSON, translated to calls of this node's gRPC services
+//!   /console/…                 browsers.rs  the files of `holdfast-console`
 //!   /health, /livez, /readyz   probes.rs
 //!   /metrics                   ../metrics.rs
 //!   /version
@@ -9,6 +10,7 @@
 //!
 //! Paths, bodies and statuses are those of etcd 3.5.
 
+mod browsers;
 mod drain;
 mod gateway;
 mod probes;
@@ -32,8 +34,11 @@ pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     let content_type = request.headers().get(header::CONTENT_TYPE);
     request.version() == Version::HTTP_2
         && (content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
-            // The name of a service has a dot. Its callers are served without a content type too.
-            || (request.method() == Method::POST && request.uri().path().contains('.')))
+            // The name of a service has a dot. Its callers are served without a content type too, but not browsers:
+            // any page can make them send such a request.
+            || (request.method() == Method::POST
+                && request.uri().path().contains('.')
+                && !request.headers().contains_key(header::ORIGIN)))
 }
 
 /// Serves the HTTP paths.
@@ -50,10 +55,13 @@ impl HttpApi {
         let route = path.strip_prefix("/v3/");
         if let Some(route) = route.or_else(|| path.strip_prefix("/v3beta/")) {
             let route = route.to_owned();
-            return self.gateway.answer(&route, request).await;
+            return self.call_gateway(&route, request).await;
         }
         let (head, _) = request.into_parts();
         let path = head.uri.path();
+        if let Some(response) = self.console_file(&head) {
+            return response;
+        }
         let probe = probes::Probe::of(path);
         if probe.is_none() && !matches!(path, "/version" | "/metrics") {
             return whole(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");

@@ -118,12 +118,14 @@ fn take(
                 settings.requests_per_second_max = given.requests_per_second_max;
             }
             "rpo_ms" => settings.rpo_ms = given.rpo_ms,
+            "availability_ppm" => settings.availability_ppm = given.availability_ppm,
+            "latency" => settings.latency = given.latency,
             "auto_compaction" => settings.auto_compaction = given.auto_compaction,
             other => {
                 let other = placement_spec::beginning(other);
                 return Err(format!(
                     "fields: {other} is none of home, failover, survive, replicas, owner, rto_ms, rpo_ms, \
-                     bytes_max, requests_per_second_max, auto_compaction"
+                     availability_ppm, latency, bytes_max, requests_per_second_max, auto_compaction"
                 ));
             }
         }

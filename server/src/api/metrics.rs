@@ -6,12 +6,13 @@
 //!   state.rs  gauges, read from the groups at each scrape ─────────┘
 //! ```
 //!
-//! A metric has etcd's name where it has etcd's meaning. A request costs a few atomic additions and takes no lock.
+//! A metric has etcd's name where it has etcd's meaning. A request costs a few atomic additions.
 
 pub(super) mod calls;
 pub(super) mod exporter;
 mod process;
 mod state;
+mod usage;
 
 use holdfast_detector::{Report, State};
 use prometheus::{

@@ -20,11 +20,13 @@ use holdfast_proto::{
         watch_server::{self, WatchServer},
     },
     gathering::Gathering,
+    metadata::TRACEPARENT,
     v1::{
         admin_server::{self, AdminServer},
         backups_server::{self, BackupsServer},
         keyspaces_server::{self, KeyspacesServer},
         membership_server::{self, MembershipServer},
+        monitor_server::{self, MonitorServer},
         placement_server::{self, PlacementServer},
         sessions_server::{self, SessionsServer},
     },
@@ -62,6 +64,7 @@ use super::{
     lock::LockService,
     maintenance::MaintenanceService,
     membership::MembershipService,
+    monitor::{self, MonitorService},
     placement::PlacementService,
     protocol::{Protocol, Served},
     reads,
@@ -93,6 +96,7 @@ const CLIENT_SERVICES: Served = &[
     backups_server::SERVICE_NAME,
     keyspaces_server::SERVICE_NAME,
     membership_server::SERVICE_NAME,
+    monitor_server::SERVICE_NAME,
     placement_server::SERVICE_NAME,
     sessions_server::SERVICE_NAME,
     health_server::SERVICE_NAME,
@@ -137,6 +141,11 @@ fn backups_server(context: &Arc<ServiceContext>) -> BackupsServer<BackupsService
     compressed!(server.max_decoding_message_size(message_max(context)))
 }
 
+fn monitor_server(context: &Arc<ServiceContext>) -> MonitorServer<MonitorService> {
+    let server = MonitorServer::new(MonitorService(context.clone()));
+    compressed!(server.max_decoding_message_size(message_max(context)))
+}
+
 /// Where a connection comes from. Fails if its address has too many.
 fn origin(context: &ServiceContext, connection: &Opened) -> io::Result<Arc<Origin>> {
     let certificate = connection
@@ -145,7 +154,8 @@ fn origin(context: &ServiceContext, connection: &Opened) -> io::Result<Arc<Origi
     let identity = certificate.map_or(Identity::Anonymous, |it| {
         Identity::of_certificate(&it.common_name)
     });
-    Origin::new(connection.address()?, identity, &context.access.quotas).map_err(|exceeded| {
+    let (quotas, clients) = (&context.access.quotas, &context.monitor.clients);
+    Origin::new(connection.address()?, identity, quotas, clients).map_err(|exceeded| {
         tracing::warn!(server = "clients", why = %exceeded, "a connection was refused");
         io::Error::other(exceeded)
     })
@@ -206,6 +216,7 @@ pub async fn serve_clients(
     .add_service(with_own_body(watch_server(&context)))
     .add_service(lock_server(&context))
     .add_service(backups_server(&context))
+    .add_service(monitor_server(&context))
     .add_service(election_server(&context))
     .add_service(compressed!(AuthServer::new(AuthService(context.clone()))))
     .add_service(compressed!(health_service))
@@ -245,6 +256,7 @@ pub fn serve_forwarded(port: PeerPort, context: &Arc<ServiceContext>) -> PeerPor
     let hashes = MaintenanceService::new(context.clone(), context.reads.clone());
     let hashes = compressed!(MaintenanceServer::new(hashes));
     let sessions = compressed!(SessionsServer::new(SessionsService::new(context.clone())));
+    let own = context.clone();
     port.with_forwarded(ForPeers(
         with_own_body(watch_server(context)),
         context.clone(),
@@ -256,7 +268,9 @@ pub fn serve_forwarded(port: PeerPort, context: &Arc<ServiceContext>) -> PeerPor
     .with_forwarded(ForPeers(leases, context.clone()))
     .with_forwarded(ForPeers(sessions, context.clone()))
     .with_forwarded(ForPeers(hashes, context.clone()))
+    .with_forwarded(ForPeers(monitor_server(context), context.clone()))
     .with_integrity(context.integrity.clone())
+    .with_activity(move |of_clients| Box::pin(monitor::own_activity(own.clone(), of_clients)))
 }
 
 /// A service on the peer port. Its requests pass the gate, and its large answers go out in slices.
@@ -286,7 +300,10 @@ where
             let Ok(response) = service.oneshot(request).await;
             reads::paced(response)
         };
-        Box::pin(async move {
+        let parent = request.headers().get(TRACEPARENT).map(|it| it.as_bytes());
+        let name = request.uri().path().trim_start_matches('/');
+        let span = parent.and_then(|_| context.monitor.traces.start(name, parent));
+        let answer = async move {
             if context.access.is_open_to(Port::Peers) {
                 return Ok(serve(request).await);
             }
@@ -295,6 +312,10 @@ where
                 .access
                 .guard(Port::Peers, &keyspace, request, serve)
                 .await)
-        })
+        };
+        match span {
+            Some(span) => Box::pin(span.around(answer)),
+            None => Box::pin(answer),
+        }
     }
 }

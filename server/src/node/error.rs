@@ -46,6 +46,9 @@ pub enum StartError {
     /// The place for backups is wrong, or its credentials are missing.
     #[error("backup.to: {0}")]
     Backup(#[from] holdfast_keyspace::backup::BackupError),
+    /// The URL of the collector is wrong.
+    #[error("traces.to: {0}")]
+    Traces(#[from] holdfast_monitor::traces::ExporterBuildError),
 }
 
 impl StartError {
@@ -60,6 +63,7 @@ impl StartError {
             | Self::Peers(_)
             | Self::Vote(_)
             | Self::Backup(_)
+            | Self::Traces(_)
             | Self::Tls(_)
             | Self::Access(_)
             | Self::NotAdmitted(_) => Cause::Other,

@@ -75,6 +75,7 @@ impl Inner {
             reporter: self.context.reporter.clone(),
         };
         beside.spawn(recorder.run());
+        beside.spawn(self.context.monitor.clone().run());
         let backups = self.context.backups.clone();
         beside.spawn(backups.run(self.context.config.node.id));
         beside.spawn(Arc::new(self.controller()).run());

@@ -4,6 +4,7 @@ use std::{pin::Pin, sync::Arc};
 
 use futures_util::{FutureExt, Stream, StreamExt, stream::FuturesUnordered};
 use holdfast_keyspace::Keyspaces;
+use holdfast_monitor::traces::Span;
 use holdfast_proto::peer::{self, forward::Request as Forwarded, forward_error::Kind};
 use prost::Message;
 use tokio::sync::mpsc;
@@ -50,9 +51,11 @@ pub(super) async fn answer_heartbeat(
 }
 
 /// Hands a forwarded request to its group. Whoever does not `let` the sender vouches for nothing.
+/// The span ends with the answer.
 pub(super) async fn answer_forward(
     lets: bool,
     keyspaces: Arc<Keyspaces>,
+    _span: Option<Span>,
     request: peer::Forward,
 ) -> peer::ForwardReply {
     let id = request.id;

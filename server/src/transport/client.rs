@@ -10,6 +10,7 @@ use holdfast_consensus::raft::{
     transport::{BoxFuture, BoxStream},
 };
 use holdfast_detector::PeerTrust;
+use holdfast_monitor::traces::Span;
 use holdfast_proto::peer::{self, peer_client::PeerClient};
 use holdfast_tls::Dialer;
 use parking_lot::RwLock;
@@ -400,7 +401,12 @@ impl PeerTransport for GrpcTransport {
             // Until its memory is known to be whole, this node vouches for no leader.
             *question = peer::ReadIndex::default();
         }
+        let span = Span::of_call_to(to);
+        request.traceparent = (span.as_ref().map(Span::traceparent).unwrap_or_default()).into();
         let sent = self.peer(to).map(|p| p.forwards.send(request));
-        Box::pin(async move { sent?.await })
+        Box::pin(async move {
+            let _span = span;
+            sent?.await
+        })
     }
 }

@@ -14,7 +14,8 @@
 use std::error::Error;
 
 use holdfast_consensus::raft::{NodeId, TransportError};
-use holdfast_proto::etcdserverpb::watch_client::WatchClient;
+use holdfast_monitor::traces::Span;
+use holdfast_proto::{etcdserverpb::watch_client::WatchClient, metadata::TRACEPARENT};
 use http::{Request, Response};
 use tonic::body::Body;
 use tower::Service;
@@ -33,8 +34,13 @@ impl GrpcTransport {
     pub(crate) async fn forward_call(
         &self,
         to: NodeId,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Result<Response<Body>, TransportError> {
+        let span = Span::of_call_to(to);
+        match span.as_ref().and_then(|it| it.traceparent().parse().ok()) {
+            Some(parent) => request.headers_mut().insert(TRACEPARENT, parent),
+            None => request.headers_mut().remove(TRACEPARENT),
+        };
         let mut calls = self.member(to)?.calls.clone();
         let answered = async {
             std::future::poll_fn(|cx| Service::<Request<Body>>::poll_ready(&mut calls, cx)).await?;

@@ -11,6 +11,7 @@ use holdfast_keyspace::{
     Keyspaces,
     placement::{self, local_view::LocalView},
 };
+use holdfast_monitor::traces::Traces;
 use holdfast_proto::{
     metadata,
     peer::{self, peer_server::Peer},
@@ -45,6 +46,7 @@ pub struct PeerServer {
     heard: Arc<Heard>,
     failover: Arc<Failover>,
     participation: Participation,
+    traces: Traces,
 }
 
 /// Whether the node takes part in its cluster.
@@ -77,7 +79,13 @@ impl PeerServer {
             heard,
             failover,
             participation,
+            traces: Traces::default(),
         }
+    }
+
+    /// Continues the traces of forwarded writes.
+    pub fn with_traces(self, traces: Traces) -> Self {
+        Self { traces, ..self }
     }
 
     /// Checks the signature of a call. Returns the id of the sender.
@@ -466,10 +474,15 @@ impl Peer for PeerServer {
     ) -> Result<Response<Self::ForwardStream>, Status> {
         let from = self.check_memory(&request)?;
         let (gate, keyspaces) = (self.participation.gate.clone(), self.keyspaces.clone());
+        let traces = self.traces.clone();
         let requests = until_error(request.into_inner()).map(|batch| batch.requests);
         let replies = serve_batches(
             requests,
-            move |request| answer_forward(gate.lets(from), keyspaces.clone(), request),
+            move |request: peer::Forward| {
+                let parent = Some(&*request.traceparent).filter(|it| !it.is_empty());
+                let span = parent.and_then(|_| traces.start("propose", parent));
+                answer_forward(gate.lets(from), keyspaces.clone(), span, request)
+            },
             forwarded_bytes,
             |replies| peer::ForwardReplyBatch { replies },
         );

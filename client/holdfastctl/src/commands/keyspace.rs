@@ -1,6 +1,7 @@
 //! keyspace create, list, describe, alter, drop.
 
 mod auto_compaction;
+mod objectives;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -87,12 +88,18 @@ pub struct Settings {
     /// Contact for the keyspace, such as an email address
     #[arg(long, value_name = "TEXT")]
     pub owner: Option<String>,
-    /// Recovery time objective: how long writes may stop after a failure; `what-if` checks it
+    /// Recovery time objective: how long writes may stop after a failure; incidents and drills are judged by it
     #[arg(long, value_parser = recovery_time, value_name = "TIME|none")]
     pub rto: Option<Objective>,
     /// Recovery point objective: the period of acknowledged writes that a failure may lose; `what-if` checks it
     #[arg(long, value_parser = recovery_point, value_name = "TIME|none")]
     pub rpo: Option<Objective>,
+    /// Percentage of requests that must not fail, such as 99.9; `slo` shows the budget
+    #[arg(long, value_parser = objectives::availability, value_name = "PERCENT|none")]
+    pub availability: Option<u32>,
+    /// Percentile of requests that must be answered within a time, such as p99=50ms; `slo` shows the budget
+    #[arg(long, value_parser = objectives::latency, value_name = "pN=TIME|none")]
+    pub latency: Option<objectives::Latency>,
     /// Size quota, such as 1GiB; puts beyond it are refused; 0 means no limit [default: 0]
     #[arg(long, value_parser = bytes, value_name = "SIZE")]
     pub bytes_max: Option<u64>,
@@ -179,6 +186,14 @@ impl Settings {
             settings.rpo_ms = rpo.millis();
             fields.push("rpo_ms");
         }
+        if let Some(ppm) = self.availability {
+            settings.availability_ppm = ppm;
+            fields.push("availability_ppm");
+        }
+        if let Some(latency) = self.latency {
+            settings.latency = latency.0;
+            fields.push("latency");
+        }
         if let Some(retention) = self.auto_compaction {
             settings.auto_compaction = retention.0;
             fields.push("auto_compaction");
@@ -234,6 +249,8 @@ fn json(keyspace: &Keyspace, placed: Option<&PlacedKeyspace>) -> Value {
         "bytes_max": settings.bytes_max,
         "requests_per_second_max": settings.requests_per_second_max,
         "rpo_ms": settings.rpo_ms,
+        "availability_ppm": settings.availability_ppm,
+        "latency": settings.latency.map(|it| json!({"target_ppm": it.target_ppm, "within_ms": it.within_ms})),
         "auto_compaction": auto_compaction::json(&settings),
         "voters": keyspace.voters,
         "create_revision": keyspace.create_revision,

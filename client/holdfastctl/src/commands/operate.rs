@@ -1,4 +1,4 @@
-//! The commands that operate a cluster: its nodes, upgrades, events and automatic actions.
+//! The commands that operate a cluster: its nodes, upgrades, incidents, objectives and automatic actions.
 //!
 //! ```text
 //!   node, feature ─▶ one request puts the change on record ─▶ waiting: poll, show progress, time out
@@ -9,12 +9,16 @@
 //! standard output, and progress to standard error.
 
 mod autopilot;
+mod drills;
 mod events;
 mod feature;
+mod incident;
+mod markdown;
 mod node;
 mod notes;
 mod readiness;
 mod rolling_restart;
+mod slo;
 mod start_command;
 mod upgrade;
 mod waiting;
@@ -39,6 +43,17 @@ pub enum OperateCommand {
     /// Show what happened in the cluster, and why
     #[command(after_help = events::EXAMPLES)]
     Events(events::EventsArgs),
+    /// Show incidents: what failed, what clients felt, and what healed it
+    #[command(subcommand, after_help = incident::EXAMPLES)]
+    Incident(incident::IncidentCommand),
+    /// Show the error budgets and burn rates of keyspaces
+    ///
+    /// A burn rate of 1 spends a budget exactly in its period. A spent budget stops drills and rolling restarts.
+    #[command(after_help = slo::EXAMPLES)]
+    Slo(slo::SloArgs),
+    /// Show when each keyspace was last drilled, and with what result
+    #[command(after_help = drills::EXAMPLES)]
+    Drills(drills::DrillsArgs),
     /// Pause and resume the automatic actions of the cluster
     ///
     /// During a pause, no replica or leader is moved, drains and removals wait, and no node joins again after it has
@@ -61,13 +76,19 @@ pub enum OperateCommand {
 
 impl OperateCommand {
     pub fn is_check(&self) -> bool {
-        matches!(self, Self::Upgrade(_))
+        matches!(
+            self,
+            Self::Upgrade(_) | Self::Slo(slo::SloArgs { check: true, .. })
+        )
     }
 
     pub async fn run(self, client: &Client, screen: &mut Screen) -> Result<Code, Failure> {
         match self {
             Self::Node(command) => node::run(client, command, screen).await,
             Self::Events(args) => events::run(client, &args, screen).await,
+            Self::Incident(command) => incident::run(client, command, screen).await,
+            Self::Slo(args) => slo::run(client, &args, screen).await,
+            Self::Drills(args) => drills::run(client, &args, screen).await,
             Self::Autopilot(command) => autopilot::run(client, command, screen).await,
             Self::Upgrade(command) => upgrade::run(client, command, screen).await,
             Self::RollingRestart(args) => rolling_restart::run(client, &args, screen).await,

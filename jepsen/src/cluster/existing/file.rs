@@ -95,6 +95,16 @@ pub struct NodeEntry {
     pub data_dir: Option<PathBuf>,
 }
 
+impl NodeEntry {
+    /// One of its commands, with the values of the node for the placeholders.
+    pub(crate) fn fill_in(&self, script: &str) -> String {
+        script
+            .replace("{id}", &self.id.to_string())
+            .replace("{zone}", &self.zone)
+            .replace("{endpoint}", &self.endpoint)
+    }
+}
+
 fn unnamed() -> String {
     "unknown".to_owned()
 }

@@ -147,6 +147,7 @@ impl Group {
             id: 0,
             group_id: self.id(),
             request: Some(forward::Request::Leases(query.clone())),
+            ..Default::default()
         };
         let answer = self.transport.forward(leader, question).await;
         match answer.ok().and_then(|answer| answer.reply) {

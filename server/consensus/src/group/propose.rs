@@ -160,6 +160,7 @@ impl Group {
                     id: 0,
                     group_id: self.id(),
                     request: Some(forward::Request::Command(command)),
+                    ..Default::default()
                 },
             )
             .await;

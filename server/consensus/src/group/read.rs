@@ -277,6 +277,7 @@ impl Group {
             id: 0,
             group_id: self.id(),
             request: Some(forward::Request::ReadIndex(question)),
+            ..Default::default()
         };
         match self.transport.forward(leader, question).await {
             Ok(peer::ForwardReply {

@@ -81,6 +81,7 @@ impl ReadConfirmation {
             id: 0,
             group_id: self.raft.id(),
             request: Some(forward::Request::Vouch(peer::Vouch {})),
+            ..Default::default()
         };
         match self.transport.forward(voter, question).await.ok()?.reply {
             Some(Reply::Vouched(peer::Vouched { term })) => Some(ReadIndexAck { voter, term }),

@@ -349,6 +349,7 @@ async fn a_leader_with_too_many_rounds_refuses_the_next_question() {
             id: 7,
             group_id: 1,
             request: Some(peer::forward::Request::ReadIndex(peer::ReadIndex::default())),
+            ..Default::default()
         };
         async move { group.handle_forward(question).await }
     };
@@ -447,6 +448,7 @@ async fn a_forwarded_command_of_a_later_version_is_refused_before_it_is_appended
         request: Some(peer::forward::Request::Command(
             command.encode_to_vec().into(),
         )),
+        ..Default::default()
     };
     let before = node.group.status().last_log_index;
     match now(node.group.handle_forward(forwarded)).await.reply {

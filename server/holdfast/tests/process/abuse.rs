@@ -141,6 +141,7 @@ fn messages_of_strangers_and_for_others_are_refused() {
                     id: 1,
                     group_id: 2,
                     request: Some(forward::Request::ReadIndex(ReadIndex::default())),
+                    ..Default::default()
                 }],
             }]));
             let refusals = [

@@ -83,9 +83,9 @@ impl Archiver {
     pub fn new(backups: &Arc<Backups>, target: Arc<Target>, group: &Arc<Group>) -> Self {
         Self {
             backups: backups.clone(),
+            progress: Arc::new(Progress::new(group.keyspace(), target.lag_max())),
             target,
             group: Arc::downgrade(group),
-            progress: Arc::new(Progress::new(group.keyspace())),
             since_base: Mutex::default(),
         }
     }
@@ -131,7 +131,8 @@ impl Archiver {
         let mut resumed = None;
         if let Some((base, changes)) = self.newest(&history).await? {
             let changes = archive::chain(base.through, &changes);
-            let end = changes.last().unwrap_or(&base).through;
+            let newest = changes.last().unwrap_or(&base);
+            let end = newest.through;
             if end > running(&self.group)?.read().0.revisions.current {
                 // Either another node leads now, or a copy of this cluster writes to the same place.
                 return Err(BackupError::Interrupted(
@@ -140,6 +141,7 @@ impl Archiver {
             }
             *self.since_base.lock() = (changes.len(), changes.iter().map(|it| it.bytes).sum());
             self.progress.archived(end);
+            self.progress.found(newest.time_ms);
             if !self.target.is_continuous {
                 return self.write_bases(&history, base).await;
             }

@@ -15,6 +15,7 @@ use crate::limits;
 /// The progress of one keyspace.
 pub(super) struct Progress {
     pub keyspace: String,
+    lag_max: Duration,
     state: Mutex<State>,
 }
 
@@ -23,14 +24,16 @@ pub(super) struct Progress {
 struct State {
     marks: VecDeque<Mark>,
     archived: i64,
+    written_at_ms: u64,
     /// Why the last attempt failed, until one succeeds.
     error: Option<String>,
     warned: Option<Instant>,
 }
 
 impl Progress {
-    pub fn new(keyspace: &str) -> Self {
+    pub fn new(keyspace: &str, lag_max: Duration) -> Self {
         Self {
+            lag_max,
             keyspace: keyspace.to_owned(),
             state: Mutex::default(),
         }
@@ -70,7 +73,14 @@ impl Progress {
 
     /// Notes a successful write. Returns whether the attempt before had failed.
     pub fn succeeded(&self) -> bool {
-        self.state.lock().error.take().is_some()
+        let mut state = self.state.lock();
+        state.written_at_ms = time::now_ms();
+        state.error.take().is_some()
+    }
+
+    /// Notes the time of the newest object that was found in the archive.
+    pub fn found(&self, time_ms: u64) {
+        self.state.lock().written_at_ms = time_ms;
     }
 
     /// Notes a failure. Returns whether it is the first in a row.
@@ -82,18 +92,22 @@ impl Progress {
         let state = self.state.lock();
         let oldest = state.marks.front();
         let lag_ms = oldest.map_or(0, |mark| time::now_ms().saturating_sub(mark.time_ms));
+        let lag = Duration::from_millis(lag_ms);
         Archived {
             keyspace: self.keyspace.clone(),
             revision: state.archived,
-            lag: Duration::from_millis(lag_ms),
+            lag,
+            is_behind: lag > self.lag_max,
+            written_at_ms: state.written_at_ms,
+            error: state.error.clone(),
         }
     }
 
-    pub fn warn_if_behind(&self, lag_max: Duration) {
-        let lag = self.report().lag;
+    pub fn warn_if_behind(&self) {
+        let Archived { lag, is_behind, .. } = self.report();
         let mut state = self.state.lock();
         let is_recent = |warned: Instant| warned.elapsed() < limits::BACKUP_LAG_MAX;
-        if lag > lag_max && !state.warned.is_some_and(is_recent) {
+        if is_behind && !state.warned.is_some_and(is_recent) {
             state.warned = Some(Instant::now());
             tracing::warn!(
                 keyspace = self.keyspace,
@@ -111,7 +125,7 @@ mod tests {
 
     #[test]
     fn marks_stay_few_and_never_date_a_revision_too_early() {
-        let progress = Progress::new("orders");
+        let progress = Progress::new("orders", Duration::ZERO);
         for step in 1..=100_000 {
             progress.applied(10 * step, step as u64);
         }

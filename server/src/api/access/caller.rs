@@ -10,6 +10,7 @@ use holdfast_access::{
     Client, Exceeded, Held, Identity, Quotas, Resource,
     audit::{self, Entry},
 };
+use holdfast_monitor::clients::{Clients, Listed};
 use http::Extensions;
 use parking_lot::Mutex;
 
@@ -20,6 +21,8 @@ pub(in crate::api) struct Origin {
     pub(super) identity: Identity,
     /// It counts for its address, and for each user who has used it.
     held: Mutex<Vec<Held>>,
+    /// What operators see of it.
+    pub listed: Listed,
 }
 
 impl Origin {
@@ -28,9 +31,12 @@ impl Origin {
         address: SocketAddr,
         identity: Identity,
         quotas: &Quotas,
+        clients: &Clients,
     ) -> Result<Arc<Self>, Exceeded> {
+        let address = SocketAddr::new(address.ip().to_canonical(), address.port());
         let origin = Self {
-            address: SocketAddr::new(address.ip().to_canonical(), address.port()),
+            address,
+            listed: clients.open(address),
             identity,
             held: Mutex::default(),
         };

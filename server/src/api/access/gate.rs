@@ -226,6 +226,9 @@ impl Access {
     fn attach(&self, port: Port<'_>, caller: &Arc<Caller>, head: &mut Parts) {
         head.extensions.insert(caller.clone());
         let Port::Clients(origin) = port else { return };
+        if let Some(user) = caller.identity.user() {
+            origin.listed.note_user(user);
+        }
         self.policies.sign(&caller.identity, &mut head.headers);
         let address = self.audit.as_ref().map(|_| origin.address.to_string());
         match address.and_then(|address| HeaderValue::try_from(address).ok()) {

@@ -30,6 +30,7 @@ use tokio::sync::mpsc;
 use tonic::{Status, body::Body};
 
 use self::{requests::Requests, responses::Messages};
+pub(super) use self::{responses::error, routes::only_reports};
 use super::{TEXT, whole};
 use crate::limits;
 

@@ -11,7 +11,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::Response;
+use holdfast_monitor::traces::Span;
+use http::{Request, Response};
 use http_body::{Frame, SizeHint};
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, exponential_buckets,
@@ -19,8 +20,13 @@ use prometheus::{
 use prost_reflect::DescriptorPool;
 use tonic::{Code, Status, body::Body};
 
-use super::{Metrics, VALID, register};
+use super::{
+    Metrics, VALID, register,
+    usage::{Role, Usage},
+};
 use crate::api::{
+    access::Origin,
+    context::ServiceContext,
     fast_path::Answer,
     protocol::Served,
     status::{CODES, code_in},
@@ -34,6 +40,7 @@ pub(in crate::api) struct Calls {
 
 struct Method {
     labels: [String; 3],
+    role: Role,
     started: IntCounter,
     /// Series are created at their first use, because most pairs of method and code never occur.
     handled: [OnceLock<IntCounter>; CODES.len()],
@@ -82,6 +89,7 @@ impl Calls {
                 let labels = [kind, name, method.name()];
                 let counters = Method {
                     labels: labels.map(str::to_owned),
+                    role: Role::of(name, method.name()),
                     started: started.with_label_values(&labels),
                     handled: Default::default(),
                     seconds: OnceLock::new(),
@@ -97,13 +105,20 @@ impl Calls {
     }
 
     /// Counts the start of a call.
-    pub(in crate::api) fn start(&self, path: &str) -> Option<Call> {
+    pub(in crate::api) fn start<B>(
+        &self,
+        context: &ServiceContext,
+        origin: &Origin,
+        request: &mut Request<B>,
+    ) -> Option<Call> {
+        let path = request.uri().path();
         let (_, method) = self.methods.iter().find(|(known, _)| known == path)?;
         method.started.inc();
         Some(Call {
             method: method.clone(),
             began: Instant::now(),
             code: Code::Cancelled,
+            usage: Usage::start(context, origin, method.role, request),
         })
     }
 }
@@ -113,9 +128,15 @@ pub(in crate::api) struct Call {
     method: Arc<Method>,
     began: Instant,
     code: Code,
+    usage: Usage,
 }
 
 impl Call {
+    /// Its span, if it is traced.
+    pub(in crate::api) fn span(&self) -> Option<&Span> {
+        self.usage.span.as_deref()
+    }
+
     /// Ends the call now if its status is known, and otherwise with the body of the response.
     pub(in crate::api) fn finish(mut self, response: Response<Answer>) -> Response<Answer> {
         if !matches!(response.body(), Answer::Library(_)) {
@@ -136,7 +157,9 @@ impl Drop for Call {
         method.handled(self.code).inc();
         let create = || method.all_seconds.with_label_values(&method.labels);
         let seconds = method.seconds.get_or_init(create);
-        seconds.observe(self.began.elapsed().as_secs_f64());
+        let took = self.began.elapsed();
+        seconds.observe(took.as_secs_f64());
+        self.usage.end(self.code, took);
     }
 }
 

@@ -262,6 +262,7 @@ pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
     }
     node(&mut families, context);
     families.0.extend(context.integrity.metrics());
+    families.0.extend(context.monitor.metrics());
     backups(&mut families, context);
     for (name, help, value) in process::gauges() {
         families.gauge(name, help, value);

@@ -79,11 +79,16 @@ pub async fn run(client: &Client, args: &EventsArgs, screen: &mut Screen) -> Res
     Ok(Code::Ok)
 }
 
+/// Milliseconds since 1970, as in 2026-01-31T12:00:00.000Z.
+pub(super) fn utc(at_ms: u64) -> String {
+    let at = UNIX_EPOCH + Duration::from_millis(at_ms.min(LATEST_MS));
+    humantime::format_rfc3339_millis(at).to_string()
+}
+
 fn row(event: &ClusterEvent) -> [String; 5] {
-    let at = UNIX_EPOCH + Duration::from_millis(event.at_ms.min(LATEST_MS));
     let seen_by = (event.node_id != 0).then(|| id(event.node_id));
     [
-        humantime::format_rfc3339_millis(at).to_string(),
+        utc(event.at_ms),
         event.kind.clone(),
         event.subject.clone(),
         seen_by.unwrap_or_default(),
@@ -92,7 +97,7 @@ fn row(event: &ClusterEvent) -> [String; 5] {
     ]
 }
 
-fn event_json(event: &ClusterEvent) -> Value {
+pub(super) fn event_json(event: &ClusterEvent) -> Value {
     json!({
         "at_ms": event.at_ms,
         "node_id": event.node_id,

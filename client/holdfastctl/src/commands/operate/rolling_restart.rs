@@ -24,6 +24,7 @@ use tokio::{process::Command, time::timeout};
 use super::{
     node::members,
     readiness::Survey,
+    slo::require_budgets,
     start_command::{host_and_port, quote},
     waiting::{Pending, Waiter, whole_time},
 };
@@ -51,6 +52,9 @@ pub struct RollingRestartArgs {
     /// Check the cluster and print the order of the nodes, but run no command
     #[arg(long)]
     dry_run: bool,
+    /// Restart although the error budget of a keyspace is spent
+    #[arg(long)]
+    ignore_budget: bool,
     /// Restart only these nodes, given by name or id [default: all]
     #[arg(long, value_delimiter = ',', value_name = "NODE,...")]
     nodes: Vec<String>,
@@ -96,6 +100,7 @@ pub async fn run(
     let checked = restart.until_healthy(None, Duration::ZERO);
     let survey = restart.unless_signalled(checked).await?;
     let mut plan = plan(&survey, &args.nodes)?;
+    restart.check_budgets().await?;
     let mut result = Ok(());
     if !args.dry_run {
         result = restart.all(&mut plan, &survey.risks()).await;
@@ -189,10 +194,20 @@ impl Restart<'_> {
         })
     }
 
+    async fn check_budgets(&self) -> Result<(), Failure> {
+        if self.args.ignore_budget {
+            return Ok(());
+        }
+        self.unless_signalled(require_budgets(self.client)).await
+    }
+
     async fn all(&self, plan: &mut [Step], known_risks: &BTreeSet<String>) -> Result<(), Failure> {
         let count = plan.len();
         for (step, number) in plan.iter_mut().zip(1..) {
             let (label, zone) = (&step.label, &step.node.zone);
+            if number > 1 {
+                self.check_budgets().await?;
+            }
             let before = self.unless_signalled(self.until_uptime(step)).await?;
             warn(format_args!(
                 "restarting {label} in {zone} ({number} of {count})"

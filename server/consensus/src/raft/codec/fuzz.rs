@@ -57,6 +57,7 @@ fn fuzz_other_messages_of_peers() {
         id: 1,
         group_id: 2,
         request: Some(peer::forward::Request::ReadIndex(peer::ReadIndex::default())),
+        ..Default::default()
     };
     let seeds = [answer.encode_to_vec(), forward.encode_to_vec()];
     fuzz::check("peer-message", seeds, |bytes| {

@@ -62,6 +62,10 @@ impl Supervisor {
         for item in news {
             self.screen.event(item.named(|id| self.name(id)));
             if let News::Ready { .. } = item {
+                if let Some(node) = self.nodes.values().next() {
+                    let url = node.plan.client_url();
+                    self.screen.event(format!("console: {url}/console"));
+                }
                 // `head` has left by now, and its pipeline waits for this process. A script that
                 // reads up to `ready` may close the pipe afterwards and keeps its cluster.
                 let written = self.screen.try_plain("ready");

@@ -129,7 +129,7 @@ fn error_json(status: &Status) -> Value {
     json!({"code": i32::from(status.code()), "message": status.message()})
 }
 
-pub(super) fn error(status: &Status) -> Response<Body> {
+pub(in crate::api::http_api) fn error(status: &Status) -> Response<Body> {
     let body = error_json(status).to_string();
     whole(http_status(status.code()), JSON, body)
 }

@@ -1,4 +1,4 @@
-//! The path of each gRPC method, as etcd has it.
+//! The path of each gRPC method, as etcd has it, and of those of Holdfast that the console uses.
 
 use std::collections::HashMap;
 
@@ -90,7 +90,37 @@ const ROUTES: &[(&str, &[(&str, &str)])] = &[
             ("election/resign", "Resign"),
         ],
     ),
+    ("holdfast.v1.Admin", &[("holdfast/report/peers", "Peers")]),
+    (
+        "holdfast.v1.Membership",
+        &[("holdfast/report/events", "ListEvents")],
+    ),
+    (
+        "holdfast.v1.Placement",
+        &[
+            ("holdfast/report/overview", "Overview"),
+            ("holdfast/report/what-if", "WhatIf"),
+        ],
+    ),
+    (
+        "holdfast.v1.Monitor",
+        &[
+            ("holdfast/report/activity", "Activity"),
+            ("holdfast/report/budgets", "Budgets"),
+            ("holdfast/report/clients", "Clients"),
+            ("holdfast/report/drills", "ListDrills"),
+            ("holdfast/report/incident", "GetIncident"),
+            ("holdfast/report/incidents", "ListIncidents"),
+            ("holdfast/sizes", "Sizes"),
+            ("holdfast/note", "AddNote"),
+        ],
+    ),
 ];
+
+/// Whether a route changes nothing and shows no keys.
+pub(in crate::api::http_api) fn only_reports(route: &str) -> bool {
+    route.starts_with("holdfast/report/")
+}
 
 /// Returns the gRPC path and the descriptor for each route.
 pub(super) fn resolve(pool: &DescriptorPool) -> HashMap<&'static str, (Uri, MethodDescriptor)> {

@@ -1,0 +1,65 @@
+//! The values of `--availability` and `--latency`.
+
+use holdfast_client::proto::v1::LatencyObjective;
+
+use crate::args::duration;
+
+/// A share in millionths; 0 for `none`.
+pub fn availability(text: &str) -> Result<u32, String> {
+    if text == "none" {
+        return Ok(0);
+    }
+    ppm(text.trim_end_matches('%')).ok_or_else(|| {
+        "write a percentage above 0 and below 100 with at most four decimals, such as 99.9, or none".to_owned()
+    })
+}
+
+/// The value of `--latency`; `None` takes the objective back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Latency(pub Option<LatencyObjective>);
+
+pub fn latency(text: &str) -> Result<Latency, String> {
+    if text == "none" {
+        return Ok(Latency(None));
+    }
+    let form =
+        || "write a percentile and a time of 1ms or more, such as p99=50ms, or none".to_owned();
+    let (percentile, time) = text.split_once('=').ok_or_else(form)?;
+    let target_ppm = percentile
+        .strip_prefix('p')
+        .and_then(ppm)
+        .ok_or_else(form)?;
+    let within_ms = u64::try_from(duration(time)?.as_millis()).ok();
+    Ok(Latency(Some(LatencyObjective {
+        target_ppm,
+        within_ms: within_ms.filter(|ms| *ms > 0).ok_or_else(form)?,
+    })))
+}
+
+fn ppm(percent: &str) -> Option<u32> {
+    let (whole, decimals) = percent.split_once('.').unwrap_or((percent, ""));
+    let ppm = format!("{whole}{decimals:0<4}").parse().ok()?;
+    (decimals.len() <= 4 && (1..1_000_000).contains(&ppm)).then_some(ppm)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_are_exact_and_leave_a_budget() {
+        assert_eq!(availability("99.9"), Ok(999_000));
+        assert_eq!(availability("99.9999%"), Ok(999_999));
+        for wrong in ["100", "0", "", "99.99999", "9.99999", "99,9", "-1", "high"] {
+            assert!(availability(wrong).is_err(), "{wrong}");
+        }
+        let objective = latency("p99.5=2s").unwrap().0.unwrap();
+        assert_eq!(
+            (objective.target_ppm, objective.within_ms),
+            (995_000, 2_000)
+        );
+        for wrong in ["50ms", "99=50ms", "p100=50ms", "p99=0ms"] {
+            assert!(latency(wrong).is_err(), "{wrong}");
+        }
+    }
+}

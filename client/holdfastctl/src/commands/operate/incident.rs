@@ -1,0 +1,277 @@
+//! incident list, show, note and report.
+
+use clap::Subcommand;
+use holdfast_client::{
+    Client,
+    proto::v1::{ClusterEvent, Impact, Incident, ListIncidentsResponse},
+};
+use serde_json::{Value, json};
+
+use super::{
+    events::{event_json, utc},
+    markdown::{table, text},
+};
+use crate::{
+    exit::{Code, Failure, warn},
+    output::{Format, Screen, time},
+};
+
+pub const EXAMPLES: &str =
+    "After a fault, `show latest`, `note latest TEXT` and `report latest` use the newest incident.
+
+Examples:
+  holdfastctl incident list
+  holdfastctl incident list -o json";
+
+#[derive(Debug, Subcommand)]
+pub enum IncidentCommand {
+    /// List the incidents, newest first, and count the causes that recur
+    List,
+    /// Show the keyspaces and the timeline of an incident
+    Show {
+        /// An id from the list, or `latest`
+        id: String,
+    },
+    /// Add a note to an incident
+    Note {
+        /// An id from the list, or `latest`
+        id: String,
+        /// What you found or did
+        text: String,
+    },
+    /// Print a report in Markdown
+    Report {
+        /// An id from the list, or `latest`
+        id: String,
+    },
+}
+
+const IMPACT_HEAD: [&str; 7] = [
+    "keyspace",
+    "owner",
+    "without writes",
+    "objective",
+    "requests",
+    "failed",
+    "longest wait",
+];
+const TIMELINE_HEAD: [&str; 4] = ["time (UTC)", "after", "subject", "event"];
+
+pub async fn run(
+    client: &Client,
+    command: IncidentCommand,
+    screen: &mut Screen,
+) -> Result<Code, Failure> {
+    let is_json = screen.format == Format::Json;
+    match command {
+        IncidentCommand::List => list(&client.incidents().await?, screen)?,
+        IncidentCommand::Show { id } if is_json => {
+            screen.json(&json(&client.incident(&id).await?))?
+        }
+        IncidentCommand::Show { id } => show(&client.incident(&id).await?, screen)?,
+        IncidentCommand::Report { id } => screen.line(report(&client.incident(&id).await?))?,
+        IncidentCommand::Note { id, text } => {
+            let id = client.add_incident_note(&id, &text).await?;
+            if is_json {
+                screen.json(&json!({ "id": id }))?;
+            } else {
+                screen.line(format!("added a note to incident {id}"))?;
+            }
+        }
+    }
+    Ok(Code::Ok)
+}
+
+fn list(answer: &ListIncidentsResponse, screen: &mut Screen) -> Result<(), Failure> {
+    let (incidents, recurring) = (answer.incidents.iter(), answer.recurring.iter());
+    if screen.format == Format::Json {
+        let recurring = recurring.map(|it| json!({"cause": it.cause, "incidents": it.incidents, "latest_at_ms": it.latest_at_ms}));
+        return screen.json(&json!({
+            "incidents": incidents.map(json).collect::<Value>(),
+            "recurring": recurring.collect::<Value>(),
+        }));
+    }
+    if answer.incidents.is_empty() {
+        warn("the cluster has seen no incident");
+        return Ok(());
+    }
+    let rows = incidents.map(|it| {
+        [
+            it.id.clone(),
+            it.causes.join(", "),
+            lasted(it).unwrap_or_else(|| "open".to_owned()),
+            time(it.rto_ms),
+            it.objectives_missed.to_string(),
+            it.failed_requests.to_string(),
+        ]
+    });
+    let head = [
+        "incident",
+        "cause",
+        "lasted",
+        "without writes",
+        "objectives missed",
+        "failed requests",
+    ];
+    screen.rows(&head, rows)?;
+    if !answer.recurring.is_empty() {
+        let rows = recurring.map(|it| {
+            [
+                it.cause.clone(),
+                it.incidents.to_string(),
+                utc(it.latest_at_ms),
+            ]
+        });
+        screen.line("")?;
+        screen.rows(&["recurring cause", "incidents", "latest"], rows)?;
+    }
+    Ok(())
+}
+
+fn lasted(incident: &Incident) -> Option<String> {
+    let ms = incident.ended_at_ms.saturating_sub(incident.began_at_ms);
+    (incident.ended_at_ms > 0).then(|| time(ms))
+}
+
+fn summary(incident: &Incident) -> String {
+    let began = utc(incident.began_at_ms);
+    let mut sentences = vec![match lasted(incident) {
+        Some(time) => format!("It began at {began} and lasted {time}."),
+        None => format!("It began at {began} and is still open."),
+    }];
+    let stopped = incident.keyspaces.iter().filter(|it| it.rto_ms.is_some());
+    let longest = time(incident.rto_ms);
+    sentences.push(match stopped.count() {
+        0 => "No keyspace stopped taking writes.".to_owned(),
+        1 => format!("One keyspace took no writes for {longest}."),
+        count => format!("{count} keyspaces took no writes for up to {longest}."),
+    });
+    if incident.keyspaces.iter().any(|it| it.rto_objective_ms > 0) {
+        sentences.push(match incident.objectives_missed {
+            0 => "Every recovery time objective was met.".to_owned(),
+            count => format!("Recovery time objectives missed: {count}."),
+        });
+    }
+    sentences.push(match incident.failed_requests {
+        0 => "No request to a working node failed.".to_owned(),
+        count => format!("Failed requests to working nodes: {count}."),
+    });
+    sentences.join(" ")
+}
+
+fn impact_row(impact: &Impact) -> [String; 7] {
+    let objective = impact.rto_objective_ms;
+    [
+        impact.keyspace.clone(),
+        impact.owner.clone(),
+        match impact.rto_ms {
+            Some(ms) if impact.is_stopped => format!("{} so far", time(ms)),
+            Some(ms) => time(ms),
+            None => "never".to_owned(),
+        },
+        match impact.rto_ms {
+            _ if objective == 0 => String::new(),
+            Some(ms) if ms > objective => format!("{}: missed", time(objective)),
+            _ if impact.is_stopped => time(objective),
+            _ => format!("{}: met", time(objective)),
+        },
+        impact.requests.to_string(),
+        impact.failed_requests.to_string(),
+        time(impact.longest_wait_ms),
+    ]
+}
+
+fn timeline(incident: &Incident) -> impl Iterator<Item = [String; 4]> {
+    incident.timeline.iter().map(|event: &ClusterEvent| {
+        [
+            utc(event.at_ms)[11..23].to_owned(),
+            time(event.at_ms.saturating_sub(incident.began_at_ms)),
+            event.subject.clone(),
+            event.text.replace(char::is_control, " "),
+        ]
+    })
+}
+
+fn notes(incident: &Incident) -> impl Iterator<Item = String> {
+    incident.notes.iter().map(|note| {
+        let signed = format!("{} {}", utc(note.written_at_ms), note.author);
+        format!("{}: {}", signed.trim_end(), note.text).replace(char::is_control, " ")
+    })
+}
+
+fn show(incident: &Incident, screen: &mut Screen) -> Result<(), Failure> {
+    screen.line(format!(
+        "Incident {}: {}",
+        incident.id,
+        incident.causes.join(", ")
+    ))?;
+    screen.line(summary(incident))?;
+    for sentence in &incident.healed_by {
+        screen.line(sentence)?;
+    }
+    if !incident.keyspaces.is_empty() {
+        screen.rows(&IMPACT_HEAD, incident.keyspaces.iter().map(impact_row))?;
+    }
+    screen.rows(&TIMELINE_HEAD, timeline(incident))?;
+    notes(incident).try_for_each(|note| screen.line(note))
+}
+
+fn report(incident: &Incident) -> String {
+    let bullets = |lines: &[String]| {
+        lines
+            .iter()
+            .map(|it| format!("- {}\n", text(it)))
+            .collect::<String>()
+    };
+    let impacts = (!incident.keyspaces.is_empty())
+        .then(|| table(&IMPACT_HEAD, incident.keyspaces.iter().map(impact_row)));
+    let sections = [
+        ("What clients felt", impacts.unwrap_or_default()),
+        ("What healed it", bullets(&incident.healed_by)),
+        ("Timeline", table(&TIMELINE_HEAD, timeline(incident))),
+        ("Owners concerned", bullets(&incident.owners)),
+        ("Notes", bullets(&notes(incident).collect::<Vec<_>>())),
+    ];
+    let causes = text(&incident.causes.join(", "));
+    let mut report = format!(
+        "# Incident {}: {causes}\n\n{}",
+        incident.id,
+        summary(incident)
+    );
+    for (title, body) in sections.iter().filter(|(_, body)| !body.is_empty()) {
+        report += &format!("\n\n## {title}\n\n{}", body.trim_end());
+    }
+    report
+}
+
+fn json(incident: &Incident) -> Value {
+    let keyspaces = incident.keyspaces.iter().map(|it| {
+        json!({
+            "keyspace": it.keyspace,
+            "owner": it.owner,
+            "rto_ms": it.rto_ms,
+            "is_stopped": it.is_stopped,
+            "rto_objective_ms": it.rto_objective_ms,
+            "requests": it.requests,
+            "failed_requests": it.failed_requests,
+            "longest_wait_ms": it.longest_wait_ms,
+        })
+    });
+    let notes = incident.notes.iter();
+    let notes = notes
+        .map(|it| json!({"written_at_ms": it.written_at_ms, "author": it.author, "text": it.text}));
+    json!({
+        "id": incident.id,
+        "began_at_ms": incident.began_at_ms,
+        "ended_at_ms": (incident.ended_at_ms > 0).then_some(incident.ended_at_ms),
+        "causes": incident.causes,
+        "rto_ms": incident.rto_ms,
+        "objectives_missed": incident.objectives_missed,
+        "failed_requests": incident.failed_requests,
+        "owners": incident.owners,
+        "healed_by": incident.healed_by,
+        "keyspaces": keyspaces.collect::<Value>(),
+        "timeline": incident.timeline.iter().map(event_json).collect::<Value>(),
+        "notes": notes.collect::<Value>(),
+    })
+}

@@ -1,0 +1,312 @@
+//! Injects the faults of a plan at their times, watches the conditions that abort it, and heals the cluster.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::future::join_all;
+use holdfast_client::{
+    Client,
+    proto::v1::{OverviewResponse, PeerState},
+};
+use tokio::{sync::watch, task::JoinSet, time::sleep};
+
+use super::{
+    fleet::{self, Fleet, names},
+    guard,
+    plan::{Fault, Plan},
+    probe::Probes,
+};
+use crate::{
+    history::NodeId,
+    journal::{Journal, Open},
+    run::{heal::mend, scenario::spell_time},
+    terminal,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a node that the drill has not touched must be down to abort it.
+const OTHER_FAILURE_MIN: Duration = Duration::from_secs(1);
+
+pub(super) struct Conductor<'a> {
+    plan: &'a Plan,
+    fleet: &'a Fleet,
+    probes: &'a Probes,
+    journal: Arc<Journal>,
+    interrupted: watch::Receiver<bool>,
+    began: Instant,
+    /// Ends all faults before their time.
+    heal_now: watch::Sender<bool>,
+    /// One task for each broken node. It waits for the end of the fault, and repairs the node.
+    repairs: JoinSet<(NodeId, Result<String, String>)>,
+    /// For each broken node, whether another node has seen it fail.
+    was_noticed: BTreeMap<NodeId, bool>,
+    left_broken: Vec<String>,
+}
+
+/// Waits until a node sees every keyspace led, and gets an answer from the leader of `system`.
+async fn until_serving(client: &Client) {
+    let is_led = |overview: OverviewResponse| overview.keyspaces.iter().all(|it| it.leader != 0);
+    while !(client.keyspaces().await.is_ok() && client.placement_overview().await.is_ok_and(is_led))
+    {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl<'a> Conductor<'a> {
+    pub fn new(
+        plan: &'a Plan,
+        fleet: &'a Fleet,
+        probes: &'a Probes,
+        journal: Journal,
+        interrupted: watch::Receiver<bool>,
+    ) -> Self {
+        Self {
+            plan,
+            fleet,
+            probes,
+            journal: Arc::new(journal),
+            interrupted,
+            began: Instant::now(),
+            heal_now: watch::Sender::default(),
+            repairs: JoinSet::new(),
+            was_noticed: BTreeMap::new(),
+            left_broken: Vec::new(),
+        }
+    }
+
+    fn tell(&self, what: impl std::fmt::Display) {
+        terminal::note(format_args!(
+            "{:>6.1} s  {what}",
+            self.began.elapsed().as_secs_f64()
+        ));
+    }
+
+    fn broken(&self) -> BTreeSet<NodeId> {
+        self.probes.broken.borrow().clone()
+    }
+
+    /// Watches the cluster before the first fault. Every keyspace must take writes without a failure.
+    pub async fn stay_steady(&mut self) -> Result<(), String> {
+        let steady_for = self.plan.steady_for.0;
+        terminal::note(format_args!(
+            "watching the steady state for {}",
+            spell_time(steady_for)
+        ));
+        loop {
+            self.watch().await?;
+            let mut has_written = true;
+            for (keyspace, measured) in self.probes.measured() {
+                if let Some(error) = measured.last_error {
+                    return Err(format!("a write to keyspace {keyspace} failed: {error}"));
+                }
+                has_written &= measured.acknowledged > 0;
+            }
+            if has_written && self.began.elapsed() >= steady_for {
+                return guard::unsteady(self.fleet).await.map_or(Ok(()), Err);
+            }
+        }
+    }
+
+    /// Plays the plan until every fault is repaired. An error is the reason to abort.
+    pub async fn play(&mut self) -> Result<(), String> {
+        self.began = Instant::now();
+        for fault in self.plan.faults.iter().map(AsRef::as_ref) {
+            while self.began.elapsed() < fault.at.0 {
+                self.watch().await?;
+            }
+            let nodes = self.await_room(fault).await?;
+            self.inject(fault, &nodes).await?;
+        }
+        while !self.repairs.is_empty() {
+            self.watch().await?;
+        }
+        Ok(())
+    }
+
+    /// The nodes of a fault, once it fits the blast radius. An earlier node may be slow to return.
+    async fn await_room(&mut self, fault: &Fault) -> Result<BTreeSet<NodeId>, String> {
+        let deadline = Instant::now() + self.plan.healed_within.0;
+        loop {
+            let broken = self.broken();
+            let checked = async {
+                let nodes = guard::targets(fault, self.fleet, &broken).await?;
+                anyhow::ensure!(
+                    nodes.is_disjoint(&broken),
+                    "{} is still down",
+                    names(&nodes)
+                );
+                guard::check_radius(self.plan, self.fleet, &(&broken | &nodes)).await?;
+                Ok(nodes)
+            };
+            match checked.await {
+                Ok(_) if *self.interrupted.borrow() => return Err("interrupted".to_owned()),
+                Ok(nodes) => return Ok(nodes),
+                Err(why) if Instant::now() >= deadline => {
+                    return Err(format!("the next fault is not safe: {why}"));
+                }
+                Err(_) => self.watch().await?,
+            }
+        }
+    }
+
+    async fn inject(&mut self, fault: &Fault, nodes: &BTreeSet<NodeId>) -> Result<(), String> {
+        self.tell(format_args!("{} {}", fault.action, names(nodes)));
+        let (mut commands, made) = (Vec::new(), watch::Sender::new(false));
+        for &node in nodes {
+            let (command, remedy) = self
+                .fleet
+                .commands(node, fault.action)
+                .map_err(|it| it.to_string())?;
+            let what = format!("node {node} after `{}`", fault.action);
+            let id = self.journal.breaking(&what, remedy.clone());
+            let id = id.map_err(|error| format!("the journal cannot be written: {error}"))?;
+            let (journal, lasts) = (self.journal.clone(), fault.lasts.0);
+            let (mut made, mut heal_now) = (made.subscribe(), self.heal_now.subscribe());
+            let client = self.fleet.nodes[&node].client.clone();
+            let deadline = self.plan.healed_within.0;
+            self.repairs.spawn(async move {
+                // A repair must not overtake its fault. A closed channel means that none was made.
+                if made.wait_for(|made| *made).await.is_err() {
+                    journal.mended(id);
+                    return (node, Ok("it was not touched".to_owned()));
+                }
+                let _ = tokio::time::timeout(lasts, heal_now.wait_for(|now| *now)).await;
+                let mended = mend(&Open { id, what, remedy }).await;
+                if mended.is_ok() {
+                    journal.mended(id);
+                    // It answers before it has caught up. The steady state reports it if it never does.
+                    let _ = tokio::time::timeout(deadline, until_serving(&client)).await;
+                }
+                (node, mended)
+            });
+            self.was_noticed.insert(node, false);
+            commands.push(command);
+        }
+        self.probes
+            .broken
+            .send_modify(|broken| broken.extend(nodes));
+        let results = join_all(commands.iter().map(|command| command.run())).await;
+        made.send_replace(true);
+        let failed = results.into_iter().find_map(Result::err);
+        failed.map_or(Ok(()), |error| Err(error.to_string()))
+    }
+
+    /// Takes one look after a short wait. An error is the reason to abort.
+    async fn watch(&mut self) -> Result<(), String> {
+        sleep(POLL_INTERVAL).await;
+        if *self.interrupted.borrow() {
+            return Err("interrupted".to_owned());
+        }
+        let abort = &self.plan.abort;
+        for (keyspace, measured) in self.probes.measured() {
+            if measured.outage() > abort.no_writes_for.0 {
+                let time = spell_time(abort.no_writes_for.0);
+                return Err(format!(
+                    "keyspace {keyspace} has taken no write for {time} (abort.no_writes_for)"
+                ));
+            }
+            if measured.failed >= abort.failed_writes.max(1) {
+                let failed = measured.failed;
+                return Err(format!(
+                    "{failed} writes to keyspace {keyspace} have failed (abort.failed_writes)"
+                ));
+            }
+        }
+        self.watch_nodes().await?;
+        while let Some(repaired) = self.repairs.try_join_next() {
+            let node = self.note_repair(repaired)?;
+            if self.was_noticed.remove(&node) == Some(false) {
+                return Err(format!(
+                    "no node saw node {node} fail, so its command has no effect"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    async fn watch_nodes(&mut self) -> Result<(), String> {
+        let broken = self.broken();
+        let witness = self.fleet.working(&broken);
+        let (id, is_watched) = (witness.entry.id, self.plan.abort.other_node_fails);
+        let other_fails = |who: String| {
+            Err(format!(
+                "{who} fails, and the drill has not touched it (abort.other_node_fails)"
+            ))
+        };
+        let peers = match witness.client.peers(fleet::address(&witness.entry)).await {
+            Ok(answer) => answer.peers,
+            Err(_) if broken.contains(&id) => {
+                // Every node is broken, and this one shows it.
+                self.was_noticed.values_mut().for_each(|it| *it = true);
+                return Ok(());
+            }
+            Err(_) if is_watched => return other_fails(format!("node {id}")),
+            Err(_) => return Ok(()),
+        };
+        for peer in peers.iter().filter(|it| it.state() != PeerState::Alive) {
+            let node = self
+                .fleet
+                .nodes
+                .iter()
+                .find(|(_, it)| it.member == peer.node_id);
+            let has_lasted = Duration::from_millis(peer.since_ms) >= OTHER_FAILURE_MIN;
+            match node.and_then(|(id, _)| self.was_noticed.get_mut(id)) {
+                Some(was_noticed) => *was_noticed = true,
+                None if is_watched && has_lasted => {
+                    return other_fails(format!("member {}", peer.node_id));
+                }
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn note_repair(
+        &mut self,
+        repaired: Result<(NodeId, Result<String, String>), tokio::task::JoinError>,
+    ) -> Result<NodeId, String> {
+        let why = match repaired {
+            Ok((node, Ok(_))) => {
+                self.tell(format_args!("node {node} is back"));
+                self.probes
+                    .broken
+                    .send_modify(|broken| broken.retain(|it| *it != node));
+                return Ok(node);
+            }
+            Ok((node, Err(why))) => format!("node {node} was not repaired: {why}"),
+            Err(error) => format!("a repair has failed: {error}"),
+        };
+        self.left_broken.push(why.clone());
+        Err(why)
+    }
+
+    /// Ends all faults, and waits for the steady state. An error says what is left.
+    pub async fn heal(mut self) -> Result<(), String> {
+        self.heal_now.send_replace(true);
+        while let Some(repaired) = self.repairs.join_next().await {
+            // `left_broken` has the error.
+            let _ = self.note_repair(repaired);
+        }
+        if !self.left_broken.is_empty() {
+            let (left, dir) = (self.left_broken.join("; "), self.journal.dir().display());
+            return Err(format!(
+                "{left}; to try again, run `holdfast-jepsen heal {dir}`"
+            ));
+        }
+        let deadline = Instant::now() + self.plan.healed_within.0;
+        while let Some(why) = guard::unsteady(self.fleet).await {
+            if Instant::now() >= deadline {
+                return Err(format!(
+                    "after {}: {why}",
+                    spell_time(self.plan.healed_within.0)
+                ));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.tell("the cluster is steady");
+        Ok(())
+    }
+}

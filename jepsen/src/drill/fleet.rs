@@ -1,0 +1,206 @@
+//! The nodes of a drill: how to reach them, and the commands that break and repair them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use holdfast_client::Client;
+use serde::Deserialize;
+
+use super::plan::{Action, Plan};
+use crate::{
+    cluster::existing::{Command, File, NodeEntry},
+    history::NodeId,
+    journal::Remedy,
+};
+
+/// How long a node may take to answer a question or a write.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+pub(super) struct Fleet {
+    /// By the ids that the plan uses.
+    pub nodes: BTreeMap<NodeId, Node>,
+    /// Asks any node.
+    pub client: Client,
+    command_within: Duration,
+    dev: Option<PathBuf>,
+}
+
+pub(super) struct Node {
+    pub entry: NodeEntry,
+    /// Its id in the cluster, which differs after it has joined again.
+    pub member: u64,
+    /// Asks only this node.
+    pub client: Client,
+}
+
+/// `cluster.json` of `holdfast dev`.
+#[derive(Deserialize)]
+struct DevFile {
+    nodes: Vec<DevNode>,
+}
+
+#[derive(Deserialize)]
+struct DevNode {
+    id: NodeId,
+    zone: String,
+    pid: u32,
+    client_url: String,
+}
+
+/// The nodes of `holdfast dev`, with commands for their present processes.
+fn dev_nodes(dir: &Path) -> anyhow::Result<Vec<NodeEntry>> {
+    let bytes = fs::read(dir.join("cluster.json"));
+    let bytes = bytes
+        .map_err(|error| anyhow!("no `holdfast dev` is running in {}: {error}", dir.display()))?;
+    let file: DevFile = serde_json::from_slice(&bytes).context("cluster.json is damaged")?;
+    let entries = file.nodes.into_iter().map(|node| {
+        // The file of a killed supervisor names process ids that others may have now.
+        let command_line = fs::read(format!("/proc/{}/cmdline", node.pid)).unwrap_or_default();
+        let is_node = String::from_utf8_lossy(&command_line).contains(&format!("node-{}", node.id));
+        let signal = |name: &str| is_node.then(|| format!("kill -{name} {}", node.pid));
+        NodeEntry {
+            id: node.id,
+            zone: node.zone.clone(),
+            endpoint: node
+                .client_url
+                .rsplit("://")
+                .next()
+                .unwrap_or_default()
+                .to_owned(),
+            direct: None,
+            // The supervisor restarts the node.
+            start: Some("true".to_owned()),
+            kill: signal("KILL"),
+            stop: signal("TERM"),
+            pause: signal("STOP"),
+            resume: signal("CONT"),
+            isolate: None,
+            rejoin: None,
+            data_dir: None,
+        }
+    });
+    Ok(entries.collect())
+}
+
+fn client<'a>(entries: impl IntoIterator<Item = &'a NodeEntry>) -> holdfast_client::Result<Client> {
+    let builder = crate::tls::client().endpoints(entries.into_iter().map(address));
+    builder
+        .discover(false)
+        .timeout(ANSWER_WITHIN)
+        .connect_lazy()
+}
+
+pub(super) fn address(entry: &NodeEntry) -> &str {
+    entry.direct.as_ref().unwrap_or(&entry.endpoint)
+}
+
+pub(super) fn names(nodes: &BTreeSet<NodeId>) -> String {
+    let names: Vec<_> = nodes.iter().map(|id| format!("node {id}")).collect();
+    names.join(", ")
+}
+
+impl Fleet {
+    /// Fails unless every node answers, and all are of one cluster.
+    pub async fn connect(plan: &Plan) -> anyhow::Result<Self> {
+        let dev = (plan.dev.as_ref()).map(|dir| holdfast_settings::expand_home(dir.get_ref()).path);
+        let (entries, command_within) = match (&plan.cluster, plan.dev.as_ref().zip(dev.as_ref())) {
+            (Some(path), _) => {
+                let file =
+                    File::load(&plan.beside(path.get_ref())).map_err(|it| plan.refuse(path, it))?;
+                (file.nodes.clone(), file.command_within())
+            }
+            (_, Some((given, dir))) => (
+                dev_nodes(dir).map_err(|it| plan.refuse(given, it))?,
+                ANSWER_WITHIN * 5,
+            ),
+            _ => bail!("the drill names no cluster"),
+        };
+        let (mut nodes, mut clusters) = (BTreeMap::new(), BTreeSet::new());
+        for entry in &entries {
+            let client = client([entry])?;
+            let header = client.status(address(entry)).await;
+            let silent = || {
+                format!(
+                    "the cluster is not steady: node {} does not answer",
+                    entry.id
+                )
+            };
+            let header = header.with_context(silent)?.header.unwrap_or_default();
+            clusters.insert(header.cluster_id);
+            let (entry, member) = (entry.clone(), header.member_id);
+            nodes.insert(
+                entry.id,
+                Node {
+                    entry,
+                    member,
+                    client,
+                },
+            );
+        }
+        ensure!(
+            clusters.len() == 1,
+            "the nodes of the drill are not of one cluster"
+        );
+        Ok(Self {
+            nodes,
+            client: client(&entries)?,
+            command_within,
+            dev,
+        })
+    }
+
+    /// A node that is not among `broken`, or any node if all are.
+    pub fn working(&self, broken: &BTreeSet<NodeId>) -> &Node {
+        let nodes = self.nodes.values();
+        let found = nodes.min_by_key(|node| broken.contains(&node.entry.id));
+        found.expect("a fleet has the nodes of one cluster")
+    }
+
+    /// The command that makes a fault, and its remedy.
+    pub fn commands(&self, node: NodeId, action: Action) -> anyhow::Result<(Command, Remedy)> {
+        let fresh = self
+            .dev
+            .as_deref()
+            .map(dev_nodes)
+            .transpose()?
+            .unwrap_or_default();
+        let entry = fresh
+            .iter()
+            .find(|it| it.id == node)
+            .unwrap_or(&self.nodes[&node].entry);
+        let (script, name, remedy) = match action {
+            Action::Kill => (&entry.kill, "start", &entry.start),
+            Action::Stop => (&entry.stop, "start", &entry.start),
+            Action::Pause => (&entry.pause, "resume", &entry.resume),
+            Action::Isolate => (&entry.isolate, "rejoin", &entry.rejoin),
+        };
+        let (Some(script), Some(remedy)) = (script, remedy) else {
+            if self.dev.is_some() {
+                bail!(
+                    "`holdfast dev` cannot {action} node {node}; it can kill, stop and pause its running nodes"
+                );
+            }
+            bail!("node {node} has no command `{action}` in the file of the cluster");
+        };
+        let command = Command {
+            node,
+            name: "",
+            what: format!("`{action}` of node {node}"),
+            script: entry.fill_in(script),
+            within: self.command_within,
+        };
+        let remedy = Remedy::Command {
+            node,
+            name: name.to_owned(),
+            script: entry.fill_in(remedy),
+            within_seconds: self.command_within.as_secs_f64(),
+            direct: address(entry).to_owned(),
+        };
+        Ok((command, remedy))
+    }
+}

@@ -1,0 +1,155 @@
+//! Decides whether a fault may be injected: steady state, error budgets and the blast radius.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, bail, ensure};
+use holdfast_client::proto::v1::{Keyspace, NodeHealth};
+
+use super::{
+    fleet::{Fleet, names},
+    plan::{Fault, Plan},
+};
+use crate::history::NodeId;
+
+/// The keyspaces that the drill judges.
+pub(super) async fn keyspaces(plan: &Plan, fleet: &Fleet) -> anyhow::Result<Vec<Keyspace>> {
+    let mut all = fleet
+        .client
+        .keyspaces()
+        .await
+        .context("the cluster is not steady")?;
+    for name in &plan.keyspaces {
+        if !all.iter().any(|it| it.name == *name.get_ref()) {
+            return Err(plan.refuse(name, format!("there is no keyspace {:?}", name.get_ref())));
+        }
+    }
+    all.retain(|it| {
+        plan.keyspaces.is_empty() || plan.keyspaces.iter().any(|name| *name.get_ref() == it.name)
+    });
+    ensure!(!all.is_empty(), "the cluster has no keyspace");
+    Ok(all)
+}
+
+/// Why the cluster is not steady: a node is not healthy, or a keyspace is at risk.
+pub(super) async fn unsteady(fleet: &Fleet) -> Option<String> {
+    let overview = match fleet.client.placement_overview().await {
+        Ok(overview) => overview,
+        Err(error) => return Some(error.to_string()),
+    };
+    if let Some(node) = overview
+        .nodes
+        .iter()
+        .find(|it| it.health() != NodeHealth::Healthy)
+    {
+        return Some(format!("member {} is not healthy", node.id));
+    }
+    let mut keyspaces = overview.keyspaces.iter();
+    keyspaces.find_map(|it| Some(format!("keyspace {}: {}", it.name, it.risks.first()?)))
+}
+
+/// A fault reaches every keyspace on its nodes, so every budget counts.
+pub(super) async fn require_budgets(fleet: &Fleet) -> anyhow::Result<()> {
+    let budgets = fleet.client.budgets().await?.budgets;
+    if let Some(spent) = budgets.iter().find(|it| it.is_spent) {
+        bail!(
+            "the {} budget of keyspace {} is spent (see `holdfastctl slo`); to drill anyway, add --ignore-budget",
+            spent.objective,
+            spent.keyspace
+        );
+    }
+    Ok(())
+}
+
+/// The nodes that a fault means now.
+pub(super) async fn targets(
+    fault: &Fault,
+    fleet: &Fleet,
+    broken: &BTreeSet<NodeId>,
+) -> anyhow::Result<BTreeSet<NodeId>> {
+    let mut leader = None;
+    if let Some(name) = &fault.leader_of {
+        let overview = fleet.working(broken).client.placement_overview().await?;
+        let keyspace = overview.keyspaces.iter().find(|it| it.name == *name);
+        leader = Some(
+            keyspace
+                .with_context(|| format!("there is no keyspace {name:?}"))?
+                .leader,
+        );
+    }
+    let meant = fleet.nodes.iter().filter(|(id, node)| {
+        fault.node == Some(**id)
+            || fault.zone.as_ref() == Some(&node.entry.zone)
+            || leader == Some(node.member)
+    });
+    let meant: BTreeSet<NodeId> = meant.map(|(id, _)| *id).collect();
+    if meant.is_empty() {
+        let known = fleet
+            .nodes
+            .values()
+            .map(|it| format!("{} in {}", it.entry.id, it.entry.zone));
+        bail!(
+            "the fault means none of the nodes, which are {}",
+            known.collect::<Vec<_>>().join(", ")
+        );
+    }
+    Ok(meant)
+}
+
+/// Fails if the plan does not allow these nodes to be broken together.
+pub(super) async fn check_radius(
+    plan: &Plan,
+    fleet: &Fleet,
+    broken: &BTreeSet<NodeId>,
+) -> anyhow::Result<()> {
+    let (radius, shown) = (&plan.blast_radius, names(broken));
+    let zones: BTreeSet<_> = broken
+        .iter()
+        .map(|id| &fleet.nodes[id].entry.zone)
+        .collect();
+    for (field, count, allowed) in [
+        ("zones", zones.len(), radius.zones),
+        ("nodes", broken.len(), radius.nodes),
+    ] {
+        ensure!(
+            count <= allowed,
+            "{shown} would be down together, but blast_radius.{field} is {allowed}"
+        );
+    }
+    if radius.may_lose_quorum {
+        return Ok(());
+    }
+    let lost = broken.iter().map(|id| fleet.nodes[id].member.to_string());
+    let outlook = fleet.working(broken).client.what_if(lost.collect()).await?;
+    if let Some(stopped) = outlook.keyspaces.iter().find(|it| it.leader_then == 0) {
+        bail!(
+            "without {shown}, keyspace {} has no quorum; to allow that, set blast_radius.may_lose_quorum",
+            stopped.name
+        );
+    }
+    Ok(())
+}
+
+/// Checks every fault against the cluster as it is now. Returns the nodes of each.
+pub(super) async fn rehearse(plan: &Plan, fleet: &Fleet) -> anyhow::Result<Vec<BTreeSet<NodeId>>> {
+    let mut all: Vec<BTreeSet<NodeId>> = Vec::new();
+    for spanned in &plan.faults {
+        let fault = spanned.get_ref();
+        let earlier = plan.faults.iter().map(AsRef::as_ref).zip(&all);
+        let lasting = earlier.filter(|(it, _)| it.at.0 + it.lasts.0 > fault.at.0);
+        let broken: BTreeSet<NodeId> = lasting.flat_map(|(_, nodes)| nodes.clone()).collect();
+        let checked = async {
+            let nodes = targets(fault, fleet, &BTreeSet::new()).await?;
+            for node in &nodes {
+                fleet.commands(*node, fault.action)?;
+                ensure!(
+                    !broken.contains(node),
+                    "node {node} is still down from an earlier fault"
+                );
+            }
+            check_radius(plan, fleet, &(&broken | &nodes)).await?;
+            Ok(nodes)
+        };
+        all.push(checked.await.map_err(|cause| plan.refuse(spanned, cause))?);
+    }
+    Ok(all)
+}

@@ -1,0 +1,107 @@
+// Shows the page that the address names, and the controls around it.
+
+import { report, signIn, signOut, standIn, user } from "./api.js";
+import { button, element, field, fill, form, hint, link } from "./dom.js";
+import { Page } from "./page.js";
+import { backups } from "./pages/backups.js";
+import { clients } from "./pages/clients.js";
+import { drills } from "./pages/drills.js";
+import { events } from "./pages/events.js";
+import { incident, incidents } from "./pages/incidents.js";
+import { key } from "./pages/key.js";
+import { keys } from "./pages/keys.js";
+import { keyspace } from "./pages/keyspace.js";
+import { keyspaces } from "./pages/keyspaces.js";
+import { map } from "./pages/map.js";
+import { nodes } from "./pages/nodes.js";
+import { objectives } from "./pages/objectives.js";
+
+/** For each path, its entry in the menu and its page. @type {Map<string, [string, (page: Page) => void]>} */
+const PAGES = new Map([
+  ["", ["Map", map]],
+  ["nodes", ["Nodes", nodes]],
+  ["keyspaces", ["Keyspaces", keyspaces]],
+  ["keyspace", ["Keyspaces", keyspace]],
+  ["keys", ["Keys", keys]],
+  ["key", ["Keys", key]],
+  ["clients", ["Clients", clients]],
+  ["objectives", ["Objectives", objectives]],
+  ["incidents", ["Incidents", incidents]],
+  ["incident", ["Incidents", incident]],
+  ["events", ["Events", events]],
+  ["drills", ["Drills", drills]],
+  ["backups", ["Backups", backups]],
+]);
+
+/** @param {string} selector */
+function part(selector) {
+  return /** @type {HTMLElement} */ (document.querySelector(selector));
+}
+
+/** @type {Page | undefined} */
+let current;
+
+/** @param {URLSearchParams} parameters */
+function openPage(parameters) {
+  if (current) current.isOpen = false;
+  // Each page has its own element, so that a late answer cannot draw into the next page.
+  const content = element("div", {});
+  fill(part("main"), content);
+  current = new Page(content, parameters, askToSignIn);
+  return current;
+}
+
+function askToSignIn() {
+  const page = openPage(new URLSearchParams());
+  const name = element("input", { name: "user", autocomplete: "username", required: true, value: user()?.name ?? "" });
+  const password = element("input", { name: "password", type: "password", autocomplete: "current-password" });
+  const submit = () => page.attempt(() => signIn(name.value, password.value).then(route));
+  const fields = form("Sign in", submit, field("User", name), field("Password", password));
+  page.show("Sign in", hint("This cluster has users. You see and change what your roles allow."), fields);
+  name.focus();
+}
+
+function route() {
+  const [path, query] = location.hash.replace(/^#\/?/, "").split("?");
+  const [entry, show] = PAGES.get(path) ?? ["", (page) => page.show("No such page")];
+  const links = new Map();
+  for (const [path, [title]] of PAGES) if (!links.has(title)) links.set(title, link(title, path));
+  links.get(entry)?.setAttribute("aria-current", "page");
+  fill(part("nav"), [...links.values()]);
+  drawControls();
+  show(openPage(new URLSearchParams(query)));
+}
+
+function drawControls() {
+  const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
+  const theme = localStorage.getItem("theme") ?? system;
+  document.documentElement.dataset.theme = theme;
+  const toggle = button(theme === "dark" ? "Light" : "Dark", () => {
+    localStorage.setItem("theme", theme === "dark" ? "light" : "dark");
+    drawControls();
+  });
+  toggle.ariaLabel = "Switch between light and dark";
+  const leave = () => {
+    signOut();
+    route();
+  };
+  fill(part("#controls"), user() && button(`Sign out ${user()?.name}`, leave), toggle);
+}
+
+async function showConnection() {
+  const node = await standIn();
+  const text = node ? `This node does not answer. Reports come from ${node}. For keys, open ` : "";
+  if (!node) return fill(part("#connection"));
+  if (part("#connection").textContent?.startsWith(text)) return;
+  fill(part("#connection"), text, element("a", { href: `${node}/console/` }, "its console"), ".");
+}
+
+addEventListener("hashchange", () => {
+  route();
+  scrollTo(0, 0);
+  if (document.activeElement === document.body) part("main").focus({ preventScroll: true });
+});
+route();
+// The answer names the other nodes, which stand in if this one fails. The page shows its own errors.
+if (location.hash.length > 2) report("activity").catch(() => {});
+setInterval(showConnection, 1000);

@@ -1,0 +1,71 @@
+// The page that is shown: its content, its errors, and the work that ends when it is left.
+
+import { Refusal } from "./api.js";
+import { element, fill, notice } from "./dom.js";
+
+export class Page {
+  isOpen = true;
+  /** The error of each piece of work, until it succeeds. @type {Map<unknown, string>} */
+  #errors = new Map();
+  #alerts = element("div", { role: "alert" });
+
+  /** @param {HTMLElement} main @param {URLSearchParams} parameters @param {() => void} askToSignIn */
+  constructor(main, parameters, askToSignIn) {
+    this.main = main;
+    this.parameters = parameters;
+    this.askToSignIn = askToSignIn;
+  }
+
+  /** @param {string} name @param {string} [otherwise] */
+  parameter(name, otherwise = "") {
+    return this.parameters.get(name) ?? otherwise;
+  }
+
+  /** @param {string} title @param {import("./dom.js").Content[]} content */
+  show(title, ...content) {
+    document.title = `${title} · Holdfast`;
+    fill(this.main, element("h1", {}, title), this.#alerts, ...content);
+  }
+
+  /**
+   * Runs some work, and shows its error.
+   * @param {() => Promise<unknown>} work
+   * @param {unknown} [source] The error stays until work of the same source succeeds.
+   */
+  async attempt(work, source = "action") {
+    try {
+      await work();
+      this.#errors.delete(source);
+    } catch (error) {
+      if (error instanceof Refusal && error.needsSignIn && this.isOpen) return this.askToSignIn();
+      const text = error instanceof Error ? error.message : String(error);
+      this.#errors.set(source, `${text[0].toUpperCase()}${text.slice(1)}.`);
+    }
+    const texts = [...new Set(this.#errors.values())];
+    if (texts.join("") !== this.#alerts.textContent)
+      fill(
+        this.#alerts,
+        texts.map((text) => notice("bad", text)),
+      );
+  }
+
+  /**
+   * Runs some work now and after each pause, while the page is open and visible.
+   * @param {number} pauseMs
+   * @param {() => Promise<unknown>} work
+   */
+  async repeat(pauseMs, work) {
+    await this.attempt(work, work);
+    while (await this.#pause(pauseMs)) {
+      // A redraw would swallow a click, or end a selection.
+      const isInUse = this.main.matches(":active") || getSelection()?.type === "Range";
+      if (!document.hidden && !isInUse) await this.attempt(work, work);
+    }
+  }
+
+  /** @param {number} ms */
+  async #pause(ms) {
+    await new Promise((resolve) => setTimeout(resolve, ms));
+    return this.isOpen;
+  }
+}

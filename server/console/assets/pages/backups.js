@@ -1,0 +1,51 @@
+// Whether each keyspace is backed up.
+
+import { report } from "../api.js";
+import { badge, element, fill, hint, keyspaceLink, notice, numbers, Table } from "../dom.js";
+import { count, duration, plural, time } from "../format.js";
+
+/** @import { Message } from "../api.js" */
+
+/** @param {Message} keyspace @returns {[import("../dom.js").Tone, string]} */
+function state({ state }) {
+  if (!state) return ["bad", "no leader"];
+  if (state.revision === "1") return ["", "empty"];
+  if (state.backup?.error) return ["bad", "failing"];
+  if (!state.backup?.revision) return ["bad", "none"];
+  return state.backup.is_behind ? ["bad", "behind"] : ["good", "good"];
+}
+
+/** @param {import("../page.js").Page} page */
+export function backups(page) {
+  /** @type {Table<Message>} */
+  const table = new Table(
+    [
+      { title: "Keyspace", cell: (it) => keyspaceLink(it.name) },
+      { title: "Backup", cell: (it) => [badge(...state(it)), " ", it.state?.backup?.error] },
+      numbers("Last written", (it) => it.state?.backup?.written_at_ms, time),
+      numbers("Oldest missing write", (it) => it.state?.backup?.lag_ms, duration),
+      numbers("Backed-up revision", (it) => it.state?.backup?.revision, count),
+      numbers("Current revision", (it) => it.state?.revision, count),
+    ],
+    "",
+  );
+  const verdict = element("div", {});
+  const note = hint(
+    "Good means written without an error, and in time. To read a backup and check its checksums, use ",
+    element("span", { className: "text" }, "holdfastctl snapshot status"),
+    ".",
+  );
+  page.show("Backups", verdict, table.element, note);
+  page.repeat(5000, async () => {
+    const { nodes, keyspaces = [] } = await report("activity");
+    const { bad = [], good = [], "": empty = [] } = Object.groupBy(keyspaces, (it) => state(it)[0]);
+    if (!nodes.some((/** @type {Message} */ node) => node.writes_backups)) {
+      fill(verdict, notice("warn", "No node writes backups. To start them, set backup.to on every node."));
+    } else if (bad.length) {
+      fill(verdict, notice("bad", `${plural(bad.length, "keyspace")} without a good backup.`));
+    } else {
+      fill(verdict, notice("good", "Every keyspace with data has a good backup."));
+    }
+    table.show([...bad, ...good, ...empty]);
+  });
+}

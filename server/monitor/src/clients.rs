@@ -1,0 +1,181 @@
+//! The open connections of clients, and what each does.
+
+use std::{
+    cmp::Reverse,
+    collections::HashMap,
+    net::SocketAddr,
+    ops::Deref,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Instant,
+};
+
+use holdfast_consensus::raft::GroupId;
+use holdfast_proto::v1;
+use parking_lot::Mutex;
+
+use crate::{limits, traffic::Meter};
+
+type Table = Arc<Mutex<HashMap<u64, Arc<Connection>>>>;
+
+/// The connections of one node.
+#[derive(Default)]
+pub struct Clients {
+    open: Table,
+    opened: AtomicU64,
+}
+
+/// One connection.
+pub struct Connection {
+    address: SocketAddr,
+    opened: Instant,
+    agent: OnceLock<String>,
+    user: Mutex<String>,
+    group: AtomicU64,
+    requests: AtomicU64,
+    /// The group of each open stream.
+    streams: Mutex<Vec<(Stream, GroupId)>>,
+}
+
+/// A kind of call that stays open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stream {
+    /// It carries watches.
+    Watch,
+    /// It renews leases.
+    KeepAlive,
+}
+
+/// Keeps a connection on the list until it is dropped.
+pub struct Listed {
+    connection: Arc<Connection>,
+    id: u64,
+    table: Table,
+}
+
+/// Counts a stream until it is dropped.
+pub struct OpenStream(Arc<Connection>, (Stream, GroupId));
+
+impl Clients {
+    /// Puts a new connection on the list.
+    pub fn open(&self, address: SocketAddr) -> Listed {
+        let id = self.opened.fetch_add(1, Relaxed);
+        let connection = Arc::new(Connection {
+            address,
+            opened: Instant::now(),
+            agent: OnceLock::new(),
+            user: Mutex::default(),
+            group: AtomicU64::new(0),
+            requests: AtomicU64::new(0),
+            streams: Mutex::default(),
+        });
+        self.open.lock().insert(id, connection.clone());
+        Listed {
+            connection,
+            id,
+            table: self.open.clone(),
+        }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.open.lock().len()
+    }
+
+    fn all(&self) -> Vec<Arc<Connection>> {
+        self.open.lock().values().cloned().collect()
+    }
+
+    pub(crate) fn watch_streams_by_group(&self) -> HashMap<GroupId, u64> {
+        let mut counts = HashMap::new();
+        for connection in self.all() {
+            for (stream, group) in connection.streams.lock().iter() {
+                *counts.entry(*group).or_default() += u64::from(*stream == Stream::Watch);
+            }
+        }
+        counts
+    }
+
+    pub(crate) fn busiest(&self, meters: &[Arc<Meter>]) -> Vec<v1::Connection> {
+        let names: HashMap<_, _> = meters.iter().map(|it| (it.group, &*it.keyspace)).collect();
+        let mut all = self.all();
+        all.sort_by_cached_key(|connection| Reverse(connection.requests.load(Relaxed)));
+        let listed = all.iter().take(limits::CONNECTIONS_LISTED_MAX);
+        listed.map(|it| it.describe(&names)).collect()
+    }
+}
+
+impl Connection {
+    /// Counts a request. `agent` is called until it gives a user agent.
+    pub fn note_request<'a>(&self, meter: Option<&Meter>, agent: impl FnOnce() -> Option<&'a str>) {
+        self.requests.fetch_add(1, Relaxed);
+        if let Some(meter) = meter {
+            self.group.store(meter.group, Relaxed);
+        }
+        self.note_agent(agent);
+    }
+
+    /// Notes the user agent, unless one is known.
+    pub fn note_agent<'a>(&self, agent: impl FnOnce() -> Option<&'a str>) {
+        if self.agent.get().is_none()
+            && let Some(agent) = agent()
+        {
+            let cut = || agent.chars().take(limits::AGENT_CHARACTERS_MAX).collect();
+            self.agent.get_or_init(cut);
+        }
+    }
+
+    /// Notes who has sent a request.
+    pub fn note_user(&self, user: &str) {
+        user.clone_into(&mut self.user.lock());
+    }
+
+    fn describe(&self, keyspaces: &HashMap<GroupId, &str>) -> v1::Connection {
+        let streams = self.streams.lock();
+        let count = |kind| streams.iter().filter(|(it, _)| *it == kind).count() as u64;
+        let keyspace = keyspaces.get(&self.group.load(Relaxed)).copied();
+        v1::Connection {
+            address: self.address.to_string(),
+            age_ms: self.opened.elapsed().as_millis() as u64,
+            agent: self.agent.get().cloned().unwrap_or_default(),
+            user: self.user.lock().clone(),
+            keyspace: keyspace.unwrap_or_default().to_owned(),
+            requests: self.requests.load(Relaxed),
+            watch_streams: count(Stream::Watch),
+            keep_alive_streams: count(Stream::KeepAlive),
+        }
+    }
+}
+
+impl Listed {
+    /// Counts a stream of this connection.
+    pub fn open_stream(&self, stream: Stream, meter: &Meter) -> OpenStream {
+        let entry = (stream, meter.group);
+        self.streams.lock().push(entry);
+        OpenStream(self.connection.clone(), entry)
+    }
+}
+
+impl Deref for Listed {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        &self.connection
+    }
+}
+
+impl Drop for Listed {
+    fn drop(&mut self) {
+        self.table.lock().remove(&self.id);
+    }
+}
+
+impl Drop for OpenStream {
+    fn drop(&mut self) {
+        let mut streams = self.0.streams.lock();
+        if let Some(at) = streams.iter().position(|entry| *entry == self.1) {
+            streams.swap_remove(at);
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Incidents: what failed, what clients felt, and what healed it.
+//!
+//! ```text
+//!   each node   detector ─▶ observer ─▶ Observation ─▶ system keyspace
+//!                              └─ probes the keyspaces that a fault has hit
+//!   a reader    observations of all nodes ─▶ grouping ─▶ story ─▶ Incident
+//! ```
+//!
+//! An incident is never stored. It is computed from observations, so a node that returns late adds what it saw.
+
+mod episode;
+mod grouping;
+mod observer;
+mod story;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    time::{Instant, UNIX_EPOCH},
+};
+
+use holdfast_keyspace::{ChangeError, events::wall_clock_ms, placement_spec::beginning};
+use holdfast_proto::{
+    registry::{NoteRecord, Observation},
+    v1::{Incident, ListIncidentsResponse, Note, RecurringCause},
+};
+use parking_lot::Mutex;
+
+use self::{episode::Episode, grouping::Witnessed};
+use crate::{
+    Monitor, MonitorError, limits,
+    records::{NOTES, OBSERVATIONS},
+    traffic::Sample,
+};
+
+/// The observations of this node that may be newer than their records.
+#[derive(Default)]
+pub(crate) struct Incidents {
+    /// Locked before `unwritten`.
+    open: Mutex<Option<Episode>>,
+    /// By the time at which they began.
+    unwritten: Mutex<BTreeMap<u64, Observation>>,
+}
+
+impl Incidents {
+    pub fn add(&self, samples: &[Sample]) {
+        if let Some(episode) = &mut *self.open.lock() {
+            episode.count(samples);
+        }
+    }
+
+    fn queue(&self, observation: Observation) {
+        let mut unwritten = self.unwritten.lock();
+        unwritten.insert(observation.began_at_ms, observation);
+        if unwritten.len() > limits::OBSERVATIONS_QUEUED_MAX {
+            unwritten.pop_first();
+        }
+    }
+}
+
+impl Monitor {
+    pub(crate) async fn write_observations(&self) {
+        let mut has_closed_old = false;
+        loop {
+            tokio::time::sleep(limits::OBSERVATION_INTERVAL).await;
+            has_closed_old = has_closed_old || self.close_old_observations().await.is_ok();
+            if let Some(episode) = &mut *self.incidents.open.lock()
+                && let Some(changed) = episode.take_if_changed()
+            {
+                self.incidents.queue(changed);
+            }
+            if let Err(error) = self.write_queued().await {
+                tracing::debug!(%error, "observations are not written yet");
+            }
+        }
+    }
+
+    async fn write_queued(&self) -> Result<(), ChangeError> {
+        let queued = self.incidents.unwritten.lock().clone();
+        for (began_at_ms, observation) in queued {
+            let name = format!("{began_at_ms:016}-{}", observation.node_id);
+            let deadline = Instant::now() + limits::WRITE_WAIT_MAX;
+            (OBSERVATIONS.put(&self.sources.registry, &name, &observation, deadline)).await?;
+            let mut unwritten = self.incidents.unwritten.lock();
+            unwritten.retain(|_, newest| *newest != observation);
+        }
+        Ok(())
+    }
+
+    /// Ends the observations that an earlier process of this node has left open.
+    async fn close_old_observations(&self) -> Result<(), ChangeError> {
+        let registry = &self.sources.registry;
+        (registry.read(Instant::now() + limits::WRITE_WAIT_MAX)).await?;
+        let current = self.own_observations();
+        for mut old in OBSERVATIONS.list(registry, "")? {
+            let is_old = !current.contains_key(&old.began_at_ms);
+            if old.node_id == self.sources.node && old.ended_at_ms == 0 && is_old {
+                grouping::abandon(&mut old);
+                self.incidents.queue(old);
+            }
+        }
+        Ok(())
+    }
+
+    fn own_observations(&self) -> BTreeMap<u64, Observation> {
+        let open = self.incidents.open.lock();
+        let mut own = self.incidents.unwritten.lock().clone();
+        let open = open.as_ref().map(Episode::observation);
+        own.extend(open.map(|it| (it.began_at_ms, it)));
+        own
+    }
+
+    /// What the nodes have seen of each incident, oldest first.
+    fn witnessed(&self) -> Result<Vec<Witnessed>, ChangeError> {
+        // First, so that an observation that is written meanwhile is not missed.
+        let own = self.own_observations();
+        let mut all = OBSERVATIONS.list(&self.sources.registry, "")?;
+        all.retain(|it| it.node_id != self.sources.node || !own.contains_key(&it.began_at_ms));
+        all.extend(own.into_values());
+        let roster = self.sources.registry.members.now();
+        Ok(grouping::group(all, &roster, wall_clock_ms()))
+    }
+
+    fn describe(&self, witnessed: &Witnessed) -> Incident {
+        let registry = &self.sources.registry;
+        let contents = registry.known().unwrap_or_default();
+        story::describe(witnessed, &registry.members.now(), &contents)
+    }
+
+    /// All incidents, newest first. It may block on the disk.
+    pub fn list_incidents(&self) -> Result<ListIncidentsResponse, MonitorError> {
+        let witnessed = self.witnessed()?;
+        let incidents = witnessed.iter().rev().map(|it| Incident {
+            keyspaces: Vec::new(),
+            ..self.describe(it)
+        });
+        let incidents: Vec<_> = incidents.collect();
+        Ok(ListIncidentsResponse {
+            recurring: recurring(&incidents),
+            incidents,
+        })
+    }
+
+    fn find(&self, id: &str) -> Result<Witnessed, MonitorError> {
+        let mut all = self.witnessed()?;
+        // A late observation can move the beginning, and so the id. The former id still lies within the incident.
+        let at_ms = story::time_of(id);
+        all.retain(|it| id == "latest" || at_ms.is_some_and(|at_ms| it.covers(at_ms)));
+        all.sort_by_key(|it| story::id_of(it.began_at_ms) == id);
+        all.pop()
+            .ok_or_else(|| MonitorError::UnknownIncident(beginning(id)))
+    }
+
+    /// One incident in full. It may block on the disk.
+    pub fn incident(&self, id: &str) -> Result<Incident, MonitorError> {
+        let witnessed = self.find(id)?;
+        let events = self.sources.membership.events(witnessed.began_at_ms)?;
+        let notes = NOTES.list(&self.sources.registry, "")?.into_iter();
+        let notes = notes.filter(|it| witnessed.covers(it.incident_at_ms));
+        let mut incident = self.describe(&witnessed);
+        story::add_timeline(&mut incident, &witnessed, events);
+        incident.notes = notes.filter_map(|it| it.note).collect();
+        Ok(incident)
+    }
+
+    /// Adds a note to an incident, and returns the id of that.
+    pub async fn add_note(
+        &self,
+        id: &str,
+        author: &str,
+        text: &str,
+        deadline: Instant,
+    ) -> Result<String, MonitorError> {
+        let (text, most) = (text.trim(), limits::NOTE_CHARACTERS_MAX);
+        if text.is_empty() || text.chars().count() > most {
+            let why = format!("a note must have 1 to {most} characters");
+            return Err(MonitorError::Invalid(why));
+        }
+        let incident_at_ms = self.find(id)?.began_at_ms;
+        let note = Note {
+            written_at_ms: wall_clock_ms(),
+            author: author.to_owned(),
+            text: text.to_owned(),
+        };
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let name = format!("{:020}-{}", now.as_nanos(), self.sources.node);
+        let record = NoteRecord {
+            incident_at_ms,
+            note: Some(note),
+        };
+        (NOTES.put(&self.sources.registry, &name, &record, deadline)).await?;
+        Ok(story::id_of(incident_at_ms))
+    }
+}
+
+fn recurring(incidents: &[Incident]) -> Vec<RecurringCause> {
+    let mut causes = BTreeMap::<&String, (u32, u64)>::new();
+    for incident in incidents {
+        for cause in &incident.causes {
+            let (count, latest) = causes.entry(cause).or_default();
+            (*count, *latest) = (*count + 1, incident.began_at_ms.max(*latest));
+        }
+    }
+    let causes = causes.into_iter().filter(|(_, (count, _))| *count > 1);
+    let causes = causes.map(|(cause, (incidents, latest_at_ms))| RecurringCause {
+        cause: cause.clone(),
+        incidents,
+        latest_at_ms,
+    });
+    let mut causes: Vec<_> = causes.collect();
+    causes.sort_by_key(|cause| Reverse(cause.incidents));
+    causes
+}

@@ -1,0 +1,160 @@
+//! The observation that a node is making now.
+
+use std::{collections::BTreeMap, time::Instant};
+
+use holdfast_consensus::raft::NodeId;
+use holdfast_keyspace::events::wall_clock_ms;
+use holdfast_proto::{
+    registry::{Fault, Observation, Outage, fault::Ending},
+    v1::Impact,
+};
+
+use crate::{limits, traffic::Sample};
+
+/// - A node has at most one fault that is not over.
+/// - `outages` has the longest outage of each keyspace that is over, and `stopped` those that are not.
+pub(super) struct Episode {
+    node: NodeId,
+    began_at_ms: u64,
+    faults: Vec<Fault>,
+    outages: BTreeMap<String, Outage>,
+    stopped: BTreeMap<String, Outage>,
+    requests: BTreeMap<String, Impact>,
+    /// When a fault or an outage last began or ended.
+    changed: (Instant, u64),
+    taken: Option<Instant>,
+    has_new_requests: bool,
+}
+
+impl Episode {
+    pub fn new(node: NodeId, began_at_ms: u64) -> Self {
+        Self {
+            node,
+            began_at_ms,
+            faults: Vec::new(),
+            outages: BTreeMap::new(),
+            stopped: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            changed: (Instant::now(), began_at_ms),
+            taken: None,
+            has_new_requests: false,
+        }
+    }
+
+    fn change(&mut self) {
+        self.changed = (Instant::now(), wall_clock_ms());
+        self.taken = None;
+    }
+
+    fn lasting(&mut self, node: NodeId) -> Option<&mut Fault> {
+        (self.faults.iter_mut()).find(|it| it.node_id == node && it.ended_at_ms == 0)
+    }
+
+    /// Notes a fault. Returns whether it is new, or worse than the known one of its node.
+    pub fn begin_fault(&mut self, fault: Fault) -> bool {
+        match self.lasting(fault.node_id) {
+            Some(known) if known.cause >= fault.cause => return false,
+            Some(known) => known.cause = fault.cause,
+            None => self.faults.push(fault),
+        }
+        if self.faults.len() > limits::FAULTS_MAX
+            && let Some(over) = self.faults[1..].iter().position(|it| it.ended_at_ms > 0)
+        {
+            self.faults.remove(over + 1);
+        }
+        self.change();
+        true
+    }
+
+    /// Ends each lasting fault for which `ending` says how.
+    pub fn end_faults(&mut self, ending: impl Fn(&Fault) -> Option<Ending>) {
+        let mut has_changed = false;
+        for fault in self.faults.iter_mut().filter(|it| it.ended_at_ms == 0) {
+            if let Some(ending) = ending(fault) {
+                fault.set_ending(ending);
+                fault.ended_at_ms = wall_clock_ms();
+                has_changed = true;
+            }
+        }
+        if has_changed {
+            self.change();
+        }
+    }
+
+    /// Notes that a keyspace has stopped. Returns whether that is new.
+    pub fn begin_outage(&mut self, outage: Outage) -> bool {
+        self.change();
+        if let Some(known) = self.stopped.get_mut(&outage.keyspace) {
+            known.lacked_quorum |= outage.lacked_quorum;
+            return false;
+        }
+        let has_room = self.stopped.len() < limits::RECORD_KEYSPACES_MAX;
+        has_room && (self.stopped.insert(outage.keyspace.clone(), outage)).is_none()
+    }
+
+    /// Notes the duration of an outage and the leader after it. Without them, the outage is forgotten.
+    pub fn end_outage(&mut self, keyspace: &str, measured: Option<(u64, NodeId)>) {
+        self.change();
+        let (Some(mut outage), Some((ms, leader))) = (self.stopped.remove(keyspace), measured)
+        else {
+            return;
+        };
+        (outage.duration_ms, outage.leader) = (Some(ms), leader);
+        let is_longest = match self.outages.get(keyspace) {
+            Some(longest) => longest.duration_ms < outage.duration_ms,
+            None => self.outages.len() < limits::RECORD_KEYSPACES_MAX,
+        };
+        if is_longest {
+            self.outages.insert(outage.keyspace.clone(), outage);
+        }
+    }
+
+    pub fn count(&mut self, samples: &[Sample]) {
+        for Sample { meter, counts } in samples {
+            let is_full = self.requests.len() >= limits::RECORD_KEYSPACES_MAX;
+            if is_full && !self.requests.contains_key(&meter.keyspace) {
+                continue;
+            }
+            let sum = self.requests.entry(meter.keyspace.clone()).or_default();
+            sum.requests += counts.requests();
+            sum.failed_requests += counts.tally.failed;
+            let wait_ms = counts.longest_us / 1000;
+            // Good requests alone cause no write, because a node may be down for weeks.
+            self.has_new_requests |= counts.tally.failed > 0 || wait_ms > sum.longest_wait_ms;
+            sum.longest_wait_ms = sum.longest_wait_ms.max(wait_ms);
+        }
+    }
+
+    pub fn is_over(&self) -> bool {
+        self.stopped.is_empty()
+            && self.faults.iter().all(|it| it.ended_at_ms > 0)
+            && self.changed.0.elapsed() >= limits::OBSERVATION_LINGER
+    }
+
+    /// The observation, if it should be written again.
+    pub fn take_if_changed(&mut self) -> Option<Observation> {
+        let is_due = |taken: Instant| taken.elapsed() >= limits::OBSERVED_REQUESTS_INTERVAL;
+        let has_changed = (self.taken).is_none_or(|it| self.has_new_requests && is_due(it));
+        has_changed.then(|| {
+            (self.taken, self.has_new_requests) = (Some(Instant::now()), false);
+            self.observation()
+        })
+    }
+
+    pub fn observation(&self) -> Observation {
+        let requests = self.requests.iter().map(|(keyspace, sum)| Impact {
+            keyspace: keyspace.clone(),
+            ..sum.clone()
+        });
+        let outages = self.outages.values().chain(self.stopped.values());
+        Observation {
+            node_id: self.node,
+            began_at_ms: self.began_at_ms,
+            ended_at_ms: if self.is_over() { self.changed.1 } else { 0 },
+            written_at_ms: wall_clock_ms(),
+            faults: self.faults.clone(),
+            outages: outages.cloned().collect(),
+            requests: requests.collect(),
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Turns the reports of the failure detector into faults, and measures how long keyspaces stop.
+//!
+//! An outage begins when the leader, or the quorum, was last known to work. It ends when a linearizable read succeeds
+//! again, because that needs a leader that has committed an entry. So it is measured also if no client is writing.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::{Duration, Instant},
+};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use holdfast_consensus::{
+    group::Group,
+    raft::{GroupId, NodeId},
+};
+use holdfast_detector::{Evidence, Report, State, limits::BEAT_INTERVAL};
+use holdfast_host::Part;
+use holdfast_keyspace::{SYSTEM_GROUP, events::wall_clock_ms};
+use holdfast_proto::{
+    registry::{
+        Fault, Outage,
+        fault::{Cause, Ending},
+    },
+    v1::Roster,
+};
+
+use super::episode::Episode;
+use crate::{Monitor, limits};
+
+/// What is wrong with each node now, and for how long.
+type Troubles = BTreeMap<NodeId, (Cause, Duration)>;
+/// The leader of each local group.
+type Leaders = HashMap<GroupId, NodeId>;
+
+/// A keyspace that has stopped.
+struct Stopped {
+    group: GroupId,
+    keyspace: String,
+    since: Instant,
+}
+
+fn trouble(report: &Report) -> Option<(Cause, Duration)> {
+    let since = report.since?;
+    let cause = match report.state {
+        State::Suspected(Evidence::Gone) => Cause::Gone,
+        State::Suspected(Evidence::Silent) => Cause::Silent,
+        State::Sick(Part::LogSync) => Cause::DiskStalled,
+        State::Sick(_) => Cause::Stalled,
+        State::Alive | State::NotMet => return None,
+    };
+    match (cause, report.heard) {
+        (Cause::Stalled | Cause::DiskStalled, _) => {
+            (since >= limits::STALL_MIN).then_some((cause, since))
+        }
+        (_, None) => (since >= limits::UNMET_SILENCE_MIN).then_some((cause, since)),
+        // It fell silent at some time between its last heartbeat and the next.
+        (Cause::Silent, Some(heard)) => Some((cause, heard.saturating_sub(BEAT_INTERVAL / 2))),
+        _ => Some((cause, since)),
+    }
+}
+
+fn ending(fault: &Fault, roster: &Roster) -> Ending {
+    match roster.node(fault.node_id) {
+        Some(_) if fault.cause() == Cause::Gone => Ending::Restarted,
+        Some(_) => Ending::Recovered,
+        None if roster.nodes().any(|it| it.name == fault.name) => Ending::Rejoined,
+        None => Ending::Removed,
+    }
+}
+
+fn leader_of(group: &Group) -> Option<NodeId> {
+    group.leadership().borrow().leader
+}
+
+impl Monitor {
+    pub(crate) async fn observe_faults(&self) {
+        let mut suspicions = self.sources.suspicions.clone();
+        let mut probes = FuturesUnordered::new();
+        let mut leaders = Leaders::new();
+        let mut tick = tokio::time::interval(limits::SAMPLE_INTERVAL);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            let is_tick = tokio::select! {
+                _ = tick.tick() => true,
+                Ok(()) = suspicions.changed() => false,
+                Some((stopped, measured)) = probes.next() => {
+                    let Stopped { keyspace, .. } = stopped;
+                    if let Some(episode) = &mut *self.incidents.open.lock() {
+                        episode.end_outage(&keyspace, measured);
+                    }
+                    continue;
+                }
+            };
+            probes.extend(self.look(&leaders).into_iter().map(|it| self.probe(it)));
+            if is_tick {
+                let groups = self.sources.keyspaces.served();
+                let known = groups
+                    .iter()
+                    .filter_map(|it| Some((it.id(), leader_of(it)?)));
+                leaders = known.collect();
+            }
+        }
+    }
+
+    fn troubles(&self, roster: &Roster) -> Troubles {
+        let mut troubles = Troubles::new();
+        let corrupt = self.sources.integrity.corrupt_nodes().into_iter();
+        troubles.extend(corrupt.map(|node| (node, (Cause::ReplicaDiffers, Duration::ZERO))));
+        let system = self.sources.keyspaces.by_id(SYSTEM_GROUP);
+        if system.is_some_and(|group| group.raft().room().is_short()) {
+            troubles.insert(self.sources.node, (Cause::DiskFull, Duration::ZERO));
+        }
+        let reports = self.sources.reporter.report();
+        troubles.extend((reports.iter()).filter_map(|it| Some((it.node, trouble(it)?))));
+        troubles.retain(|node, _| roster.node(*node).is_some());
+        troubles
+    }
+
+    /// Brings the open observation up to date. Returns the keyspaces that have just stopped.
+    ///
+    /// `leaders` is from the last tick, because an election can be over before this looks.
+    fn look(&self, leaders: &Leaders) -> Vec<Stopped> {
+        let roster = self.sources.registry.members.now();
+        let troubles = self.troubles(&roster);
+        let (now, now_ms, me) = (Instant::now(), wall_clock_ms(), self.sources.node);
+        let mut open = self.incidents.open.lock();
+        let mut stopped = Vec::new();
+        for member in roster.nodes() {
+            let Some(&(cause, age)) = troubles.get(&member.id) else {
+                continue;
+            };
+            let began_at_ms = now_ms.saturating_sub(age.as_millis() as u64);
+            // A node that is being removed stops on purpose.
+            if member.is_departing() && open.is_none() {
+                continue;
+            }
+            let episode = open.get_or_insert_with(|| Episode::new(me, began_at_ms));
+            let is_new = episode.begin_fault(Fault {
+                node_id: member.id,
+                name: member.name.clone(),
+                zone: member.zone.clone(),
+                cause: cause.into(),
+                began_at_ms,
+                noticed_at_ms: now_ms,
+                ..Default::default()
+            });
+            if !is_new || cause < Cause::Stalled || member.id == me {
+                continue;
+            }
+            for (group, outage) in self.hit_by(member.id, &troubles, leaders) {
+                let keyspace = outage.keyspace.clone();
+                if episode.begin_outage(Outage {
+                    began_at_ms,
+                    ..outage
+                }) {
+                    let since = now.checked_sub(age).unwrap_or(now);
+                    stopped.push(Stopped {
+                        group,
+                        keyspace,
+                        since,
+                    });
+                }
+            }
+        }
+        if let Some(episode) = &mut *open {
+            episode.end_faults(|it| {
+                (!troubles.contains_key(&it.node_id)).then(|| ending(it, &roster))
+            });
+        }
+        if let Some(episode) = open.take_if(|it| it.is_over()) {
+            self.incidents.queue(episode.observation());
+        }
+        stopped
+    }
+
+    /// The local keyspaces that have lost their leader or their quorum with this node.
+    fn hit_by(
+        &self,
+        node: NodeId,
+        troubles: &Troubles,
+        leaders: &Leaders,
+    ) -> Vec<(GroupId, Outage)> {
+        let contents = self.sources.registry.known().unwrap_or_default();
+        let works = |id| troubles.get(&id).is_none_or(|it| it.0 < Cause::Silent);
+        let groups = self.sources.keyspaces.served();
+        let hit = groups.iter().filter_map(|group| {
+            let keyspace = contents.keyspaces.get(group.keyspace())?;
+            let lacked_quorum = !group.raft().voters().is_quorum(works);
+            let has_led = leader_of(group) == Some(node) || leaders.get(&group.id()) == Some(&node);
+            let outage = Outage {
+                keyspace: keyspace.name.clone(),
+                rto_objective_ms: keyspace.settings.as_ref().map_or(0, |it| it.rto_ms),
+                lacked_quorum,
+                ..Default::default()
+            };
+            (has_led || lacked_quorum).then_some((group.id(), outage))
+        });
+        hit.collect()
+    }
+
+    /// Waits until a keyspace works again. Returns the duration and the leader, unless the replica has left this node.
+    async fn probe(&self, stopped: Stopped) -> (Stopped, Option<(u64, NodeId)>) {
+        let (shortest, longest) = limits::PROBE_PAUSE;
+        while let Some(group) = self.sources.keyspaces.by_id(stopped.group) {
+            let is_read = group.linearizable(Instant::now() + longest).await.is_ok();
+            // A leader whose disk stalls still confirms reads.
+            let works = |it: &NodeId| self.sources.suspicions.borrow().stalled(*it).is_none();
+            let elapsed = stopped.since.elapsed();
+            if let Some(leader) = leader_of(&group).filter(|it| is_read && works(it)) {
+                return (stopped, Some((elapsed.as_millis() as u64, leader)));
+            }
+            drop(group);
+            tokio::time::sleep((elapsed / 50).clamp(shortest, longest)).await;
+        }
+        (stopped, None)
+    }
+}

@@ -1,0 +1,262 @@
+//! Puts an incident into words: its causes, its effect on each keyspace, what healed it, and its timeline.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use holdfast_keyspace::{Contents, events::Kind};
+use holdfast_proto::{
+    registry::{
+        Fault, Outage,
+        fault::{Cause, Ending},
+    },
+    v1::{ClusterEvent, Impact, Incident, Roster},
+};
+
+use super::grouping::Witnessed;
+use crate::limits;
+
+/// The end of the year 9999. A later time has no form in RFC 3339.
+const LATEST_MS: u64 = 253_402_300_799_999;
+/// Keyspaces that one sentence names.
+const NAMED_KEYSPACES: usize = 3;
+
+pub(super) fn id_of(began_at_ms: u64) -> String {
+    let time = UNIX_EPOCH + Duration::from_millis(began_at_ms.min(LATEST_MS));
+    let time = humantime::format_rfc3339_seconds(time).to_string();
+    time.replace(['-', ':', 'Z'], "").replace('T', "-")
+}
+
+/// The time that an id names, in milliseconds since 1970.
+pub(super) fn time_of(id: &str) -> Option<u64> {
+    let parts = [0..4, 4..6, 6..8, 9..11, 11..13, 13..id.len()].map(|at| id.get(at).unwrap_or(""));
+    let [year, month, day, hour, minute, second] = parts;
+    let time = humantime::parse_rfc3339(&format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z"));
+    Some(time.ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64)
+}
+
+fn cause_in_words((fault, is_cut_off): &(Fault, bool)) -> &'static str {
+    match fault.cause() {
+        Cause::Gone => "process gone",
+        Cause::Silent if *is_cut_off => "cut off",
+        Cause::Silent => "no answer",
+        Cause::DiskStalled => "disk stalled",
+        Cause::Stalled => "stalled",
+        Cause::DiskFull => "disk full",
+        Cause::ReplicaDiffers => "replica differs",
+        Cause::Unspecified => "fault",
+    }
+}
+
+fn ending_in_words(fault: &Fault) -> Option<&'static str> {
+    Some(match (fault.ending(), fault.cause()) {
+        (Ending::Unknown, _) => return None,
+        (Ending::Restarted, _) => "was started again",
+        (Ending::Rejoined, _) => "joined again with a new member id",
+        (Ending::Removed, _) => "was removed from the cluster",
+        (Ending::Recovered, Cause::ReplicaDiffers) => "rebuilt its replica",
+        (Ending::Recovered, Cause::DiskFull) => "has free space again",
+        (Ending::Recovered, _) => "works again",
+    })
+}
+
+/// A zone is named instead of its nodes if all of them had the same fault at one time.
+fn causes(faults: &[(Fault, bool)], roster: &Roster) -> Vec<String> {
+    let mut causes = Vec::new();
+    for one in faults {
+        let (fault, words) = (&one.0, cause_in_words(one));
+        let shares_it = |node: u64| {
+            faults.iter().any(|other| {
+                let is_before = |a: &Fault, b: &Fault| (1..=b.began_at_ms).contains(&a.ended_at_ms);
+                let is_apart = is_before(&other.0, fault) || is_before(fault, &other.0);
+                other.0.node_id == node && cause_in_words(other) == words && !is_apart
+            })
+        };
+        let mut zone = roster.nodes().filter(|it| it.zone == fault.zone).peekable();
+        let is_zone = fault.cause() >= Cause::Silent
+            && zone.peek().is_some()
+            && zone.all(|it| shares_it(it.id));
+        let cause = format!(
+            "{}: {words}",
+            if is_zone { &fault.zone } else { &fault.name }
+        );
+        if !causes.contains(&cause) {
+            causes.push(cause);
+        }
+    }
+    causes
+}
+
+fn impacts(witnessed: &Witnessed, contents: &Contents) -> Vec<Impact> {
+    let mut impacts = witnessed.requests.clone();
+    let noticed_ms = limits::NOTICED_WAIT_MIN.as_millis() as u64;
+    impacts.retain(|name, it| {
+        it.failed_requests > 0
+            || it.longest_wait_ms >= noticed_ms
+            || witnessed.outages.contains_key(name)
+    });
+    for (name, outage) in &witnessed.outages {
+        let impact = impacts.entry(name.clone()).or_default();
+        impact.rto_ms = outage.duration_ms;
+        impact.is_stopped = outage.leader == 0;
+        impact.rto_objective_ms = outage.rto_objective_ms;
+    }
+    let impacts = impacts.into_iter().map(|(keyspace, impact)| {
+        let settings = contents
+            .keyspaces
+            .get(&keyspace)
+            .and_then(|it| it.settings.as_ref());
+        Impact {
+            owner: settings.map(|it| it.owner.clone()).unwrap_or_default(),
+            keyspace,
+            ..impact
+        }
+    });
+    let mut impacts: Vec<_> = impacts.collect();
+    impacts.sort_by_key(|it| Reverse((has_missed(it), it.rto_ms, it.failed_requests)));
+    impacts
+}
+
+fn has_missed(impact: &Impact) -> bool {
+    impact.rto_objective_ms > 0 && impact.rto_ms > Some(impact.rto_objective_ms)
+}
+
+fn names<'a>(keyspaces: impl ExactSizeIterator<Item = &'a str>) -> String {
+    match keyspaces.len() {
+        count if count > NAMED_KEYSPACES => format!("{count} keyspaces"),
+        _ => keyspaces.collect::<Vec<_>>().join(", "),
+    }
+}
+
+/// The outages that are over, by whether they lacked a quorum.
+fn ended_outages(witnessed: &Witnessed) -> BTreeMap<bool, Vec<&Outage>> {
+    let mut ended = BTreeMap::<bool, Vec<_>>::new();
+    for outage in witnessed.outages.values().filter(|it| it.leader != 0) {
+        ended.entry(outage.lacked_quorum).or_default().push(outage);
+    }
+    ended
+}
+
+fn healed_by(witnessed: &Witnessed) -> Vec<String> {
+    let mut sentences = Vec::new();
+    for (lacked_quorum, outages) in ended_outages(witnessed) {
+        let names = names(outages.iter().map(|it| it.keyspace.as_str()));
+        let is_faulty = |node| witnessed.faults.iter().any(|(it, _)| it.node_id == node);
+        sentences.push(if lacked_quorum {
+            format!("Writes to {names} resumed when a quorum was back.")
+        } else if outages.iter().all(|it| is_faulty(it.leader)) {
+            format!("Writes to {names} resumed when a leader worked again.")
+        } else {
+            format!("Writes to {names} resumed after an election.")
+        });
+    }
+    for (fault, _) in &witnessed.faults {
+        let sentence = ending_in_words(fault).map(|words| format!("{} {words}.", fault.name));
+        sentences.extend(sentence.filter(|it| !sentences.contains(it)));
+    }
+    sentences
+}
+
+/// The incident without its timeline and notes.
+pub(super) fn describe(witnessed: &Witnessed, roster: &Roster, contents: &Contents) -> Incident {
+    let keyspaces = impacts(witnessed, contents);
+    let owners = keyspaces.iter().map(|it| it.owner.clone());
+    let owners: BTreeSet<_> = owners.filter(|it| !it.is_empty()).collect();
+    Incident {
+        id: id_of(witnessed.began_at_ms),
+        began_at_ms: witnessed.began_at_ms,
+        ended_at_ms: witnessed.ended_at_ms,
+        causes: causes(&witnessed.faults, roster),
+        rto_ms: keyspaces
+            .iter()
+            .filter_map(|it| it.rto_ms)
+            .max()
+            .unwrap_or(0),
+        objectives_missed: keyspaces.iter().filter(|it| has_missed(it)).count() as u32,
+        failed_requests: keyspaces.iter().map(|it| it.failed_requests).sum(),
+        owners: owners.into_iter().collect(),
+        healed_by: healed_by(witnessed),
+        keyspaces,
+        ..Default::default()
+    }
+}
+
+/// Adds the faults, the ends of outages, and the events of the cluster in that time.
+pub(super) fn add_timeline(
+    incident: &mut Incident,
+    witnessed: &Witnessed,
+    mut events: Vec<ClusterEvent>,
+) {
+    // The faults and outages say the same as suspicions and elections, and have exact times.
+    let is_told = |it: &ClusterEvent| {
+        [Kind::Suspicion, Kind::Election]
+            .iter()
+            .any(|kind| kind.name() == it.kind)
+    };
+    events.retain(|it| witnessed.covers(it.at_ms) && !is_told(it));
+    let steps = events
+        .iter()
+        .filter(|it| it.kind == Kind::Placement.name())
+        .count();
+    if steps > 0 {
+        let sentence =
+            format!("Placement moved leaders or replicas; the timeline has {steps} of its steps.");
+        incident.healed_by.push(sentence);
+    }
+    let mut add = |at_ms, kind: &str, subject: &str, text: String| {
+        events.push(ClusterEvent {
+            at_ms,
+            node_id: 0,
+            kind: kind.to_owned(),
+            subject: subject.to_owned(),
+            text,
+        });
+    };
+    for one in &witnessed.faults {
+        let fault = &one.0;
+        let noticed_ms = fault.noticed_at_ms.saturating_sub(fault.began_at_ms);
+        let text = format!(
+            "{}, in {}; noticed after {noticed_ms} ms",
+            cause_in_words(one),
+            fault.zone
+        );
+        add(fault.began_at_ms, "fault", &fault.name, text);
+        if let Some(words) = ending_in_words(fault) {
+            add(fault.ended_at_ms, "healed", &fault.name, words.to_owned());
+        }
+    }
+    let mut by_leader = BTreeMap::<_, Vec<&Outage>>::new();
+    for outage in ended_outages(witnessed).into_values().flatten() {
+        let second = outage.began_at_ms / 1000;
+        by_leader
+            .entry((second, outage.leader))
+            .or_default()
+            .push(outage);
+    }
+    for ((_, leader), outages) in by_leader {
+        let ends = outages
+            .iter()
+            .map(|it| (it.duration_ms.unwrap_or(0), it.began_at_ms));
+        let (ms, began_at_ms) = ends.max().unwrap_or_default();
+        let subject = names(outages.iter().map(|it| it.keyspace.as_str()));
+        let text = format!("writes resumed after {ms} ms, led by node {leader}");
+        add(began_at_ms + ms, "resumed", &subject, text);
+    }
+    events.sort_by_key(|it| it.at_ms);
+    let half = limits::TIMELINE_ENTRIES_MAX / 2;
+    if events.len() > 2 * half {
+        let left_out = half..events.len() - half;
+        let gap = ClusterEvent {
+            at_ms: events[half].at_ms,
+            text: format!(
+                "{} entries are left out; `holdfastctl events` has them",
+                left_out.len()
+            ),
+            ..Default::default()
+        };
+        events.splice(left_out, [gap]);
+    }
+    incident.timeline = events;
+}

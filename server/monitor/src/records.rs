@@ -1,0 +1,134 @@
+//! Bounded tables of messages in the system keyspace.
+//!
+//! ```text
+//!   monitor/observations/TIME-NODE   Observation     TIME in milliseconds since 1970, 16 digits
+//!   monitor/notes/TIME-NODE          NoteRecord      TIME in nanoseconds since 1970, 20 digits
+//!   monitor/requests/DAY-NODE        DayOfRequests   DAY in days since 1970, 6 digits
+//!   monitor/drills/SCENARIO          Drill
+//! ```
+//!
+//! Older programs ignore these keys.
+
+use std::{marker::PhantomData, time::Instant};
+
+use holdfast_consensus::group::Group;
+use holdfast_keyspace::{ChangeError, Registry};
+use holdfast_proto::{
+    command::{Command, answer::Result as Outcome, command::Op},
+    etcdserverpb::{
+        DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
+    },
+    mvccpb::KeyValue,
+    registry::{DayOfRequests, NoteRecord, Observation},
+    v1::Drill,
+};
+use prost::Message;
+
+use crate::limits;
+
+pub(crate) const OBSERVATIONS: Table<Observation> =
+    Table::new("observations", limits::OBSERVATIONS_MAX);
+pub(crate) const NOTES: Table<NoteRecord> = Table::new("notes", limits::NOTES_MAX);
+pub(crate) const REQUESTS: Table<DayOfRequests> = Table::new("requests", limits::TALLY_RECORDS_MAX);
+pub(crate) const DRILLS: Table<Drill> = Table::new("drills", limits::SCENARIOS_MAX);
+
+/// The records of one kind.
+pub(crate) struct Table<T> {
+    name: &'static str,
+    records_max: usize,
+    record: PhantomData<T>,
+}
+
+impl<T: Message + Default> Table<T> {
+    const fn new(name: &'static str, records_max: usize) -> Self {
+        Self {
+            name,
+            records_max,
+            record: PhantomData,
+        }
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("monitor/{}/{name}", self.name)
+    }
+
+    fn from(&self, first: &str) -> RangeRequest {
+        RangeRequest {
+            key: self.key(first).into(),
+            range_end: format!("monitor/{}0", self.name).into(),
+            ..Default::default()
+        }
+    }
+
+    /// The records from the name `first` on, as the local replica has them. Unreadable ones are left out.
+    pub fn list(&self, registry: &Registry, first: &str) -> Result<Vec<T>, ChangeError> {
+        let system = registry.system().ok_or(ChangeError::NotRunning)?;
+        let found = read(&system, &self.from(first))?.into_iter();
+        Ok(found.filter_map(|kv| T::decode(kv.value).ok()).collect())
+    }
+
+    /// The current record with this name, or an empty one. It needs a quorum.
+    pub async fn get(
+        &self,
+        registry: &Registry,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<T, ChangeError> {
+        let system = registry.system().ok_or(ChangeError::NotRunning)?;
+        system.linearizable(deadline).await?;
+        let request = RangeRequest {
+            key: self.key(name).into(),
+            ..Default::default()
+        };
+        let found = read(&system, &request)?.pop();
+        Ok((found.and_then(|kv| T::decode(kv.value).ok())).unwrap_or_default())
+    }
+
+    /// Writes a record. Beyond the bound, it removes those that were written longest ago. Safe to repeat.
+    pub async fn put(
+        &self,
+        registry: &Registry,
+        name: &str,
+        record: &T,
+        deadline: Instant,
+    ) -> Result<(), ChangeError> {
+        let system = registry.system().ok_or(ChangeError::NotRunning)?;
+        let put = PutRequest {
+            key: self.key(name).into(),
+            value: record.encode_to_vec().into(),
+            ..Default::default()
+        };
+        let keys = RangeRequest {
+            keys_only: true,
+            ..self.from("")
+        };
+        let mut others = read(&system, &keys)?;
+        others.retain(|kv| kv.key != put.key);
+        others.sort_by_key(|kv| std::cmp::Reverse(kv.mod_revision));
+        let deletes = others.into_iter().skip(self.records_max - 1).map(|kv| {
+            Request::RequestDeleteRange(DeleteRangeRequest {
+                key: kv.key,
+                ..Default::default()
+            })
+        });
+        let requests = deletes.chain([Request::RequestPut(put)]);
+        let txn = TxnRequest {
+            success: (requests.map(|it| RequestOp { request: Some(it) })).collect(),
+            ..Default::default()
+        };
+        let command = Command {
+            op: Some(Op::Txn(txn)),
+            ..Default::default()
+        };
+        match system.propose(command, deadline).await?.answer.result {
+            Some(Outcome::Txn(_)) => Ok(()),
+            other => Err(ChangeError::Answer(format!("{other:?}"))),
+        }
+    }
+}
+
+fn read(system: &Group, request: &RangeRequest) -> Result<Vec<KeyValue>, ChangeError> {
+    let (published, view, _pin) = system.read_pinned();
+    let found = holdfast_mvcc::range(&view, published.revisions, request);
+    Ok(found.map_err(|error| ChangeError::Read(error.into()))?.kvs)
+}

@@ -1,0 +1,231 @@
+//! Counts the KV requests of each keyspace, on the node that the client has asked.
+//!
+//! Only keyspaces of the registry have a meter, so a client cannot create one.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicI64, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use holdfast_consensus::raft::GroupId;
+use holdfast_keyspace::{Contents, Registry};
+use holdfast_proto::{registry::Tally, v1::Keyspace};
+use parking_lot::{Mutex, RwLock};
+
+use crate::limits;
+
+/// How a request has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The store has answered it.
+    Answered,
+    /// The store could not serve it.
+    Failed,
+    /// Its client stopped waiting.
+    Abandoned,
+    /// It was wrong, not permitted, or beyond a limit. It counts for no objective.
+    Refused,
+}
+
+/// The requests of one keyspace in some period.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Counts {
+    pub tally: Tally,
+    pub refused: u64,
+    pub writes: u64,
+    pub total_us: u64,
+    pub longest_us: u64,
+}
+
+impl Counts {
+    pub fn requests(&self) -> u64 {
+        self.tally.good + self.tally.slow + self.tally.failed + self.refused
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        add(&mut self.tally, &other.tally);
+        self.refused += other.refused;
+        self.writes += other.writes;
+        self.total_us += other.total_us;
+        self.longest_us = self.longest_us.max(other.longest_us);
+    }
+}
+
+pub(crate) fn add(sum: &mut Tally, other: &Tally) {
+    sum.good += other.good;
+    sum.slow += other.slow;
+    sum.failed += other.failed;
+}
+
+/// The requests of one keyspace since the previous sample.
+pub(crate) struct Sample {
+    pub meter: Arc<Meter>,
+    pub counts: Counts,
+}
+
+/// The counters of one keyspace. A sample resets them.
+#[derive(Default)]
+pub struct Meter {
+    /// The name of the keyspace.
+    pub keyspace: String,
+    pub(crate) group: GroupId,
+    /// The limit of its latency objective; 0 if it has none.
+    pub(crate) within_ms: AtomicU64,
+    good: AtomicU64,
+    slow: AtomicU64,
+    failed: AtomicU64,
+    refused: AtomicU64,
+    writes: AtomicU64,
+    total_us: AtomicU64,
+    longest_us: AtomicU64,
+    /// The sum of all samples.
+    pub(crate) total: Mutex<Counts>,
+}
+
+impl Meter {
+    fn new(keyspace: &Keyspace) -> Self {
+        let meter = Self {
+            keyspace: keyspace.name.clone(),
+            group: keyspace.group_id,
+            ..Self::default()
+        };
+        meter.follow(keyspace);
+        meter
+    }
+
+    fn follow(&self, keyspace: &Keyspace) {
+        let latency = keyspace.settings.as_ref().and_then(|it| it.latency);
+        (self.within_ms).store(latency.map_or(0, |it| it.within_ms), Relaxed);
+    }
+
+    /// Counts a request that has ended.
+    pub fn count(&self, is_write: bool, outcome: Outcome, took: Duration) {
+        let within = Duration::from_millis(self.within_ms.load(Relaxed));
+        let counter = match outcome {
+            Outcome::Answered if !within.is_zero() && took > within => &self.slow,
+            Outcome::Answered => &self.good,
+            Outcome::Abandoned if took < limits::NOTICED_WAIT_MIN => &self.refused,
+            Outcome::Failed | Outcome::Abandoned => &self.failed,
+            Outcome::Refused => &self.refused,
+        };
+        counter.fetch_add(1, Relaxed);
+        if is_write {
+            self.writes.fetch_add(1, Relaxed);
+        }
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        self.total_us.fetch_add(took_us, Relaxed);
+        self.longest_us.fetch_max(took_us, Relaxed);
+    }
+
+    fn take(&self) -> Counts {
+        let take = |counter: &AtomicU64| counter.swap(0, Relaxed);
+        let counts = Counts {
+            tally: Tally {
+                good: take(&self.good),
+                slow: take(&self.slow),
+                failed: take(&self.failed),
+            },
+            refused: take(&self.refused),
+            writes: take(&self.writes),
+            total_us: take(&self.total_us),
+            longest_us: take(&self.longest_us),
+        };
+        self.total.lock().add(&counts);
+        counts
+    }
+}
+
+/// The meters of one node.
+pub struct Traffic {
+    registry: Arc<Registry>,
+    meters: RwLock<HashMap<String, Arc<Meter>>>,
+    /// The revision of the registry that `meters` follows.
+    followed: AtomicI64,
+}
+
+impl Traffic {
+    pub(crate) fn new(registry: Arc<Registry>) -> Self {
+        Self {
+            registry,
+            meters: RwLock::default(),
+            followed: AtomicI64::new(-1),
+        }
+    }
+
+    /// The meter of a keyspace, if it exists.
+    pub fn meter(&self, keyspace: &str) -> Option<Arc<Meter>> {
+        let find = || self.meters.read().get(keyspace).cloned();
+        find().or_else(|| {
+            self.follow(&*self.registry.known()?);
+            find()
+        })
+    }
+
+    fn follow(&self, contents: &Contents) {
+        if self.followed.load(Relaxed) == contents.revision {
+            return;
+        }
+        let mut meters = self.meters.write();
+        self.followed.store(contents.revision, Relaxed);
+        meters.retain(|name, meter| {
+            let keyspace = contents.keyspaces.get(name);
+            keyspace.is_some_and(|it| it.group_id == meter.group)
+        });
+        for (name, keyspace) in &contents.keyspaces {
+            match meters.get(name) {
+                Some(meter) => meter.follow(keyspace),
+                None => drop(meters.insert(name.clone(), Arc::new(Meter::new(keyspace)))),
+            }
+        }
+    }
+
+    pub(crate) fn meters(&self) -> Vec<Arc<Meter>> {
+        self.meters.read().values().cloned().collect()
+    }
+
+    /// The keyspaces that had requests since the previous call.
+    pub(crate) fn sample(&self) -> Vec<Sample> {
+        if let Some(contents) = self.registry.known() {
+            self.follow(&contents);
+        }
+        let meters = self.meters.read();
+        let samples = meters.values().filter_map(|meter| {
+            let counts = meter.take();
+            (counts != Counts::default()).then(|| Sample {
+                meter: meter.clone(),
+                counts,
+            })
+        });
+        samples.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_impatient_client_and_a_refusal_cost_no_budget() {
+        let meter = Meter::default();
+        meter.within_ms.store(50, Relaxed);
+        for (outcome, ms) in [
+            (Outcome::Answered, 50),
+            (Outcome::Answered, 51),
+            (Outcome::Failed, 1),
+            (Outcome::Abandoned, 100),
+            (Outcome::Abandoned, 99),
+            (Outcome::Refused, 500),
+        ] {
+            meter.count(false, outcome, Duration::from_millis(ms));
+        }
+        let Counts { tally, refused, .. } = meter.take();
+        assert_eq!((tally.good, tally.slow, tally.failed), (1, 1, 2));
+        assert_eq!(refused, 2);
+        assert_eq!(meter.take(), Counts::default());
+        assert_eq!(meter.total.lock().longest_us, 500_000);
+    }
+}

@@ -1,0 +1,132 @@
+//! Counts keys and bytes by prefix, to show what fills a keyspace.
+//!
+//! Keys come in order, so the prefixes of the current key form a stack. A prefix is complete when it leaves the stack.
+//!
+//! - One call reads a bounded part. The sizes of all parts add up.
+//! - Only the largest prefixes of a part are kept, and those that may continue in another part. So a listed size is exact.
+
+use std::{cmp::Reverse, collections::BinaryHeap};
+
+use bytes::{BufMut, Bytes};
+use holdfast_proto::v1::{PrefixSize, SizesRequest, SizesResponse};
+
+use crate::{Reader, error::StateError, key, record};
+
+/// The characters with which a prefix ends.
+const SEPARATORS: [u8; 2] = [b'/', b':'];
+/// Levels of prefixes below the requested one.
+const DEPTH_MAX: usize = 4;
+/// Bytes that a prefix may add to the requested one.
+const PREFIX_BYTES_MAX: usize = 256;
+/// Complete prefixes in one answer.
+const PREFIXES_MAX: usize = 100;
+/// What a record costs besides its bytes.
+const RECORD_COST: usize = 512;
+/// The end of every escaped key.
+const TERMINATOR: [u8; 2] = [0, 1];
+
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Size {
+    bytes: u64,
+    history_bytes: u64,
+    keys: u64,
+    /// As in the key of a record: escaped, after the byte of the family.
+    prefix: Vec<u8>,
+    /// It contains the first record of this part.
+    may_be_partial: bool,
+}
+
+#[derive(Default)]
+struct Census {
+    /// The requested prefix, and the longer prefixes of the current key.
+    open: Vec<Size>,
+    partial: Vec<Size>,
+    largest: BinaryHeap<Reverse<Size>>,
+}
+
+impl Census {
+    /// Makes `open` the prefixes of this key.
+    fn move_to(&mut self, key: &[u8], is_first: bool) {
+        while let Some(size) = self.open.pop_if(|size| !key.starts_with(&size.prefix)) {
+            if size.may_be_partial {
+                self.partial.push(size);
+                continue;
+            }
+            self.largest.push(Reverse(size));
+            if self.largest.len() > PREFIXES_MAX {
+                self.largest.pop();
+            }
+        }
+        let known = self.open.last().map_or(0, |size| size.prefix.len());
+        let end = key.len().min(self.open[0].prefix.len() + PREFIX_BYTES_MAX);
+        let ends = (known..end).filter(|at| SEPARATORS.contains(&key[*at]));
+        for at in ends.take(DEPTH_MAX + 1 - self.open.len()) {
+            self.open.push(Size {
+                prefix: key[..=at].to_vec(),
+                may_be_partial: is_first,
+                ..Size::default()
+            });
+        }
+    }
+
+    fn finish(self) -> Vec<PrefixSize> {
+        let largest = self.largest.into_iter().map(|Reverse(size)| size);
+        let all = self.open.into_iter().chain(self.partial).chain(largest);
+        let described = all.map(|mut size| {
+            size.prefix.put_slice(&TERMINATOR);
+            PrefixSize {
+                prefix: key::user_key(&size.prefix.into()),
+                keys: size.keys,
+                bytes: size.bytes,
+                history_bytes: size.history_bytes,
+            }
+        });
+        described.collect()
+    }
+}
+
+/// Counts the next part. It ends after about `cost_max` bytes.
+pub fn sizes<R: Reader>(
+    reader: &R,
+    request: &SizesRequest,
+    cost_max: usize,
+) -> Result<SizesResponse, StateError<R::Error>> {
+    let mut root = key::prefix(&request.prefix).to_vec();
+    root.truncate(root.len() - TERMINATOR.len());
+    let mut previous = request.from.clone();
+    // The cursor comes from a client, so it must not lead out of the prefix.
+    let start = [&previous[..], &[0]].concat().max(root.clone());
+    let mut census = Census::default();
+    census.open.push(Size {
+        prefix: root.clone(),
+        ..Size::default()
+    });
+    let (mut cost, mut next) = (0, Bytes::new());
+    let end = key::versions_span().1;
+    for record in reader.scan(start.as_slice().min(end), end) {
+        let (key, value) = record.map_err(StateError::Read)?;
+        if !key.starts_with(&root) {
+            break;
+        }
+        if cost >= cost_max {
+            next = previous;
+            break;
+        }
+        let (length, _) = key::split_version(&key)?;
+        let is_newest = key::version_prefix(&previous) != Some(&key[..length]);
+        let is_live = is_newest && !record::is_tombstone(&key, &value)?;
+        census.move_to(&key[..length], cost == 0);
+        let bytes = length - 1 - TERMINATOR.len() + value.len();
+        for size in &mut census.open {
+            size.bytes += bytes as u64;
+            size.keys += u64::from(is_live);
+            size.history_bytes += if is_live { 0 } else { bytes as u64 };
+        }
+        cost += bytes + RECORD_COST;
+        previous = key;
+    }
+    Ok(SizesResponse {
+        prefixes: census.finish(),
+        next,
+    })
+}

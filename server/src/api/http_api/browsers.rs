@@ -1,0 +1,43 @@
+//! Serves the console, and keeps the pages of other sites away from the gateway. `holdfast-console` has the rules.
+
+use holdfast_console::{Sender, Site};
+use http::{Method, Request, Response, request::Parts};
+use http_body_util::Full;
+use tonic::{Status, body::Body};
+
+use super::{HttpApi, gateway};
+
+impl HttpApi {
+    fn site(&self) -> Site<'_> {
+        let (config, roster) = (&self.context.config, self.context.registry.members.now());
+        Site {
+            member_urls: roster.nodes().map(|it| it.client_url.clone()).collect(),
+            hosts: &config.console.hosts,
+            domains: &config.node.keyspace_domains,
+        }
+    }
+
+    pub(super) fn console_file(&self, head: &Parts) -> Option<Response<Body>> {
+        let path = head.uri.path().strip_prefix(holdfast_console::PATH)?;
+        let is_read = head.method == Method::GET || head.method == Method::HEAD;
+        let file = is_read.then(|| self.site().file(path))??;
+        Some(file.map(|bytes| Body::new(Full::new(bytes::Bytes::from_static(bytes)))))
+    }
+
+    pub(super) async fn call_gateway(&self, route: &str, request: Request<Body>) -> Response<Body> {
+        if !request.headers().contains_key(http::header::ORIGIN) {
+            return self.gateway.answer(route, request).await;
+        }
+        let refuse = |why| gateway::error(&Status::permission_denied(format!("holdfast: {why}")));
+        match self.site().sender(&request) {
+            Sender::OwnPage => self.gateway.answer(route, request).await,
+            Sender::MemberPage(origin) if gateway::only_reports(route) => {
+                let mut response = self.gateway.answer(route, request).await;
+                holdfast_console::share_with(origin, response.headers_mut());
+                response
+            }
+            Sender::MemberPage(_) => refuse("the console of another node may only read reports"),
+            Sender::Foreign(why) => refuse(why),
+        }
+    }
+}
