@@ -1,0 +1,45 @@
+{{/* The name of the cluster and of its client Service. All other names start with it. */}}
+{{- define "holdfast.name" -}}
+{{ .Release.Name }}{{ if not (contains "holdfast" .Release.Name) }}-holdfast{{ end }}
+{{- end }}
+
+{{/* The StatefulSet of a zone. Takes (list $ ZONE). */}}
+{{- define "holdfast.statefulSet" -}}
+{{ include "holdfast.name" (first .) }}-{{ last . | lower | replace "_" "-" | replace "." "-" }}
+{{- end }}
+
+{{/* The host of a pod is its name, a dot and this domain. */}}
+{{- define "holdfast.domain" -}}
+{{ include "holdfast.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The host of the client Service. */}}
+{{- define "holdfast.clientHost" -}}
+{{ include "holdfast.name" . }}.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* The value of --initial-cluster. A node with a certificate reads http:// as https://. */}}
+{{- define "holdfast.founders" -}}
+{{- range $index, $zone := keys .Values.zones | sortAlpha }}
+{{- $host := printf "%s-0.%s" (include "holdfast.statefulSet" (list $ $zone)) (include "holdfast.domain" $) }}
+{{- if $index }},{{ end }}{{ add1 $index }}={{ $zone }}=http://{{ $host }}:2380=http://{{ $host }}:2379
+{{- end }}
+{{- end }}
+
+{{/* The value of --join: the client URLs of the founders. */}}
+{{- define "holdfast.join" -}}
+{{- range $index, $founder := include "holdfast.founders" . | splitList "," }}
+{{- if $index }},{{ end }}{{ splitList "=" $founder | last }}
+{{- end }}
+{{- end }}
+
+{{- define "holdfast.selector" -}}
+app.kubernetes.io/name: holdfast
+app.kubernetes.io/instance: {{ quote .Release.Name }}
+{{- end }}
+
+{{- define "holdfast.labels" -}}
+{{ include "holdfast.selector" . }}
+app.kubernetes.io/managed-by: {{ quote .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | quote }}
+{{- end }}

@@ -1,0 +1,10 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "holdfast.name" . | quote }}
+  labels:
+    {{- include "holdfast.labels" . | nindent 4 }}
+data:
+  holdfast.toml: {{ quote .Values.config }}
+  # An upgrade is refused if it would change this list.
+  founders: {{ include "holdfast.founders" . | quote }}

@@ -1,0 +1,20 @@
+{{- if .Values.podMonitor.enabled }}
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ include "holdfast.name" . | quote }}
+  labels:
+    {{- merge (include "holdfast.labels" . | fromYaml) (.Values.podMonitor.labels | default dict) | toYaml | nindent 4 }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "holdfast.selector" . | nindent 6 }}
+  podMetricsEndpoints:
+    - port: client
+      {{- if .Values.tls.enabled }}
+      scheme: https
+      # Prometheus connects to the address of a pod, which is in no certificate.
+      tlsConfig:
+        {{- merge dict (.Values.podMonitor.tlsConfig | default dict) (dict "serverName" (include "holdfast.clientHost" .)) | toYaml | nindent 8 }}
+      {{- end }}
+{{- end }}

@@ -1,0 +1,28 @@
+# For clients. It leads to the pods that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "holdfast.name" . | quote }}
+  labels:
+    {{- include "holdfast.labels" . | nindent 4 }}
+spec:
+  selector:
+    {{- include "holdfast.selector" . | nindent 4 }}
+  ports:
+    - {name: client, port: 2379, targetPort: client}
+---
+# Gives each pod its DNS name. Pods must find each other before they can become ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ printf "%s-peers" (include "holdfast.name" .) | quote }}
+  labels:
+    {{- include "holdfast.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "holdfast.selector" . | nindent 4 }}
+  ports:
+    - {name: client, port: 2379, targetPort: client}
+    - {name: peer, port: 2380, targetPort: peer}
