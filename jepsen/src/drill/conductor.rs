@@ -252,10 +252,11 @@ impl<'a> Conductor<'a> {
                 .nodes
                 .iter()
                 .find(|(_, it)| it.member == peer.node_id);
-            let has_lasted = Duration::from_millis(peer.since_ms) >= OTHER_FAILURE_MIN;
+            let is_down = peer.state() != PeerState::Sick
+                && Duration::from_millis(peer.since_ms) >= OTHER_FAILURE_MIN;
             match node.and_then(|(id, _)| self.was_noticed.get_mut(id)) {
                 Some(was_noticed) => *was_noticed = true,
-                None if is_watched && has_lasted => {
+                None if is_watched && is_down => {
                     return other_fails(format!("member {}", peer.node_id));
                 }
                 None => {}

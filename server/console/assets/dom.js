@@ -6,7 +6,8 @@
 
 /** @param {Content[]} content @returns {(Node | string)[]} */
 function parts(content) {
-  const present = content.flat(2).filter((part) => part !== false && part !== null && part !== undefined);
+  const all = /** @type {unknown[]} */ (content).flat(2);
+  const present = all.filter((part) => part !== false && part !== null && part !== undefined);
   return present.map((part) => (part instanceof Node ? part : String(part)));
 }
 
@@ -15,6 +16,7 @@ function parts(content) {
  * @param {Tag} tag
  * @param {Partial<HTMLElementTagNameMap[Tag]>} properties
  * @param {Content[]} content
+ * @returns {HTMLElementTagNameMap[Tag]}
  */
 export function element(tag, properties, ...content) {
   const made = Object.assign(document.createElement(tag), properties);

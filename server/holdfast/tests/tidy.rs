@@ -357,7 +357,17 @@ fn every_dependency_has_its_reason() {
 #[test]
 fn no_text_has_words_that_concern_its_author_alone() {
     let mut found = Vec::new();
-    for file in texts(&[".rs", ".md", ".toml", ".proto", "run", "etcdctl-compare"]) {
+    for file in texts(&[
+        ".rs",
+        ".md",
+        ".toml",
+        ".proto",
+        "run",
+        "etcdctl-compare",
+        "helm-check",
+        ".js",
+        ".yml",
+    ]) {
         for (at, line) in file.text.lines().enumerate() {
             for word in FORBIDDEN {
                 if line.contains(word) {

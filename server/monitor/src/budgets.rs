@@ -52,6 +52,10 @@ impl Ledger {
                 add(tallies.entry(account).or_default(), &counts.tally);
             }
         }
+        // `post` does this too, but may wait long for a quorum.
+        if minutes.len() > 60 {
+            minutes.pop_first();
+        }
     }
 
     /// Moves the pending counts of the wanted groups into a record, and brings its recent counts up to date.

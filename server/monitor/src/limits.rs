@@ -34,6 +34,8 @@ pub const TALLY_RECORDS_MAX: usize = 1_000;
 
 /// Shortest stall that counts as a fault.
 pub const STALL_MIN: Duration = Duration::from_millis(500);
+/// Time after the start of a node in which it takes no stall for a fault. Starting keeps nodes busy.
+pub const START_GRACE: Duration = Duration::from_secs(3);
 /// Shortest silence that counts as a fault of a node that was never heard. Nodes do not all start at once.
 pub const UNMET_SILENCE_MIN: Duration = Duration::from_secs(30);
 /// Time for which an observation stays open after its last fault, to count the requests that end late.

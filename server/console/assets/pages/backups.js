@@ -31,8 +31,8 @@ export function backups(page) {
   );
   const verdict = element("div", {});
   const note = hint(
-    "Good means written without an error, and in time. To read a backup and check its checksums, use ",
-    element("span", { className: "text" }, "holdfastctl snapshot status"),
+    "Good means written without an error, and in time. Only a restore proves it: ",
+    element("span", { className: "text" }, "holdfastctl restore --help"),
     ".",
   );
   page.show("Backups", verdict, table.element, note);

@@ -47,6 +47,13 @@ class ClusterMap {
     return state[0] === "good" && node.health === "NODE_HEALTH_SICK" ? ["warn", "degraded"] : state;
   }
 
+  /** @param {string} zone */
+  #isLost(zone) {
+    /** @type {Message[]} */
+    const nodes = this.overview.nodes;
+    return nodes.every((node) => node.zone !== zone || this.#state(node)[0] === "bad");
+  }
+
   draw() {
     /** @type {Message[]} */
     const nodes = this.overview.nodes ?? [];
@@ -101,11 +108,12 @@ class ClusterMap {
     /** @type {[Tone, string]} */
     let state = ["warn", "degraded"];
     if (tones.every((tone) => tone === "good")) state = ["good", "up"];
-    if (tones.every((tone) => tone === "bad")) state = ["bad", "lost"];
+    if (this.#isLost(zone)) state = ["bad", "lost"];
     /** @type {Message[]} */
     const distances = this.overview.distances ?? [];
     const trips = distances
-      .filter((it) => it.zone !== it.other_zone && [it.zone, it.other_zone].includes(zone) && state[0] !== "bad")
+      .filter((it) => it.zone !== it.other_zone && [it.zone, it.other_zone].includes(zone))
+      .filter((it) => !this.#isLost(it.zone) && !this.#isLost(it.other_zone))
       .map((it) => [`Round trip to ${it.zone === zone ? it.other_zone : it.zone}`, micros(it.round_trip_us)])
       .map((texts) =>
         element(

@@ -46,7 +46,7 @@ fn end(ended_at_ms: u64) -> u64 {
     }
 }
 
-fn overlaps(fault: &Fault, began_at_ms: u64, ended_at_ms: u64) -> bool {
+pub(super) fn overlaps(fault: &Fault, began_at_ms: u64, ended_at_ms: u64) -> bool {
     fault.began_at_ms < end(ended_at_ms) && began_at_ms < end(fault.ended_at_ms)
 }
 
@@ -125,8 +125,13 @@ fn settle(observations: &[Observation], now_ms: u64) -> Witnessed {
             let began_at_ms = outage.began_at_ms;
             let ms = (outage.duration_ms).unwrap_or(now_ms.saturating_sub(began_at_ms));
             // The keyspace may have worked without a faulty observer, unless that leads it afterwards.
-            let was_faulty =
-                accusations.count(me, Cause::Stalled, began_at_ms, began_at_ms + ms) > 0;
+            let cause = if outage.lacked_quorum {
+                Cause::Silent
+            } else {
+                Cause::Stalled
+            };
+            let by_ms = began_at_ms + ms.min(NOTICE_SPREAD_MS);
+            let was_faulty = accusations.count(me, cause, began_at_ms, by_ms) > 0;
             let longest = witnessed.outages.get(&outage.keyspace);
             let rank = |leader, ms| (leader == 0, ms);
             let is_worse = longest

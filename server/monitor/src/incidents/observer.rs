@@ -76,7 +76,7 @@ impl Monitor {
     pub(crate) async fn observe_faults(&self) {
         let mut suspicions = self.sources.suspicions.clone();
         let mut probes = FuturesUnordered::new();
-        let mut leaders = Leaders::new();
+        let (mut leaders, started) = (Leaders::new(), Instant::now());
         let mut tick = tokio::time::interval(limits::SAMPLE_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -91,7 +91,11 @@ impl Monitor {
                     continue;
                 }
             };
-            probes.extend(self.look(&leaders).into_iter().map(|it| self.probe(it)));
+            probes.extend(
+                self.look(&leaders, started)
+                    .into_iter()
+                    .map(|it| self.probe(it)),
+            );
             if is_tick {
                 let groups = self.sources.keyspaces.served();
                 let known = groups
@@ -119,9 +123,12 @@ impl Monitor {
     /// Brings the open observation up to date. Returns the keyspaces that have just stopped.
     ///
     /// `leaders` is from the last tick, because an election can be over before this looks.
-    fn look(&self, leaders: &Leaders) -> Vec<Stopped> {
+    fn look(&self, leaders: &Leaders, started: Instant) -> Vec<Stopped> {
         let roster = self.sources.registry.members.now();
-        let troubles = self.troubles(&roster);
+        let mut troubles = self.troubles(&roster);
+        if started.elapsed() < limits::START_GRACE {
+            troubles.retain(|_, (cause, _)| !matches!(cause, Cause::Stalled | Cause::DiskStalled));
+        }
         let (now, now_ms, me) = (Instant::now(), wall_clock_ms(), self.sources.node);
         let mut open = self.incidents.open.lock();
         let mut stopped = Vec::new();

@@ -15,7 +15,7 @@ use holdfast_proto::{
     v1::{ClusterEvent, Impact, Incident, Roster},
 };
 
-use super::grouping::Witnessed;
+use super::grouping::{Witnessed, overlaps};
 use crate::limits;
 
 /// The end of the year 9999. A later time has no form in RFC 3339.
@@ -143,10 +143,17 @@ fn healed_by(witnessed: &Witnessed) -> Vec<String> {
     let mut sentences = Vec::new();
     for (lacked_quorum, outages) in ended_outages(witnessed) {
         let names = names(outages.iter().map(|it| it.keyspace.as_str()));
-        let is_faulty = |node| witnessed.faults.iter().any(|(it, _)| it.node_id == node);
+        let is_led_by_faulty = |outage: &&Outage| {
+            let began_at_ms = outage.began_at_ms;
+            let ended_at_ms = began_at_ms + outage.duration_ms.unwrap_or(0);
+            let mut faults = witnessed.faults.iter();
+            faults.any(|(it, _)| {
+                it.node_id == outage.leader && overlaps(it, began_at_ms, ended_at_ms)
+            })
+        };
         sentences.push(if lacked_quorum {
             format!("Writes to {names} resumed when a quorum was back.")
-        } else if outages.iter().all(|it| is_faulty(it.leader)) {
+        } else if outages.iter().all(is_led_by_faulty) {
             format!("Writes to {names} resumed when a leader worked again.")
         } else {
             format!("Writes to {names} resumed after an election.")
@@ -196,14 +203,9 @@ pub(super) fn add_timeline(
             .any(|kind| kind.name() == it.kind)
     };
     events.retain(|it| witnessed.covers(it.at_ms) && !is_told(it));
-    let steps = events
-        .iter()
-        .filter(|it| it.kind == Kind::Placement.name())
-        .count();
-    if steps > 0 {
-        let sentence =
-            format!("Placement moved leaders or replicas; the timeline has {steps} of its steps.");
-        incident.healed_by.push(sentence);
+    if events.iter().any(|it| it.kind == Kind::Placement.name()) {
+        let sentence = "Placement took the steps that the timeline lists.";
+        incident.healed_by.push(sentence.to_owned());
     }
     let mut add = |at_ms, kind: &str, subject: &str, text: String| {
         events.push(ClusterEvent {

@@ -118,6 +118,24 @@ fn the_only_survivor_is_believed() {
 }
 
 #[test]
+fn a_later_fault_of_the_only_survivor_does_not_erase_its_outage() {
+    let incident = the_incident(&[
+        seen(3, 0, Cause::Gone, &[1, 2], Some((5_100, 1))),
+        seen(1, 4_000, Cause::Silent, &[3], None),
+    ]);
+    assert_eq!(incident.rto_ms, 5_100);
+}
+
+#[test]
+fn an_election_is_credited_although_its_winner_had_an_earlier_fault() {
+    let incident = the_incident(&[
+        seen(3, 0, Cause::Stalled, &[2], None),
+        seen(3, 8_000, Cause::Gone, &[1], Some((40, 2))),
+    ]);
+    assert!(incident.healed_by[0].ends_with("after an election."));
+}
+
+#[test]
 fn a_zone_is_named_only_if_all_its_nodes_failed_together() {
     let causes = |observations: &[Observation]| the_incident(observations).causes;
     assert_eq!(

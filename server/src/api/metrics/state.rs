@@ -326,6 +326,12 @@ fn backups(families: &mut Families, context: &ServiceContext) {
             .map(|it| ([it.keyspace.clone()], it.lag.as_secs_f64())),
     );
     families.gauges(
+        "holdfast_backup_is_behind",
+        "1 if the lag is longer than the mode of backup explains. The leader reports it.",
+        ["keyspace"],
+        (archived.iter()).map(|it| ([it.keyspace.clone()], it.is_behind.into())),
+    );
+    families.gauges(
         "holdfast_backup_revision",
         "Last revision that is backed up. The leader reports it.",
         ["keyspace"],

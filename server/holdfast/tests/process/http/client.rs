@@ -1,6 +1,6 @@
 //! An HTTP/1.1 client that shows what is on the wire, chunk by chunk.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io, net::SocketAddr};
 
 use serde_json::Value;
 use tokio::{
@@ -22,12 +22,15 @@ pub struct Http {
 
 impl Http {
     pub async fn connect(node: &Node) -> Self {
-        let socket = TcpStream::connect(node.config.node.client_addr).await;
-        Self {
-            socket: BufReader::new(socket.unwrap()),
+        Self::to(node.config.node.client_addr).await.unwrap()
+    }
+
+    pub async fn to(address: SocketAddr) -> io::Result<Self> {
+        Ok(Self {
+            socket: BufReader::new(TcpStream::connect(address).await?),
             extra: "",
             headers: BTreeMap::new(),
-        }
+        })
     }
 
     pub async fn write(&mut self, text: &str) {
@@ -45,8 +48,9 @@ impl Http {
     pub async fn head(&mut self) -> u16 {
         let status = self.line().await[9..12].parse().unwrap();
         self.headers.clear();
-        while let Some((name, value)) = self.line().await.split_once(": ") {
-            self.headers.insert(name.to_lowercase(), value.to_owned());
+        while let Some((name, value)) = self.line().await.split_once(':') {
+            self.headers
+                .insert(name.to_lowercase(), value.trim().to_owned());
         }
         status
     }

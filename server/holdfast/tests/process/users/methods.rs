@@ -66,7 +66,7 @@ fn every_method_answers_only_those_whom_the_manual_names() {
                     "{path}: {anonymous:?}"
                 );
                 // These depend on what is asked for, which is nothing here.
-                if !matches!(method, "UserGet" | "RoleGet")
+                if !matches!(method, "UserGet" | "RoleGet" | "Sizes")
                     && !["Lock", "Election"].contains(&service)
                 {
                     assert_eq!(

@@ -1,0 +1,172 @@
+//! A running `holdfast dev`, and the programs that an operator runs beside it.
+
+use std::{
+    fs::{self, File},
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+    os::unix::process::CommandExt,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    sync::atomic::{AtomicU16, Ordering},
+};
+
+use holdfast_client::Client;
+use serde_json::Value;
+
+use crate::harness::{PATIENCE, Workdir, until};
+
+/// A program in its own process group, which is killed when this is dropped.
+pub struct Running(pub Child);
+
+impl Running {
+    pub fn start(command: &mut Command, log: &Path) -> Self {
+        let log = File::create(log).unwrap();
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
+        Self(command.process_group(0).spawn().unwrap())
+    }
+
+    pub fn signal(&self, number: i32) {
+        signal(self.0.id() as i32, number);
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if self.0.try_wait().unwrap().is_none() {
+            signal(-(self.0.id() as i32), libc::SIGKILL);
+            self.0.wait().unwrap();
+        }
+    }
+}
+
+fn signal(process: i32, number: i32) {
+    // SAFETY: the call touches no memory, and the process is one that the test has started.
+    unsafe { libc::kill(process, number) };
+}
+
+/// The first of thirty free ports, below the range from which the system gives ports away.
+pub fn free_ports() -> u16 {
+    static TAKEN: AtomicU16 = AtomicU16::new(0);
+    let first = 10_000 + (std::process::id() % 500) as u16 * 30;
+    let is_free =
+        |base: &u16| (0..30).all(|it| TcpListener::bind((Ipv4Addr::LOCALHOST, base + it)).is_ok());
+    let bases = std::iter::repeat_with(|| first + 30 * TAKEN.fetch_add(1, Ordering::Relaxed));
+    bases.take(100).find(is_free).unwrap()
+}
+
+pub fn local(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
+}
+
+pub fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+/// `cargo test -p holdfast` does not build the other programs.
+fn program(name: &str) -> PathBuf {
+    let program = Path::new(env!("CARGO_BIN_EXE_holdfast")).with_file_name(name);
+    if !program.exists() {
+        let mut build = Command::new(env!("CARGO"));
+        build.args(["build", "-p", name]);
+        build.args((!cfg!(debug_assertions)).then_some("--release"));
+        assert!(build.status().unwrap().success());
+    }
+    program
+}
+
+/// A command of one of our programs. `|` stands for a space within a word.
+pub fn command(dir: &Path, endpoints: &[String], line: &str) -> Command {
+    let mut words = line.split(' ').map(|word| word.replace('|', " "));
+    let mut command = Command::new(program(&words.next().unwrap()));
+    command
+        .args(words)
+        .current_dir(dir)
+        .env("HOLDFAST_ENDPOINTS", endpoints.join(","));
+    command
+}
+
+/// The exit code, and all that the command printed.
+pub async fn output(command: Command) -> (i32, String) {
+    let output = tokio::process::Command::from(command)
+        .kill_on_drop(true)
+        .output();
+    let output = output.await.unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
+pub struct Dev {
+    supervisor: Running,
+    pub dir: Workdir,
+    pub base_port: u16,
+}
+
+impl Dev {
+    /// `{dir}` in a flag stands for the directory of the test.
+    pub async fn start(flags: &str) -> Self {
+        let (dir, base_port) = (Workdir::new(), free_ports());
+        let flags = flags.replace("{dir}", dir.path().to_str().unwrap());
+        let line = format!("holdfast dev --base-port {base_port} {flags}");
+        let mut command = command(dir.path(), &[], line.trim_end());
+        let supervisor = Running::start(
+            command.env_remove("HOLDFAST_ENDPOINTS"),
+            &dir.path().join("dev.log"),
+        );
+        let dev = Self {
+            supervisor,
+            dir,
+            base_port,
+        };
+        until("ready", PATIENCE, async || {
+            let printed = dev.printed();
+            printed.contains("\nready\n").then_some(()).ok_or(printed)
+        })
+        .await;
+        dev
+    }
+
+    pub fn printed(&self) -> String {
+        fs::read_to_string(self.dir.path().join("dev.log")).unwrap()
+    }
+
+    pub fn address(&self, node: u16) -> SocketAddr {
+        local(self.base_port + 10 * (node - 1))
+    }
+
+    pub fn endpoints(&self) -> Vec<String> {
+        (1..=3).map(|node| self.address(node).to_string()).collect()
+    }
+
+    pub async fn client(&self) -> Client {
+        Client::connect(self.endpoints()).await.unwrap()
+    }
+
+    pub fn command(&self, line: &str) -> Command {
+        command(self.dir.path(), &self.endpoints(), line)
+    }
+
+    /// Runs `holdfastctl`, which must succeed.
+    pub async fn ctl(&self, line: &str) -> String {
+        let (code, text) = output(self.command(&format!("holdfastctl --timeout 30s {line}"))).await;
+        assert_eq!(code, 0, "{line}: {text}");
+        text
+    }
+
+    pub fn process_of(&self, node: usize) -> i32 {
+        let file = fs::read(self.dir.path().join("holdfast-data/cluster.json")).unwrap();
+        let file: Value = serde_json::from_slice(&file).unwrap();
+        file["nodes"][node - 1]["pid"].as_i64().unwrap() as i32
+    }
+
+    /// Kills a node. It stays down until [`Self::restart_killed`].
+    pub fn kill(&self, node: usize) {
+        self.supervisor.signal(libc::SIGSTOP);
+        signal(self.process_of(node), libc::SIGKILL);
+    }
+
+    pub fn restart_killed(&self) {
+        self.supervisor.signal(libc::SIGCONT);
+    }
+}
