@@ -12,8 +12,6 @@ pub mod stop;
 
 mod api;
 mod descriptors;
-mod identity;
-mod net;
 mod node;
 mod transport;
 

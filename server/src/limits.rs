@@ -22,7 +22,9 @@ pub use holdfast_config::limits::*;
 pub use holdfast_consensus::limits::*;
 pub use holdfast_detector::limits::*;
 pub use holdfast_host::limits::*;
+pub use holdfast_identity::limits::*;
 pub use holdfast_keyspace::limits::*;
+pub use holdfast_net::limits::*;
 pub use holdfast_store::limits::*;
 pub use holdfast_wal::limits::*;
 
@@ -162,25 +164,10 @@ pub const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 pub const JOIN_REFUSED_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a node with damaged or foreign files asks for a new member id. At the bound: it exits.
 pub const REJOIN_AFTER_DAMAGE_MAX: Duration = Duration::from_secs(10);
-/// Connections that were told to go and are not closed yet. At the bound the new one is closed.
-pub const EVICTIONS_MAX: usize = 8;
-/// Longest time in which a connection must finish its handshake. At the bound: closed.
-pub const CONNECTION_SETTLES_MAX: Duration = Duration::from_secs(10);
 
-/// Time between two looks at the TLS files.
-pub const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A certificate that ends within this time is a warning.
-pub const CERTIFICATE_WARNS_BEFORE: Duration = Duration::from_secs(14 * 24 * 3600);
 /// Age of the commit of this program. At the bound: a warning, because it lacks the fixes of its libraries.
 pub const BUILD_AGE_MAX: Duration = Duration::from_secs(183 * 24 * 3600);
 
-/// A warning about TLS that still holds is logged again after this time.
-pub const WARNING_REPEATS_AFTER: Duration = Duration::from_secs(3600);
-/// Interval between two HTTP/2 pings to a client that is silent.
-pub const CLIENT_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// Time in which a client must answer a ping; then its connection is given up.
-pub const CLIENT_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time in which a client's socket accepts no byte. At the bound: closed.
 pub const CLIENT_WRITE_STALL_MAX: Duration = Duration::from_secs(60);
 
@@ -247,9 +234,6 @@ pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 64 * PEER_STREAM_WINDOW_BYTES;
 
 // ---- identity and introductions -----------------------------------------------------------------
 
-/// Sessions that a node tells by name when it introduces itself. At the bound the oldest is left
-/// out; a peer that met the node longer ago cannot judge its chain.
-pub const SESSIONS_TOLD_MAX: usize = 256;
 /// Longest wait for the answer to an introduction. At the bound it is sent again.
 pub const HELLO_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Longest time that a node whose memory enough members know waits for the others to object.

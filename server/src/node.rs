@@ -34,6 +34,7 @@ use holdfast_keyspace::{
     placement::{local_view::LocalView, observe::Observer, reports::Reports},
 };
 use holdfast_monitor::{Monitor, Sources, traces::Traces};
+use holdfast_net::{Serving, tls::NodeTls};
 use holdfast_store::state::Database;
 use holdfast_wal::Log;
 use parking_lot::{Mutex, RwLock};
@@ -44,7 +45,6 @@ use crate::{
         Access, AccessError, Forwarder, ServiceContext, WatchBudget, serve_clients, serve_forwarded,
     },
     descriptors, limits,
-    net::{Serving, tls::NodeTls},
     stop::Step,
     transport::{
         Gate, GrpcTransport, Participation, PeerPort, PeerServer, Sender, leader_poll,

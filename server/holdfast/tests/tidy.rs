@@ -80,8 +80,11 @@ impl Text {
             "consensus",
             "detector",
             "host",
+            "identity",
             "integrity",
             "keyspace",
+            "monitor",
+            "net",
             "store",
             "wal",
         ];
@@ -281,7 +284,7 @@ fn a_crate_is_known_in_one_place() {
     let walls: [(&str, &[&str]); 4] = [
         (
             "tonic",
-            &["server/src/api", "server/src/transport", "server/src/net"],
+            &["server/src/api", "server/src/transport", "server/net"],
         ),
         ("openraft", &["server/consensus/src/raft"]),
         ("sled", &["server/store/src/sled_engine"]),

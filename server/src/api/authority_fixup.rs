@@ -31,7 +31,7 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
-use crate::net::http2::{FRAME_HEADER, HEADERS, PREFACE};
+use holdfast_net::http2::{FRAME_HEADER, HEADERS, PREFACE};
 
 #[cfg(test)]
 mod fuzz;

@@ -101,7 +101,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::net::http2::{FRAME_HEADER, HEADERS, PREFACE, SETTINGS, frame};
+    use holdfast_net::http2::{FRAME_HEADER, HEADERS, PREFACE, SETTINGS, frame};
 
     const DATA: u8 = 0;
     const GOAWAY: u8 = 7;

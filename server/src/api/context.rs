@@ -16,12 +16,14 @@ use holdfast_access::{UsesKeys, audit::AuditLog};
 use holdfast_config::Config;
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_detector::Reporter;
+use holdfast_identity::DataDir;
 use holdfast_integrity::Integrity;
 use holdfast_keyspace::{
     Contents, Keyspaces, Lifecycle, Registry, backup::Backups, membership::Membership,
     placement::reports::Reports,
 };
 use holdfast_monitor::Monitor;
+use holdfast_net::tls::NodeTls;
 use holdfast_planted::planted;
 use holdfast_proto::{
     command::{Command, command::Op},
@@ -46,9 +48,7 @@ use super::{
 };
 use crate::{
     build,
-    identity::DataDir,
     limits::{self, REQUEST_TIMEOUT_DEFAULT},
-    net::tls::NodeTls,
     transport::rosters::Gossip,
 };
 

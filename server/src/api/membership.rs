@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_identity::FORMAT;
 use holdfast_keyspace::{
     members::{changes::RuleError, features},
     membership::MembershipError,
@@ -24,7 +25,7 @@ use super::{
     context::{self, ServiceContext},
     keyspaces, status, version,
 };
-use crate::{identity::FORMAT, transport::rosters::answer_join};
+use crate::transport::rosters::answer_join;
 
 /// Serves the Membership API.
 pub(super) struct MembershipService(pub(super) Arc<ServiceContext>);

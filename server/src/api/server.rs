@@ -9,6 +9,11 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use holdfast_access::Identity;
+use holdfast_net::{
+    ServeError, Serving, bind,
+    listener::{self, Opened, Settles},
+    run,
+};
 use holdfast_proto::{
     FILE_DESCRIPTOR_SET,
     etcdserverpb::{
@@ -72,15 +77,7 @@ use super::{
     socket::ClientSocket,
     watch::{WatchService, with_own_body},
 };
-use crate::{
-    limits,
-    net::{
-        ServeError, Serving, bind,
-        listener::{self, Opened, Settles},
-        run,
-    },
-    transport::PeerPort,
-};
+use crate::{limits, transport::PeerPort};
 
 /// What the port of clients serves.
 const CLIENT_SERVICES: Served = &[

@@ -7,13 +7,13 @@ use std::time::Instant;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use holdfast_config::{Config, Rejoin};
+use holdfast_identity::{DataDir, Identity, IdentityError, replace_identity};
+use holdfast_net::tls::NodeTls;
 use holdfast_proto::v1::{FormerMember, JoinRequest, Member};
 
 use super::{StartError, founding::founding_id};
 use crate::{
-    identity::{DataDir, Identity, IdentityError, replace_identity},
     limits,
-    net::tls::NodeTls,
     transport::rosters::{Contact, NoAdmission},
 };
 

@@ -27,7 +27,7 @@ use holdfast_consensus::raft::GroupId;
 use holdfast_keyspace::Assignment;
 use serde::{Deserialize, Serialize};
 
-use crate::identity::{IdentityError, read_json, write_json};
+use holdfast_identity::{IdentityError, read_json, write_json};
 
 pub(super) const FILE: &str = "groups.json";
 const FORMAT: u32 = 1;

@@ -5,10 +5,12 @@ use std::path::PathBuf;
 use holdfast_consensus::raft::{DecodeError, StartError as RaftStartError};
 use holdfast_detector::DetectorError;
 use holdfast_host::Cause;
+use holdfast_identity::IdentityError;
 use holdfast_keyspace::LifecycleError;
+use holdfast_net::ServeError;
 use holdfast_store::state::StateError;
 
-use crate::{identity::IdentityError, net::ServeError, transport::AddressError};
+use crate::transport::AddressError;
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]

@@ -13,7 +13,7 @@ use holdfast_proto::{peer::HelloResponse, v1::Roster};
 use holdfast_wal::{Log, files::DiskFiles};
 
 use super::{StartError, opening::log_options};
-use crate::identity::{DataDir, Identity};
+use holdfast_identity::{DataDir, Identity};
 
 /// The roster that a node starts with. Its cluster id is 0 for a founder that has not met the others yet.
 pub(super) fn roster_at_start(config: &Config, data: &DataDir) -> Result<Roster, StartError> {

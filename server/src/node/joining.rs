@@ -6,6 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use holdfast_consensus::raft::{GroupId, NodeId, Reach, reach_of};
+use holdfast_identity::Memory;
 use holdfast_keyspace::{
     AutoCompactor, EventRecorder, Reconciler, members::features, placement::Controller,
 };
@@ -14,7 +15,6 @@ use tokio::{task::JoinSet, time::MissedTickBehavior};
 
 use super::{Inner, error::RunError, founding, groups::Opened, lifecycle::Handle, refusals};
 use crate::{
-    identity::Memory,
     limits,
     transport::{Introduction, LostMemory},
 };

@@ -149,7 +149,7 @@ impl Inner {
         }
     }
 
-    async fn restart_as(&self, next: crate::identity::Identity) {
+    async fn restart_as(&self, next: holdfast_identity::Identity) {
         let why = format!(
             "member {} has been replaced by member {}",
             self.context.config.node.id, next.node_id

@@ -8,7 +8,7 @@ use holdfast_proto::v1::Roster;
 use holdfast_wal::{Log, Recovery};
 
 use super::{StartError, assigned::Assigned, refusals};
-use crate::identity::stopped;
+use holdfast_identity::stopped;
 
 /// A data directory. No node can start in it while this lives.
 pub struct StoppedNode {

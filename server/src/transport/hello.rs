@@ -29,16 +29,14 @@ use holdfast_consensus::{
     group::MemberVersions,
     raft::{NodeId, Reach, TransportError},
 };
+use holdfast_identity::{Contradiction, DataDir, IdentityError, Memory, Recorded, Session};
 use holdfast_proto::peer;
 use holdfast_wal::DroppedGroups;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{Gate, GrpcTransport};
-use crate::{
-    identity::{Contradiction, DataDir, IdentityError, Memory, Recorded, Session},
-    limits,
-};
+use crate::limits;
 
 /// Time between two attempts to reach a member.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(100);

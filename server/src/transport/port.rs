@@ -5,6 +5,12 @@
 use std::{convert::Infallible, net::SocketAddr, sync::Arc};
 
 use holdfast_detector::Doorway;
+use holdfast_net::{
+    ServeError, Serving, bind,
+    listener::{self, Settles},
+    run,
+    tls::PortTls,
+};
 use holdfast_proto::{
     gathering::Gathering,
     peer::{peer_server::PeerServer as PeerGrpc, rosters_server::RostersServer},
@@ -20,15 +26,7 @@ use tonic::{
 use tower::Service;
 
 use super::{Forwarded, PeerServer, rosters::Gossip};
-use crate::{
-    limits,
-    net::{
-        ServeError, Serving, bind,
-        listener::{self, Settles},
-        run,
-        tls::PortTls,
-    },
-};
+use crate::limits;
 
 /// The services of the peer port, before it listens.
 pub struct PeerPort {

@@ -17,6 +17,7 @@ use holdfast_keyspace::{
     members::{Members, features},
     membership::{Membership, MembershipError},
 };
+use holdfast_net::{listener::Admission, tls::NodeTls};
 use holdfast_proto::{
     peer::{RosterNews, rosters_client::RostersClient, rosters_server::Rosters},
     v1::{JoinRequest, JoinResponse, Roster, membership_client::MembershipClient},
@@ -29,10 +30,7 @@ use tonic::{
 };
 
 use super::{GrpcTransport, Sender, client::within, trust::to_any_node};
-use crate::{
-    limits,
-    net::{listener::Admission, tls::NodeTls},
-};
+use crate::limits;
 
 /// Both sides of the exchange of rosters.
 pub struct Gossip {

@@ -7,11 +7,13 @@ use holdfast_consensus::{
     group::{Failover, Group, MemberVersions},
     raft::{AckedStates, GroupId, MessageError, NodeId, Reach},
 };
+use holdfast_identity::{DataDir, Memory, Sessions};
 use holdfast_keyspace::{
     Keyspaces,
     placement::{self, local_view::LocalView},
 };
 use holdfast_monitor::traces::Traces;
+use holdfast_net::listener::Admission;
 use holdfast_proto::{
     metadata,
     peer::{self, peer_server::Peer},
@@ -30,11 +32,7 @@ use super::{
     trust::Trust,
     until_error,
 };
-use crate::{
-    identity::{DataDir, Memory, Sessions},
-    limits,
-    net::listener::Admission,
-};
+use crate::limits;
 
 /// Serves the messages of peers.
 pub struct PeerServer {

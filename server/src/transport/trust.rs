@@ -18,7 +18,7 @@ use holdfast_proto::v1::{JoinRequest, Member, Roster};
 use holdfast_tls::{Certificate, Check, Dialer};
 use tonic::{Request, Status};
 
-use crate::net::{listener::Admission, tls::PortTls};
+use holdfast_net::{listener::Admission, tls::PortTls};
 
 /// Decides how this node dials its peers, and whom a certificate may speak for.
 #[derive(Clone)]

@@ -3,7 +3,7 @@
 use holdfast_testing::fuzz;
 
 use super::*;
-use crate::net::http2::frame;
+use holdfast_net::http2::frame;
 
 #[test]
 fn fuzz_connections() {

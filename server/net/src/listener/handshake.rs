@@ -3,7 +3,7 @@
 //! The client must send the preface and acknowledge the server's settings, which shows that it reads (RFC 9113, 3.4
 //! and 6.5.3). A request also counts. HTTP/1 has no handshake, so the complete head of the first request counts.
 
-use crate::net::http2::{ACK, FRAME_HEADER, HEADERS, PREFACE, SETTINGS};
+use crate::http2::{ACK, FRAME_HEADER, HEADERS, PREFACE, SETTINGS};
 
 /// Follows the frames of one connection.
 ///
@@ -61,7 +61,7 @@ impl Handshake {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::http2::frame;
+    use crate::http2::frame;
 
     /// The number of bytes after which the handshake is done, fed in pieces of any size.
     fn done_after(bytes: &[u8]) -> Option<usize> {

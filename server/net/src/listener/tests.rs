@@ -3,7 +3,7 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
-use crate::net::http2::{ACK, PREFACE, SETTINGS, frame};
+use crate::http2::{ACK, PREFACE, SETTINGS, frame};
 
 /// What a client has sent that has finished its handshake: the preface, and the settings of the server
 /// acknowledged.

@@ -244,7 +244,7 @@ impl Identity {
 }
 
 /// Reads and verifies a file whose format is at most `supported`. Returns `None` if it does not exist.
-pub(crate) fn read_json<T: DeserializeOwned>(
+pub fn read_json<T: DeserializeOwned>(
     path: &Path,
     supported: u32,
 ) -> Result<Option<T>, IdentityError> {
@@ -283,11 +283,7 @@ pub(crate) fn read_json<T: DeserializeOwned>(
 }
 
 /// Replaces a file so that after a crash either the old or the new one is there, whole.
-pub(crate) fn write_json<T: Serialize>(
-    dir: &Path,
-    name: &str,
-    value: &T,
-) -> Result<(), IdentityError> {
+pub fn write_json<T: Serialize>(dir: &Path, name: &str, value: &T) -> Result<(), IdentityError> {
     let target = dir.join(name);
     let write = || -> io::Result<()> {
         let temporary = dir.join(format!("{name}.new"));

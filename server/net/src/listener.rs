@@ -56,14 +56,14 @@ mod handshake;
 mod opening;
 
 /// A connection as the server of its port gets it.
-pub(crate) type Opened = Connection<holdfast_tls::Stream>;
+pub type Opened = Connection<holdfast_tls::Stream>;
 
 /// Pause after `accept` has failed for want of something: it would fail again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// When a connection counts as verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Settles {
+pub enum Settles {
     /// Once it has finished the handshake of HTTP/2, or the head of a request of HTTP/1.
     ByHandshake,
     /// Once [`Admission::settle`] is called.
@@ -71,7 +71,7 @@ pub(crate) enum Settles {
 }
 
 /// Takes connections as long as it is polled. All `sockets` share one bound.
-pub(crate) fn accept(
+pub fn accept(
     sockets: Vec<TcpListener>,
     name: &'static str,
     connections_max: usize,
@@ -238,11 +238,11 @@ struct Place {
 
 /// The place of a connection, beside every request that comes through it.
 #[derive(Clone)]
-pub(crate) struct Admission(Arc<Place>);
+pub struct Admission(Arc<Place>);
 
 impl Admission {
     /// The connection is one that belongs here. It keeps its place.
-    pub(crate) fn settle(&self) {
+    pub fn settle(&self) {
         if !self.is_settled() {
             let mut inside = self.0.limiter.inside.lock();
             // One that was told to go meanwhile goes.
@@ -253,7 +253,7 @@ impl Admission {
     }
 
     /// The certificate that the other side has shown. On a port that requires one, every connection has it.
-    pub(crate) fn certificate(&self) -> Option<&Certificate> {
+    pub fn certificate(&self) -> Option<&Certificate> {
         self.0.certificate.get()
     }
 
@@ -281,7 +281,7 @@ struct Unverified {
 }
 
 /// A connection that was let in.
-pub(crate) struct Connection<S> {
+pub struct Connection<S> {
     socket: S,
     /// There until the connection is settled.
     unverified: Option<Unverified>,
@@ -291,7 +291,7 @@ pub(crate) struct Connection<S> {
 
 impl Opened {
     /// The address of the other side.
-    pub(crate) fn address(&self) -> io::Result<SocketAddr> {
+    pub fn address(&self) -> io::Result<SocketAddr> {
         match &self.socket {
             Either::Left(plain) => plain.peer_addr(),
             Either::Right(secure) => secure.get_ref().0.peer_addr(),
@@ -299,7 +299,7 @@ impl Opened {
     }
 
     /// The certificate that the other side has shown.
-    pub(crate) fn certificate(&self) -> Option<&Certificate> {
+    pub fn certificate(&self) -> Option<&Certificate> {
         self.admission.certificate()
     }
 }

@@ -1,6 +1,7 @@
 //! What the client port and the peer port share: listening, the limit of connections, and stopping.
 
 pub mod http2;
+pub mod limits;
 pub mod listener;
 mod serving;
 pub mod tls;

@@ -25,6 +25,7 @@ mod file_tests;
 mod files;
 #[cfg(test)]
 mod fuzz;
+pub mod limits;
 mod log_owner;
 mod peers;
 mod session;
@@ -41,7 +42,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-pub(crate) use self::files::{read_json, write_json};
+pub use self::files::{read_json, write_json};
 pub use self::{
     files::{FORMAT, Identity, IdentityError},
     peers::{Contradiction, Memory, Recorded},

@@ -1,22 +1,21 @@
 //! The HTTP/2 framing that is needed to inspect a connection's bytes before the library reads them.
 
 /// What a client sends before its first frame (RFC 9113, 3.4).
-pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Length of the header of a frame (RFC 9113, 4.1).
-pub(crate) const FRAME_HEADER: usize = 9;
+pub const FRAME_HEADER: usize = 9;
 /// Kind of the frame that begins a request (RFC 9113, 6.2).
-pub(crate) const HEADERS: u8 = 1;
+pub const HEADERS: u8 = 1;
 /// Kind of the frame that tells or acknowledges settings (RFC 9113, 6.5).
-pub(crate) const SETTINGS: u8 = 4;
+pub const SETTINGS: u8 = 4;
 /// Flag of the frame that acknowledges settings (RFC 9113, 6.5).
-pub(crate) const ACK: u8 = 1;
+pub const ACK: u8 = 1;
 
 /// A frame as a client sends it: of the connection, or of its first request.
-#[cfg(test)]
-pub(crate) fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+pub fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
     // Data is of kind 0.
     let stream = u8::from(kind <= HEADERS);
-    let length = u32::try_from(payload.len()).unwrap();
+    let length = u32::try_from(payload.len()).expect("a payload of a frame is short");
     let mut frame = length.to_be_bytes()[1..].to_vec();
     frame.extend_from_slice(&[kind, flags, 0, 0, 0, stream]);
     frame.extend_from_slice(payload);

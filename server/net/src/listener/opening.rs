@@ -10,7 +10,7 @@ use holdfast_tls::{Certificate, Credentials, DETECTOR_PROTOCOL, Either, Stream, 
 use tokio::net::TcpStream;
 
 use super::{Admission, Connection, Opened};
-use crate::net::tls::PortTls;
+use crate::tls::PortTls;
 
 /// Returns the connection if it is for the server of the port.
 pub(super) async fn open(
