@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::etcd;
-use super::settings::{Kind, SETTINGS, Setting};
+use super::settings::{SETTINGS, Setting};
 
 type Environment = BTreeMap<String, String>;
 
@@ -15,7 +15,7 @@ type Environment = BTreeMap<String, String>;
 /// The exception is the list of keyspace domains. An empty value is the way to turn its default off.
 pub(super) fn value<'a>(environment: &'a Environment, setting: &Setting) -> Option<&'a String> {
     let text = environment.get(&setting.variable())?;
-    (!text.trim().is_empty() || setting.kind == Kind::Domains).then_some(text)
+    (!text.trim().is_empty() || setting.name == "keyspace_domains").then_some(text)
 }
 
 /// Returns a warning for each variable that probably does not do what was meant.

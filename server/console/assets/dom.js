@@ -45,9 +45,15 @@ export function fill(parent, ...content) {
 }
 
 /** @param {string} page @param {Record<string, string>} [parameters] */
-export function address(page, parameters = {}) {
+function address(page, parameters = {}) {
   const query = String(new URLSearchParams(parameters));
   return `#/${page}${query && "?"}${query}`;
+}
+
+/** Opens a page, also the one that is open. @param {string} page @param {Record<string, string>} parameters */
+export function go(page, parameters) {
+  if (location.hash === address(page, parameters)) dispatchEvent(new HashChangeEvent("hashchange"));
+  else location.hash = address(page, parameters);
 }
 
 /** @param {Content} content @param {string} page @param {Record<string, string>} [parameters] */

@@ -183,7 +183,10 @@ impl Crate {
                 } else {
                     ("*", path)
                 };
-                let mut imports = imports.iter().filter(|it| it.0 == name);
+                // Globs of other crates would be looked up through each other, in every order.
+                let is_local =
+                    |it: &(String, Name)| it.0 != "*" || !it.1[0].starts_with("holdfast_");
+                let mut imports = imports.iter().filter(|it| it.0 == name && is_local(it));
                 let found =
                     imports.find_map(|it| self.resolve(from, &[&it.1, rest].concat(), &seen));
                 found.or(is_child.then_some((child, None)))

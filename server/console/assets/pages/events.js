@@ -1,7 +1,7 @@
 // What happened at a given time.
 
 import { report } from "../api.js";
-import { address, element, field, form, heading, hint, Table } from "../dom.js";
+import { element, field, form, go, heading, hint, Table } from "../dom.js";
 import { exactTime, time } from "../format.js";
 import { incidentTable } from "./incidents.js";
 
@@ -15,7 +15,7 @@ export function events(page) {
   const chosen = Date.parse(page.parameter("at"));
   const [from, to] = chosen ? [chosen - AROUND_MS, chosen + AROUND_MS] : [0, Number.POSITIVE_INFINITY];
   const input = element("input", { type: "datetime-local", value: chosen ? time(chosen).slice(0, 16) : "" });
-  const go = () => location.assign(address("events", input.value ? { at: new Date(input.value).toISOString() } : {}));
+  const show = () => go("events", input.value ? { at: new Date(input.value).toISOString() } : {});
   const incidents = incidentTable("No incident in this time.");
   /** @type {Table<Message>} */
   const table = new Table(
@@ -30,7 +30,7 @@ export function events(page) {
   const scope = hint(
     chosen ? "Ten minutes before and after that time, newest first." : "The latest events, newest first.",
   );
-  const choice = form("Show", go, field("Around this local time", input));
+  const choice = form("Show", show, field("Around this local time", input));
   page.show(
     "Events",
     choice,

@@ -2,7 +2,7 @@
 
 import { call, report } from "../api.js";
 import { after, below, escaped, fromEscaped } from "../bytes.js";
-import { address, button, element, field, fill, form, hint, link, numbers, Table } from "../dom.js";
+import { button, element, field, fill, form, go, hint, link, numbers, Table } from "../dom.js";
 import { count, plural } from "../format.js";
 
 /** @import { Message } from "../api.js" */
@@ -23,7 +23,7 @@ export function keys(page) {
   };
   const search = () => {
     const given = Object.entries(inputs).map(([name, input]) => [name, input.value]);
-    location.hash = address("keys", Object.fromEntries(given.filter(([, value]) => value)));
+    go("keys", Object.fromEntries(given.filter(([, value]) => value)));
   };
   /** @param {string} key */
   const open = (key) => ({ keyspace, key, ...(at && { revision: at }) });
@@ -54,7 +54,7 @@ export function keys(page) {
     ),
     table.element,
     progress,
-    form("Open or create", () => location.assign(address("key", open(name.value))), field("Key", name)),
+    form("Open or create", () => go("key", open(name.value)), field("Key", name)),
   );
 
   /** @type {Message} */

@@ -64,8 +64,11 @@ pub fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// `cargo test -p holdfast` does not build the other programs.
+/// `cargo test -p holdfast` does not build the other programs. A measurement names a folder with release builds.
 fn program(name: &str) -> PathBuf {
+    if let Some(folder) = std::env::var_os("HOLDFAST_TEST_PROGRAMS") {
+        return repository().join(folder).join(name);
+    }
     let program = Path::new(env!("CARGO_BIN_EXE_holdfast")).with_file_name(name);
     if !program.exists() {
         let mut build = Command::new(env!("CARGO"));

@@ -1,12 +1,6 @@
 //! Measures the console with 1,000,000 keys and 300 keyspaces. docs/console.md has the command and the figures.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use holdfast_client::{Client, Put};
 use rand::RngExt;
@@ -14,7 +8,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 use crate::{
     browser::Browser,
-    dev::Dev,
+    dev::{Dev, Running},
     harness::{PATIENCE, run_alone, until},
 };
 
@@ -95,25 +89,17 @@ async fn fill(dev: &Dev, client: &Client) {
     writers.join_all().await;
 }
 
-/// Writers that count their writes, each with a pause between two.
-fn write(client: &Client, writers: usize, pause: Duration) -> (JoinSet<()>, Arc<AtomicU64>) {
-    let (mut tasks, writes) = (JoinSet::new(), Arc::new(AtomicU64::new(0)));
-    for writer in 0..writers {
-        let (client, writes) = (client.keyspace("team-7").unwrap(), writes.clone());
-        tasks.spawn(async move {
-            while client
-                .put(format!("writer-{writer}"), "value")
-                .await
-                .is_ok()
-            {
-                writes.fetch_add(1, Relaxed);
-                if !pause.is_zero() {
-                    sleep(pause).await;
-                }
-            }
-        });
-    }
-    (tasks, writes)
+fn write(dev: &Dev, writers: usize) -> Running {
+    let flags = format!(
+        "--concurrency {writers} --duration 1h --keys 1000 --value-size 16 --prefix {writers}/"
+    );
+    let mut bench = dev.command(&format!("holdfastctl --keyspace team-7 bench put {flags}"));
+    Running::start(&mut bench, &dev.dir.path().join("bench.log"))
+}
+
+async fn writes(client: &Client) -> i64 {
+    let answer = client.keyspace("team-7").unwrap().get("key").await;
+    answer.unwrap().header.unwrap().revision
 }
 
 async fn answer(browser: &Browser, clicks: &[&str], text: &str) -> f64 {
@@ -170,7 +156,12 @@ fn measure_the_console() {
             Browser::start(dev.dir.path()).await,
             format!("http://{}/console/", dev.address(1)),
         );
-        let (light_load, _) = write(&client, 1, Duration::from_millis(10));
+        let hot = client.keyspace("team-7").unwrap();
+        let light_load = tokio::spawn(async move {
+            while hot.put("key", "value").await.is_ok() {
+                sleep(Duration::from_millis(20)).await;
+            }
+        });
         browser.open(&console).await;
         println!("| question | clicks | first | median |");
         for (question, clicks, text) in QUESTIONS {
@@ -186,10 +177,10 @@ fn measure_the_console() {
                 median(times.clone())
             );
         }
-        drop(light_load);
+        light_load.abort();
 
         // Short turns in alternation, because the speed of a shared machine drifts.
-        let mut writes = None;
+        let mut writers = None;
         for (load, rounds) in [("idle", ROUNDS), ("under load", 4 * ROUNDS + 1)] {
             let mut turns = [(); 3].map(|()| (Vec::new(), Vec::new()));
             for _ in 0..rounds {
@@ -202,15 +193,11 @@ fn measure_the_console() {
                         })
                         .await;
                     sleep(Duration::from_millis(700)).await;
-                    let count = || {
-                        writes
-                            .as_ref()
-                            .map_or(0, |(_, it): &(_, Arc<AtomicU64>)| it.load(Relaxed))
-                    };
-                    let before = (Instant::now(), count(), cpu(&dev));
+                    let before = (writes(&client).await, Instant::now(), cpu(&dev));
                     sleep(Duration::from_secs(2)).await;
-                    let seconds = before.0.elapsed().as_secs_f64();
-                    rates.push((count() - before.1) as f64 / seconds);
+                    let written = writes(&client).await - before.0;
+                    let seconds = before.1.elapsed().as_secs_f64();
+                    rates.push(written as f64 / seconds);
                     cores.push((cpu(&dev) - before.2) / seconds);
                 }
             }
@@ -221,9 +208,9 @@ fn measure_the_console() {
                     median(cores)
                 );
             }
-            writes = Some(write(&client, WRITERS, Duration::ZERO));
+            writers.get_or_insert_with(|| write(&dev, WRITERS));
         }
-        drop(writes);
+        drop(writers);
 
         // Node 1 serves the page.
         for (node, zone) in [(3, "zone-c"), (1, "zone-a")] {
