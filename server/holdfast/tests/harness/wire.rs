@@ -72,18 +72,16 @@ impl Wire {
     ) -> Result<(Bytes, http::HeaderMap), Status> {
         let mut requests = self.requests.clone().ready().await.map_err(broken)?;
         let (answer, mut body) = requests.send_request(request, false).map_err(broken)?;
+        // Sending fails if the node has refused the request by its head. The answer tells that, and any other failure.
         for (i, frame) in frames.iter().enumerate() {
             let ends = ending == Ending::WithData && i + 1 == frames.len();
-            body.send_data(frame.clone(), ends).map_err(broken)?;
+            let _ = body.send_data(frame.clone(), ends);
         }
-        match ending {
-            Ending::WithData if frames.is_empty() => {
-                body.send_data(Bytes::new(), true).map_err(broken)?;
-            }
-            Ending::WithData => {}
-            Ending::EmptyFrame => body.send_data(Bytes::new(), true).map_err(broken)?,
-            Ending::Trailers => body.send_trailers(Default::default()).map_err(broken)?,
-        }
+        let _ = match ending {
+            Ending::WithData if !frames.is_empty() => Ok(()),
+            Ending::WithData | Ending::EmptyFrame => body.send_data(Bytes::new(), true),
+            Ending::Trailers => body.send_trailers(Default::default()),
+        };
         let (parts, mut body) = answer.await.map_err(broken)?.into_parts();
         if let Some(status) = Status::from_header_map(&parts.headers) {
             judged(status)?;

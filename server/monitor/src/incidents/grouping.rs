@@ -86,7 +86,23 @@ pub(super) fn group(mut all: Vec<Observation>, roster: &Roster, now_ms: u64) -> 
 /// The faults that were reported of each node, with their observers.
 struct Accusations<'a>(BTreeMap<NodeId, Vec<(NodeId, &'a Fault)>>);
 
-impl Accusations<'_> {
+impl<'a> Accusations<'a> {
+    /// All reports but those that are outvoted.
+    fn upheld(observations: &'a [Observation]) -> Self {
+        let mut all = Self(BTreeMap::new());
+        for observation in observations {
+            for fault in &observation.faults {
+                let of_node = all.0.entry(fault.node_id).or_default();
+                of_node.push((observation.node_id, fault));
+            }
+        }
+        let mut upheld = all.0.clone();
+        for reports in upheld.values_mut() {
+            reports.retain(|(observer, fault)| !all.is_outvoted(*observer, fault));
+        }
+        Self(upheld)
+    }
+
     /// The number of nodes that saw a fault of `node`, at least as severe as `cause`, in a period.
     fn count(&self, node: NodeId, cause: Cause, from_ms: u64, to_ms: u64) -> usize {
         let all = self.0.get(&node).into_iter().flatten();
@@ -102,13 +118,7 @@ impl Accusations<'_> {
 }
 
 fn settle(observations: &[Observation], now_ms: u64) -> Witnessed {
-    let mut accusations = Accusations(BTreeMap::new());
-    for observation in observations {
-        for fault in &observation.faults {
-            let of_node = accusations.0.entry(fault.node_id).or_default();
-            of_node.push((observation.node_id, fault));
-        }
-    }
+    let accusations = Accusations::upheld(observations);
     let ended_at_ms = observations
         .iter()
         .map(|it| it.ended_at_ms)
@@ -158,10 +168,7 @@ fn settle(observations: &[Observation], now_ms: u64) -> Witnessed {
 fn faults(observations: &[Observation], accusations: &Accusations<'_>) -> Vec<(Fault, bool)> {
     let mut faults: Vec<Fault> = Vec::new();
     for reports in accusations.0.values() {
-        let reports = reports
-            .iter()
-            .filter(|(by, it)| !accusations.is_outvoted(*by, it));
-        let mut reports: Vec<&Fault> = reports.map(|(_, fault)| *fault).collect();
+        let mut reports: Vec<&Fault> = reports.iter().map(|(_, fault)| *fault).collect();
         reports.sort_by_key(|it| it.began_at_ms);
         for report in reports {
             let same = faults.last_mut().filter(|it| it.node_id == report.node_id);
