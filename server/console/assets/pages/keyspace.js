@@ -5,6 +5,7 @@ import { escaped } from "../bytes.js";
 import { badge, button, element, facts, fill, gauge, heading, hint, link, notice, numbers, Table } from "../dom.js";
 import { count, duration, size } from "../format.js";
 import { objectivesInWords } from "./keyspaces.js";
+import { ENTRIES_IN_FLIGHT } from "./map.js";
 import { rate } from "./nodes.js";
 
 /** @import { Message } from "../api.js" */
@@ -118,7 +119,7 @@ export function keyspace(page) {
         title: "Progress",
         cell: (it) =>
           it.lag
-            ? badge("good", it.lag.entries ? `${count(it.lag.entries)} entries behind` : "current")
+            ? badge("good", it.lag.entries > ENTRIES_IN_FLIGHT ? `${count(it.lag.entries)} entries behind` : "current")
             : badge("bad", "not replicating"),
       },
     ],

@@ -12,6 +12,8 @@ const NAMED_LEADERS_MAX = 40;
 /** After a change of a node, the leaders are asked for at this pace, for this long. */
 const BUSY = { pauseMs: 250, forMs: 3000 };
 const CALM_PAUSE_MS = 2000;
+/** A replica counts as current with this lag, because under load some entries are always on their way. */
+export const ENTRIES_IN_FLIGHT = 10;
 
 /** @type {Record<string, [Tone, string]>} */
 const STATES = {
@@ -165,7 +167,7 @@ export function worstLag(keyspaces, node) {
   let worst = null;
   for (const { name, lags } of keyspaces) {
     const entries = Number(lags?.find((/** @type {Message} */ lag) => lag.node_id === node)?.entries ?? 0);
-    if (entries > (worst?.entries ?? 0)) worst = { name, entries };
+    if (entries > (worst?.entries ?? ENTRIES_IN_FLIGHT)) worst = { name, entries };
   }
   return worst;
 }
