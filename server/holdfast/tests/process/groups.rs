@@ -370,7 +370,8 @@ mod slow {
     fn groups_under_load_share_the_syncs_of_the_log() {
         const GROUPS: u64 = 30;
         const WRITES_EACH: u64 = 40;
-        run(async |rng| {
+        // It needs both cores. Beside other heavy tests, its groups lose their leaders.
+        crate::harness::run_alone(async |rng| {
             let mut cluster = cluster(rng).await;
             let ids: Vec<u64> = (3..3 + GROUPS).collect();
             create(&mut cluster, &ids).await;

@@ -209,9 +209,11 @@ impl Monitor {
     async fn probe(&self, stopped: Stopped) -> (Stopped, Option<(u64, NodeId)>) {
         let (shortest, longest) = limits::PROBE_PAUSE;
         while let Some(group) = self.sources.keyspaces.by_id(stopped.group) {
-            let is_read = group.linearizable(Instant::now() + longest).await.is_ok();
-            // A leader whose disk stalls still confirms reads.
-            let works = |it: &NodeId| self.sources.suspicions.borrow().stalled(*it).is_none();
+            // A stalled leader may still confirm reads, and probes would add to its load.
+            let suspicions = &self.sources.suspicions;
+            let works = |it: &NodeId| suspicions.borrow().stalled(*it).is_none();
+            let is_read = leader_of(&group).is_none_or(|it| works(&it))
+                && group.linearizable(Instant::now() + longest).await.is_ok();
             let elapsed = stopped.since.elapsed();
             if let Some(leader) = leader_of(&group).filter(|it| is_read && works(it)) {
                 return (stopped, Some((elapsed.as_millis() as u64, leader)));
