@@ -9,6 +9,8 @@
 const OWN = new URL("..", location.href).href.slice(0, -1);
 /** A node that hangs must not hide its own failure from the map. */
 const PEERS_WAIT_MS = 500;
+/** A node sends the peers every 400 ms. */
+const PEERS_SILENCE_MS = 700;
 const WAIT_MS = 10_000;
 
 /** @type {string[]} */
@@ -48,17 +50,15 @@ export function signOut() {
  * @param {Message} request
  * @param {AbortSignal} signal
  * @param {string} [keyspace]
- * @returns {Promise<Message>}
  */
-async function post(url, request, signal, keyspace) {
+async function send(url, request, signal, keyspace) {
   const headers = new Headers();
   const token = user()?.token;
   if (token) headers.set("Authorization", token);
   if (keyspace) headers.set("Holdfast-Keyspace", keyspace);
   const response = await fetch(url, { method: "POST", headers, body: JSON.stringify(request), signal });
-  const body = await response.json();
-  if (!response.ok) throw new Refusal(body);
-  return body;
+  if (!response.ok) throw new Refusal(await response.json());
+  return response;
 }
 
 /**
@@ -66,10 +66,11 @@ async function post(url, request, signal, keyspace) {
  * @param {string} route
  * @param {Message} request
  * @param {string} [keyspace]
+ * @returns {Promise<Message>}
  */
 export async function call(route, request, keyspace) {
   try {
-    return await post(`${OWN}/v3/${route}`, request, AbortSignal.timeout(WAIT_MS), keyspace);
+    return await (await send(`${OWN}/v3/${route}`, request, AbortSignal.timeout(WAIT_MS), keyspace)).json();
   } catch (error) {
     throw error instanceof Refusal ? error : new Error("this node did not answer; a change may have taken effect");
   }
@@ -87,14 +88,51 @@ export async function report(name, request = {}) {
     const wait = name === "peers" && tried < nodes.length ? PEERS_WAIT_MS : WAIT_MS;
     const signal = AbortSignal.any([AbortSignal.timeout(wait), takeover.signal]);
     try {
-      const answer = await post(`${node}/v3/holdfast/report/${name}`, request, signal);
+      const answer = await (await send(`${node}/v3/holdfast/report/${name}`, request, signal)).json();
       if (name === "activity") learnNodes(answer.nodes);
       return answer;
     } catch (error) {
       if (error instanceof Refusal && error.code !== 14) throw error;
-      if (node === reporter && nodes.length > 1) switchTo(nodes[(nodes.indexOf(node) + 1) % nodes.length]);
+      passOver(node);
       if (tried >= nodes.length) throw error instanceof Refusal ? error : new Error("no node answers");
     }
+  }
+}
+
+/**
+ * Passes on the states of the nodes until their stream ends. A stream costs the browser much less than polling.
+ * @param {(peers: Message[]) => boolean} take Returns whether it wants more.
+ */
+export async function watchPeers(take) {
+  // This also finds a node that answers. If a proxy or an older node gives no stream, the caller's loop polls.
+  if (!take((await report("peers")).peers)) return;
+  const [node, end] = [reporter, new AbortController()];
+  const endIfSilent = () => setTimeout(() => end.abort(), PEERS_SILENCE_MS);
+  let timer = endIfSilent();
+  try {
+    const signal = AbortSignal.any([end.signal, takeover.signal]);
+    for await (const { result } of messages(await send(`${node}/v3/holdfast/report/watch-peers`, {}, signal))) {
+      clearTimeout(timer);
+      if (!result || !take(result.peers)) return;
+      timer = endIfSilent();
+    }
+  } catch (error) {
+    if (error instanceof Refusal) return;
+    passOver(node);
+    take((await report("peers")).peers);
+  } finally {
+    end.abort();
+  }
+}
+
+/** The messages of a stream, which has one on each line. @param {Response} response @returns {AsyncGenerator<Message>} */
+async function* messages({ body }) {
+  const [reader, decoder] = [body?.getReader(), new TextDecoder()];
+  let rest = "";
+  for (let chunk = await reader?.read(); chunk?.value; chunk = await reader?.read()) {
+    const lines = (rest + decoder.decode(chunk.value, { stream: true })).split("\n");
+    rest = lines.pop() ?? "";
+    for (const line of lines) yield JSON.parse(line);
   }
 }
 
@@ -105,11 +143,12 @@ function learnNodes(members) {
   if (urls.includes(OWN)) nodes = urls;
 }
 
-/** @param {string} node */
-function switchTo(node) {
+/** Takes reports from the next node. @param {string} failed */
+function passOver(failed) {
+  if (failed !== reporter || nodes.length < 2) return;
   takeover.abort();
   takeover = new AbortController();
-  reporter = node;
+  reporter = nodes[(nodes.indexOf(failed) + 1) % nodes.length];
 }
 
 /** Returns to this page's node if it answers again. The result is the node that stands in for it, if one still does. */

@@ -32,13 +32,49 @@ const FOCUSABLE = "a, button, input, select, textarea, [tabindex]";
  * @param {Content[]} content
  */
 export function fill(parent, ...content) {
+  keepPlace(parent, () => parent.replaceChildren(...parts(content)));
+}
+
+/**
+ * Like `fill`, but keeps the nodes that have not changed, so that the browser lays out and paints little. The new nodes
+ * may never be shown, so the caller must not hold on to them. Buttons that look the same must do the same.
+ * @param {Element} parent
+ * @param {Content[]} content
+ */
+export function update(parent, ...content) {
+  keepPlace(parent, () => updateChildren(parent, element("div", {}, ...content)));
+}
+
+/** @param {Node} shown @param {Node} fresh */
+function updateChildren(shown, fresh) {
+  let [old, next] = [shown.firstChild, fresh.firstChild];
+  while (old || next) {
+    const following = [old?.nextSibling ?? null, next?.nextSibling ?? null];
+    if (old && next) updateNode(old, next);
+    else if (next) shown.appendChild(next);
+    else old?.remove();
+    [old, next] = following;
+  }
+}
+
+/** @param {ChildNode} shown @param {ChildNode} fresh */
+function updateNode(shown, fresh) {
+  if (shown.isEqualNode(fresh)) return;
+  // A button is replaced whole, because its action belongs to its text.
+  if (shown instanceof HTMLButtonElement || !shown.cloneNode().isEqualNode(fresh.cloneNode())) shown.replaceWith(fresh);
+  else updateChildren(shown, fresh);
+}
+
+/** @param {Element} parent @param {() => void} change */
+function keepPlace(parent, change) {
   const focusable = () => [...parent.querySelectorAll(FOCUSABLE)];
   const scrollers = () => [...parent.querySelectorAll(".scroll")];
   /** @param {Element} it */
   const identity = (it) => it.getAttribute("href") ?? it.ariaLabel ?? it.textContent;
-  const focused = focusable().find((it) => it === document.activeElement);
+  const focused =
+    parent !== document.activeElement && parent.contains(document.activeElement) && document.activeElement;
   const scrolled = scrollers().map((it) => it.scrollLeft);
-  parent.replaceChildren(...parts(content));
+  change();
   for (const [at, scroller] of scrollers().entries()) if (scrolled[at]) scroller.scrollLeft = scrolled[at];
   const successor = focused && focusable().find((it) => identity(it) === identity(focused));
   if (successor instanceof HTMLElement) successor.focus({ preventScroll: true });
@@ -163,7 +199,7 @@ export class Table {
       this.#shown *= 4;
       this.show();
     });
-    fill(
+    update(
       this.element,
       rows.length ? element("div", { className: "card scroll" }, table) : hint(this.empty),
       rows.length > body.length && hint(`${body.length} of ${rows.length} rows `, more),

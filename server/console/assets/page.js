@@ -7,6 +7,8 @@ export class Page {
   isOpen = true;
   /** The error of each piece of work, until it succeeds. @type {Map<unknown, string>} */
   #errors = new Map();
+  /** @type {Set<(value?: unknown) => void>} */
+  #pauses = new Set();
   #alerts = element("div", { role: "alert" });
 
   /** @param {HTMLElement} main @param {URLSearchParams} parameters @param {() => void} askToSignIn */
@@ -51,21 +53,30 @@ export class Page {
 
   /**
    * Runs some work now and after each pause, while the page is open and visible.
-   * @param {number} pauseMs
+   * @param {number | (() => number)} pauseMs
    * @param {() => Promise<unknown>} work
    */
   async repeat(pauseMs, work) {
     await this.attempt(work, work);
-    while (await this.#pause(pauseMs)) {
+    while (await this.#pause(typeof pauseMs === "number" ? pauseMs : pauseMs())) {
       // A redraw would swallow a click, or end a selection.
       const isInUse = this.main.matches(":active") || getSelection()?.type === "Range";
       if (!document.hidden && !isInUse) await this.attempt(work, work);
     }
   }
 
+  /** Runs all repeated work now. */
+  endPauses() {
+    for (const end of this.#pauses) end();
+  }
+
   /** @param {number} ms */
   async #pause(ms) {
-    await new Promise((resolve) => setTimeout(resolve, ms));
+    const { promise, resolve } = Promise.withResolvers();
+    this.#pauses.add(resolve);
+    setTimeout(resolve, ms);
+    await promise;
+    this.#pauses.delete(resolve);
     return this.isOpen;
   }
 }

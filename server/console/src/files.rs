@@ -36,6 +36,7 @@ const FILES: &[(&str, &[u8])] = files![
     "pages/map.js",
     "pages/nodes.js",
     "pages/objectives.js",
+    "pages/sizes.js",
 ];
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; base-uri 'none'; \

@@ -16,6 +16,14 @@ pub const ACTIVITY_WAIT_MAX: Duration = Duration::from_millis(700);
 pub const SIZE_AGE_MAX: Duration = Duration::from_secs(10);
 /// Work of one call that counts sizes by prefix, in bytes. At the bound: the client continues with another call.
 pub const SIZES_COST_BYTES_MAX: usize = 128 << 20;
+/// The space from which the sizes below a prefix are estimated, if the caller allows it. Less is counted quickly.
+pub const SIZES_ESTIMATED_FROM_BYTES: u64 = 4 << 20;
+/// Time between two looks at the failure detector, for a client that watches the peers.
+pub const PEERS_POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// Longest time between two messages to that client.
+pub const PEERS_HEARTBEAT: Duration = Duration::from_millis(400);
+/// Length of its stream. At the bound: the stream ends, so the client's permission is checked again.
+pub const PEERS_STREAM_MAX: Duration = Duration::from_secs(60);
 /// Connections that a node lists. At the bound: those with the fewest requests are left out.
 pub const CONNECTIONS_LISTED_MAX: usize = 500;
 /// Characters of a user agent. At the bound: it is cut.

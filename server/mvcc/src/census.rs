@@ -1,9 +1,9 @@
-//! Counts keys and bytes by prefix, to show what fills a keyspace.
+//! Counts or estimates sizes by prefix, to show what fills a keyspace.
 //!
 //! Keys come in order, so the prefixes of the current key form a stack. A prefix is complete when it leaves the stack.
 //!
 //! - One call reads a bounded part. The sizes of all parts add up.
-//! - Only the largest prefixes of a part are kept, and those that may continue in another part. So a listed size is exact.
+//! - Only the largest prefixes of a part are kept, and those that may continue in another part. So a counted size is exact.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -45,6 +45,17 @@ struct Census {
 }
 
 impl Census {
+    fn below(prefix: &[u8]) -> Self {
+        let root = Size {
+            prefix: prefix_span(prefix).0,
+            ..Size::default()
+        };
+        Census {
+            open: vec![root],
+            ..Census::default()
+        }
+    }
+
     /// Makes `open` the prefixes of this key.
     fn move_to(&mut self, key: &[u8], is_first: bool) {
         while let Some(size) = self.open.pop_if(|size| !key.starts_with(&size.prefix)) {
@@ -85,29 +96,30 @@ impl Census {
     }
 }
 
+/// The range of the records of all keys with a prefix.
+pub fn prefix_span(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    let mut start = key::prefix(prefix).to_vec();
+    start.truncate(start.len() - TERMINATOR.len());
+    let last = start.iter().rposition(|byte| *byte < u8::MAX);
+    let last = last.expect("the byte of the family is below the largest byte");
+    let end = [&start[..last], &[start[last] + 1]].concat();
+    (start, end)
+}
+
 /// Counts the next part. It ends after about `cost_max` bytes.
 pub fn sizes<R: Reader>(
     reader: &R,
     request: &SizesRequest,
     cost_max: usize,
 ) -> Result<SizesResponse, StateError<R::Error>> {
-    let mut root = key::prefix(&request.prefix).to_vec();
-    root.truncate(root.len() - TERMINATOR.len());
+    let (first, end) = prefix_span(&request.prefix);
     let mut previous = request.from.clone();
     // The cursor comes from a client, so it must not lead out of the prefix.
-    let start = [&previous[..], &[0]].concat().max(root.clone());
-    let mut census = Census::default();
-    census.open.push(Size {
-        prefix: root.clone(),
-        ..Size::default()
-    });
+    let start = [&previous[..], &[0]].concat().clamp(first, end.clone());
+    let mut census = Census::below(&request.prefix);
     let (mut cost, mut next) = (0, Bytes::new());
-    let end = key::versions_span().1;
-    for record in reader.scan(start.as_slice().min(end), end) {
+    for record in reader.scan(&start, &end) {
         let (key, value) = record.map_err(StateError::Read)?;
-        if !key.starts_with(&root) {
-            break;
-        }
         if cost >= cost_max {
             next = previous;
             break;
@@ -128,5 +140,34 @@ pub fn sizes<R: Reader>(
     Ok(SizesResponse {
         prefixes: census.finish(),
         next,
+        is_estimate: false,
     })
+}
+
+/// A record that stands for some space.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Sample {
+    /// The record's key, or its beginning.
+    pub key: Vec<u8>,
+    /// The space that it stands for.
+    pub bytes: u64,
+}
+
+/// Estimates the sizes below a prefix from samples of its [`prefix_span`].
+pub fn estimate_sizes(prefix: &[u8], mut samples: Vec<Sample>) -> SizesResponse {
+    samples.sort_unstable();
+    let mut census = Census::below(prefix);
+    for Sample { key, bytes } in samples {
+        // The revision behind the terminator can contain a separator.
+        let length = key.windows(2).position(|pair| pair == TERMINATOR);
+        census.move_to(&key[..length.unwrap_or(key.len())], false);
+        for size in &mut census.open {
+            size.bytes += bytes;
+        }
+    }
+    SizesResponse {
+        prefixes: census.finish(),
+        next: Bytes::new(),
+        is_estimate: true,
+    }
 }

@@ -69,7 +69,7 @@ mod version;
 mod write;
 
 pub use attachment::{is_small_lease, lease_keys};
-pub use census::sizes;
+pub use census::{Sample, estimate_sizes, prefix_span, sizes};
 pub use deferred::Deferred;
 pub use error::{Corrupt, ReadError, StateError};
 pub use execution::{TXN_LEVELS_MAX, is_read_only, read_txn};

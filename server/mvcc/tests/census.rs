@@ -1,9 +1,11 @@
-//! Sizes by prefix are exact, in however many parts they are counted.
+//! Sizes by prefix are exact, in however many parts they are counted. An estimate finds the same prefixes.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use holdfast_mvcc::{Limits, StateMachine, memory::MemoryState, sizes};
+use holdfast_mvcc::{
+    Limits, Reader, Sample, StateMachine, estimate_sizes, memory::MemoryState, prefix_span, sizes,
+};
 use holdfast_proto::{
     command::{Command, command::Op},
     etcdserverpb::{DeleteRangeRequest, PutRequest},
@@ -37,7 +39,7 @@ proptest! {
             state.write(applied.writes);
         }
         let count = |cost_max| {
-            let mut request = SizesRequest { prefix: prefix.clone(), from: Bytes::new() };
+            let mut request = SizesRequest { prefix: prefix.clone(), ..Default::default() };
             let mut sums = BTreeMap::<Bytes, [u64; 3]>::new();
             loop {
                 let part = sizes(&state, &request, cost_max).unwrap();
@@ -56,6 +58,21 @@ proptest! {
         let whole = count(usize::MAX);
         prop_assert_eq!(&count(cost_max), &whole);
         prop_assert!(whole.contains_key(&prefix));
+
+        let (start, end) = prefix_span(&prefix);
+        // A record's key has 19 bytes more than the key that is counted: family, terminator and revision.
+        let samples = state.scan(&start, &end).map(Result::unwrap).map(|(key, value)| Sample {
+            bytes: (key.len() - 19 + value.len()) as u64,
+            key: key.to_vec(),
+        });
+        let mut samples: Vec<_> = samples.collect();
+        samples.reverse();
+        let estimated = estimate_sizes(&prefix, samples).prefixes;
+        prop_assert_eq!(
+            estimated.into_iter().map(|it| (it.prefix, it.bytes)).collect::<BTreeMap<_, _>>(),
+            whole.iter().map(|(prefix, [_, bytes, _])| (prefix.clone(), *bytes)).collect()
+        );
+
         let last: BTreeMap<_, _> = writes.iter().cloned().collect();
         for (counted, [keys, bytes, history]) in &whole {
             let live = last.iter().filter(|(key, is_put)| **is_put && key.starts_with(counted));

@@ -130,6 +130,14 @@ fn micros(duration: Option<Duration>) -> u64 {
     duration.map_or(0, |d| u64::try_from(d.as_micros()).unwrap_or(u64::MAX))
 }
 
+/// What this node's failure detector says of each node.
+pub(super) fn peers(context: &ServiceContext) -> PeersResponse {
+    PeersResponse {
+        node_id: context.config.node.id,
+        peers: context.reporter.report().iter().map(peer).collect(),
+    }
+}
+
 fn peer(report: &Report) -> v1::Peer {
     let (state, part) = match report.state {
         State::NotMet => (PeerState::NotMet, ""),
@@ -175,11 +183,7 @@ impl Admin for AdminService {
     }
 
     async fn peers(&self, _: Request<PeersRequest>) -> Result<Response<PeersResponse>, Status> {
-        let reports = self.context.reporter.report();
-        Ok(Response::new(PeersResponse {
-            node_id: self.context.config.node.id,
-            peers: reports.iter().map(peer).collect(),
-        }))
+        Ok(Response::new(peers(&self.context)))
     }
 
     async fn warnings(

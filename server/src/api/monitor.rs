@@ -2,15 +2,22 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::{
+    StreamExt,
+    future::join_all,
+    stream::{self, BoxStream},
+};
 use holdfast_access::{Mode, Use, UsesKeys};
 use holdfast_detector::State;
 use holdfast_monitor::{Monitor, MonitorError, limits};
-use holdfast_proto::v1::{self, Member, NodeActivity, monitor_server};
+use holdfast_proto::v1::{self, Member, NodeActivity, PeersResponse, monitor_server};
+use holdfast_store::state::{StateError, View};
+use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
 use super::{
     access::Caller,
+    admin,
     context::{self, ServiceContext},
     keyspaces::invalid,
     membership, reads, status, version,
@@ -56,6 +63,39 @@ impl UsesKeys for Below {
     }
 }
 
+/// The peers as soon as their states differ from `previous`, or else after a heartbeat.
+async fn next_peers(context: &ServiceContext, previous: &PeersResponse) -> PeersResponse {
+    let state = |peer: &v1::Peer| (peer.node_id, peer.state);
+    let heartbeat = Instant::now() + limits::PEERS_HEARTBEAT;
+    loop {
+        sleep(limits::PEERS_POLL_INTERVAL).await;
+        let now = admin::peers(context);
+        let is_same = now
+            .peers
+            .iter()
+            .map(state)
+            .eq(previous.peers.iter().map(state));
+        if !is_same || Instant::now() + limits::PEERS_POLL_INTERVAL > heartbeat {
+            return now;
+        }
+    }
+}
+
+/// The estimated sizes, if the caller takes an estimate and a count would be slow.
+fn estimate(
+    view: &View,
+    request: &v1::SizesRequest,
+) -> Result<Option<v1::SizesResponse>, StateError> {
+    if !request.allow_estimate || !request.from.is_empty() {
+        return Ok(None);
+    }
+    let (start, end) = holdfast_mvcc::prefix_span(&request.prefix);
+    let samples = view.sample(&start, &end)?.unwrap_or_default();
+    let bytes: u64 = samples.iter().map(|sample| sample.bytes).sum();
+    let is_large = bytes >= limits::SIZES_ESTIMATED_FROM_BYTES;
+    Ok(is_large.then(|| holdfast_mvcc::estimate_sizes(&request.prefix, samples)))
+}
+
 impl MonitorService {
     async fn activities(&self, of_clients: bool) -> Vec<NodeActivity> {
         let context = &self.0;
@@ -96,6 +136,26 @@ impl MonitorService {
 
 #[tonic::async_trait]
 impl monitor_server::Monitor for MonitorService {
+    type WatchPeersStream = BoxStream<'static, Result<PeersResponse, Status>>;
+
+    async fn watch_peers(
+        &self,
+        _: Request<v1::PeersRequest>,
+    ) -> Result<Response<Self::WatchPeersStream>, Status> {
+        let mut stopping = self.0.stopping.subscribe();
+        let end = async move {
+            let stops = stopping.wait_for(|is_stopping| *is_stopping);
+            let _ = tokio::time::timeout(limits::PEERS_STREAM_MAX, stops).await;
+        };
+        // No node has an empty list of peers, so the first message is a change.
+        let start = (self.0.clone(), PeersResponse::default());
+        let peers = stream::unfold(start, async |(context, previous)| {
+            let now = next_peers(&context, &previous).await;
+            Some((Ok(now.clone()), (context, now)))
+        });
+        Ok(Response::new(peers.take_until(end).boxed()))
+    }
+
     async fn activity(
         &self,
         _: Request<v1::ActivityRequest>,
@@ -125,7 +185,13 @@ impl monitor_server::Monitor for MonitorService {
         let request = request.into_inner();
         let counted = context.reads.run(move |reading| {
             let (_, view, _pin) = group.read_pinned();
-            holdfast_mvcc::sizes(&reading.of(&view), &request, limits::SIZES_COST_BYTES_MAX)
+            match estimate(&view, &request) {
+                Ok(Some(sizes)) => Ok(sizes),
+                Ok(None) => {
+                    holdfast_mvcc::sizes(&reading.of(&view), &request, limits::SIZES_COST_BYTES_MAX)
+                }
+                Err(error) => Err(holdfast_mvcc::StateError::Read(error.into())),
+            }
         });
         let sizes = counted.await?.0.map_err(|it| reads::refused(&it.into()))?;
         Ok(Response::new(sizes))

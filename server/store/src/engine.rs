@@ -90,6 +90,17 @@ pub trait Engine: Send + Sync {
     fn range_bytes(&self, _start: &[u8], _end: &[u8]) -> Result<u64, EngineError> {
         self.disk_bytes()
     }
+
+    /// Visits the last key and the size on disk of each block that ends in `[start, end)`, in any order. Reads only
+    /// indexes. Returns false if the engine cannot list its blocks.
+    fn visit_blocks(
+        &self,
+        _start: &[u8],
+        _end: &[u8],
+        _visit: &mut dyn FnMut(&[u8], u64),
+    ) -> Result<bool, EngineError> {
+        Ok(false)
+    }
 }
 
 /// A load in progress. If it is dropped unfinished, none of its records appears. Its files may take space until the

@@ -75,6 +75,10 @@ pub const LSM_OPEN_TABLES_MAX: usize = 48;
 pub const LSM_SHARED_VALUE_BYTES_MIN: usize = 4 * KIB as usize;
 /// Records that are counted to estimate a range's share of a table. At the bound: the rest is divided equally.
 pub const SIZE_COUNTED_RECORDS_MAX: usize = 500;
+/// About so many keys are sampled to estimate what fills a range.
+pub const SIZE_SAMPLES: u64 = 8192;
+/// Bytes of a sampled key beyond the length of the range's start. At the bound: the key is cut.
+pub const SAMPLE_KEY_BYTES_MAX: usize = 512;
 
 // ---- LSM merges ---------------------------------------------------------------------------------
 

@@ -21,6 +21,7 @@
 //! Every block carries a checksum that is verified when it is read, so damage is an error of the read
 //! that meets it.
 
+mod blocks;
 mod compaction;
 mod levels;
 mod list;
@@ -255,6 +256,18 @@ impl Engine for LsmEngine {
     fn range_bytes(&self, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
         guarded(&self.dir, || {
             size::of_range(&self.tree.levels(), start, end).map_err(failed(&self.dir))
+        })
+    }
+
+    fn visit_blocks(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(&[u8], u64),
+    ) -> Result<bool, EngineError> {
+        guarded(&self.dir, || {
+            blocks::visit(&self.tree.levels(), start, end, visit).map_err(failed(&self.dir))?;
+            Ok(true)
         })
     }
 }

@@ -36,6 +36,7 @@ mod health;
 mod import;
 mod inspect;
 mod loader;
+mod sample;
 mod shared;
 mod stall;
 mod table;

@@ -2,70 +2,18 @@
 
 import { call, report } from "../api.js";
 import { escaped } from "../bytes.js";
-import { badge, button, element, facts, fill, gauge, heading, hint, link, notice, numbers, Table } from "../dom.js";
+import { badge, button, element, facts, fill, heading, hint, link, notice, numbers, Table } from "../dom.js";
 import { count, duration, size } from "../format.js";
 import { objectivesInWords } from "./keyspaces.js";
 import { ENTRIES_IN_FLIGHT } from "./map.js";
 import { rate } from "./nodes.js";
+import { sizesByPrefix } from "./sizes.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Page } from "../page.js" */
-/** @typedef {{prefix: string, keys: number, bytes: number, history: number}} Size */
 
-const PREFIXES_SHOWN = 20;
 const LEASES_SHOWN = 50;
 const LEASE_KEYS_SHOWN = 3;
-/** Parts that are counted before the page asks whether to go on. A part reads about 128 MiB. */
-const PARTS_AT_ONCE = 20;
-
-/** @param {Page} page @param {string} name */
-function sizesByPrefix(page, name) {
-  /** @type {Map<string, Size>} */
-  const sums = new Map();
-  /** @type {Table<Size>} */
-  const table = new Table(
-    [
-      {
-        title: "Prefix",
-        cell: (it) =>
-          link(element("span", { className: "text" }, it.prefix || "(all keys)"), "keys", {
-            keyspace: name,
-            prefix: it.prefix,
-          }),
-      },
-      { title: "Share", cell: (it) => gauge(share(it), `${count(100 * share(it) || 0)}%`) },
-      numbers("Keys", (it) => it.keys, count),
-      numbers("Size", (it) => it.bytes, size),
-      numbers("Old versions", (it) => it.history, size),
-    ],
-    "",
-  );
-  /** @param {Size} it */
-  const share = (it) => it.bytes / (sums.get("")?.bytes ?? 0);
-  const progress = element("div", { id: "counting" }, hint("Counting…"));
-  let from = "";
-  const countOn = async () => {
-    fill(progress, hint("Counting…"));
-    for (let part = 0; part < PARTS_AT_ONCE && page.isOpen; part++) {
-      const answer = await call("holdfast/sizes", { from }, name);
-      for (const { prefix, keys, bytes, history_bytes } of answer.prefixes) {
-        const sum = sums.get(prefix ?? "") ?? { prefix: escaped(prefix), keys: 0, bytes: 0, history: 0 };
-        sum.keys += Number(keys ?? 0);
-        sum.bytes += Number(bytes ?? 0);
-        sum.history += Number(history_bytes ?? 0);
-        sums.set(prefix ?? "", sum);
-      }
-      const largest = [...sums.values()].sort((one, other) => other.bytes - one.bytes).slice(0, PREFIXES_SHOWN);
-      table.show(largest.sort((one, other) => (one.prefix < other.prefix ? -1 : 1)));
-      from = answer.next;
-      if (!from) return fill(progress, hint("Keys and values before compression. A compaction frees old versions."));
-    }
-    fill(progress, hint("Only the first keys are counted. ", button("Count on", start)));
-  };
-  const start = () => page.attempt(countOn, "sizes");
-  start();
-  return [table.element, progress];
-}
 
 /** @param {Page} page @param {string} name */
 function leases(page, name) {

@@ -1,7 +1,7 @@
 // All keyspaces: which is hot, and which takes the space.
 
 import { report } from "../api.js";
-import { element, facts, field, fill, hint, keyspaceLink, numbers, Table } from "../dom.js";
+import { element, facts, field, hint, keyspaceLink, numbers, Table, update } from "../dom.js";
 import { count, duration, micros, percent, size } from "../format.js";
 import { rate } from "./nodes.js";
 
@@ -59,7 +59,7 @@ export function keyspaces(page) {
   );
   page.repeat(2000, async () => {
     all = (await report("activity")).keyspaces ?? [];
-    fill(
+    update(
       summary,
       facts([
         ["Keyspaces", count(all.length)],

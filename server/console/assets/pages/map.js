@@ -1,7 +1,7 @@
 // The live map: zones, their nodes, and the keyspaces that each node leads.
 
-import { report } from "../api.js";
-import { badge, button, element, fill, heading, hint, keyspaceLink, link, notice, Table } from "../dom.js";
+import { report, watchPeers } from "../api.js";
+import { badge, button, element, fill, heading, hint, keyspaceLink, link, notice, Table, update } from "../dom.js";
 import { count, duration, micros, plural } from "../format.js";
 
 /** @import { Message } from "../api.js" */
@@ -9,9 +9,10 @@ import { count, duration, micros, plural } from "../format.js";
 
 /** With more keyspaces, leaders are drawn as dots. */
 const NAMED_LEADERS_MAX = 40;
-/** After a change of a node, the leaders are asked for at this pace, for this long. */
-const BUSY = { pauseMs: 250, forMs: 3000 };
-const CALM_PAUSE_MS = 2000;
+const RECONNECT_PAUSE_MS = 250;
+/** The pause between two reports. After a change of a node, it is shorter for a while. */
+const LEADERS_PACE = { calmMs: 3000, busyMs: 250, busyForMs: 3000 };
+const INCIDENTS_PACE = { calmMs: 10_000, busyMs: 2000, busyForMs: 30_000 };
 /** A replica counts as current with this lag, because under load some entries are always on their way. */
 export const ENTRIES_IN_FLIGHT = 10;
 
@@ -31,7 +32,8 @@ class ClusterMap {
   names = new Map();
   /** @type {Message} */
   overview = {};
-  #drawn = "";
+  /** The leaders that were drawn last. */
+  #leaders = "";
 
   /** @param {(zone: string) => void} askWhatIf */
   constructor(askWhatIf) {
@@ -62,12 +64,14 @@ class ClusterMap {
     if (!nodes.length) return;
     const zones = Map.groupBy(nodes, (node) => node.zone);
     const cards = [...zones].sort().map(([zone, nodes]) => this.#zone(zone, nodes));
-    const content = element("div", {}, this.#verdict(nodes), element("div", { className: "map" }, cards));
-    if (content.outerHTML === this.#drawn) return;
-    this.#drawn = content.outerHTML;
-    const before = this.#leaderPlaces();
-    fill(this.element, content);
-    if (matchMedia("(prefers-reduced-motion)").matches) return;
+    const leaders = this.keyspaces()
+      .map((keyspace) => keyspace.leader)
+      .join();
+    const isAnimated = leaders !== this.#leaders && !matchMedia("(prefers-reduced-motion)").matches;
+    this.#leaders = leaders;
+    const before = isAnimated && this.#leaderPlaces();
+    update(this.element, this.#verdict(nodes), element("div", { className: "map" }, cards));
+    if (!before) return;
     for (const [name, { chip, x, y, node }] of this.#leaderPlaces()) {
       const from = before.get(name);
       if (!from || (from.node === node && from.x === x && from.y === y)) continue;
@@ -233,21 +237,24 @@ export function map(page) {
     "No keyspace is at risk.",
   );
   page.show("Map", cluster.element, incident, outlook, heading("At risk"), risks.element);
-  let [states, busyUntil, askedAt] = ["", 0, 0];
-  page.repeat(250, async () => {
-    /** @type {Message[]} */
-    const peers = (await report("peers")).peers;
+  let [states, changedAt] = ["", 0];
+  /** @param {typeof LEADERS_PACE} pace */
+  const pauseOf = (pace) => () => (Date.now() < changedAt + pace.busyForMs ? pace.busyMs : pace.calmMs);
+  /** @param {Message[]} peers */
+  const showPeers = (peers) => {
     cluster.peers = new Map(peers.map((peer) => [peer.node_id, peer]));
-    const now = peers.map((peer) => peer.state).join();
-    if (now === states) return;
-    if (states) busyUntil = Date.now() + BUSY.forMs;
-    states = now;
-    cluster.draw();
-  });
-  page.repeat(BUSY.pauseMs, async () => {
-    if (Date.now() > busyUntil && Date.now() < askedAt + CALM_PAUSE_MS) return;
+    const previous = states;
+    states = peers.map((peer) => peer.state).join();
+    if (states !== previous) cluster.draw();
+    if (states !== previous && previous) {
+      changedAt = Date.now();
+      page.endPauses();
+    }
+    return page.isOpen && !document.hidden;
+  };
+  page.repeat(RECONNECT_PAUSE_MS, () => watchPeers(showPeers));
+  page.repeat(pauseOf(LEADERS_PACE), async () => {
     cluster.overview = await report("overview");
-    askedAt = Date.now();
     cluster.draw();
     const atRisk = cluster.keyspaces().filter((keyspace) => keyspace.risks);
     risks.show([...Map.groupBy(atRisk, (keyspace) => keyspace.risks.join()).values()]);
@@ -256,9 +263,9 @@ export function map(page) {
     for (const { member } of (await report("activity")).nodes) cluster.names.set(member.id, member.name);
     cluster.draw();
   });
-  page.repeat(CALM_PAUSE_MS, async () => {
+  page.repeat(pauseOf(INCIDENTS_PACE), async () => {
     // Only root may see incidents. The map works without them.
     const answer = await report("incidents").catch(() => null);
-    fill(incident, latestIncident(answer?.incidents?.[0]));
+    update(incident, latestIncident(answer?.incidents?.[0]));
   });
 }

@@ -17,7 +17,7 @@ pub const TAB: &str = "\u{e004}";
 pub const ENTER: &str = "\u{e007}";
 
 pub struct Browser {
-    _driver: Running,
+    driver: Running,
     port: u16,
     session: String,
 }
@@ -31,7 +31,7 @@ impl Browser {
             .env("HOME", dir)
             .env("TMPDIR", dir);
         let mut browser = Self {
-            _driver: Running::start(&mut driver, &dir.join("chromedriver.log")),
+            driver: Running::start(&mut driver, &dir.join("chromedriver.log")),
             port,
             session: "/session".to_owned(),
         };
@@ -53,6 +53,11 @@ impl Browser {
         browser.session += &format!("/{}", session.unwrap()["sessionId"].as_str().unwrap());
         browser.resize(1280, 720).await;
         browser
+    }
+
+    /// The process group of Chromium and its driver.
+    pub fn process_group(&self) -> u32 {
+        self.driver.0.id()
     }
 
     async fn send(&self, path: &str, body: Value) -> Result<Value, String> {

@@ -169,6 +169,15 @@ impl Dev {
         signal(self.process_of(node), libc::SIGKILL);
     }
 
+    /// Stops a node where it is, until [`Self::resume`].
+    pub fn pause(&self, node: usize) {
+        signal(self.process_of(node), libc::SIGSTOP);
+    }
+
+    pub fn resume(&self, node: usize) {
+        signal(self.process_of(node), libc::SIGCONT);
+    }
+
     pub fn restart_killed(&self) {
         self.supervisor.signal(libc::SIGCONT);
     }

@@ -20,5 +20,6 @@ mod needs_chromium;
 mod needs_prometheus;
 mod objectives;
 mod origins;
+mod peers;
 mod scale;
 mod traces;

@@ -1,6 +1,7 @@
 //! The console in a real browser.
 
 use holdfast_client::Client;
+use rand::{RngExt, rngs::StdRng};
 
 use crate::{
     browser::{Browser, ENTER, TAB},
@@ -122,6 +123,14 @@ fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone
             browser.click("Switch between light and dark").await;
             assert_ne!(browser.evaluate(background).await, before);
         }
+
+        // A node that hangs sends no error, and it serves this page.
+        browser.click("Map").await;
+        browser.sees("main", "3 of 3 nodes up").await;
+        dev.pause(2);
+        browser.sees("[aria-label=zone-b] h2", "lost").await;
+        dev.resume(2);
+        browser.sees("main", "3 of 3 nodes up").await;
         assert_eq!(browser.errors().await, [] as [serde_json::Value; 0]);
     });
 }
@@ -129,7 +138,7 @@ fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone
 #[test]
 #[ignore = "needs chromium and chromedriver in PATH"]
 fn keys_are_edited_safely_and_only_by_those_who_may() {
-    run(async |_| {
+    run(async |rng| {
         let dev = Dev::start("-- --bcrypt-cost 4").await;
         let client = dev.client().await;
         client.put("config", "colour: red\nsize: 1").await.unwrap();
@@ -138,6 +147,7 @@ fn keys_are_edited_safely_and_only_by_those_who_may() {
         let browser = open_console(&dev).await;
         edit_and_undo(&browser, &client).await;
         any_bytes_stay_what_they_are(&browser, &client).await;
+        a_large_keyspace_is_estimated_first(&browser, &dev, rng).await;
         another_origin_cannot_write(&browser, &dev, &client).await;
         a_reader_cannot_write(&browser, &dev).await;
     });
@@ -208,6 +218,30 @@ async fn any_bytes_stay_what_they_are(browser: &Browser, client: &Client) {
     browser.sees("main", "Saved at revision 11").await;
     assert_eq!(value(client, "binary").await.unwrap(), b"\xff\0\\x41\r\n");
     assert_eq!(browser.errors().await, [] as [serde_json::Value; 0]);
+}
+
+async fn a_large_keyspace_is_estimated_first(browser: &Browser, dev: &Dev, rng: &mut StdRng) {
+    dev.ctl("keyspace create media").await;
+    let media = dev.client().await.keyspace("media").unwrap();
+    for number in 0..20 {
+        let mut value = vec![0; 256 << 10];
+        rng.fill(&mut value[..]);
+        let kind = if number < 15 { "films" } else { "songs" };
+        media.put(format!("{kind}/{number}"), value).await.unwrap();
+    }
+    for link in ["Keyspaces", "media"] {
+        browser.click(link).await;
+    }
+    browser.sees("main", "Estimated").await;
+    let films = "#sizes tbody tr:nth-child(2)";
+    browser.sees(films, "films/").await;
+    let share = browser
+        .evaluate(&format!("document.querySelector('{films} meter').value"))
+        .await;
+    assert!((share.as_f64().unwrap() - 0.75).abs() < 0.06, "{share}");
+    browser.screenshot("estimated").await;
+    browser.click("Count keys and old versions").await;
+    browser.sees(films, "15\t3.75 MiB").await;
 }
 
 async fn another_origin_cannot_write(browser: &Browser, dev: &Dev, client: &Client) {

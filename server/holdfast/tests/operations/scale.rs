@@ -16,13 +16,21 @@ const KEYS: u64 = 1_000_000;
 const KEYSPACES: usize = 300;
 const WRITERS: usize = 64;
 const ROUNDS: usize = 5;
+/// A turn with one page open. It spans several refreshes.
+const TURN: Duration = Duration::from_secs(12);
+/// Each page, and its address in the console.
+const PAGES: [(&str, Option<&str>); 3] = [
+    ("none", None),
+    ("map", Some("#/")),
+    ("keyspaces", Some("#/keyspaces")),
+];
 
 /// Each question, the clicks that answer it from another page, and a text of the complete answer.
 const QUESTIONS: &[(&str, &[&str], &str)] = &[
     (
         "what fills the space",
         &["Keyspaces", "default"],
-        "Keys and values before compression",
+        "Estimated, after compression",
     ),
     ("which node is slow", &["Nodes"], "node-3"),
     ("which keyspace is hot", &["Keyspaces"], "Hottest\nteam-7"),
@@ -120,17 +128,103 @@ async fn answer(browser: &Browser, clicks: &[&str], text: &str) -> f64 {
     began.elapsed().as_secs_f64()
 }
 
-/// CPU seconds of all nodes.
-fn cpu(dev: &Dev) -> f64 {
-    let ticks = (1..=3).map(|node| {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", dev.process_of(node))).unwrap();
-        stat.split(' ')
-            .skip(13)
-            .take(2)
-            .map(|it| it.parse::<f64>().unwrap())
-            .sum::<f64>()
+/// CPU seconds of the processes of a process group.
+fn cpu(group: u32) -> f64 {
+    let processes = std::fs::read_dir("/proc").unwrap().flatten();
+    let ticks = processes.filter_map(|process| {
+        let stat = std::fs::read_to_string(process.path().join("stat")).ok()?;
+        let fields = stat.rsplit_once(") ")?.1.split(' ');
+        let fields: Vec<u64> = fields.map(|it| it.parse().unwrap_or(0)).collect();
+        (fields[2] == u64::from(group)).then(|| fields[11] + fields[12])
     });
-    ticks.sum::<f64>() / 100.0
+    ticks.sum::<u64>() as f64 / 100.0
+}
+
+/// Prints the shares of the largest prefixes, as estimated and as counted.
+async fn compare_sizes(browser: &Browser) {
+    let shares = "[...document.querySelectorAll('#sizes tbody tr')] \
+        .filter(row => row.querySelector('meter').value > 0.1) \
+        .map(row => `${row.cells[0].innerText} ${(100 * row.querySelector('meter').value).toFixed(1)} %`).join(', ')";
+    answer(browser, QUESTIONS[0].1, QUESTIONS[0].2).await;
+    println!("estimated: {}", browser.evaluate(shares).await);
+    let began = Instant::now();
+    browser.click("Count keys and old versions").await;
+    browser.sees("main", "before compression").await;
+    let seconds = began.elapsed().as_secs_f64();
+    println!(
+        "counted in {seconds:.2} s: {}",
+        browser.evaluate(shares).await
+    );
+}
+
+/// Opens the pages in turns, because the speed of a shared machine drifts.
+async fn measure_cost(dev: &Dev, browser: &Browser, console: &str, rounds: usize) {
+    let client = dev.client().await;
+    let nodes = [1, 2, 3].map(|node| dev.process_of(node) as u32);
+    let totals = async || {
+        let puts = writes(&client).await as f64;
+        [
+            puts,
+            nodes.map(cpu).iter().sum(),
+            cpu(browser.process_group()),
+        ]
+    };
+    let mut turns = PAGES.map(|_| Vec::new());
+    for round in 0..rounds {
+        for page in (0..PAGES.len()).map(|it| (round + it) % PAGES.len()) {
+            let address = PAGES[page].1.map(|it| format!("{console}{it}"));
+            browser
+                .open(address.as_deref().unwrap_or("about:blank"))
+                .await;
+            sleep(Duration::from_secs(1)).await;
+            let (before, began) = (totals().await, Instant::now());
+            sleep(TURN).await;
+            let (after, seconds) = (totals().await, began.elapsed().as_secs_f64());
+            turns[page].push([0, 1, 2].map(|it| (after[it] - before[it]) / seconds));
+        }
+    }
+    println!("| page | puts/s | least | most | cores of the nodes | cores of the browser |");
+    for ((page, _), turns) in PAGES.iter().zip(turns) {
+        let [puts, nodes, browser] =
+            [0, 1, 2].map(|it| median(turns.iter().map(|turn| turn[it]).collect()));
+        let rates = || turns.iter().map(|turn| turn[0]);
+        let (least, most) = (rates().fold(puts, f64::min), rates().fold(puts, f64::max));
+        println!("| {page} | {puts:.0} | {least:.0} | {most:.0} | {nodes:.3} | {browser:.3} |");
+    }
+}
+
+/// Prints how soon the map shows a lost zone. Node 1 serves the page.
+async fn measure_lost_zones(dev: &Dev, browser: &Browser, console: &str) {
+    for (fault, node, zone) in [
+        ("paused", 3, "zone-c"),
+        ("paused", 1, "zone-a"),
+        ("killed", 3, "zone-c"),
+        ("killed", 1, "zone-a"),
+    ] {
+        browser.open("about:blank").await;
+        browser.open(console).await;
+        browser.sees("main", "every voter is current").await;
+        let began = Instant::now();
+        if fault == "killed" {
+            dev.kill(node);
+        } else {
+            dev.pause(node);
+        }
+        browser
+            .sees(&format!("[aria-label={zone}] h2"), "lost")
+            .await;
+        println!(
+            "{fault} {zone} shows as lost after {:.2} s",
+            began.elapsed().as_secs_f64()
+        );
+        browser.sees("main", "keyspaces at risk").await;
+        browser.screenshot(&format!("scale-{fault}-{zone}")).await;
+        if fault == "killed" {
+            dev.restart_killed();
+        } else {
+            dev.resume(node);
+        }
+    }
 }
 
 #[test]
@@ -177,57 +271,15 @@ fn measure_the_console() {
                 median(times.clone())
             );
         }
+        compare_sizes(&browser).await;
         light_load.abort();
 
-        // Short turns in alternation, because the speed of a shared machine drifts.
-        let mut writers = None;
-        for (load, rounds) in [("idle", ROUNDS), ("under load", 4 * ROUNDS + 1)] {
-            let mut turns = [(); 3].map(|()| (Vec::new(), Vec::new()));
-            for _ in 0..rounds {
-                for (page, (rates, cores)) in ["", "#/", "#/keyspaces"].iter().zip(&mut turns) {
-                    browser
-                        .open(&if page.is_empty() {
-                            "about:blank".to_owned()
-                        } else {
-                            format!("{console}{page}")
-                        })
-                        .await;
-                    sleep(Duration::from_millis(700)).await;
-                    let before = (writes(&client).await, Instant::now(), cpu(&dev));
-                    sleep(Duration::from_secs(2)).await;
-                    let written = writes(&client).await - before.0;
-                    let seconds = before.1.elapsed().as_secs_f64();
-                    rates.push(written as f64 / seconds);
-                    cores.push((cpu(&dev) - before.2) / seconds);
-                }
-            }
-            for (page, (rates, cores)) in ["no console", "map", "keyspaces"].iter().zip(turns) {
-                println!(
-                    "{load}, {page}: {:.0} puts/s, nodes use {:.3} cores",
-                    median(rates),
-                    median(cores)
-                );
-            }
-            writers.get_or_insert_with(|| write(&dev, WRITERS));
-        }
+        println!("idle:");
+        measure_cost(&dev, &browser, &console, 3).await;
+        println!("{WRITERS} writers:");
+        let writers = write(&dev, WRITERS);
+        measure_cost(&dev, &browser, &console, 3 * ROUNDS).await;
         drop(writers);
-
-        // Node 1 serves the page.
-        for (node, zone) in [(3, "zone-c"), (1, "zone-a")] {
-            browser.open(&format!("{console}#/")).await;
-            browser.sees("main", "every voter is current").await;
-            let began = Instant::now();
-            dev.kill(node);
-            browser
-                .sees(&format!("[aria-label={zone}] h2"), "lost")
-                .await;
-            println!(
-                "{zone} shows as lost after {:.2} s",
-                began.elapsed().as_secs_f64()
-            );
-            browser.sees("main", "keyspaces at risk").await;
-            browser.screenshot(&format!("scale-lost-{zone}")).await;
-            dev.restart_killed();
-        }
+        measure_lost_zones(&dev, &browser, &console).await;
     });
 }

@@ -104,6 +104,7 @@ const METHODS: &[Method] = &[
     ("/holdfast.v1.Membership/RemoveMember", Root, Admin),
     ("/holdfast.v1.Membership/PauseAutopilot", Root, Admin),
     ("/holdfast.v1.Membership/EnableFeature", Root, Admin),
+    ("/holdfast.v1.Monitor/WatchPeers", Observer, Status),
     ("/holdfast.v1.Monitor/Activity", Observer, Status),
     ("/holdfast.v1.Monitor/Budgets", Observer, Status),
     ("/holdfast.v1.Monitor/ListDrills", Observer, Status),

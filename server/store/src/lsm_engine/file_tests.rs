@@ -10,7 +10,7 @@ use holdfast_host::Cause;
 use lsm_tree::{AbstractTree as _, AnyTree, Config, SeqNo, SequenceNumberCounter};
 
 use super::{
-    tests::{open, put},
+    tests::{noise, open, put},
     *,
 };
 
@@ -144,6 +144,29 @@ fn a_list_whose_count_of_runs_overflowed_opens_whole_and_is_repaired() {
     let tree = open_with_the_crate(dir.path());
     assert_eq!(tree.len(SeqNo::MAX, None).unwrap(), 303);
     assert_eq!(&*tree.get("a", SeqNo::MAX).unwrap().unwrap(), b"300");
+}
+
+#[test]
+fn the_blocks_of_a_range_are_listed_from_an_index_without_partitions() {
+    let dir = tempfile::tempdir().unwrap();
+    let tree = open_with_the_crate(dir.path());
+    let mut batch = tree.ingestion().unwrap();
+    for number in 0..3_000_u16 {
+        let value = noise(number.into(), 1000);
+        batch.write(number.to_be_bytes(), value).unwrap();
+    }
+    batch.finish().unwrap();
+    drop(tree);
+    let engine = open(dir.path()).unwrap();
+    let levels = engine.tree.levels();
+    assert!(levels.tables().all(|table| table.regions.index.is_none()));
+    let ([start, end], mut total) = ([1_000_u16, 2_000].map(u16::to_be_bytes), 0);
+    let mut add = |key: &[u8], bytes| {
+        assert!((&start[..]..&end[..]).contains(&key));
+        total += bytes;
+    };
+    assert!(engine.visit_blocks(&start, &end, &mut add).unwrap());
+    assert!((1_000_000..1_050_000).contains(&total), "{total}");
 }
 
 #[test]

@@ -132,6 +132,24 @@ impl Generation {
         })
     }
 
+    /// See [`Engine::range_bytes`].
+    pub(super) fn range_bytes(&self, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
+        let (start, end) = (self.prefix.key(start), self.prefix.key(end));
+        self.engine.range_bytes(&start, &end)
+    }
+
+    /// See [`Engine::visit_blocks`].
+    pub(super) fn visit_blocks(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        mut visit: impl FnMut(&[u8], u64),
+    ) -> Result<bool, EngineError> {
+        let (start, end) = (self.prefix.key(start), self.prefix.key(end));
+        let mut visit = |key: &[u8], bytes| visit(&key[PREFIX_BYTES..], bytes);
+        self.engine.visit_blocks(&start, &end, &mut visit)
+    }
+
     fn scan_with<'a>(
         &self,
         start: &[u8],

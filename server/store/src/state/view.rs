@@ -76,7 +76,7 @@ impl View {
         self.version_at(prefix, at)
     }
 
-    fn tables(&self) -> impl Iterator<Item = &Table> {
+    pub(super) fn tables(&self) -> impl Iterator<Item = &Table> {
         std::iter::once(&*self.0.active).chain(self.0.frozen.as_deref())
     }
 

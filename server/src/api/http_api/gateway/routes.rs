@@ -111,6 +111,7 @@ const ROUTES: &[(&str, &[(&str, &str)])] = &[
             ("holdfast/report/drills", "ListDrills"),
             ("holdfast/report/incident", "GetIncident"),
             ("holdfast/report/incidents", "ListIncidents"),
+            ("holdfast/report/watch-peers", "WatchPeers"),
             ("holdfast/sizes", "Sizes"),
             ("holdfast/note", "AddNote"),
         ],
