@@ -164,7 +164,7 @@ export function facts(entries) {
  */
 
 /** Rows that a table shows at first. More would make live tables slow. */
-const ROWS_SHOWN = 100;
+const ROWS_SHOWN = 50;
 
 /**
  * A table that keeps its order when its rows are replaced.

@@ -7,7 +7,7 @@ import { count, plural } from "../format.js";
 
 /** @import { Message } from "../api.js" */
 
-const PAGE_KEYS = 100;
+const PAGE_KEYS = 50;
 /** A search reads keys in steps of this many, and asks whether to go on after so many steps. */
 const SEARCH = { keys: 5000, steps: 40 };
 

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use holdfast_client::{Client, Put};
 use rand::RngExt;
 use tokio::{task::JoinSet, time::sleep};
@@ -17,12 +18,14 @@ const KEYSPACES: usize = 300;
 const WRITERS: usize = 64;
 const ROUNDS: usize = 5;
 /// A turn with one page open. It spans several refreshes.
-const TURN: Duration = Duration::from_secs(12);
-/// Each page, and its address in the console.
-const PAGES: [(&str, Option<&str>); 3] = [
+const TURN: Duration = Duration::from_secs(6);
+/// The cost of one console is below the noise of a shared machine. So several are opened, and their cost is divided.
+const BROWSERS: usize = 8;
+/// Each page, with its address in the console and a text that it shows.
+const PAGES: [(&str, Option<(&str, &str)>); 3] = [
     ("none", None),
-    ("map", Some("#/")),
-    ("keyspaces", Some("#/keyspaces")),
+    ("map", Some(("#/", "nodes up"))),
+    ("keyspaces", Some(("#/keyspaces", "Hottest"))),
 ];
 
 /// Each question, the clicks that answer it from another page, and a text of the complete answer.
@@ -128,14 +131,16 @@ async fn answer(browser: &Browser, clicks: &[&str], text: &str) -> f64 {
     began.elapsed().as_secs_f64()
 }
 
-/// CPU seconds of the processes of a process group.
-fn cpu(group: u32) -> f64 {
+/// CPU seconds of the processes of some process groups.
+fn cpu(groups: &[u32]) -> f64 {
     let processes = std::fs::read_dir("/proc").unwrap().flatten();
     let ticks = processes.filter_map(|process| {
         let stat = std::fs::read_to_string(process.path().join("stat")).ok()?;
         let fields = stat.rsplit_once(") ")?.1.split(' ');
         let fields: Vec<u64> = fields.map(|it| it.parse().unwrap_or(0)).collect();
-        (fields[2] == u64::from(group)).then(|| fields[11] + fields[12])
+        groups
+            .contains(&(fields[2] as u32))
+            .then(|| fields[11] + fields[12])
     });
     ticks.sum::<u64>() as f64 / 100.0
 }
@@ -158,24 +163,22 @@ async fn compare_sizes(browser: &Browser) {
 }
 
 /// Opens the pages in turns, because the speed of a shared machine drifts.
-async fn measure_cost(dev: &Dev, browser: &Browser, console: &str, rounds: usize) {
+async fn measure_pages(dev: &Dev, browsers: &[Browser], console: &str, rounds: usize) {
     let client = dev.client().await;
     let nodes = [1, 2, 3].map(|node| dev.process_of(node) as u32);
-    let totals = async || {
-        let puts = writes(&client).await as f64;
-        [
-            puts,
-            nodes.map(cpu).iter().sum(),
-            cpu(browser.process_group()),
-        ]
-    };
+    let groups: Vec<_> = browsers.iter().map(Browser::process_group).collect();
+    let totals = async || [writes(&client).await as f64, cpu(&nodes), cpu(&groups)];
     let mut turns = PAGES.map(|_| Vec::new());
     for round in 0..rounds {
         for page in (0..PAGES.len()).map(|it| (round + it) % PAGES.len()) {
-            let address = PAGES[page].1.map(|it| format!("{console}{it}"));
-            browser
-                .open(address.as_deref().unwrap_or("about:blank"))
-                .await;
+            let open = async |browser: &Browser| {
+                browser.open("about:blank").await;
+                if let Some((path, text)) = PAGES[page].1 {
+                    browser.open(&format!("{console}{path}")).await;
+                    browser.sees("main", text).await;
+                }
+            };
+            join_all(browsers.iter().map(open)).await;
             sleep(Duration::from_secs(1)).await;
             let (before, began) = (totals().await, Instant::now());
             sleep(TURN).await;
@@ -183,13 +186,21 @@ async fn measure_cost(dev: &Dev, browser: &Browser, console: &str, rounds: usize
             turns[page].push([0, 1, 2].map(|it| (after[it] - before[it]) / seconds));
         }
     }
-    println!("| page | puts/s | least | most | cores of the nodes | cores of the browser |");
+    let medians = |turns: &[[f64; 3]]| {
+        [0, 1, 2].map(|it| median(turns.iter().map(|turn| turn[it]).collect()))
+    };
+    let without = medians(&turns[0])[0];
+    println!(
+        "| page | puts/s | least | most | loss for each console | cores of the nodes | of the browsers |"
+    );
     for ((page, _), turns) in PAGES.iter().zip(turns) {
-        let [puts, nodes, browser] =
-            [0, 1, 2].map(|it| median(turns.iter().map(|turn| turn[it]).collect()));
+        let [puts, nodes, browsers] = medians(&turns);
         let rates = || turns.iter().map(|turn| turn[0]);
         let (least, most) = (rates().fold(puts, f64::min), rates().fold(puts, f64::max));
-        println!("| {page} | {puts:.0} | {least:.0} | {most:.0} | {nodes:.3} | {browser:.3} |");
+        let loss = 100.0 * (without - puts) / without.max(1.0) / BROWSERS as f64;
+        println!(
+            "| {page} | {puts:.0} | {least:.0} | {most:.0} | {loss:.1} % | {nodes:.3} | {browsers:.3} |"
+        );
     }
 }
 
@@ -227,29 +238,34 @@ async fn measure_lost_zones(dev: &Dev, browser: &Browser, console: &str) {
     }
 }
 
+/// A full cluster with all its backups, a browser, and the address of the console.
+async fn start() -> (Dev, Browser, String) {
+    let dev = Dev::start("-- --backup-to {dir}/backups").await;
+    let client = dev.client().await;
+    fill(&dev, &client).await;
+    until("all backups", 5 * PATIENCE, async || {
+        let keyspaces = client.activity().await.unwrap().keyspaces.into_iter();
+        let mut states = keyspaces.map(|it| it.state.unwrap_or_default());
+        let behind = states.find(|it| {
+            it.backup
+                .as_ref()
+                .is_none_or(|backup| backup.revision < it.revision)
+        });
+        sleep(Duration::from_secs(1)).await;
+        behind.map_or(Ok(()), |it| Err(format!("{it:?}")))
+    })
+    .await;
+    let browser = Browser::start(dev.dir.path()).await;
+    let console = format!("http://{}/console/", dev.address(1));
+    (dev, browser, console)
+}
+
 #[test]
 #[ignore = "a measurement; it needs chromium and a release build"]
-fn measure_the_console() {
+fn measure_the_answers() {
     run_alone(async |_| {
-        let dev = Dev::start("-- --backup-to {dir}/backups").await;
+        let (dev, browser, console) = start().await;
         let client = dev.client().await;
-        fill(&dev, &client).await;
-        until("all backups", 5 * PATIENCE, async || {
-            let keyspaces = client.activity().await.unwrap().keyspaces.into_iter();
-            let mut states = keyspaces.map(|it| it.state.unwrap_or_default());
-            let behind = states.find(|it| {
-                it.backup
-                    .as_ref()
-                    .is_none_or(|backup| backup.revision < it.revision)
-            });
-            sleep(Duration::from_secs(1)).await;
-            behind.map_or(Ok(()), |it| Err(format!("{it:?}")))
-        })
-        .await;
-        let (browser, console) = (
-            Browser::start(dev.dir.path()).await,
-            format!("http://{}/console/", dev.address(1)),
-        );
         let hot = client.keyspace("team-7").unwrap();
         let light_load = tokio::spawn(async move {
             while hot.put("key", "value").await.is_ok() {
@@ -273,13 +289,20 @@ fn measure_the_console() {
         }
         compare_sizes(&browser).await;
         light_load.abort();
-
-        println!("idle:");
-        measure_cost(&dev, &browser, &console, 3).await;
-        println!("{WRITERS} writers:");
-        let writers = write(&dev, WRITERS);
-        measure_cost(&dev, &browser, &console, 3 * ROUNDS).await;
-        drop(writers);
         measure_lost_zones(&dev, &browser, &console).await;
+    });
+}
+
+#[test]
+#[ignore = "a measurement; it needs chromium and a release build"]
+fn measure_the_cost() {
+    run_alone(async |_| {
+        let (dev, browser, console) = start().await;
+        let mut browsers = vec![browser];
+        while browsers.len() < BROWSERS {
+            browsers.push(Browser::start(dev.dir.path()).await);
+        }
+        let _writers = write(&dev, WRITERS);
+        measure_pages(&dev, &browsers, &console, 3 * ROUNDS).await;
     });
 }
