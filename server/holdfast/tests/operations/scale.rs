@@ -30,12 +30,13 @@ const PAGES: [(&str, Option<(&str, &str)>); 3] = [
 
 /// Each question, the clicks that answer it from another page, and a text of the complete answer.
 const QUESTIONS: &[(&str, &[&str], &str)] = &[
+    // The very first answer includes the warm-up of the browser.
+    ("which node is slow", &["Nodes"], "node-3"),
     (
         "what fills the space",
         &["Keyspaces", "default"],
         "Estimated, after compression",
     ),
-    ("which node is slow", &["Nodes"], "node-3"),
     ("which keyspace is hot", &["Keyspaces"], "Hottest\nteam-7"),
     (
         "what happened at a given time",
@@ -150,7 +151,7 @@ async fn compare_sizes(browser: &Browser) {
     let shares = "[...document.querySelectorAll('#sizes tbody tr')] \
         .filter(row => row.querySelector('meter').value > 0.1) \
         .map(row => `${row.cells[0].innerText} ${(100 * row.querySelector('meter').value).toFixed(1)} %`).join(', ')";
-    answer(browser, QUESTIONS[0].1, QUESTIONS[0].2).await;
+    answer(browser, &["Keyspaces", "default"], "Estimated").await;
     println!("estimated: {}", browser.evaluate(shares).await);
     let began = Instant::now();
     browser.click("Count keys and old versions").await;
