@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
 use holdfast_client::{Client, Put};
 use rand::RngExt;
 use tokio::{task::JoinSet, time::sleep};
@@ -21,11 +20,11 @@ const ROUNDS: usize = 5;
 const TURN: Duration = Duration::from_secs(6);
 /// The cost of one console is below the noise of a shared machine. So several are opened, and their cost is divided.
 const BROWSERS: usize = 8;
-/// Each page, with its address in the console and a text that it shows.
-const PAGES: [(&str, Option<(&str, &str)>); 3] = [
-    ("none", None),
-    ("map", Some(("#/", "nodes up"))),
-    ("keyspaces", Some(("#/keyspaces", "Hottest"))),
+/// Each page, its address in the console, and a text that it shows. The first one asks the nodes nothing.
+const PAGES: [(&str, &str, &str); 3] = [
+    ("none", "#/none", "No such page"),
+    ("map", "#/", "nodes up"),
+    ("keyspaces", "#/keyspaces", "Hottest"),
 ];
 
 /// Each question, the clicks that answer it from another page, and a text of the complete answer.
@@ -165,21 +164,18 @@ async fn compare_sizes(browser: &Browser) {
 
 /// Opens the pages in turns, because the speed of a shared machine drifts.
 async fn measure_pages(dev: &Dev, browsers: &[Browser], console: &str, rounds: usize) {
-    let client = dev.client().await;
+    let client = dev.client().await.with_timeout(PATIENCE);
     let nodes = [1, 2, 3].map(|node| dev.process_of(node) as u32);
     let groups: Vec<_> = browsers.iter().map(Browser::process_group).collect();
     let totals = async || [writes(&client).await as f64, cpu(&nodes), cpu(&groups)];
     let mut turns = PAGES.map(|_| Vec::new());
     for round in 0..rounds {
         for page in (0..PAGES.len()).map(|it| (round + it) % PAGES.len()) {
-            let open = async |browser: &Browser| {
-                browser.open("about:blank").await;
-                if let Some((path, text)) = PAGES[page].1 {
-                    browser.open(&format!("{console}{path}")).await;
-                    browser.sees("main", text).await;
-                }
-            };
-            join_all(browsers.iter().map(open)).await;
+            let (_, path, text) = PAGES[page];
+            for browser in browsers {
+                browser.open(&format!("{console}{path}")).await;
+                browser.sees("main", text).await;
+            }
             sleep(Duration::from_secs(1)).await;
             let (before, began) = (totals().await, Instant::now());
             sleep(TURN).await;
@@ -194,7 +190,7 @@ async fn measure_pages(dev: &Dev, browsers: &[Browser], console: &str, rounds: u
     println!(
         "| page | puts/s | least | most | loss for each console | cores of the nodes | of the browsers |"
     );
-    for ((page, _), turns) in PAGES.iter().zip(turns) {
+    for ((page, ..), turns) in PAGES.iter().zip(turns) {
         let [puts, nodes, browsers] = medians(&turns);
         let rates = || turns.iter().map(|turn| turn[0]);
         let (least, most) = (rates().fold(puts, f64::min), rates().fold(puts, f64::max));
@@ -302,6 +298,9 @@ fn measure_the_cost() {
         let mut browsers = vec![browser];
         while browsers.len() < BROWSERS {
             browsers.push(Browser::start(dev.dir.path()).await);
+        }
+        for browser in &browsers {
+            browser.open(&format!("{console}{}", PAGES[0].1)).await;
         }
         let _writers = write(&dev, WRITERS);
         measure_pages(&dev, &browsers, &console, 3 * ROUNDS).await;
