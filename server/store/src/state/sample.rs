@@ -1,4 +1,4 @@
-//! Samples the keys of a range by the space that they take, without reading the records on disk.
+//! Samples the keys of a range by the space that they take. It reads the indexes on disk, and few records.
 //!
 //! The blocks on disk and the records in memory are put in one row. A key is taken from that row at equal steps of bytes.
 //! So a prefix gets its share of the samples.
