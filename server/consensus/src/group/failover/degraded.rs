@@ -94,37 +94,46 @@ impl Failover {
         suspicions: &Suspicions,
         now: Instant,
     ) {
-        let Some(stalled) = suspicions.stalled(self.me) else {
-            return;
-        };
-        let sick = now.duration_since(stalled.since) >= limits::SICK_AFTER;
         let tried = watched.handed_over_at.map(|at| now.duration_since(at));
-        let again = tried.is_none_or(|age| age >= limits::SICK_HAND_OVER_EVERY);
-        if !sick || !again || group.leadership().borrow().leader != Some(self.me) {
+        let is_due = tried.is_none_or(|age| age >= limits::SICK_HAND_OVER_EVERY);
+        if !is_due || self.needed_transfer(group, suspicions, now).is_none() {
             return;
         }
-        let status = group.status();
-        let well = |node: NodeId| status.voters.contains(&node) && is_well(suspicions, node);
-        let matched = status.matched.iter();
-        let target = matched
-            .filter(|(node, _)| **node != self.me && well(**node))
-            .max_by_key(|(_, matched)| **matched);
-        let Some((&target, _)) = target else {
-            return;
-        };
         watched.handed_over_at = Some(now);
         let (failover, group) = (self.clone(), group.clone());
         tokio::spawn(async move {
             let Ok(_place) = failover.hand_overs.acquire().await else {
                 return;
             };
-            let deadline = Instant::now() + limits::SICK_OVERDUE_AFTER - limits::SICK_AFTER;
-            tell(
-                &group,
-                stalled.part,
-                group.hand_over(Some(target), deadline).await,
-            );
+            // Hundreds of groups can wait here. Meanwhile the stall may end, or the target may stall too.
+            let now = Instant::now();
+            let suspicions = failover.suspicions_with_recent_stalls(now);
+            let Some((part, target)) = failover.needed_transfer(&group, &suspicions, now) else {
+                return;
+            };
+            let deadline = now + limits::SICK_OVERDUE_AFTER - limits::SICK_AFTER;
+            tell(&group, part, group.hand_over(Some(target), deadline).await);
         });
+    }
+
+    /// The stalled part of this node, and the healthy voter that should lead in its place.
+    fn needed_transfer(
+        &self,
+        group: &Group,
+        suspicions: &Suspicions,
+        now: Instant,
+    ) -> Option<(Part, NodeId)> {
+        let stalled = suspicions.stalled(self.me)?;
+        let is_sick = now.duration_since(stalled.since) >= limits::SICK_AFTER;
+        if !is_sick || group.leadership().borrow().leader != Some(self.me) {
+            return None;
+        }
+        let status = group.status();
+        let well = |node: NodeId| status.voters.contains(&node) && is_well(suspicions, node);
+        let (&target, _) = (status.matched.iter())
+            .filter(|(node, _)| **node != self.me && well(**node))
+            .max_by_key(|(_, matched)| **matched)?;
+        Some((stalled.part, target))
     }
 }
 

@@ -417,6 +417,33 @@ async fn a_leader_whose_log_does_not_sync_hands_over_to_one_that_is_well() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_that_waits_for_others_is_dropped_when_its_reason_has_passed() {
+    let stall = Stall {
+        part: Part::EventLoop,
+        since: Instant::now() - limits::SICK_AFTER,
+    };
+    let well = Suspicions::new(ME).with_word(LEADER, 2).with_word(THIRD, 3);
+    let only_me = well.clone().with_stall(ME, stall);
+    let all = only_me.clone().with_stall(LEADER, stall);
+    for later in [well, all.with_stall(THIRD, stall)] {
+        let world = World::leading().await;
+        let done = world
+            .group
+            .propose(group_tests::put(""), group_tests::late());
+        done.await.unwrap();
+        let places = u32::try_from(limits::HAND_OVERS_MAX).unwrap();
+        let taken = world.failover.hand_overs.acquire_many(places).await;
+        world.suspicions.send_replace(Arc::new(only_me.clone()));
+        let waits = || world.failover.groups.lock()[&GROUP].handed_over_at;
+        scripted::until("transfer that waits", || waits().is_some()).await;
+        world.suspicions.send_replace(Arc::new(later));
+        drop(taken);
+        tokio::time::sleep(A_WHILE).await;
+        assert!(world.others.transfers.lock().is_empty());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_last_node_to_recover_from_a_shared_stall_is_degraded_only_if_its_stall_goes_on() {
     let world = World::leading().await;
     let stall = Stall {
