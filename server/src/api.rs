@@ -6,7 +6,7 @@
 //!   peer port   ─▶ the same services, for requests that another node forwards
 //! ```
 //!
-//! This module uses no peer message. It reaches other nodes through [`crate::transport`].
+//! This module uses no peer message. It reaches other nodes through [`holdfast_transport`].
 
 mod access;
 mod admin;

@@ -1,6 +1,6 @@
 //! The Holdfast node as a library. The program `holdfast` and its tests are built on it.
 //!
-//! This crate has the client API, the transport between nodes, and the node that puts all parts together. Only the
+//! This crate has the client API, and the node that puts all parts together. Only the
 //! configuration, the node, its exit codes and its bounds are public.
 
 pub mod build;
@@ -13,7 +13,6 @@ pub mod stop;
 mod api;
 mod descriptors;
 mod node;
-mod transport;
 
 pub use holdfast_config as config;
 pub use holdfast_keyspace::{DEFAULT as DEFAULT_KEYSPACE, SYSTEM as SYSTEM_KEYSPACE, SYSTEM_GROUP};

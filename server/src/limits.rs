@@ -1,4 +1,4 @@
-//! The bounds of the client API, the transport and the node. It also re-exports the bounds of the other server crates.
+//! The bounds of the client API and the node. It also re-exports the bounds of the other server crates.
 //!
 //! A node has no unbounded queue, buffer, batch or cache. Each crate defines its bounds in its own `limits.rs`.
 //! `relations` checks all of them against each other at compile time. A name ends with its unit and `_MAX` or `_MIN`.
@@ -26,6 +26,7 @@ pub use holdfast_identity::limits::*;
 pub use holdfast_keyspace::limits::*;
 pub use holdfast_net::limits::*;
 pub use holdfast_store::limits::*;
+pub use holdfast_transport::limits::*;
 pub use holdfast_wal::limits::*;
 
 const KIB: u64 = 1024;
@@ -33,9 +34,6 @@ const MIB: u64 = 1024 * KIB;
 
 // ---- client requests ----------------------------------------------------------------------------
 
-/// HTTP/2 streams (concurrent requests) of one client connection. At the bound the client's own
-/// HTTP/2 stack waits for a stream to end.
-pub const STREAMS_PER_CONNECTION_MAX: u32 = 4096;
 /// Bytes that a client may send on one stream before the server reads them. At the bound: wait.
 pub const CLIENT_STREAM_WINDOW_BYTES: u32 = MIB as u32;
 /// Bytes that a client may send on one connection before the server reads them. At the bound: wait.
@@ -44,15 +42,9 @@ pub const CLIENT_STREAM_WINDOW_BYTES: u32 = MIB as u32;
 /// in its own frame, and all of them at once after they reconnect. It also lets every stream send its request in many
 /// small frames.
 pub const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 2 * 256 * (CLIENT_STREAM_WINDOW_BYTES / 7);
-/// Requests of one connection that were given up before the server looked at them. At the bound the
-/// connection is closed. All that a connection may carry may run out of time together; h2's own 20
-/// would then break the connection, and with it the requests that still have time.
-pub const STREAMS_GIVEN_UP_MAX: usize = STREAMS_PER_CONNECTION_MAX as usize;
 
 /// Bytes of the metadata of one request, counted as HTTP/2 counts them. At the bound: refused.
 pub const METADATA_BYTES_MAX: usize = 16 * KIB as usize;
-/// The same on the wire, so that what is too large gets a status. Beyond: the stream or the connection ends.
-pub const METADATA_WIRE_BYTES_MAX: u32 = MIB as u32;
 
 /// How much before its deadline a request is answered, at most; of short times a twentieth. At the
 /// bound: what is not done is given up.
@@ -130,8 +122,6 @@ pub const REMOTE_HEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 pub const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Age up to which a read index proves that there is a leader, to requests that want one.
 pub const LEADER_PROOF_AGE_MAX: Duration = Duration::from_millis(160);
-/// Time between two questions to a peer which groups it leads: so much later is known that a group has a leader.
-pub const LEADERS_ASKED_EVERY: Duration = Duration::from_millis(500);
 /// Time after which a group without a leader is told of.
 pub const LEADERLESS_TOLD_AFTER: Duration = Duration::from_secs(5);
 
@@ -150,14 +140,8 @@ pub const CONNECTIONS_PER_PEER_MAX: u64 = 12;
 /// Connections to the port of peers that belong to no member, if all members have all of theirs. At
 /// the bound: as with clients, where a call that a member has signed counts as the handshake.
 pub const PEER_PORT_STRANGERS_MAX: u64 = 16;
-/// Interval between two exchanges of rosters with a peer.
-pub const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while the peer does not answer.
-pub const GOSSIP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a new node without peers listens for a cluster that it belonged to, before it founds one.
 pub const LONE_FOUNDER_WAIT: Duration = Duration::from_millis(500);
-/// Longest time that a node takes to answer a request to join. At the bound: the other node asks again.
-pub const JOIN_ANSWER_MAX: Duration = Duration::from_secs(2);
 /// Pause before a node asks for a member id again.
 pub const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// The same after a refusal that only an operator can end.
@@ -182,65 +166,6 @@ pub const DESCRIPTORS_PER_GROUP: u64 = 8;
 /// Groups that have such files at the same time, and find some set aside. Others take from those of clients.
 pub const DESCRIPTORS_GROUPS_MAX: u64 = 64;
 
-// ---- transport between nodes --------------------------------------------------------------------
-
-/// Requests in one batch to a peer. At the bound: cut.
-pub const FORWARD_BATCH_REQUESTS_MAX: usize = 256;
-/// Bytes of the requests in one batch to a peer, unless a single request is larger. At the bound: cut.
-pub const FORWARD_BATCH_BYTES_MAX: u64 = 2 * MIB;
-/// Batches of a link that are on their way to the send buffer of its stream. At the bound the link waits,
-/// and its batches become larger.
-pub const PEER_BATCHES_QUEUED_MAX: usize = 4;
-/// Heartbeats waiting for one peer. At the bound the heartbeat fails, and the next one follows.
-pub const HEARTBEAT_QUEUE_MAX: usize = 4096;
-/// Forwarded requests of one stream that are being worked on. At the bound: wait.
-pub const FORWARDS_WORKING_MAX: usize = 16 * 1024;
-
-/// Longest time in which a peer confirms none of the entries that it was sent, before its stream is given
-/// up. While a stream is open the log is not purged past what its peer has confirmed, so the log of a
-/// leader may grow past its bounds by what is written in this time.
-pub const APPEND_SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Largest message between nodes, in bytes. A larger one is refused by the receiver's transport;
-/// the bounds above keep every message below it, but for answers to forwarded writes.
-pub const PEER_MESSAGE_BYTES_MAX: u64 = 32 * MIB;
-/// Answer to a forwarded write, in bytes. Beyond: whoever asked is told that the outcome is not known.
-pub const FORWARDED_ANSWER_BYTES_MAX: u64 = 1024 * MIB;
-/// Longest silence of the receiver of a snapshot. At the bound the transfer is resumed. A receiver that
-/// gets on with installing is not silent, however long it takes.
-pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
-
-/// Interval between two HTTP/2 pings to a peer.
-pub const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// Time in which a peer must answer a ping; then its connection is given up.
-pub const PEER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time between two looks at whether a peer can be reached.
-pub const PEER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest time in which a peer must answer such a look.
-pub const PEER_PROBE_MAX: Duration = Duration::from_secs(2);
-/// Time after which a peer that does not answer is told of.
-pub const PEER_LOST_AFTER: Duration = Duration::from_secs(3);
-/// Longest wait for a connection to a peer, and for the first answer on a stream of requests to it.
-pub const PEER_CONNECT_MAX: Duration = Duration::from_secs(1);
-/// How long groups of a node take an attempt to reach a peer that failed for their own. A peer that comes
-/// back is found so much later at most.
-pub const PEER_ATTEMPT_SHARED_FOR: Duration = Duration::from_millis(30);
-/// Bytes on their way to a peer that it has not yet read, for each stream. At the bound: wait.
-pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 * MIB as u32;
-/// The same for each connection, all its streams together. At the bound: wait. A stream whose
-/// reader hangs keeps its own window and no more, so this is the number of such streams beside which
-/// the others of a connection still pass; an append stream that hangs is given up besides. Memory is
-/// taken only by what has arrived and waits to be read.
-pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 64 * PEER_STREAM_WINDOW_BYTES;
-
-// ---- identity and introductions -----------------------------------------------------------------
-
-/// Longest wait for the answer to an introduction. At the bound it is sent again.
-pub const HELLO_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Longest time that a node whose memory enough members know waits for the others to object.
-pub const HELLO_GRACE: Duration = Duration::from_millis(500);
-/// Interval at which what peers have promised is written down. A crash of all nodes forgets as much.
-pub const PROMISES_SAVED_EVERY: Duration = Duration::from_secs(2);
-
 // ---- groups and the data directory --------------------------------------------------------------
 
 /// Groups of a node that start at the same time. At the bound: wait.
@@ -253,6 +178,16 @@ pub const GROUP_CHANGE_MAX: Duration = Duration::from_secs(30);
 pub const MACHINE_END_MAX: Duration = Duration::from_secs(5);
 /// Entries in the log of the system keyspace. They stay in memory, and its snapshot is small.
 pub const SYSTEM_LOG_ENTRIES_MAX: u64 = 5_000;
+
+/// Longest time in which a peer confirms none of the entries that it was sent, before its stream is given
+/// up. While a stream is open the log is not purged past what its peer has confirmed, so the log of a
+/// leader may grow past its bounds by what is written in this time.
+pub const APPEND_SILENCE_MAX: Duration = Duration::from_secs(10);
+/// Longest silence of the receiver of a snapshot. At the bound the transfer is resumed. A receiver that
+/// gets on with installing is not silent, however long it takes.
+pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
+/// Interval at which what peers have promised is written down. A crash of all nodes forgets as much.
+pub const PROMISES_SAVED_EVERY: Duration = Duration::from_secs(2);
 
 /// Time between two checks that the files of the data directory are still in place.
 pub const FILES_CHECKED_EVERY: Duration = Duration::from_secs(1);

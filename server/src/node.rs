@@ -36,6 +36,12 @@ use holdfast_keyspace::{
 use holdfast_monitor::{Monitor, Sources, traces::Traces};
 use holdfast_net::{Serving, tls::NodeTls};
 use holdfast_store::state::Database;
+use holdfast_transport::{
+    Gate, GrpcTransport, Participation, PeerPort, PeerServer, Sender, leader_poll,
+    reachability::{Heard, watch},
+    rosters::Gossip,
+    trust::Trust,
+};
 use holdfast_wal::Log;
 use parking_lot::{Mutex, RwLock};
 use tokio::{sync::watch, task::JoinHandle};
@@ -46,12 +52,6 @@ use crate::{
     },
     descriptors, limits,
     stop::Step,
-    transport::{
-        Gate, GrpcTransport, Participation, PeerPort, PeerServer, Sender, leader_poll,
-        reachability::{Heard, watch},
-        rosters::Gossip,
-        trust::Trust,
-    },
 };
 
 mod admission;

@@ -59,32 +59,30 @@ const MOVED_TARGETS: &[(&str, &[&str])] = &[
             "holdfast_consensus",
             "holdfast_detector",
             "holdfast_host",
+            "holdfast_identity",
             "holdfast_keyspace",
+            "holdfast_net",
             "holdfast_store",
+            "holdfast_transport",
             "holdfast_wal",
         ],
     ),
     ("holdfast_server::detector", &["holdfast_detector"]),
     ("holdfast_server::group", &["holdfast_consensus::group"]),
+    ("holdfast_server::identity", &["holdfast_identity"]),
     ("holdfast_server::keyspace", &["holdfast_keyspace"]),
     ("holdfast_server::raft", &["holdfast_consensus::raft"]),
     (
         "holdfast_server::service",
-        &[
-            "holdfast_server::api",
-            "holdfast_server::net",
-            "holdfast_server::transport",
-        ],
+        &["holdfast_server::api", "holdfast_net", "holdfast_transport"],
     ),
-    (
-        "holdfast_server::service::peer",
-        &["holdfast_server::transport"],
-    ),
+    ("holdfast_server::service::peer", &["holdfast_transport"]),
     (
         "holdfast_server::storage",
         &["holdfast_store", "holdfast_wal"],
     ),
     ("holdfast_server::storage::log", &["holdfast_wal"]),
+    ("holdfast_server::transport", &["holdfast_transport"]),
 ];
 
 /// The one log of the process, as `tracing` has one subscriber and a process one standard error.
@@ -331,5 +329,8 @@ mod tests {
         assert!(!raft.contains("holdfast_wal"), "{raft}");
         let all = directives("holdfast_server=trace");
         assert!(all.contains("holdfast_wal=trace"), "{all}");
+        assert!(all.contains("holdfast_transport=trace"), "{all}");
+        let service = directives("holdfast_server::service=debug");
+        assert!(service.contains("holdfast_net=debug"), "{service}");
     }
 }

@@ -28,8 +28,8 @@ const LONGER: &[(&str, usize)] = &[
 /// a format or a protocol, or of a test.
 const BOUNDS_ELSEWHERE: &[(&str, &str)] = &[
     ("server/src/api/authority_fixup.rs", "FRAME_BYTES_MAX"),
-    ("server/src/transport/carried.rs", "BATCH_MAX"),
-    ("server/src/transport/link.rs", "BATCH_MAX"),
+    ("server/transport/src/carried.rs", "BATCH_MAX"),
+    ("server/transport/src/link.rs", "BATCH_MAX"),
     ("server/wal/src/format/layout.rs", "RECORD_BYTES_MAX"),
     ("server/wal/src/format/layout.rs", "SEGMENT_VERSION_MIN"),
     ("server/store/src/memory_engine.rs", "SCAN_RECORDS_MAX"),
@@ -86,6 +86,7 @@ impl Text {
             "monitor",
             "net",
             "store",
+            "transport",
             "wal",
         ];
         let is_in = |name| self.path.starts_with(&format!("server/{name}/src/"));
@@ -284,7 +285,7 @@ fn a_crate_is_known_in_one_place() {
     let walls: [(&str, &[&str]); 4] = [
         (
             "tonic",
-            &["server/src/api", "server/src/transport", "server/net"],
+            &["server/src/api", "server/transport", "server/net"],
         ),
         ("openraft", &["server/consensus/src/raft"]),
         ("sled", &["server/store/src/sled_engine"]),

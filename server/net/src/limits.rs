@@ -16,3 +16,14 @@ pub const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 pub const CERTIFICATE_WARNS_BEFORE: Duration = Duration::from_secs(14 * 24 * 3600);
 /// A warning about TLS that still holds is logged again after this time.
 pub const WARNING_REPEATS_AFTER: Duration = Duration::from_secs(3600);
+
+/// HTTP/2 streams (concurrent requests) of one client connection. At the bound the client's own
+/// HTTP/2 stack waits for a stream to end.
+pub const STREAMS_PER_CONNECTION_MAX: u32 = 4096;
+/// Requests of one connection that were given up before the server looked at them. At the bound the
+/// connection is closed. All that a connection may carry may run out of time together; h2's own 20
+/// would then break the connection, and with it the requests that still have time.
+pub const STREAMS_GIVEN_UP_MAX: usize = STREAMS_PER_CONNECTION_MAX as usize;
+/// Bytes of metadata on the wire. It is above what the API accepts, so that too much gets a status. Beyond: the
+/// stream or the connection ends.
+pub const METADATA_WIRE_BYTES_MAX: u32 = 1024 * 1024;

@@ -30,6 +30,7 @@ use holdfast_proto::{
     etcdserverpb::ResponseHeader,
     metadata::{CLIENT_ID, HAS_LEADER, KEYSPACE, REQUEST_SEQ, RETRY},
 };
+use holdfast_transport::rosters::Gossip;
 use http::{Extensions, HeaderMap};
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -49,7 +50,6 @@ use super::{
 use crate::{
     build,
     limits::{self, REQUEST_TIMEOUT_DEFAULT},
-    transport::rosters::Gossip,
 };
 
 /// What every service of a node needs.

@@ -2,11 +2,12 @@
 //!
 //! A request beyond a bound is refused at once. `forward.rs` chooses the node and sends the request.
 
+use holdfast_transport::GrpcTransport;
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::{limits, transport::GrpcTransport};
+use crate::limits;
 
 /// The connections and the budget for forwarded requests.
 pub struct Forwarder {

@@ -12,7 +12,7 @@
 //! One failing keyspace does not make the node unhealthy for the clients of other keyspaces. A node that stays out of
 //! its cluster serves nothing.
 //!
-//! A check sends no message. It uses what [`crate::transport::leader_poll`] has learned about all groups. The task
+//! A check sends no message. It uses what [`holdfast_transport::leader_poll`] has learned about all groups. The task
 //! that checks the leaders also logs their changes.
 
 use std::{

@@ -20,6 +20,7 @@ use holdfast_proto::{
         kv_server::Kv,
     },
 };
+use holdfast_transport::Forwarded;
 use prost::Message;
 use tonic::{Request, Response, Status, codegen::BoxStream};
 
@@ -31,7 +32,6 @@ use super::{
     reads::{self, Held, LargeReads, Reading, WalkError, Walked},
     staleness, status,
 };
-use crate::transport::Forwarded;
 
 /// Serves etcd's KV API.
 pub(super) struct KvService {

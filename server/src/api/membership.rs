@@ -18,6 +18,7 @@ use holdfast_proto::v1::{
     PauseAutopilotResponse, RemoveMemberRequest, RemoveMemberResponse, Roster,
     membership_server::Membership,
 };
+use holdfast_transport::rosters::answer_join;
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -25,7 +26,6 @@ use super::{
     context::{self, ServiceContext},
     keyspaces, status, version,
 };
-use crate::transport::rosters::answer_join;
 
 /// Serves the Membership API.
 pub(super) struct MembershipService(pub(super) Arc<ServiceContext>);

@@ -1,18 +1,15 @@
 //! The Monitor service. `holdfast-monitor` has the facts; this asks the other nodes and checks permissions.
 
+mod peer_stream;
+
 use std::sync::Arc;
 
-use futures_util::{
-    StreamExt,
-    future::join_all,
-    stream::{self, BoxStream},
-};
+use futures_util::{StreamExt, future::join_all, stream::BoxStream};
 use holdfast_access::{Mode, Use, UsesKeys};
 use holdfast_detector::State;
 use holdfast_monitor::{Monitor, MonitorError, limits};
 use holdfast_proto::v1::{self, Member, NodeActivity, PeersResponse, monitor_server};
 use holdfast_store::state::{StateError, View};
-use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -60,24 +57,6 @@ impl Below {
 impl UsesKeys for Below {
     fn uses<'a>(&'a self, visit: &mut dyn FnMut(Use<'a>)) {
         visit(Use::new(Mode::Read, &self.0, &self.1));
-    }
-}
-
-/// The peers as soon as their states differ from `previous`, or else after a heartbeat.
-async fn next_peers(context: &ServiceContext, previous: &PeersResponse) -> PeersResponse {
-    let state = |peer: &v1::Peer| (peer.node_id, peer.state);
-    let heartbeat = Instant::now() + limits::PEERS_HEARTBEAT;
-    loop {
-        sleep(limits::PEERS_POLL_INTERVAL).await;
-        let now = admin::peers(context);
-        let is_same = now
-            .peers
-            .iter()
-            .map(state)
-            .eq(previous.peers.iter().map(state));
-        if !is_same || Instant::now() + limits::PEERS_POLL_INTERVAL > heartbeat {
-            return now;
-        }
     }
 }
 
@@ -142,18 +121,11 @@ impl monitor_server::Monitor for MonitorService {
         &self,
         _: Request<v1::PeersRequest>,
     ) -> Result<Response<Self::WatchPeersStream>, Status> {
-        let mut stopping = self.0.stopping.subscribe();
-        let end = async move {
-            let stops = stopping.wait_for(|is_stopping| *is_stopping);
-            let _ = tokio::time::timeout(limits::PEERS_STREAM_MAX, stops).await;
-        };
-        // No node has an empty list of peers, so the first message is a change.
-        let start = (self.0.clone(), PeersResponse::default());
-        let peers = stream::unfold(start, async |(context, previous)| {
-            let now = next_peers(&context, &previous).await;
-            Some((Ok(now.clone()), (context, now)))
-        });
-        Ok(Response::new(peers.take_until(end).boxed()))
+        let (context, stopping) = (self.0.clone(), self.0.stopping.subscribe());
+        let read = move || admin::peers(&context);
+        let peers = peer_stream::changes(read, limits::PEERS_HEARTBEAT);
+        let peers = peers.take_until(peer_stream::end(stopping, limits::PEERS_STREAM_MAX));
+        Ok(Response::new(peers.map(Ok).boxed()))
     }
 
     async fn activity(

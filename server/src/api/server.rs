@@ -38,6 +38,7 @@ use holdfast_proto::{
     v3electionpb::election_server::{self, ElectionServer},
     v3lockpb::lock_server::{self, LockServer},
 };
+use holdfast_transport::PeerPort;
 use http::{Request, Response};
 use tokio_stream::StreamExt;
 use tonic::{
@@ -77,7 +78,7 @@ use super::{
     socket::ClientSocket,
     watch::{WatchService, with_own_body},
 };
-use crate::{limits, transport::PeerPort};
+use crate::limits;
 
 /// What the port of clients serves.
 const CLIENT_SERVICES: Served = &[

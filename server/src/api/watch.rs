@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use futures_util::stream;
 use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse, watch_server::Watch};
+use holdfast_transport::Forwarded;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming, codegen::BoxStream};
 
@@ -28,7 +29,6 @@ use super::{
     context::{self, ServiceContext},
     elsewhere::Elsewhere,
 };
-use crate::transport::Forwarded;
 
 /// Serves etcd's Watch API. It must run behind [`with_own_body`].
 pub(super) struct WatchService {

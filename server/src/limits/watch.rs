@@ -4,8 +4,6 @@ use std::time::Duration;
 
 pub use holdfast_consensus::limits::watch::*;
 
-const KIB: usize = 1024;
-
 /// Watches of one stream. A watch counts once more for each [`WATCH_KEY_BYTES_PER_UNIT`] of its key and range end.
 /// At the bound: a new watch is refused, and the stream goes on.
 pub const WATCHES_PER_STREAM_MAX: usize = 250_000;
@@ -24,9 +22,3 @@ pub const WATCH_COMPACTED_IDS_MAX: usize = 1024;
 pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two checks for a leader. A stream that asked for one ends after two failed checks in a row.
 pub const WATCH_LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Bytes that a node may send on a relayed stream before they are read. At the bound: wait. All streams of a
-/// connection fit into its window together, so a slow one holds up no other.
-pub const WATCH_RELAY_WINDOW_BYTES: u32 = 500 * KIB as u32;
-/// The window of a connection for relayed streams.
-pub const WATCH_RELAY_CONNECTION_WINDOW_BYTES: u32 =
-    WATCH_RELAY_WINDOW_BYTES * super::STREAMS_PER_CONNECTION_MAX;

@@ -10,12 +10,10 @@ use holdfast_config::{Config, Rejoin};
 use holdfast_identity::{DataDir, Identity, IdentityError, replace_identity};
 use holdfast_net::tls::NodeTls;
 use holdfast_proto::v1::{FormerMember, JoinRequest, Member};
+use holdfast_transport::rosters::{Contact, NoAdmission};
 
 use super::{StartError, founding::founding_id};
-use crate::{
-    limits,
-    transport::rosters::{Contact, NoAdmission},
-};
+use crate::limits;
 
 /// Opens the data directory. A node that joins, or whose identity is lost, first gets one from the cluster.
 pub(super) async fn open_data_dir(config: &Config, tls: &NodeTls) -> Result<DataDir, StartError> {

@@ -9,8 +9,7 @@ use holdfast_identity::IdentityError;
 use holdfast_keyspace::LifecycleError;
 use holdfast_net::ServeError;
 use holdfast_store::state::StateError;
-
-use crate::transport::AddressError;
+use holdfast_transport::AddressError;
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]

@@ -10,14 +10,12 @@ use holdfast_identity::Memory;
 use holdfast_keyspace::{
     AutoCompactor, EventRecorder, Reconciler, members::features, placement::Controller,
 };
+use holdfast_transport::{Introduction, LostMemory};
 use holdfast_wal::Log;
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 
 use super::{Inner, error::RunError, founding, groups::Opened, lifecycle::Handle, refusals};
-use crate::{
-    limits,
-    transport::{Introduction, LostMemory},
-};
+use crate::limits;
 
 impl Inner {
     /// Takes the node into its cluster.

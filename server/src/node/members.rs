@@ -9,9 +9,10 @@ use holdfast_consensus::raft::NodeId;
 use holdfast_detector::PeerList;
 use holdfast_keyspace::{members::features, membership::MembershipError};
 use holdfast_proto::v1::{Member, Roster};
+use holdfast_transport::client::PeerAddress;
 
 use super::{Inner, admission::configured_peer_urls};
-use crate::{limits, transport::client::PeerAddress};
+use crate::limits;
 
 /// Where this node reaches a member. A route to the first id of a node also leads to its later ids.
 fn address(config: &Config, member: &Member) -> PeerAddress {

@@ -12,6 +12,7 @@ use holdfast_config::Rejoin;
 use holdfast_host::Cause;
 use holdfast_keyspace::members::features;
 use holdfast_proto::v1::FormerMember;
+use holdfast_transport::rosters::Contact;
 
 use super::{
     Inner, NodeFailure,
@@ -19,7 +20,7 @@ use super::{
     error::RunError,
     members::connected_peers,
 };
-use crate::{limits, transport::rosters::Contact};
+use crate::limits;
 
 impl Inner {
     /// Handles the error that ended the node's attempt to take part.

@@ -22,6 +22,7 @@ use holdfast_proto::{
     metadata::HAS_LEADER,
     peer::LeaseQuery,
 };
+use holdfast_transport::Forwarded;
 use http::{HeaderMap, HeaderValue, header};
 use http_body_util::BodyExt;
 use prost::Message;
@@ -39,7 +40,6 @@ use crate::{
         self,
         lease::{KEEP_ALIVE_BATCH_MAX, KEEP_ALIVE_BATCHES_MAX, LEADER_CHECK_INTERVAL},
     },
-    transport::Forwarded,
 };
 
 type Answers = Vec<LeaseKeepAliveResponse>;

@@ -118,10 +118,7 @@ pub(crate) fn find_batch_header(
 ) -> Option<(usize, BatchHeader)> {
     let mut at = from;
     loop {
-        at += segment
-            .get(at..)?
-            .iter()
-            .position(|&byte| byte == BATCH_MAGIC[0])?;
+        at += memchr::memchr(BATCH_MAGIC[0], segment.get(at..)?)?;
         if let Ok(header) = decode_batch_header(segment, place, at) {
             return Some((at, header));
         }

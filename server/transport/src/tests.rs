@@ -23,7 +23,7 @@ use super::{
     client::{GrpcTransport, PeerAddress},
     signature::Sender,
 };
-use crate::{limits, transport::port::peer_builder};
+use crate::{limits, port::peer_builder};
 
 const TO: NodeId = 2;
 /// The group whose requests the peer takes from the connection one by one, and never the second.

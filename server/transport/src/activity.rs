@@ -17,7 +17,7 @@ use super::{GrpcTransport, PeerPort, client::within};
 
 impl GrpcTransport {
     /// The load of a peer, with its connections or with its keyspaces.
-    pub(crate) async fn activity_of(
+    pub async fn activity_of(
         &self,
         node: NodeId,
         of_clients: bool,

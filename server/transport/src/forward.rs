@@ -24,14 +24,14 @@ use super::{GrpcTransport, signature::Calls};
 
 impl GrpcTransport {
     /// The Watch service of a peer.
-    pub(crate) fn watch_client(&self, to: NodeId) -> Result<WatchClient<Calls>, TransportError> {
+    pub fn watch_client(&self, to: NodeId) -> Result<WatchClient<Calls>, TransportError> {
         let client = WatchClient::new(self.member(to)?.watches.clone());
         // The peer bounds its responses. One of them has all events of a revision.
         Ok(client.max_decoding_message_size(usize::MAX))
     }
 
     /// Has a peer answer a call of a client. The answer is there once its head is; the body follows.
-    pub(crate) async fn forward_call(
+    pub async fn forward_call(
         &self,
         to: NodeId,
         mut request: Request<Body>,

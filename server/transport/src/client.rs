@@ -234,8 +234,8 @@ impl PeerConnection {
 /// A connection for relayed watch streams. Their clients may stop reading, so each stream gets a small window.
 fn for_watches(endpoint: Endpoint, dialer: &Dialer, signature: Signature) -> Calls {
     let endpoint = endpoint
-        .initial_stream_window_size(limits::watch::WATCH_RELAY_WINDOW_BYTES)
-        .initial_connection_window_size(limits::watch::WATCH_RELAY_CONNECTION_WINDOW_BYTES);
+        .initial_stream_window_size(limits::WATCH_RELAY_WINDOW_BYTES)
+        .initial_connection_window_size(limits::WATCH_RELAY_CONNECTION_WINDOW_BYTES);
     Calls::new(dialer.channel(&endpoint), signature)
 }
 

@@ -26,6 +26,7 @@ mod gate;
 mod hello;
 mod integrity;
 pub mod leader_poll;
+pub mod limits;
 mod link;
 mod placement;
 mod port;

@@ -27,7 +27,7 @@ pub(crate) type Calls = InterceptedService<Channel, Signature>;
 
 /// Signs every call with who sends it and whom it is for.
 #[derive(Clone)]
-pub(crate) struct Signature {
+pub struct Signature {
     fields: [(&'static str, MetadataValue<Ascii>); 4],
 }
 
