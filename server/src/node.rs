@@ -355,55 +355,57 @@ impl Node {
 
     /// Stops the node in good order: leaderships go to others first, requests under way are
     /// answered, the state is made durable. Tells `step` what it is about to wait for.
-    pub async fn shutdown(self, step: &watch::Sender<Step>) {
-        step.send_replace(Step::HandOver);
-        self.joining.abort();
-        self.watching.abort();
-        let handover = Duration::from_millis(limits::HANDOVER_MS_MAX);
-        let deadline = Instant::now() + handover;
-        let groups = self.context.keyspaces.all();
-        futures_util::future::join_all(groups.iter().map(|group| leave(group, deadline))).await;
-        step.send_replace(Step::DrainClients);
-        self.failing_over.abort();
-        self.context.stopping.send_replace(true);
-        self.clients.stop(limits::DRAIN_MAX).await;
-        step.send_replace(Step::StopGroups);
-        // A change under way ends first; there is none afterwards.
-        *self.inner.owned.lock().await = None;
-        self.inner.starts.until_all_ended().await;
-        for group in self.context.keyspaces.take_all() {
-            group.raft().shutdown().await;
-        }
-        self.beating.abort();
-        self.inner.stall_monitor.beats_no_more();
-        tokio::task::block_in_place(|| self.detector.stop());
-        step.send_replace(Step::DrainPeers);
-        self.peers.stop(limits::PEER_DRAIN_MAX).await;
-        step.send_replace(Step::FlushState);
-        tokio::task::block_in_place(|| self.context.monitor.traces.stop());
-        if let Some(audit) = &self.context.access.audit {
-            tokio::task::block_in_place(|| audit.flush());
-        }
-        if let Err(e) = tokio::task::block_in_place(|| self.context.data.save_promises()) {
-            tracing::warn!(error = %e, "what peers have promised was not written down");
-        }
-        let states = std::mem::take(&mut *self.inner.states.lock());
-        // Together, so that they share the batch.
-        let open = states.values().filter(|open| !open.store.is_closed());
-        let flushed = open.map(|open| open.store.flush_at_rest());
-        for flushed in futures_util::future::join_all(flushed).await {
-            if let Err(e) = flushed {
-                tracing::warn!(error = %e, "the last checkpoint was not made; the log has what it lacks");
+    pub fn shutdown(self, step: &watch::Sender<Step>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            step.send_replace(Step::HandOver);
+            self.joining.abort();
+            self.watching.abort();
+            let handover = Duration::from_millis(limits::HANDOVER_MS_MAX);
+            let deadline = Instant::now() + handover;
+            let groups = self.context.keyspaces.all();
+            futures_util::future::join_all(groups.iter().map(|group| leave(group, deadline))).await;
+            step.send_replace(Step::DrainClients);
+            self.failing_over.abort();
+            self.context.stopping.send_replace(true);
+            self.clients.stop(limits::DRAIN_MAX).await;
+            step.send_replace(Step::StopGroups);
+            // A change under way ends first; there is none afterwards.
+            *self.inner.owned.lock().await = None;
+            self.inner.starts.until_all_ended().await;
+            for group in self.context.keyspaces.take_all() {
+                group.raft().shutdown().await;
             }
-        }
-        step.send_replace(Step::CloseLog);
-        let log = self.inner.log.lock().take();
-        if let Some(log) = log {
-            // It waits for the disk; nothing else runs any more.
-            tokio::task::block_in_place(|| log.close());
-        }
-        step.send_replace(Step::Done);
-        tracing::info!("stopped");
+            self.beating.abort();
+            self.inner.stall_monitor.beats_no_more();
+            tokio::task::block_in_place(|| self.detector.stop());
+            step.send_replace(Step::DrainPeers);
+            self.peers.stop(limits::PEER_DRAIN_MAX).await;
+            step.send_replace(Step::FlushState);
+            tokio::task::block_in_place(|| self.context.monitor.traces.stop());
+            if let Some(audit) = &self.context.access.audit {
+                tokio::task::block_in_place(|| audit.flush());
+            }
+            if let Err(e) = tokio::task::block_in_place(|| self.context.data.save_promises()) {
+                tracing::warn!(error = %e, "what peers have promised was not written down");
+            }
+            let states = std::mem::take(&mut *self.inner.states.lock());
+            // Together, so that they share the batch.
+            let open = states.values().filter(|open| !open.store.is_closed());
+            let flushed = open.map(|open| open.store.flush_at_rest());
+            for flushed in futures_util::future::join_all(flushed).await {
+                if let Err(e) = flushed {
+                    tracing::warn!(error = %e, "the last checkpoint was not made; the log has what it lacks");
+                }
+            }
+            step.send_replace(Step::CloseLog);
+            let log = self.inner.log.lock().take();
+            if let Some(log) = log {
+                // It waits for the disk; nothing else runs any more.
+                tokio::task::block_in_place(|| log.close());
+            }
+            step.send_replace(Step::Done);
+            tracing::info!("stopped");
+        })
     }
 }
 

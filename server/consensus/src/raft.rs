@@ -65,6 +65,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use openraft::{
     SnapshotPolicy,
     async_runtime::WatchReceiver,
@@ -248,86 +249,89 @@ pub struct Parts {
 
 impl RaftGroup {
     /// Starts the group from what its log and its store hold.
-    pub async fn start(parts: Parts) -> Result<Self, StartError> {
-        let Parts {
-            group_id,
-            node_id,
-            log,
-            store,
-            transport,
-            tuning,
-            room: disk_space,
-            incoming_dir,
-            promises: acked_states,
-            newest,
-            stall_monitor,
-        } = parts;
-        let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
-        runtime::set_heartbeat(tuning.heartbeat_interval);
-        let config = openraft::Config {
-            cluster_name: format!("group-{group_id}"),
-            heartbeat_interval: millis(tuning.heartbeat_interval),
-            election_timeout_min: millis(tuning.election_timeout_min),
-            election_timeout_max: millis(tuning.election_timeout_max),
-            quorum_loss_probe_interval: Some(millis(tuning.quorum_loss_probe_interval)),
-            enable_pre_vote: Some(true),
-            // A restarted leader holds an election: its state may be behind what it acknowledged.
-            enable_leader_restore: Some(false),
-            max_payload_entries: tuning.max_payload_entries,
-            // Checkpoints and purges are decided by the size of the log, in `group/`.
-            snapshot_policy: SnapshotPolicy::Never,
-            max_in_snapshot_log_to_keep: u64::MAX,
-            replication_lag_threshold: u64::MAX,
-            install_snapshot_timeout: millis(tuning.snapshot_stall_max),
-            // Nobody looks at the stages of entries, and the room for them is set aside for each group.
-            log_stage_capacity: Some(1),
-            ..Default::default()
-        };
-        let config = Arc::new(config.validate().map_err(StartError::Config)?);
-        reconcile::reconcile(&log, &store).await?;
-        let machine = GroupStateMachine::open(group_id, store, newest)?.watched_by(stall_monitor);
-        #[cfg(feature = "planted-bugs")]
-        let machine = crate::planted::state::opened(machine, &log, node_id);
-        let (heartbeat, lease) = (tuning.heartbeat_interval, tuning.election_timeout_max);
-        let memory = election::Memory::new(log.clone(), heartbeat, lease);
-        // What is applied again at a start is no sign that the group gets on without a snapshot.
-        let applied = log.state().last.map_or(0, |last| last.index);
-        let log = LogStore::new(log);
-        let observer = Observer {
-            group_id,
-            acked_states: acked_states.clone(),
-            flushed: log.flushed(),
-            sending: Arc::default(),
-            acks: Arc::default(),
-        };
-        let (sending, acks) = (observer.sending.clone(), observer.acks.clone());
-        let network = NetworkFactory::new(observer, transport, disk_space.clone(), &tuning);
-        let (shared, life, log_left) = (machine.shared(), machine.life(), log.left());
-        let raft = Raft::new(node_id, config, network, log, machine)
-            .await
-            .map_err(|e| StartError::Raft(e.to_string()))?;
-        let leadership = election::follow_leadership(&raft, memory.clone());
-        Ok(Self {
-            id: group_id,
-            node_id,
-            raft,
-            shared,
-            leadership,
-            sharing: Arc::default(),
-            disk_space,
-            incoming_dir,
-            receiving: Arc::default(),
-            spooled_at: Arc::new(Mutex::new(Some(applied))),
-            installing: Arc::default(),
-            switching: Arc::default(),
-            snapshot_stall_max: tuning.snapshot_stall_max,
-            snapshot_rate: tuning.snapshot_rate,
-            sending,
-            acks,
-            acked_states,
-            memory,
-            machine: life,
-            log_left,
+    pub fn start(parts: Parts) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(async move {
+            let Parts {
+                group_id,
+                node_id,
+                log,
+                store,
+                transport,
+                tuning,
+                room: disk_space,
+                incoming_dir,
+                promises: acked_states,
+                newest,
+                stall_monitor,
+            } = parts;
+            let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
+            runtime::set_heartbeat(tuning.heartbeat_interval);
+            let config = openraft::Config {
+                cluster_name: format!("group-{group_id}"),
+                heartbeat_interval: millis(tuning.heartbeat_interval),
+                election_timeout_min: millis(tuning.election_timeout_min),
+                election_timeout_max: millis(tuning.election_timeout_max),
+                quorum_loss_probe_interval: Some(millis(tuning.quorum_loss_probe_interval)),
+                enable_pre_vote: Some(true),
+                // A restarted leader holds an election: its state may be behind what it acknowledged.
+                enable_leader_restore: Some(false),
+                max_payload_entries: tuning.max_payload_entries,
+                // Checkpoints and purges are decided by the size of the log, in `group/`.
+                snapshot_policy: SnapshotPolicy::Never,
+                max_in_snapshot_log_to_keep: u64::MAX,
+                replication_lag_threshold: u64::MAX,
+                install_snapshot_timeout: millis(tuning.snapshot_stall_max),
+                // Nobody looks at the stages of entries, and the room for them is set aside for each group.
+                log_stage_capacity: Some(1),
+                ..Default::default()
+            };
+            let config = Arc::new(config.validate().map_err(StartError::Config)?);
+            reconcile::reconcile(&log, &store).await?;
+            let machine =
+                GroupStateMachine::open(group_id, store, newest)?.watched_by(stall_monitor);
+            #[cfg(feature = "planted-bugs")]
+            let machine = crate::planted::state::opened(machine, &log, node_id);
+            let (heartbeat, lease) = (tuning.heartbeat_interval, tuning.election_timeout_max);
+            let memory = election::Memory::new(log.clone(), heartbeat, lease);
+            // What is applied again at a start is no sign that the group gets on without a snapshot.
+            let applied = log.state().last.map_or(0, |last| last.index);
+            let log = LogStore::new(log);
+            let observer = Observer {
+                group_id,
+                acked_states: acked_states.clone(),
+                flushed: log.flushed(),
+                sending: Arc::default(),
+                acks: Arc::default(),
+            };
+            let (sending, acks) = (observer.sending.clone(), observer.acks.clone());
+            let network = NetworkFactory::new(observer, transport, disk_space.clone(), &tuning);
+            let (shared, life, log_left) = (machine.shared(), machine.life(), log.left());
+            let raft = Raft::new(node_id, config, network, log, machine)
+                .await
+                .map_err(|e| StartError::Raft(e.to_string()))?;
+            let leadership = election::follow_leadership(&raft, memory.clone());
+            Ok(Self {
+                id: group_id,
+                node_id,
+                raft,
+                shared,
+                leadership,
+                sharing: Arc::default(),
+                disk_space,
+                incoming_dir,
+                receiving: Arc::default(),
+                spooled_at: Arc::new(Mutex::new(Some(applied))),
+                installing: Arc::default(),
+                switching: Arc::default(),
+                snapshot_stall_max: tuning.snapshot_stall_max,
+                snapshot_rate: tuning.snapshot_rate,
+                sending,
+                acks,
+                acked_states,
+                memory,
+                machine: life,
+                log_left,
+            })
         })
     }
 
@@ -353,11 +357,16 @@ impl RaftGroup {
 
     /// Writes the first membership into an empty log. Every first voter may do so with the same
     /// members; a log that holds anything is left as it is.
-    pub async fn initialize(&self, voters: BTreeMap<NodeId, Voter>) -> Result<(), StartError> {
-        match self.raft.initialize(voters).await {
-            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(e) => Err(StartError::Raft(e.to_string())),
-        }
+    pub fn initialize(
+        &self,
+        voters: BTreeMap<NodeId, Voter>,
+    ) -> BoxFuture<'_, Result<(), StartError>> {
+        Box::pin(async move {
+            match self.raft.initialize(voters).await {
+                Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+                Err(e) => Err(StartError::Raft(e.to_string())),
+            }
+        })
     }
 
     /// Followers whose logs lost what they had confirmed to this node.

@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use holdfast_consensus::{
     group::Group,
@@ -59,18 +60,20 @@ impl Checker {
     }
 
     /// Compares replicas and clocks until it is dropped.
-    pub async fn run(self) {
-        let (integrity, peers) = (self.integrity.clone(), self.peers.clone());
-        let suspicions = self.suspicions.clone();
-        let compare_clocks = async {
-            loop {
-                tokio::time::sleep(limits::CLOCK_COMPARISON_INTERVAL).await;
-                let mut nodes: Vec<NodeId> = suspicions.borrow().heard().collect();
-                nodes.retain(|node| *node != integrity.node);
-                integrity.compare_clocks(&*peers, &nodes).await;
-            }
-        };
-        tokio::join!(self.compare_replicas(), compare_clocks);
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (integrity, peers) = (self.integrity.clone(), self.peers.clone());
+            let suspicions = self.suspicions.clone();
+            let compare_clocks = async {
+                loop {
+                    tokio::time::sleep(limits::CLOCK_COMPARISON_INTERVAL).await;
+                    let mut nodes: Vec<NodeId> = suspicions.borrow().heard().collect();
+                    nodes.retain(|node| *node != integrity.node);
+                    integrity.compare_clocks(&*peers, &nodes).await;
+                }
+            };
+            tokio::join!(self.compare_replicas(), compare_clocks);
+        })
     }
 
     async fn compare_replicas(mut self) {

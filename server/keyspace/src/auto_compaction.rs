@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use holdfast_consensus::{
     group::Group,
@@ -48,25 +49,27 @@ struct Due {
 
 impl AutoCompactor {
     /// Runs until it is dropped.
-    pub async fn run(self) {
-        let mut schedules = HashMap::new();
-        loop {
-            tokio::time::sleep(limits::AUTO_COMPACTION_TICK).await;
-            let due = self.find_due(&mut schedules);
-            if due.is_empty() {
-                continue;
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut schedules = HashMap::new();
+            loop {
+                tokio::time::sleep(limits::AUTO_COMPACTION_TICK).await;
+                let due = self.find_due(&mut schedules);
+                if due.is_empty() {
+                    continue;
+                }
+                let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
+                let Ok(registry) = self.registry.read(deadline).await else {
+                    continue;
+                };
+                let mut due = due;
+                due.retain(|due| self.policy(&registry, &due.group) == Some(due.policy));
+                let concurrency = limits::AUTO_COMPACTIONS_RUNNING_MAX;
+                stream::iter(due)
+                    .for_each_concurrent(concurrency, compact)
+                    .await;
             }
-            let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
-            let Ok(registry) = self.registry.read(deadline).await else {
-                continue;
-            };
-            let mut due = due;
-            due.retain(|due| self.policy(&registry, &due.group) == Some(due.policy));
-            let concurrency = limits::AUTO_COMPACTIONS_RUNNING_MAX;
-            stream::iter(due)
-                .for_each_concurrent(concurrency, compact)
-                .await;
-        }
+        })
     }
 
     /// `None` if nothing is to be compacted. `system` is not in the registry; it compacts itself.

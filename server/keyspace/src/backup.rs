@@ -26,6 +26,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, stream};
 use holdfast_backup::{
     Location,
@@ -234,36 +235,40 @@ impl Backups {
     }
 
     /// Archives the keyspaces that `node` leads, until this is dropped.
-    pub async fn run(self: Arc<Self>, node: NodeId) {
-        let Some(target) = &self.target else {
-            return;
-        };
-        let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<GroupId, AbortHandle>::new());
-        loop {
-            tokio::time::sleep(limits::BACKUP_TICK).await;
-            while tasks.try_join_next().is_some() {}
-            let mut before = std::mem::take(&mut running);
-            for group in self.keyspaces.served() {
-                let leads = group.leadership().borrow().leader == Some(node);
-                // The empty keyspaces of a new cluster must not hide the backups of the lost one.
-                if !leads || group.id() == SYSTEM_GROUP || group.read().0.revisions.current == 1 {
-                    continue;
+    pub fn run(self: Arc<Self>, node: NodeId) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let Some(target) = &self.target else {
+                return;
+            };
+            let (mut tasks, mut running) =
+                (JoinSet::new(), BTreeMap::<GroupId, AbortHandle>::new());
+            loop {
+                tokio::time::sleep(limits::BACKUP_TICK).await;
+                while tasks.try_join_next().is_some() {}
+                let mut before = std::mem::take(&mut running);
+                for group in self.keyspaces.served() {
+                    let leads = group.leadership().borrow().leader == Some(node);
+                    // The empty keyspaces of a new cluster must not hide the backups of the lost one.
+                    if !leads || group.id() == SYSTEM_GROUP || group.read().0.revisions.current == 1
+                    {
+                        continue;
+                    }
+                    let task = before
+                        .remove(&group.id())
+                        .filter(|task| !task.is_finished());
+                    let task = task.unwrap_or_else(|| {
+                        let archiver = Archiver::new(&self, target.clone(), &group);
+                        let progress = archiver.progress();
+                        self.archived.lock().insert(group.id(), progress);
+                        tasks.spawn(archiver.run())
+                    });
+                    running.insert(group.id(), task);
                 }
-                let task = before
-                    .remove(&group.id())
-                    .filter(|task| !task.is_finished());
-                let task = task.unwrap_or_else(|| {
-                    let archiver = Archiver::new(&self, target.clone(), &group);
-                    let progress = archiver.progress();
-                    self.archived.lock().insert(group.id(), progress);
-                    tasks.spawn(archiver.run())
-                });
-                running.insert(group.id(), task);
+                before.values().for_each(AbortHandle::abort);
+                let mut archived = self.archived.lock();
+                archived.retain(|group, _| running.contains_key(group));
+                archived.values().for_each(|it| it.warn_if_behind());
             }
-            before.values().for_each(AbortHandle::abort);
-            let mut archived = self.archived.lock();
-            archived.retain(|group, _| running.contains_key(group));
-            archived.values().for_each(|it| it.warn_if_behind());
-        }
+        })
     }
 }

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
+use futures_util::future::BoxFuture;
 use holdfast_consensus::raft::{GroupId, NodeId};
 use holdfast_detector::{Evidence, Report, Reporter, State};
 
@@ -24,26 +25,28 @@ pub struct EventRecorder {
 
 impl EventRecorder {
     /// Works until it is dropped.
-    pub async fn run(self) {
-        let observe = async {
-            let (mut terms, mut troubled) = Default::default();
-            loop {
-                tokio::time::sleep(limits::EVENTS_INTERVAL).await;
-                self.record_elections(&mut terms);
-                self.record_suspicions(&mut troubled);
-            }
-        };
-        // A write waits while there is no quorum, which is when most events happen.
-        let write = async {
-            loop {
-                tokio::time::sleep(limits::EVENTS_INTERVAL).await;
-                let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
-                if let Err(error) = self.registry.write_events(deadline).await {
-                    tracing::debug!(%error, "events are not written yet");
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let observe = async {
+                let (mut terms, mut troubled) = Default::default();
+                loop {
+                    tokio::time::sleep(limits::EVENTS_INTERVAL).await;
+                    self.record_elections(&mut terms);
+                    self.record_suspicions(&mut troubled);
                 }
-            }
-        };
-        tokio::join!(observe, write);
+            };
+            // A write waits while there is no quorum, which is when most events happen.
+            let write = async {
+                loop {
+                    tokio::time::sleep(limits::EVENTS_INTERVAL).await;
+                    let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
+                    if let Err(error) = self.registry.write_events(deadline).await {
+                        tracing::debug!(%error, "events are not written yet");
+                    }
+                }
+            };
+            tokio::join!(observe, write);
+        })
     }
 
     /// `terms` has the groups that this node led at the last look.

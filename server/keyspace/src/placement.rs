@@ -31,6 +31,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::BoxFuture;
 use holdfast_placement::{Action, KeyspaceId, Memory, Observed, Step, plan};
 use holdfast_proto::{
     command::{Command, command::Op},
@@ -190,22 +191,24 @@ fn is_idle(tasks: &mut JoinSet<()>) -> bool {
 
 impl Controller {
     /// Works until it is dropped.
-    pub async fn run(self: Arc<Self>) {
-        let mut running = self.keyspaces.changes();
-        loop {
-            let Some(system) = self.registry.system() else {
-                // The sender lives in the keyspaces.
-                let _ = running.changed().await;
-                continue;
-            };
-            let mut leadership = system.leadership();
-            let leads = leadership.wait_for(|now| may_decide(now, self.node)).await;
-            match leads.map(|_| ()) {
-                Ok(()) => self.lead(&system).await,
-                // Its group has ended; another may take its place.
-                Err(_) => tokio::time::sleep(limits::PLACEMENT_INTERVAL).await,
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut running = self.keyspaces.changes();
+            loop {
+                let Some(system) = self.registry.system() else {
+                    // The sender lives in the keyspaces.
+                    let _ = running.changed().await;
+                    continue;
+                };
+                let mut leadership = system.leadership();
+                let leads = leadership.wait_for(|now| may_decide(now, self.node)).await;
+                match leads.map(|_| ()) {
+                    Ok(()) => self.lead(&system).await,
+                    // Its group has ended; another may take its place.
+                    Err(_) => tokio::time::sleep(limits::PLACEMENT_INTERVAL).await,
+                }
             }
-        }
+        })
     }
 
     /// Looks and decides for as long as this node leads the system group.

@@ -25,6 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use holdfast_consensus::raft::{GroupId, NodeId};
 use holdfast_planted::planted;
@@ -155,53 +156,55 @@ impl Reconciler {
     }
 
     /// Works until it is dropped; a change that has begun goes on to its end.
-    pub async fn run(mut self) {
-        let mut told = Told::new(String::new());
-        let mut running = self.registry.running();
-        loop {
-            let Some(system) = self.registry.system() else {
-                // The sender lives in the registry.
-                let _ = running.changed().await;
-                continue;
-            };
-            let mut published = system.raft().shared().watch();
-            let mut leadership = system.leadership();
+    pub fn run(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut told = Told::new(String::new());
+            let mut running = self.registry.running();
             loop {
-                running.borrow_and_update();
-                let revision = published.now().revisions.current;
-                let local = self.registry.local(&system);
-                let done = match local {
-                    Ok(contents) => self.reconcile(&contents).await,
-                    Err(e) => Err(e.into()),
+                let Some(system) = self.registry.system() else {
+                    // The sender lives in the registry.
+                    let _ = running.changed().await;
+                    continue;
                 };
-                let changed = published.until(|now| now.revisions.current != revision);
-                let stopped = async {
-                    let _ = leadership.wait_for(|now| now.stopped.is_some()).await;
-                };
-                let again = async {
-                    match done {
-                        Ok(()) => std::future::pending().await,
-                        Err(e) => {
-                            told.tell(&e);
+                let mut published = system.raft().shared().watch();
+                let mut leadership = system.leadership();
+                loop {
+                    running.borrow_and_update();
+                    let revision = published.now().revisions.current;
+                    let local = self.registry.local(&system);
+                    let done = match local {
+                        Ok(contents) => self.reconcile(&contents).await,
+                        Err(e) => Err(e.into()),
+                    };
+                    let changed = published.until(|now| now.revisions.current != revision);
+                    let stopped = async {
+                        let _ = leadership.wait_for(|now| now.stopped.is_some()).await;
+                    };
+                    let again = async {
+                        match done {
+                            Ok(()) => std::future::pending().await,
+                            Err(e) => {
+                                told.tell(&e);
+                                tokio::time::sleep(AGAIN_AFTER).await;
+                            }
+                        }
+                    };
+                    tokio::select! {
+                        changed = changed => if changed.is_err() { break },
+                        () = stopped => break,
+                        // A group that has come to run does not know its order yet.
+                        _ = running.changed() => {}
+                        () = again => {}
+                        started = self.starts.next() => if let Err(e) = started {
+                            told.tell(&e.into());
                             tokio::time::sleep(AGAIN_AFTER).await;
                         }
                     }
-                };
-                tokio::select! {
-                    changed = changed => if changed.is_err() { break },
-                    () = stopped => break,
-                    // A group that has come to run does not know its order yet.
-                    _ = running.changed() => {}
-                    () = again => {}
-                    started = self.starts.next() => if let Err(e) = started {
-                        told.tell(&e.into());
-                        tokio::time::sleep(AGAIN_AFTER).await;
-                    }
                 }
+                drop(system);
+                tokio::time::sleep(AGAIN_AFTER).await;
             }
-            drop(system);
-            tokio::time::sleep(AGAIN_AFTER).await;
-        }
+        })
     }
 
     async fn reconcile(&mut self, contents: &Contents) -> Result<(), ReconcileError> {

@@ -25,6 +25,7 @@ pub mod traffic;
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use holdfast_consensus::raft::NodeId;
 use holdfast_detector::{Reporter, Suspicions};
 use holdfast_integrity::Integrity;
@@ -86,21 +87,23 @@ impl Monitor {
     }
 
     /// Samples, observes and writes, until it is dropped.
-    pub async fn run(self: Arc<Self>) {
-        let sample = async {
-            loop {
-                tokio::time::sleep(limits::SAMPLE_INTERVAL).await;
-                let samples = self.traffic.sample();
-                self.ledger.add(&samples);
-                self.incidents.add(&samples);
-                self.recent.add(samples, &self.sources.keyspaces);
-            }
-        };
-        tokio::join!(
-            sample,
-            self.observe_faults(),
-            self.write_observations(),
-            self.write_tallies()
-        );
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let sample = async {
+                loop {
+                    tokio::time::sleep(limits::SAMPLE_INTERVAL).await;
+                    let samples = self.traffic.sample();
+                    self.ledger.add(&samples);
+                    self.incidents.add(&samples);
+                    self.recent.add(samples, &self.sources.keyspaces);
+                }
+            };
+            tokio::join!(
+                sample,
+                self.observe_faults(),
+                self.write_observations(),
+                self.write_tallies()
+            );
+        })
     }
 }

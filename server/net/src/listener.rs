@@ -33,7 +33,10 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{Stream, StreamExt, stream::SelectAll};
+use futures_util::{
+    StreamExt,
+    stream::{BoxStream, SelectAll},
+};
 use holdfast_detector::Doorway;
 use holdfast_tls::{Certificate, Either};
 use parking_lot::Mutex;
@@ -78,7 +81,7 @@ pub fn accept(
     settles: Settles,
     tls: PortTls,
     detector: Option<Doorway>,
-) -> impl Stream<Item = io::Result<Opened>> + Send {
+) -> BoxStream<'static, io::Result<Opened>> {
     let entrance = Entrance {
         sockets: sockets.into_iter().map(TcpListenerStream::new).collect(),
         limiter: Arc::new(ConnectionLimiter::new(name, connections_max, settles)),
@@ -90,6 +93,7 @@ pub fn accept(
         let connection = entrance.next().await;
         Some((Ok(connection), entrance))
     })
+    .boxed()
 }
 
 /// Where connections come in.

@@ -18,6 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::BoxFuture;
 use holdfast_consensus::raft::NodeId;
 use holdfast_keyspace::Keyspaces;
 use holdfast_proto::peer;
@@ -50,10 +51,16 @@ pub(super) fn led_here(keyspaces: &Keyspaces) -> peer::LeadingResponse {
 }
 
 /// Keeps all groups told who leads them, for as long as it is polled.
-pub async fn follow(me: NodeId, transport: Arc<GrpcTransport>, keyspaces: Arc<Keyspaces>) {
-    let others =
-        transport.for_each_peer::<(), _>(|peer| follow_one(peer.id, &transport, &keyspaces));
-    tokio::join!(look_here(me, &keyspaces), others);
+pub fn follow(
+    me: NodeId,
+    transport: Arc<GrpcTransport>,
+    keyspaces: Arc<Keyspaces>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let others =
+            transport.for_each_peer::<(), _>(|peer| follow_one(peer.id, &transport, &keyspaces));
+        tokio::join!(look_here(me, &keyspaces), others);
+    })
 }
 
 async fn look_here(me: NodeId, keyspaces: &Keyspaces) {

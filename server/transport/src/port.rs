@@ -4,6 +4,7 @@
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc};
 
+use futures_util::future::BoxFuture;
 use holdfast_detector::Doorway;
 use holdfast_net::{
     ServeError, Serving, bind,
@@ -66,27 +67,29 @@ impl PeerPort {
     }
 
     /// Listens for at most `connections_max` connections. Those of failure detectors go to `detector`.
-    pub async fn serve(
+    pub fn serve(
         self,
         address: SocketAddr,
         connections_max: usize,
         tls: PortTls,
         detector: Doorway,
-    ) -> Result<Serving, ServeError> {
-        let socket = bind("node.peer_addr", address).await?;
-        let incoming = listener::accept(
-            vec![socket],
-            "peers",
-            connections_max,
-            Settles::BySignature,
-            tls,
-            Some(detector),
-        )
-        .map(|connection| connection.map(Gathering::new));
-        let router = peer_builder().add_routes(self.routes);
-        Ok(run("peers", |stopped| {
-            Box::pin(router.serve_with_incoming_shutdown(incoming, stopped))
-        }))
+    ) -> BoxFuture<'static, Result<Serving, ServeError>> {
+        Box::pin(async move {
+            let socket = bind("node.peer_addr", address).await?;
+            let incoming = listener::accept(
+                vec![socket],
+                "peers",
+                connections_max,
+                Settles::BySignature,
+                tls,
+                Some(detector),
+            )
+            .map(|connection| connection.map(Gathering::new));
+            let router = peer_builder().add_routes(self.routes);
+            Ok(run("peers", |stopped| {
+                Box::pin(router.serve_with_incoming_shutdown(incoming, stopped))
+            }))
+        })
     }
 }
 

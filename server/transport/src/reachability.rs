@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::BoxFuture;
 use holdfast_consensus::raft::{NodeId, TransportError};
 use parking_lot::Mutex;
 
@@ -89,10 +90,12 @@ impl Reachability {
 }
 
 /// Tells the log which peers can be reached, for as long as it is polled.
-pub async fn watch(transport: Arc<GrpcTransport>, heard: Arc<Heard>) {
-    transport
-        .for_each_peer(|peer| watch_one(&transport, peer, &heard))
-        .await
+pub fn watch(transport: Arc<GrpcTransport>, heard: Arc<Heard>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        transport
+            .for_each_peer(|peer| watch_one(&transport, peer, &heard))
+            .await
+    })
 }
 
 async fn watch_one(transport: &GrpcTransport, peer: PeerAddress, heard: &Heard) -> Option<()> {

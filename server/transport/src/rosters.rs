@@ -12,6 +12,7 @@ use std::{
     time::Instant,
 };
 
+use futures_util::future::BoxFuture;
 use holdfast_consensus::raft::{NodeId, TransportError};
 use holdfast_keyspace::{
     members::{Members, features},
@@ -57,10 +58,12 @@ pub struct Gossip {
 
 impl Gossip {
     /// Exchanges news with every peer, for as long as it is polled.
-    pub async fn run(&self) {
-        self.transport
-            .for_each_peer(|peer| self.keep_informed(peer.id))
-            .await
+    pub fn run(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.transport
+                .for_each_peer(|peer| self.keep_informed(peer.id))
+                .await
+        })
     }
 
     async fn keep_informed(&self, peer: NodeId) -> Option<()> {

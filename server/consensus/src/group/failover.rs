@@ -38,6 +38,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -164,31 +165,33 @@ impl Failover {
     }
 
     /// Looks at all groups whenever something happens, for as long as it is polled.
-    pub async fn run(self: Arc<Self>) {
-        let mut suspicions = self.suspicions.clone();
-        loop {
-            let next = self.look();
-            tokio::select! {
-                changed = suspicions.changed() => {
-                    if changed.is_err() {
-                        tracing::error!(
-                            "the failure detector of this node has ended: until the node is started again, only \
-                             the timers of the groups find a leader that is dead, some seconds later"
-                        );
-                        return;
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut suspicions = self.suspicions.clone();
+            loop {
+                let next = self.look();
+                tokio::select! {
+                    changed = suspicions.changed() => {
+                        if changed.is_err() {
+                            tracing::error!(
+                                "the failure detector of this node has ended: until the node is started again, only \
+                                 the timers of the groups find a leader that is dead, some seconds later"
+                            );
+                            return;
+                        }
+                        suspicions.borrow_and_update();
+                        self.suspicions_changed();
                     }
-                    suspicions.borrow_and_update();
-                    self.suspicions_changed();
-                }
-                () = self.stirred.notified() => {}
-                () = tokio::time::sleep_until(next.into()) => {
-                    if next.elapsed() > limits::FAILOVER_OVERSLEPT_MIN {
-                        // Others may have been elected while this node did not run.
-                        self.beat_all();
+                    () = self.stirred.notified() => {}
+                    () = tokio::time::sleep_until(next.into()) => {
+                        if next.elapsed() > limits::FAILOVER_OVERSLEPT_MIN {
+                            // Others may have been elected while this node did not run.
+                            self.beat_all();
+                        }
                     }
                 }
             }
-        }
+        })
     }
 
     /// Takes in changed suspicions.

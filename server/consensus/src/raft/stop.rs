@@ -7,14 +7,17 @@
 use std::sync::atomic::Ordering;
 
 use super::RaftGroup;
+use futures_util::future::BoxFuture;
 
 impl RaftGroup {
     /// Stops the consensus of the group on this node. What it gave to the state machine before is done
     /// still, see [`Self::machine_ended`].
-    pub async fn shutdown(&self) {
-        if let Err(e) = self.raft.shutdown().await {
-            tracing::error!(group = self.id, error = %e, "the group did not stop cleanly");
-        }
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Err(e) = self.raft.shutdown().await {
+                tracing::error!(group = self.id, error = %e, "the group did not stop cleanly");
+            }
+        })
     }
 
     /// Waits until the state machine is gone. It ends by itself once the group was shut down and what it had
