@@ -39,7 +39,10 @@ const _: () = {
     // Between the two a merge hurries more and more.
     assert!((LSM_TABLES_MERGED_AT as usize) + 1 < LSM_RUNS_MAX);
     // The list of tables stores the number of runs in one byte.
-    assert!(LSM_RUNS_MAX < LSM_RUNS_CEILING && LSM_RUNS_CEILING <= u8::MAX as usize);
+    assert!(LSM_RUNS_MAX < LSM_DELAYED_RUNS_MAX && LSM_DELAYED_RUNS_MAX < LSM_RUNS_CEILING);
+    assert!(LSM_RUNS_CEILING <= u8::MAX as usize);
+    // A write outlasts the delay of a batch, and its flush.
+    assert!(2 * LSM_BATCH_DELAY_MAX.as_millis() < REQUEST_TIMEOUT_DEFAULT.as_millis());
 
     // Reads at work hold less than the bound in what is not counted.
     assert!(READS_WORKING_MAX * READ_FREE_BYTES_MAX < READ_MEMORY_BYTES_MAX);

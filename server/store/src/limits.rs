@@ -82,8 +82,14 @@ pub const SAMPLE_KEY_BYTES_MAX: usize = 512;
 
 // ---- LSM merges ---------------------------------------------------------------------------------
 
-/// Unmerged runs in an LSM tree. Every read checks each of them. At the bound: a batch waits.
+/// Unmerged runs in an LSM tree. Every read checks each of them. At the bound: a batch is delayed.
 pub const LSM_RUNS_MAX: usize = 12;
+/// What each run from that bound on adds to the delay.
+pub const LSM_BATCH_DELAY_STEP: Duration = Duration::from_millis(250);
+/// Longest delay of a batch. Writes wait for it, so it is well below their timeout.
+pub const LSM_BATCH_DELAY_MAX: Duration = Duration::from_secs(3);
+/// Unmerged runs in spite of delays. At the bound: a batch waits until a merge ends.
+pub const LSM_DELAYED_RUNS_MAX: usize = 36;
 /// Unmerged runs while no merge fits on the disk. At the bound: a batch fails as on a full disk.
 pub const LSM_RUNS_CEILING: usize = 128;
 /// Unmerged runs at which they are merged into the next level. A lower value costs more merging, and a higher value
@@ -113,8 +119,8 @@ pub const LSM_MERGED_BETWEEN_RESTS: usize = 4096;
 pub const LSM_MERGING_REST_FACTOR_MAX: f64 = 4.0;
 /// A merge rests only within this time after the last batch. Later there are no writes that it could delay.
 pub const LSM_MERGING_RESTS_WITHIN: Duration = Duration::from_secs(10);
-/// Niceness of the merge thread, as in nice(2). Requests have priority. [`LSM_RUNS_MAX`] bounds how far merging falls
-/// behind.
+/// Niceness of the merge thread, as in nice(2). Requests have priority. [`LSM_DELAYED_RUNS_MAX`] bounds how far
+/// merging falls behind.
 pub const LSM_MERGING_NICENESS: i32 = 5;
 
 // ---- cleanup of tombstones ----------------------------------------------------------------------

@@ -1,15 +1,20 @@
 //! The thread that merges tables, and how it is stopped.
 //!
-//! It wakes after each batch and works until [`plan`] finds nothing more to do. A batch waits while too many
-//! runs are unmerged, because every read looks at each of them. A merge that runs out of disk space is not a
-//! failure: its finished steps stay, and it is tried again later.
+//! It wakes after each batch and works until [`plan`] finds nothing more to do. A batch is delayed while too
+//! many runs are unmerged, because every read looks at each of them. A merge that runs out of disk space is
+//! not a failure: its finished steps stay, and it is tried again later.
 
 use std::{io, sync::Arc, thread::JoinHandle, time::Instant};
 
 use holdfast_host::Cause;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::{failed, merge, pace::Pace, plan, tree::Tree};
+use super::{
+    failed, merge,
+    pace::{self, Pace},
+    plan,
+    tree::Tree,
+};
 use crate::{engine::EngineError, limits, panic_guard::guarded};
 
 /// What is told of a failure again and again.
@@ -110,21 +115,25 @@ impl Compactor {
         }
     }
 
-    /// Waits while too many runs lie unmerged.
+    /// Delays a batch while too many runs are unmerged.
     pub(super) fn wait_for_room(&self) -> Result<(), EngineError> {
         let shared = &*self.shared;
         if shared.tree.unmerged_runs() >= limits::LSM_RUNS_MAX {
             self.wake();
         }
-        let mut state = shared.state.lock();
+        let (mut state, began) = (shared.state.lock(), Instant::now());
         loop {
             shared.check(&state)?;
             let rests = !state.wanted && !state.working;
             // The thread rests if no merge fits on the disk. `Output::add_as_run` then bounds the runs.
-            if rests || shared.tree.unmerged_runs() < limits::LSM_RUNS_MAX {
+            if rests {
                 return Ok(());
             }
-            shared.progress.wait(&mut state);
+            match pace::batch_delay(shared.tree.unmerged_runs()) {
+                Some(delay) if began.elapsed() >= delay => return Ok(()),
+                Some(delay) => _ = shared.progress.wait_until(&mut state, began + delay),
+                None => shared.progress.wait(&mut state),
+            }
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct TreeLoad<'a> {
 }
 
 impl<'a> TreeLoad<'a> {
-    /// Waits while too many runs lie unmerged.
+    /// Is delayed while too many runs are unmerged.
     pub(super) fn begin(engine: &'a LsmEngine) -> Result<Self, EngineError> {
         engine.compactor.wait_for_room()?;
         Ok(TreeLoad {

@@ -114,6 +114,30 @@ fn merges_keep_the_contents_although_restarts_and_a_full_disk_interrupt_them() {
 }
 
 #[test]
+fn batches_are_delayed_but_do_not_wait_for_the_end_of_a_long_merge() {
+    let dir = memory_dir();
+    let engine = open(dir.path(), 256 * KIB);
+    let (done, all_written) = std::sync::mpsc::channel();
+    let batches = limits::LSM_RUNS_MAX + 2;
+    std::thread::scope(|scope| {
+        let _long_merge = engine.tree.removing.lock();
+        scope.spawn(|| {
+            let began = std::time::Instant::now();
+            for change in puts(0..batches as u32, 10) {
+                engine.apply_batch(vec![change]).unwrap();
+            }
+            done.send(began.elapsed()).unwrap();
+        });
+        let took = all_written.recv_timeout(std::time::Duration::from_secs(60));
+        assert!(took.unwrap() >= 3 * limits::LSM_BATCH_DELAY_STEP);
+        assert_eq!(engine.tree.unmerged_runs(), batches);
+    });
+    engine.compactor.wait_for_rest();
+    assert!(engine.tree.unmerged_runs() < limits::LSM_RUNS_MAX);
+    assert_eq!(count(&engine), batches);
+}
+
+#[test]
 fn runs_stay_few_while_no_large_merge_fits() {
     let dir = memory_dir();
     let engine = open(dir.path(), 256 * KIB);

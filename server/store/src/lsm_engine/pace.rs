@@ -1,9 +1,12 @@
-//! Paces merges, so that they neither delay requests nor fall too far behind.
+//! Paces merges and batches, so that merges neither delay requests nor fall too far behind.
 //!
 //! A merge reads and writes some hundred MiB, which occupies a core and a disk for a second or more. With three nodes
 //! on two cores, whose tables fill at the same time, unpaced merges halve the throughput. So a merge rests every few
 //! thousand records, for a multiple of the time that it has worked. The multiple falls as unmerged runs accumulate.
 //! It is zero before a batch would have to wait, and when no batches arrive.
+//!
+//! If merges still fall behind, batches slow down step by step. To stop them until a merge ends would make writes time
+//! out, because a merge can take many seconds.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
@@ -11,7 +14,8 @@ use std::{
 };
 
 use crate::limits::{
-    LSM_MERGING_REST_FACTOR_MAX, LSM_MERGING_RESTS_WITHIN, LSM_RUNS_MAX, LSM_TABLES_MERGED_AT,
+    LSM_BATCH_DELAY_MAX, LSM_BATCH_DELAY_STEP, LSM_DELAYED_RUNS_MAX, LSM_MERGING_REST_FACTOR_MAX,
+    LSM_MERGING_RESTS_WITHIN, LSM_RUNS_MAX, LSM_TABLES_MERGED_AT,
 };
 
 /// What a merge checks when it pauses. Shared with the threads that write batches and close the tree.
@@ -71,6 +75,12 @@ fn rest(worked: Duration, runs: usize, quiet: Duration) -> Duration {
     worked.mul_f64(LSM_MERGING_REST_FACTOR_MAX * left)
 }
 
+/// How long a batch waits while so many runs are unmerged. `None`: until they are fewer.
+pub(super) fn batch_delay(runs: usize) -> Option<Duration> {
+    let steps = (runs + 1).saturating_sub(LSM_RUNS_MAX) as u32;
+    (runs < LSM_DELAYED_RUNS_MAX).then(|| LSM_BATCH_DELAY_MAX.min(steps * LSM_BATCH_DELAY_STEP))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -88,6 +98,15 @@ mod tests {
         }
         assert_eq!(at(LSM_RUNS_MAX - 1), Duration::ZERO);
         assert_eq!(at(LSM_RUNS_MAX + 5), Duration::ZERO);
+    }
+
+    #[test]
+    fn batches_slow_down_before_they_stop() {
+        assert_eq!(batch_delay(LSM_RUNS_MAX - 1), Some(Duration::ZERO));
+        assert_eq!(batch_delay(LSM_RUNS_MAX), Some(LSM_BATCH_DELAY_STEP));
+        let last = batch_delay(LSM_DELAYED_RUNS_MAX - 1);
+        assert_eq!(last, Some(LSM_BATCH_DELAY_MAX));
+        assert_eq!(batch_delay(LSM_DELAYED_RUNS_MAX), None);
     }
 
     #[test]
