@@ -7,7 +7,7 @@ fn a_voter_that_cannot_be_replicated_to_does_not_count() {
     let mut cluster = Cluster::start(&THREE_ZONES);
     let what_if = "holdfastctl what-if --lose node-3 --check";
     cluster.until(what_if, |ran| ran.code == 0);
-    cluster.move_node(2);
+    cluster.hide_node(2);
     for asked in 1..=3 {
         let options = format!(
             "--endpoints {} --zone {}",

@@ -80,7 +80,7 @@ impl Cluster {
         cluster.nodes = std::thread::scope(|scope| {
             let cluster = &cluster;
             let starting: Vec<_> = (1..=zones.len())
-                .map(|id| scope.spawn(move || cluster.start_node(id)))
+                .map(|id| scope.spawn(move || cluster.start_node(id, cluster.members[id - 1].2)))
                 .collect();
             starting
                 .into_iter()
@@ -103,11 +103,12 @@ impl Cluster {
         address
     }
 
-    fn start_node(&self, id: usize) -> (Node, Runtime) {
+    fn start_node(&self, id: usize, peer_addr: SocketAddr) -> (Node, Runtime) {
         let (zone, client, peer) = &self.members[id - 1];
         let dir = self.dir.path().join(format!("node-{id}"));
         let mut text = format!(
-            "[node]\nid = {id}\nzone = '{zone}'\ndata_dir = {dir:?}\nclient_addr = '{client}'\npeer_addr = '{peer}'\n"
+            "[node]\nid = {id}\nzone = '{zone}'\ndata_dir = {dir:?}\nclient_addr = '{client}'\n\
+             peer_addr = '{peer_addr}'\nadvertise_peer_url = 'http://{peer}'\n"
         );
         for ((zone, client, peer), id) in self.members.iter().zip(1..) {
             text += &format!(
@@ -131,12 +132,11 @@ impl Cluster {
         )));
     }
 
-    /// Restarts a node on other ports. Only its own member list changes.
-    pub fn move_node(&mut self, id: usize) {
+    /// Restarts a node on another peer port. It still advertises the old one, so its peers never find it.
+    pub fn hide_node(&mut self, id: usize) {
         stop(self.nodes.remove(id - 1));
-        self.members[id - 1].1 = self.reserve();
-        self.members[id - 1].2 = self.reserve();
-        let node = self.start_node(id);
+        let hidden = self.reserve();
+        let node = self.start_node(id, hidden);
         self.nodes.insert(id - 1, node);
     }
 
