@@ -99,12 +99,14 @@ class ClusterMap {
 
   /** @param {Message[]} nodes */
   #verdict(nodes) {
-    const down = nodes.filter((node) => this.#state(node)[0] === "bad").length;
-    const stopped = this.keyspaces().filter((keyspace) => !keyspace.leader).length;
+    // The states of the nodes are newer than the leaders and the risks.
+    const down = nodes.filter((node) => this.#state(node)[0] === "bad").map((node) => node.id);
+    const stopped = this.keyspaces().filter(({ leader }) => !leader || down.includes(leader)).length;
     const atRisk = this.keyspaces().filter((keyspace) => keyspace.risks).length;
-    const text = `${nodes.length - down} of ${plural(nodes.length, "node")} up. `;
-    if (stopped) return notice("bad", text, `${plural(stopped, "keyspace")} without a leader.`);
-    if (down || atRisk) return notice("warn", text, `${plural(atRisk, "keyspace")} at risk.`);
+    const text = `${nodes.length - down.length} of ${plural(nodes.length, "node")} up. `;
+    if (stopped) return notice("bad", text, `${plural(stopped, "keyspace")} without a leader that answers.`);
+    if (atRisk) return notice("warn", text, `${plural(atRisk, "keyspace")} at risk.`);
+    if (down.length) return notice("warn", text);
     return notice("good", text, "Every keyspace has a leader, and every voter is current.");
   }
 

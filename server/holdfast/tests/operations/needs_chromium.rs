@@ -55,8 +55,15 @@ fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone
         browser.sees("main", "0 keyspaces would stop").await;
         browser.screenshot("what-if").await;
 
+        let record = "new MutationObserver(() => window.firstNews ??= document.querySelector('.zone.bad') \
+            && document.querySelector('main .notice').innerText) \
+            .observe(document.querySelector('main'), { subtree: true, childList: true })";
+        browser.evaluate(record).await;
         dev.kill(1);
         browser.sees("[aria-label=zone-a] h2", "lost").await;
+        let first_news = browser.evaluate("window.firstNews").await.to_string();
+        assert!(first_news.contains("2 of 3 nodes up"), "{first_news}");
+        assert!(!first_news.contains("0 keyspaces"), "{first_news}");
         browser
             .sees(".zone.good .leader[title=orders]", "orders")
             .await;
