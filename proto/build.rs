@@ -36,6 +36,9 @@ const HOLDFAST_FILES: &[&str] = &[
 
 const SERDE: &str = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]";
 
+/// Implements each service trait for `Arc<dyn Trait>`. `async_trait` must be expanded first.
+const FOR_ARC: &str = "#[async_trait] #[auto_impl::auto_impl(Arc)]";
+
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile([ETCD_FILES, HOLDFAST_FILES].concat(), ["proto"])?;
@@ -50,6 +53,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         // A node keeps its roster in a JSON file.
         .message_attribute(".holdfast.v1.Roster", SERDE)
         .message_attribute(".holdfast.v1.Member", SERDE)
+        .trait_attribute(".", FOR_ARC)
         .codec_path("crate::codec::MessageCodec");
     generator.clone().compile_fds(descriptors)?;
     // etcd's services are generated again with default methods, so that a new RPC breaks no mock of them.

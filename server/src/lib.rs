@@ -4,7 +4,6 @@
 //! configuration, the node, its exit codes and its bounds are public.
 
 pub mod build;
-pub mod exit;
 #[cfg(feature = "internals")]
 pub mod internals;
 pub mod limits;
@@ -13,8 +12,10 @@ pub mod stop;
 mod api;
 mod descriptors;
 mod node;
+mod task;
 
 pub use holdfast_config as config;
+pub use holdfast_host::exit;
 pub use holdfast_keyspace::{DEFAULT as DEFAULT_KEYSPACE, SYSTEM as SYSTEM_KEYSPACE, SYSTEM_GROUP};
 #[cfg(feature = "planted-bugs")]
 pub use holdfast_planted as planted;

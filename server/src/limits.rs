@@ -21,6 +21,7 @@ use std::time::Duration;
 pub use holdfast_config::limits::*;
 pub use holdfast_consensus::limits::*;
 pub use holdfast_detector::limits::*;
+pub use holdfast_gateway::limits::*;
 pub use holdfast_host::limits::*;
 pub use holdfast_identity::limits::*;
 pub use holdfast_keyspace::limits::*;
@@ -65,12 +66,6 @@ pub const HAND_OVER_REQUEST_MAX: Duration = Duration::from_secs(5);
 pub const HTTP_IDLE_MAX: Duration = Duration::from_secs(120);
 /// Bytes of the head of an HTTP/1 request, and of a connection's buffers. At the bound: refused with 431.
 pub const HTTP_HEAD_BYTES_MAX: usize = 64 * KIB as usize;
-/// Time in which one JSON request must arrive. At the bound: refused with `DeadlineExceeded`.
-pub const JSON_ARRIVAL_MAX: Duration = Duration::from_secs(30);
-/// Bytes of a JSON request for each byte of the largest gRPC message. Base64 alone needs 4/3. At the bound: refused.
-pub const JSON_EXPANSION_MAX: usize = 2;
-/// Bytes of a response that is converted to JSON in one piece. At the bound: cut.
-pub const JSON_WHOLE_BYTES_MAX: usize = MIB as usize;
 
 // ---- reads --------------------------------------------------------------------------------------
 
@@ -225,6 +220,3 @@ pub const PEER_DRAIN_MAX: Duration = Duration::from_millis(100);
 /// Longest time that a node takes to stop from the first signal on, in milliseconds. At the bound its
 /// process ends by force, with exit code 5: the log has what the checkpoint lacks.
 pub const STOP_MS_MAX: u64 = 10_000;
-/// Longest time that a supervisor waits for a node which was asked to stop, in milliseconds. At the
-/// bound it is killed.
-pub const NODE_STOP_MS_MAX: u64 = 12_000;

@@ -292,8 +292,8 @@ impl Node {
             .await?;
         let clients = serve_clients(context.clone(), shares.clients_max).await?;
         announce(&context);
-        let beating = tokio::spawn(beat(stall_monitor.clone()));
-        let watching = tokio::spawn({
+        let beating = crate::task::spawn(beat(stall_monitor.clone()));
+        let watching = crate::task::spawn({
             let (transport, keyspaces) = (transport.clone(), context.keyspaces.clone());
             let leaders = leader_poll::follow(identity.node_id, transport.clone(), keyspaces);
             async move { tokio::join!(leaders, watch(transport, heard)).0 }
@@ -319,7 +319,7 @@ impl Node {
         });
         let handle = lifecycle::Handle(Arc::downgrade(&inner));
         context.set_lifecycle(Arc::new(handle));
-        let joining = tokio::spawn({
+        let joining = crate::task::spawn({
             let (inner, peer_list) = (inner.clone(), detector.peer_list());
             async move {
                 tokio::join!(

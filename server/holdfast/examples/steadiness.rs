@@ -26,20 +26,13 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use cluster_file::ClusterFile;
+use holdfast_dev::cluster_file::ClusterFile;
 use holdfast_proto::{
     etcdserverpb::{PutRequest, kv_client::KvClient},
     v1::{GroupsRequest, admin_client::AdminClient},
 };
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::{Channel, Endpoint};
-
-#[path = "../src/dev/cluster_file.rs"]
-#[allow(
-    dead_code,
-    reason = "it is shared with the program, which also writes the file"
-)]
-mod cluster_file;
 
 const WRITERS: usize = 256;
 const BUSY_LOOPS: usize = 4;

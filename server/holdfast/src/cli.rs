@@ -15,11 +15,11 @@ use std::sync::LazyLock;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args as _, Command, FromArgMatches as _};
 
+use holdfast_dev::DevArgs;
 use holdfast_server::build::Commit;
 use holdfast_server::config::settings::{Kind, SETTINGS, Setting};
 use holdfast_server::config::{self, Config, Given};
 
-use crate::dev::DevArgs;
 use crate::recover::RecoverArgs;
 use crate::verify::{AlterKeyArgs, VerifyArgs};
 
@@ -272,4 +272,54 @@ pub fn environment() -> BTreeMap<String, String> {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .filter(|(name, _)| name.starts_with("HOLDFAST_") || name.starts_with("ETCD_"))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use holdfast_dev::layout::{Shape, plan, start_args};
+    use holdfast_server::config::load;
+
+    use super::*;
+
+    #[test]
+    fn the_command_line_of_a_dev_node_is_a_sound_configuration() {
+        let shape = Shape {
+            base_port: 4000,
+            distances: vec!["zone-b:zone-a=60ms".parse().unwrap()],
+            ..Shape::default()
+        };
+        let nodes = plan(Path::new("some data"), &shape);
+        for node in &nodes {
+            let flags = ["--log-entries-max".to_owned(), "500".to_owned()];
+            let args = std::iter::once("holdfast".into()).chain(start_args(node, &nodes, &flags));
+            let Invocation::Start {
+                given,
+                check: false,
+            } = parse(args, BTreeMap::new()).unwrap()
+            else {
+                panic!("not a start");
+            };
+            let config = load(&given).unwrap();
+            assert_eq!(
+                (config.node.id, config.node.zone.as_str()),
+                (node.id, node.zone)
+            );
+            assert_eq!(config.node.advertise_peer_url, node.peer_url());
+            assert_eq!(config.node.data_dir, node.data_dir);
+            assert_eq!(config.cluster.members.len(), 3);
+            assert_eq!(config.raft.log_entries_max, 500);
+            let cores = std::thread::available_parallelism().unwrap().get();
+            assert_eq!(config.node.worker_threads, (cores / 3).max(1));
+            let route = |id: u64| config.node.route(id, "its own");
+            let expected = match node.id {
+                1 => ["its own", "http://127.0.0.1:4013"],
+                2 => ["http://127.0.0.1:4003", "its own"],
+                _ => ["its own", "its own"],
+            };
+            assert_eq!([route(1), route(2)], expected);
+            assert!(config.warnings().is_empty());
+        }
+    }
 }

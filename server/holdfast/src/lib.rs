@@ -1,5 +1,5 @@
-//! What the program and its tests share: writers whose writes can be audited, and the audit.
+//! Writers whose writes can be audited, and the audit, for tests of the program.
 //!
 //! Everything else of the program is in `main.rs` and private to it.
 
-pub mod unique_writes;
+pub use holdfast_dev::unique_writes;

@@ -4,16 +4,15 @@ use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
+use holdfast_dev::{self as dev, DevArgs, DevCommand, kill};
 use holdfast_server::config::{self, Config, Given};
 use holdfast_server::exit::{Cause, EXIT_FAILED, EXIT_REFUSED, exit_code};
 use holdfast_server::{Node, NodeFailure, StartError};
 
 use cli::Invocation;
-use dev::{DevArgs, DevCommand, kill};
 use stop::StopWatch;
 
 mod cli;
-mod dev;
 mod logging;
 mod recover;
 mod stop;

@@ -18,12 +18,8 @@ use tokio::{
     sync::{oneshot, watch},
 };
 
+use holdfast_server::limits::DUPLICATE_SIGNAL_WINDOW;
 use holdfast_server::{exit::EXIT_FORCED, limits, stop::Step};
-
-/// Signals this soon after the first one are the same request to stop.
-///
-/// `timeout` signals a process and then its process group, so the process gets two.
-pub const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(250);
 
 /// Why a stop was not waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

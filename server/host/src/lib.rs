@@ -6,6 +6,7 @@ mod cause;
 pub mod cpu_time;
 pub mod disk_space;
 mod durations;
+pub mod exit;
 pub mod file_id;
 pub mod limits;
 pub mod read_retry;

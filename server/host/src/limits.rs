@@ -24,3 +24,13 @@ pub const SLOW_SYNC_MIN: Duration = Duration::from_millis(300);
 pub const SLOW_SYNCS_MIN: u64 = 4;
 /// Time without a sync after which a slow disk no longer counts as stalled.
 pub const SLOW_IDLE_MAX: Duration = Duration::from_secs(5);
+
+// ---- stops --------------------------------------------------------------------------------------
+
+/// Longest time that a supervisor waits for a node which was asked to stop, in milliseconds. At the
+/// bound it is killed.
+pub const NODE_STOP_MS_MAX: u64 = 12_000;
+/// Signals this soon after the first one are the same request to stop.
+///
+/// `timeout` signals a process and then its process group, so the process gets two.
+pub const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(250);

@@ -203,7 +203,7 @@ impl Admin for AdminService {
         let context = self.context.clone();
         let (tx, rx) = mpsc::channel(4);
         let mut stopping = self.context.stopping.subscribe();
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let mut told = None;
             loop {
                 let now = shape(&context);

@@ -8,6 +8,7 @@
 use std::{convert::Infallible, pin::pin, sync::Arc};
 
 use futures_util::FutureExt;
+use holdfast_gateway::Gateway;
 use holdfast_proto::FILE_DESCRIPTOR_SET;
 use http::{Request, Response, header::USER_AGENT};
 use hyper::body::Incoming;
@@ -19,7 +20,7 @@ use super::{
     access::{Origin, Port},
     context::ServiceContext,
     fast_path::{Answer, FastPath},
-    http_api::{self, Gateway, HttpApi},
+    http_api::{self, HttpApi},
     metrics::{
         calls::{Call, Calls},
         exporter::Exporter,

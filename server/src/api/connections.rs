@@ -78,7 +78,7 @@ pub(super) async fn serve<I, S, F, B>(
             let service = hyper::service::service_fn(service);
             let served = http.serve_connection(TokioIo::new(connection), service);
             let served = connections.watch(served.into_owned());
-            tokio::spawn(async move {
+            crate::task::spawn(async move {
                 if let Err(error) = served.await {
                     tracing::debug!(%error, "a connection of a client ended");
                 }

@@ -175,7 +175,7 @@ impl Queues {
     pub async fn acquire(self, name: Bytes, lease: i64, value: Bytes) -> Result<Holder, Status> {
         let (mut sender, receiver) = oneshot::channel();
         // A task, because leaving the queue must go on after the call was dropped.
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let (mut holder, written_at) = match self.join(&name, lease, value).await {
                 Ok(joined) => joined,
                 Err(status) => return drop(sender.send(Err(status))),

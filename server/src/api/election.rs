@@ -143,7 +143,7 @@ impl Election for ElectionService {
         let queues = Queues::of(&self.0, &request).await?;
         let name = request.into_inner().name;
         let (observer, leaders) = mpsc::channel(1);
-        let task = tokio::spawn(async move {
+        let task = crate::task::spawn(async move {
             tokio::select! {
                 Err(status) = observe(&queues, &name, &observer) => status,
                 status = queues.lost() => status,

@@ -1,7 +1,7 @@
 //! HTTP on the client port: every request that is not gRPC.
 //!
 //! ```text
-//!   /v3/…, /v3beta/…           gateway.rs   JSON, translated to calls of this node's gRPC services
+//!   /v3/…, /v3beta/…           `holdfast-gateway` translates JSON to calls of this node's gRPC services
 //!   /console/…                 browsers.rs  the files of `holdfast-console`
 //!   /health, /livez, /readyz   probes.rs
 //!   /metrics                   ../metrics.rs
@@ -12,22 +12,16 @@
 
 mod browsers;
 mod drain;
-mod gateway;
 mod probes;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use holdfast_gateway::{Gateway, JSON, TEXT, whole};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
-use http_body_util::Full;
 use serde_json::json;
 use tonic::body::Body;
 
-pub(super) use self::gateway::Gateway;
 use super::{context::ServiceContext, metrics::exporter::Exporter, version};
-
-const JSON: &str = "application/json";
-const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Whether a request is for the gRPC services.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
@@ -90,25 +84,4 @@ fn versions() -> Response<Body> {
     let own = json!(version::HOLDFAST);
     let body = format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","holdfast":{own}}}"#);
     whole(StatusCode::OK, JSON, body)
-}
-
-/// A response whose length is known.
-fn whole(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Body> {
-    let body: Bytes = body.into();
-    let length = HeaderValue::from(body.len());
-    let mut response = response(status, content_type, Body::new(Full::new(body)));
-    response
-        .headers_mut()
-        .insert(header::CONTENT_LENGTH, length);
-    response
-}
-
-fn response(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    let content_type = HeaderValue::from_static(content_type);
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, content_type);
-    response
 }

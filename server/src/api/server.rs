@@ -17,27 +17,18 @@ use holdfast_net::{
 use holdfast_proto::{
     FILE_DESCRIPTOR_SET,
     etcdserverpb::{
-        auth_server::{self, AuthServer},
-        cluster_server::{self, ClusterServer},
-        kv_server::{self, KvServer},
-        lease_server::{self, LeaseServer},
-        maintenance_server::{self, MaintenanceServer},
-        watch_server::{self, WatchServer},
+        auth_server, cluster_server, kv_server, lease_server, maintenance_server, watch_server,
     },
     gathering::Gathering,
     metadata::TRACEPARENT,
     v1::{
-        admin_server::{self, AdminServer},
-        backups_server::{self, BackupsServer},
-        keyspaces_server::{self, KeyspacesServer},
-        membership_server::{self, MembershipServer},
-        monitor_server::{self, MonitorServer},
-        placement_server::{self, PlacementServer},
-        sessions_server::{self, SessionsServer},
+        admin_server, backups_server, keyspaces_server, membership_server, monitor_server,
+        placement_server, sessions_server,
     },
-    v3electionpb::election_server::{self, ElectionServer},
-    v3lockpb::lock_server::{self, LockServer},
+    v3electionpb::election_server,
+    v3lockpb::lock_server,
 };
+use holdfast_routes::{self as routes, DEFAULT_MESSAGE_BYTES};
 use holdfast_transport::PeerPort;
 use http::{Request, Response};
 use tokio_stream::StreamExt;
@@ -101,8 +92,7 @@ const CLIENT_SERVICES: Served = &[
     server_reflection_server::SERVICE_NAME,
 ];
 
-/// Lets clients compress; whether answers are, [`Protocol`] decides. What a message is when it is
-/// unpacked counts against the same bound as one that was not packed.
+/// Lets clients compress their requests. [`Protocol`] decides whether responses are compressed.
 macro_rules! compressed {
     ($service:expr) => {
         $service
@@ -119,31 +109,6 @@ fn message_max(context: &ServiceContext) -> usize {
     context.request_bytes_max() + limits::REQUEST_OVERHEAD_BYTES_MAX as usize
 }
 
-fn watch_server(context: &Arc<ServiceContext>) -> WatchServer<WatchService> {
-    let server = WatchServer::new(WatchService::new(context.clone()));
-    compressed!(server.max_decoding_message_size(message_max(context)))
-}
-
-fn lock_server(context: &Arc<ServiceContext>) -> LockServer<LockService> {
-    let server = LockServer::new(LockService(context.clone()));
-    compressed!(server.max_decoding_message_size(message_max(context)))
-}
-
-fn election_server(context: &Arc<ServiceContext>) -> ElectionServer<ElectionService> {
-    let server = ElectionServer::new(ElectionService(context.clone()));
-    compressed!(server.max_decoding_message_size(message_max(context)))
-}
-
-fn backups_server(context: &Arc<ServiceContext>) -> BackupsServer<BackupsService> {
-    let server = BackupsServer::new(BackupsService(context.clone()));
-    compressed!(server.max_decoding_message_size(message_max(context)))
-}
-
-fn monitor_server(context: &Arc<ServiceContext>) -> MonitorServer<MonitorService> {
-    let server = MonitorServer::new(MonitorService(context.clone()));
-    compressed!(server.max_decoding_message_size(message_max(context)))
-}
-
 /// Where a connection comes from. Fails if its address has too many.
 fn origin(context: &ServiceContext, connection: &Opened) -> io::Result<Arc<Origin>> {
     let certificate = connection
@@ -157,6 +122,44 @@ fn origin(context: &ServiceContext, connection: &Opened) -> io::Result<Arc<Origi
         tracing::warn!(server = "clients", why = %exceeded, "a connection was refused");
         io::Error::other(exceeded)
     })
+}
+
+/// The routes to the services that the node implements.
+fn client_routes(kv: Arc<KvService>, context: &Arc<ServiceContext>) -> Routes {
+    let (large, small) = (message_max(context), DEFAULT_MESSAGE_BYTES);
+    let shared = || context.clone();
+    let maintenance = MaintenanceService::new(shared(), context.reads.clone());
+    let watch = routes::watch(Arc::new(WatchService::new(shared())), large);
+    Routes::new(routes::kv(kv, large))
+        .add_service(with_own_body(watch))
+        .add_service(routes::lease(Arc::new(LeaseService::new(shared())), small))
+        .add_service(routes::lock(Arc::new(LockService(shared())), large))
+        .add_service(routes::election(Arc::new(ElectionService(shared())), large))
+        .add_service(routes::cluster(
+            Arc::new(ClusterService::new(shared())),
+            small,
+        ))
+        .add_service(routes::maintenance(Arc::new(maintenance), small))
+        .add_service(routes::auth(Arc::new(AuthService(shared())), small))
+        .add_service(routes::admin(Arc::new(AdminService::new(shared())), small))
+        .add_service(routes::backups(Arc::new(BackupsService(shared())), large))
+        .add_service(routes::keyspaces(
+            Arc::new(KeyspacesService::new(shared())),
+            small,
+        ))
+        .add_service(routes::membership(
+            Arc::new(MembershipService(shared())),
+            small,
+        ))
+        .add_service(routes::monitor(Arc::new(MonitorService(shared())), large))
+        .add_service(routes::placement(
+            Arc::new(PlacementService::new(shared())),
+            small,
+        ))
+        .add_service(routes::sessions(
+            Arc::new(SessionsService::new(shared())),
+            small,
+        ))
 }
 
 /// Serves clients on the address that the configuration names, over so many connections.
@@ -177,49 +180,16 @@ pub async fn serve_clients(
         None,
     );
     let message_max = message_max(&context);
-    let reads = context.reads.clone();
     let (reporter, health_service) = tonic_health::server::health_reporter();
-    let reporting = tokio::spawn(health::report(reporter, context.clone()));
+    let reporting = crate::task::spawn(health::report(reporter, context.clone()));
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
-    let kv = Arc::new(KvService::new(context.clone(), reads.clone()));
-    let routes = Routes::new(compressed!(
-        KvServer::from_arc(kv.clone()).max_decoding_message_size(message_max)
-    ))
-    .add_service(compressed!(LeaseServer::new(LeaseService::new(
-        context.clone()
-    ))))
-    .add_service(compressed!(ClusterServer::new(ClusterService::new(
-        context.clone()
-    ))))
-    .add_service(compressed!(MaintenanceServer::new(
-        MaintenanceService::new(context.clone(), reads)
-    )))
-    .add_service(compressed!(SessionsServer::new(SessionsService::new(
-        context.clone()
-    ))))
-    .add_service(compressed!(KeyspacesServer::new(KeyspacesService::new(
-        context.clone()
-    ))))
-    .add_service(compressed!(PlacementServer::new(PlacementService::new(
-        context.clone()
-    ))))
-    .add_service(compressed!(AdminServer::new(AdminService::new(
-        context.clone()
-    ))))
-    .add_service(compressed!(MembershipServer::new(MembershipService(
-        context.clone()
-    ))))
-    .add_service(with_own_body(watch_server(&context)))
-    .add_service(lock_server(&context))
-    .add_service(backups_server(&context))
-    .add_service(monitor_server(&context))
-    .add_service(election_server(&context))
-    .add_service(compressed!(AuthServer::new(AuthService(context.clone()))))
-    .add_service(compressed!(health_service))
-    .add_service(compressed!(reflection.build_v1()?))
-    .prepare();
+    let kv = Arc::new(KvService::new(context.clone(), context.reads.clone()));
+    let routes = client_routes(kv.clone(), &context)
+        .add_service(compressed!(health_service))
+        .add_service(compressed!(reflection.build_v1()?))
+        .prepare();
     let library = MapResponse::new(routes, reads::paced);
     let library = Protocol::new(library, CLIENT_SERVICES);
     let fast_path = FastPath::new(context.clone(), kv, library, message_max);
@@ -248,27 +218,33 @@ pub async fn serve_clients(
 
 /// Adds the services that answer requests which other nodes forward.
 pub fn serve_forwarded(port: PeerPort, context: &Arc<ServiceContext>) -> PeerPort {
-    let kv = KvService::new(context.clone(), context.reads.clone());
-    let kv = compressed!(KvServer::new(kv).max_decoding_message_size(message_max(context)));
-    let leases = compressed!(LeaseServer::new(LeaseService::new(context.clone())));
-    let hashes = MaintenanceService::new(context.clone(), context.reads.clone());
-    let hashes = compressed!(MaintenanceServer::new(hashes));
-    let sessions = compressed!(SessionsServer::new(SessionsService::new(context.clone())));
-    let own = context.clone();
-    port.with_forwarded(ForPeers(
-        with_own_body(watch_server(context)),
-        context.clone(),
-    ))
-    .with_forwarded(ForPeers(lock_server(context), context.clone()))
-    .with_forwarded(ForPeers(election_server(context), context.clone()))
-    .with_forwarded(ForPeers(backups_server(context), context.clone()))
-    .with_forwarded(ForPeers(kv, context.clone()))
-    .with_forwarded(ForPeers(leases, context.clone()))
-    .with_forwarded(ForPeers(sessions, context.clone()))
-    .with_forwarded(ForPeers(hashes, context.clone()))
-    .with_forwarded(ForPeers(monitor_server(context), context.clone()))
-    .with_integrity(context.integrity.clone())
-    .with_activity(move |of_clients| Box::pin(monitor::own_activity(own.clone(), of_clients)))
+    let (large, small) = (message_max(context), DEFAULT_MESSAGE_BYTES);
+    let shared = || context.clone();
+    let kv = routes::kv(
+        Arc::new(KvService::new(shared(), context.reads.clone())),
+        large,
+    );
+    let watch = routes::watch(Arc::new(WatchService::new(shared())), large);
+    let lease = routes::lease(Arc::new(LeaseService::new(shared())), small);
+    let lock = routes::lock(Arc::new(LockService(shared())), large);
+    let election = routes::election(Arc::new(ElectionService(shared())), large);
+    let maintenance = MaintenanceService::new(shared(), context.reads.clone());
+    let maintenance = routes::maintenance(Arc::new(maintenance), small);
+    let backups = routes::backups(Arc::new(BackupsService(shared())), large);
+    let monitor = routes::monitor(Arc::new(MonitorService(shared())), large);
+    let sessions = routes::sessions(Arc::new(SessionsService::new(shared())), small);
+    let own = shared();
+    port.with_forwarded(ForPeers(kv, shared()))
+        .with_forwarded(ForPeers(with_own_body(watch), shared()))
+        .with_forwarded(ForPeers(lease, shared()))
+        .with_forwarded(ForPeers(lock, shared()))
+        .with_forwarded(ForPeers(election, shared()))
+        .with_forwarded(ForPeers(maintenance, shared()))
+        .with_forwarded(ForPeers(backups, shared()))
+        .with_forwarded(ForPeers(monitor, shared()))
+        .with_forwarded(ForPeers(sessions, shared()))
+        .with_integrity(context.integrity.clone())
+        .with_activity(move |of_clients| Box::pin(monitor::own_activity(own.clone(), of_clients)))
 }
 
 /// A service on the peer port. Its requests pass the gate, and its large answers go out in slices.

@@ -71,7 +71,7 @@ impl Watch for WatchService {
         let target = self.target(&request).await?;
         let (sender, responses) = mpsc::channel(1);
         let counted = self.context.metrics.open_watch_stream();
-        let session = tokio::spawn(async move {
+        let session = crate::task::spawn(async move {
             let _counted = counted;
             Session::new(target).run(requests, sender).await
         });

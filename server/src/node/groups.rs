@@ -355,7 +355,7 @@ impl Inner {
         let id = group.id();
         let keyspaces = self.context.keyspaces.clone();
         let group = Arc::downgrade(group);
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let stopped = leadership.wait_for(|now| now.stopped.is_some()).await;
             let Some(why) = stopped.ok().and_then(|now| now.stopped.clone()) else {
                 return;
@@ -371,7 +371,7 @@ impl Inner {
     /// A log that cannot write is the end of the node: nothing may be acknowledged any more.
     fn watch_log(self: &Arc<Self>, log: Log) {
         let inner = self.clone();
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let failure = log.failed().await;
             inner.end(failure.cause(), failure.to_string());
         });
@@ -385,7 +385,7 @@ impl Inner {
         store: Arc<StateStore>,
     ) -> AbortHandle {
         let inner = Arc::downgrade(self);
-        let watching = tokio::spawn(async move {
+        let watching = crate::task::spawn(async move {
             let failure = store.failed().await;
             let Some(inner) = inner.upgrade() else {
                 return;

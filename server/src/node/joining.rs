@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use futures_util::FutureExt;
 use holdfast_consensus::raft::{GroupId, NodeId, Reach, reach_of};
 use holdfast_identity::Memory;
 use holdfast_keyspace::{
@@ -37,20 +38,23 @@ impl Inner {
         // as no peer has it.
         let mut beside = JoinSet::new();
         let (inner, log) = (self.clone(), opened.log.clone());
-        beside.spawn(async move {
-            let memory_now = || inner.memory_now(&log, &memory);
-            let error = match inner
-                .introduce(&inner.introduction(&memory, &memory_now))
-                .await
-            {
-                Ok(lost) => inner.objection(&lost),
-                Err(error) => error,
-            };
-            inner.give_up(error).await;
-        });
-        beside.spawn(self.keep_log_within(opened.log.clone()));
-        beside.spawn(self.clone().keep_promises());
-        beside.spawn(self.clone().keep_replicas_equal());
+        beside.spawn(
+            async move {
+                let memory_now = || inner.memory_now(&log, &memory);
+                let error = match inner
+                    .introduce(&inner.introduction(&memory, &memory_now))
+                    .await
+                {
+                    Ok(lost) => inner.objection(&lost),
+                    Err(error) => error,
+                };
+                inner.give_up(error).await;
+            }
+            .boxed(),
+        );
+        beside.spawn(self.keep_log_within(opened.log.clone()).boxed());
+        beside.spawn(self.clone().keep_promises().boxed());
+        beside.spawn(self.clone().keep_replicas_equal().boxed());
         let reconciler = Reconciler::new(
             self.context.config.node.id,
             self.context.registry.clone(),

@@ -65,7 +65,7 @@ impl Handle {
             let gone = LifecycleError::NotRunning("it has stopped".into());
             return Box::pin(std::future::ready(Err(gone)));
         };
-        let change = tokio::spawn(change(inner));
+        let change = crate::task::spawn(change(inner));
         Box::pin(async move {
             let changed = change.await;
             changed.unwrap_or_else(|e| Err(LifecycleError::Failed(e.to_string())))

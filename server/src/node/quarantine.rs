@@ -45,7 +45,7 @@ impl Inner {
             for group in groups.filter(|id| keyspaces.by_id(*id).is_some()) {
                 // A task of its own, because a stop or a start must not be aborted.
                 let inner = self.clone();
-                tokio::spawn(async move {
+                crate::task::spawn(async move {
                     if let Err(error) = inner.restart_if_quarantined(group).await {
                         tracing::warn!(group, %error, "a quarantined replica is not rebuilt before the next start");
                     }

@@ -60,7 +60,7 @@ impl Inner {
         if !owned.stops.0.contains_key(&id) && self.is_in_use(id) {
             let (steps, step) = watch::channel(Step::Start);
             let stopped = self.clone().stop(id, owned.surroundings.clone(), steps);
-            let task = Some(tokio::spawn(stopped));
+            let task = Some(crate::task::spawn(stopped));
             owned.stops.0.insert(id, Stop { step, task });
         }
     }

@@ -13,16 +13,13 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-#[path = "../../src/dev/cluster_file.rs"]
-#[allow(dead_code, reason = "the tests only read it")]
-mod cluster_file;
 mod help_samples;
 mod kill_command;
 mod shell;
 mod users;
 
-use cluster_file::ClusterFile;
 use holdfast_client::Client;
+use holdfast_dev::cluster_file::ClusterFile;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 

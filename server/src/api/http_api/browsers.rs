@@ -1,11 +1,12 @@
 //! Serves the console, and keeps the pages of other sites away from the gateway. `holdfast-console` has the rules.
 
 use holdfast_console::{Sender, Site};
+use holdfast_gateway as gateway;
 use http::{Method, Request, Response, request::Parts};
 use http_body_util::Full;
 use tonic::{Status, body::Body};
 
-use super::{HttpApi, gateway};
+use super::HttpApi;
 
 impl HttpApi {
     fn site(&self) -> Site<'_> {

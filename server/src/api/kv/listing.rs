@@ -81,7 +81,7 @@ impl Cursor {
             _unpin: unpin,
             snapshots_installed: pinned.snapshots_installed,
         };
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let _ = tokio::time::timeout(limits::LISTING_PIN_MAX, ended).await;
             drop(pin);
         });

@@ -18,8 +18,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::unique_writes::{Contents, Writers};
 use anyhow::{Context, bail, ensure};
-use holdfast::unique_writes::{Contents, Writers};
 use holdfast_client::Client;
 use tokio::{
     sync::{mpsc, watch},

@@ -18,8 +18,8 @@ use tokio::sync::mpsc;
 use tonic::{Code, Status, body::Body};
 
 use crate::{
-    api::http_api::{JSON, response, whole},
     limits,
+    reply::{JSON, response, whole},
 };
 
 /// The messages of a gRPC response.
@@ -129,7 +129,8 @@ fn error_json(status: &Status) -> Value {
     json!({"code": i32::from(status.code()), "message": status.message()})
 }
 
-pub(in crate::api::http_api) fn error(status: &Status) -> Response<Body> {
+/// The response for a failed call.
+pub fn error(status: &Status) -> Response<Body> {
     let body = error_json(status).to_string();
     whole(http_status(status.code()), JSON, body)
 }
@@ -189,7 +190,7 @@ impl Fields {
             return self.messages.next().await.map(|_| None);
         }
         let mut chunk = Vec::new();
-        while self.bytes_left > 0 && chunk.len() < limits::RESPONSE_SLICE_BYTES {
+        while self.bytes_left > 0 && chunk.len() < limits::JSON_CHUNK_BYTES {
             self.convert_field(&mut chunk).await?;
         }
         if self.bytes_left == 0 {

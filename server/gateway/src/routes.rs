@@ -119,7 +119,7 @@ const ROUTES: &[(&str, &[(&str, &str)])] = &[
 ];
 
 /// Whether a route changes nothing and shows no keys.
-pub(in crate::api::http_api) fn only_reports(route: &str) -> bool {
+pub fn only_reports(route: &str) -> bool {
     route.starts_with("holdfast/report/")
 }
 

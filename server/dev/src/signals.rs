@@ -7,7 +7,7 @@ use std::{future::pending, io, mem::MaybeUninit, ptr, time::Instant};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::stop::DUPLICATE_SIGNAL_WINDOW;
+use holdfast_host::limits::DUPLICATE_SIGNAL_WINDOW;
 
 /// The signals that end the supervisor.
 pub struct Signals {

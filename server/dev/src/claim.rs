@@ -168,7 +168,7 @@ fn listening_inodes(table: &str, port: u16) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dev::layout::{Shape, plan};
+    use crate::layout::{Shape, plan};
 
     #[test]
     fn a_directory_is_claimed_once() {

@@ -20,9 +20,9 @@ mod report;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::unique_writes::{AuditedNode, Ledger, Writers, audit};
 use anyhow::{Context, bail};
 use futures_util::future::try_join_all;
-use holdfast::unique_writes::{AuditedNode, Ledger, Writers, audit};
 use holdfast_client::Client;
 use tokio::sync::{mpsc, watch};
 

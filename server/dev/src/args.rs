@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use holdfast_server::config::quantity::{MS_FORM, parse_ms};
+use holdfast_config::quantity::{MS_FORM, parse_ms};
 
 use super::distance::{self, Distance};
 use super::layout::{Shape, ZONES_MAX};

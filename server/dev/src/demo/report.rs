@@ -3,10 +3,10 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use holdfast::unique_writes::{Acknowledged, Audit, History, longest_pause, rate};
+use crate::unique_writes::{Acknowledged, Audit, History, longest_pause, rate};
 
 use super::Zone;
-use crate::dev::screen::short;
+use crate::screen::short;
 
 /// How the zone came back: of its nodes, the last.
 #[derive(Debug, Clone, Copy)]
@@ -214,10 +214,10 @@ impl fmt::Display for Report {
 
 #[cfg(test)]
 mod tests {
-    use holdfast::unique_writes::{Findings, NodeAudit};
+    use crate::unique_writes::{Findings, NodeAudit};
 
     use super::*;
-    use crate::dev::layout::{NodePlan, Shape, plan};
+    use crate::layout::{NodePlan, Shape, plan};
 
     /// Ten seconds of 10 writes per second and zone, each answered after 20 ms and after 30 ms once zone 1 is
     /// lost, which is down from second 3 to second 6. Nothing is acknowledged for 300 ms after its loss.

@@ -5,7 +5,7 @@ use std::io::ErrorKind::BrokenPipe;
 use anyhow::Context;
 
 use super::{Node, NodeStatus, Status, Supervisor};
-use crate::dev::{
+use crate::{
     cluster_file::{ClusterFile, NodeEntry},
     news::News,
 };

@@ -1,6 +1,6 @@
 //! The exit codes of a node's process and their meanings. Scripts and supervisors depend on them.
 
-pub use holdfast_host::Cause;
+pub use crate::Cause;
 
 /// Exit code of a command that ran and failed: a node could not start, or could not go on for a reason
 /// that has no code of its own.

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, fmt, str::FromStr, time::Duration};
 
-use holdfast_server::config::quantity::{MS_FORM, parse_ms};
+use holdfast_config::quantity::{MS_FORM, parse_ms};
 
 /// Longest round trip between two zones, in milliseconds: the timers of the nodes allow for ten of them.
 const ROUND_TRIP_MS_MAX: u64 = 300;

@@ -1,7 +1,7 @@
 //! `holdfast dev`: a cluster of three zones on this machine, as three processes, or of more.
 //!
 //! It exists so that the first minute with Holdfast shows the real thing: real processes with real
-//! fsync, which can really be killed. The nodes are this same program (`holdfast start`), told apart
+//! fsync, which can really be killed. The nodes are the running program (`holdfast start`), told apart
 //! only by their flags, so nothing here is a mode of its own.
 //!
 //! ```text
@@ -28,16 +28,18 @@ pub mod cluster_file;
 mod demo;
 mod distance;
 pub mod kill;
-mod layout;
+pub mod layout;
 mod news;
 mod proxies;
 mod screen;
 mod signals;
 mod supervisor;
 mod trials;
+pub mod unique_writes;
 mod view;
 mod watcher;
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -128,8 +130,12 @@ async fn supervise(args: &DevArgs, plan: Plan, screen: Screen) -> anyhow::Result
 /// Returns the directory that `--data-dir` names, or the default.
 pub fn data_dir(given: Option<&Path>) -> PathBuf {
     let expanded = holdfast_settings::expand_home(given.unwrap_or(Path::new("holdfast-data")));
-    expanded.warning.into_iter().for_each(crate::warn);
+    expanded.warning.into_iter().for_each(warn);
     expanded.path
+}
+
+fn warn(warning: impl std::fmt::Display) {
+    let _ = writeln!(std::io::stderr(), "warning: {warning}");
 }
 
 /// The data directory, and whether it goes away afterwards.

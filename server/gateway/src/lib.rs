@@ -5,9 +5,11 @@
 //!   client     ◀─ responses: gRPC frames to JSON ◀──────────────┘
 //! ```
 //!
-//! The descriptors drive the translation, so this module knows no message. Keyspaces, forwarding, deadlines and
+//! The descriptors drive the translation, so this crate knows no message. Keyspaces, forwarding, deadlines and
 //! limits are handled behind the gRPC entry, as for any client.
 
+pub mod limits;
+mod reply;
 mod requests;
 mod responses;
 mod routes;
@@ -29,10 +31,12 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 use tokio::sync::mpsc;
 use tonic::{Status, body::Body};
 
+pub use self::{
+    reply::{JSON, TEXT, whole},
+    responses::error,
+    routes::only_reports,
+};
 use self::{requests::Requests, responses::Messages};
-pub(super) use self::{responses::error, routes::only_reports};
-use super::{TEXT, whole};
-use crate::limits;
 
 /// HTTP headers with this prefix carry gRPC metadata, in both directions.
 const METADATA_PREFIX: &str = "grpc-metadata-";
@@ -40,21 +44,18 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 const OWN_PREFIX: &str = "holdfast-";
 
 /// The gRPC entry of the node.
-type Grpc = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+pub type Grpc = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// Translates between JSON and gRPC.
-pub(in crate::api) struct Gateway {
+pub struct Gateway {
     routes: HashMap<&'static str, (Uri, MethodDescriptor)>,
     grpc: Grpc,
     message_bytes_max: usize,
 }
 
 impl Gateway {
-    pub(in crate::api) fn new(
-        descriptors: &DescriptorPool,
-        message_bytes_max: usize,
-        grpc: Grpc,
-    ) -> Self {
+    /// A gateway that calls `grpc` with messages of up to `message_bytes_max`.
+    pub fn new(descriptors: &DescriptorPool, message_bytes_max: usize, grpc: Grpc) -> Self {
         Self {
             routes: routes::resolve(descriptors),
             grpc,
@@ -63,7 +64,7 @@ impl Gateway {
     }
 
     /// Answers a request whose path ends with `route`.
-    pub(super) async fn answer(&self, route: &str, request: Request<Body>) -> Response<Body> {
+    pub async fn answer(&self, route: &str, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
         let Some((uri, method)) = self.routes.get(route) else {
             return responses::error(&Status::not_found("Not Found"));

@@ -1,0 +1,77 @@
+//! Turns the services of the client API into routes that decode requests and encode responses.
+//!
+//! tonic generates a generic server for each service, with much code for each method. Here those servers are compiled
+//! for trait objects. So an edit of a service does not compile them again.
+
+use std::{convert::Infallible, sync::Arc};
+
+use holdfast_proto::{
+    etcdserverpb::{
+        auth_server::{Auth, AuthServer},
+        cluster_server::{Cluster, ClusterServer},
+        kv_server::{Kv, KvServer},
+        lease_server::{Lease, LeaseServer},
+        maintenance_server::{Maintenance, MaintenanceServer},
+        watch_server::{Watch, WatchServer},
+    },
+    v1::{
+        GroupsResponse, PeersResponse,
+        admin_server::{Admin, AdminServer},
+        backups_server::{Backups, BackupsServer},
+        keyspaces_server::{Keyspaces, KeyspacesServer},
+        membership_server::{Membership, MembershipServer},
+        monitor_server::{Monitor, MonitorServer},
+        placement_server::{Placement, PlacementServer},
+        sessions_server::{Sessions, SessionsServer},
+    },
+    v3electionpb::election_server::{Election, ElectionServer},
+    v3lockpb::lock_server::{Lock, LockServer},
+};
+use http::{Request, Response};
+use tonic::{
+    body::Body,
+    codec::CompressionEncoding::{Gzip, Zstd},
+    codegen::BoxStream,
+    service::{LayerExt, Layered},
+};
+use tower::util::BoxCloneSyncService;
+
+/// The generated server `S` behind a box. The type keeps only the name of its service.
+pub type Route<S> = Layered<BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>, S>;
+
+/// The size limit of a request for services that need no other. It is tonic's default.
+pub const DEFAULT_MESSAGE_BYTES: usize = 4 << 20;
+
+/// Defines one function for each service. They are not generic, so they are compiled in this crate.
+macro_rules! routes {
+    ($($name:ident: $server:ident<$service:ty>,)*) => {$(
+        /// The route to this service. It accepts compressed requests, of up to `message_bytes_max` when unpacked.
+        pub fn $name(service: Arc<$service>, message_bytes_max: usize) -> Route<$server<Arc<$service>>> {
+            let server = $server::new(service)
+                .max_decoding_message_size(message_bytes_max)
+                .accept_compressed(Gzip)
+                .accept_compressed(Zstd)
+                .send_compressed(Gzip)
+                .send_compressed(Zstd);
+            tower::layer::layer_fn(BoxCloneSyncService::new).named_layer(server)
+        }
+    )*};
+}
+
+routes! {
+    admin: AdminServer<dyn Admin<WatchGroupsStream = BoxStream<GroupsResponse>>>,
+    auth: AuthServer<dyn Auth>,
+    backups: BackupsServer<dyn Backups>,
+    cluster: ClusterServer<dyn Cluster>,
+    election: ElectionServer<dyn Election>,
+    keyspaces: KeyspacesServer<dyn Keyspaces>,
+    kv: KvServer<dyn Kv>,
+    lease: LeaseServer<dyn Lease>,
+    lock: LockServer<dyn Lock>,
+    maintenance: MaintenanceServer<dyn Maintenance>,
+    membership: MembershipServer<dyn Membership>,
+    monitor: MonitorServer<dyn Monitor<WatchPeersStream = BoxStream<PeersResponse>>>,
+    placement: PlacementServer<dyn Placement>,
+    sessions: SessionsServer<dyn Sessions>,
+    watch: WatchServer<dyn Watch>,
+}
