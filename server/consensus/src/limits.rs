@@ -61,6 +61,12 @@ pub const GC_STEP_RECORDS_MAX: usize = 512;
 pub const NEWEST_VERSIONS_BYTES_MAX: usize = 48 * MIB as usize;
 /// Longest cached key, in bytes. Beyond: a write of the key seeks in the store.
 pub const NEWEST_KEY_BYTES_MAX: usize = KIB as usize;
+/// Keys missing from that cache that are worth a thread to read them ahead. Fewer are read while applying.
+pub const READ_AHEAD_KEYS_MIN: usize = 8;
+/// Keys that are read ahead for one entry. At the bound: the rest is read while applying.
+pub const READ_AHEAD_KEYS_MAX: usize = 4096;
+/// Threads that read ahead for one group. At the bound: each reads more keys.
+pub const READ_AHEAD_THREADS_MAX: usize = 8;
 /// Memory of the filter of written keys, for all groups of a node. As it fills, false positives cause more seeks.
 pub const WRITTEN_KEYS_BYTES: usize = 16 * MIB as usize;
 /// Versions that a group scans after a start to fill that filter. At the bound: the group does not use the filter.

@@ -67,6 +67,7 @@ mod retry;
 pub mod validate;
 mod version;
 mod write;
+mod written_keys;
 
 pub use attachment::{is_small_lease, lease_keys};
 pub use census::{Sample, estimate_sizes, prefix_span, sizes};
@@ -94,3 +95,4 @@ pub use version::{
     needed, should_share,
 };
 pub use write::Write;
+pub use written_keys::likely_written;

@@ -39,6 +39,11 @@ impl GroupStateMachine {
             let (entry, responder) = item?;
             let id = entry.log_id;
             let commands = self.begin_entry(entry)?;
+            let missing = self.version_cache.missing(&commands);
+            if missing.len() >= limits::READ_AHEAD_KEYS_MIN {
+                let store = &self.shared.store;
+                self.version_cache.read_ahead(&missing, store).await;
+            }
             let mut answers = Vec::with_capacity(commands.len());
             for (position, command) in commands.into_iter().enumerate() {
                 let answer = match self.apply_small(id, &command)? {

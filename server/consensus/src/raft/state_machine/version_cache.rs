@@ -20,6 +20,7 @@
 
 mod filter;
 mod key_scan;
+mod read_ahead;
 mod versions;
 
 use std::{cell::OnceCell, sync::Arc};

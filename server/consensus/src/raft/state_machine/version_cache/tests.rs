@@ -25,7 +25,8 @@ use crate::limits;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Apply(Option<Op>),
+    /// With or without reading ahead.
+    Apply(Option<Op>, bool),
     /// Looks at so many records.
     CollectGarbage(usize),
     /// What was written goes down to the engine.
@@ -38,7 +39,7 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        16 => generate::op().prop_map(Step::Apply),
+        16 => (generate::op(), any::<bool>()).prop_map(|(op, ahead)| Step::Apply(op, ahead)),
         2 => (2usize..12).prop_map(Step::CollectGarbage),
         2 => Just(Step::Flush),
         4 => (1usize..12).prop_map(Step::Learn),
@@ -111,8 +112,12 @@ proptest! {
         let mut unlearned = Some(Bytes::from_static(versions_span().0));
         for (index, step) in (1_u64..).zip(steps) {
             match step {
-                Step::Apply(op) => {
+                Step::Apply(op, reads_ahead) => {
                     let command = command(op);
+                    if reads_ahead {
+                        let missing = cache.missing(std::slice::from_ref(&command));
+                        runtime.block_on(cache.read_ahead(&missing, &remembering.store));
+                    }
                     let view = plain.store.view();
                     let expected = plain.machine.apply(&view, index, &command);
                     let expected = expected.expect("it applies");
@@ -171,6 +176,32 @@ proptest! {
             prop_assert_eq!(read.kvs.first(), all.iter().find(|kv| kv.key == key));
         }
     }
+}
+
+#[tokio::test]
+async fn reading_ahead_caches_the_newest_version_of_each_written_key() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut replica = Replica::new(dir.path());
+    let put = |number| {
+        command(Some(Op::Put(PutRequest {
+            key: format!("key-{number}").into(),
+            ..Default::default()
+        })))
+    };
+    let commands: Vec<_> = (0..100).map(put).collect();
+    for (index, command) in (1..).zip(commands.iter().chain(&commands)) {
+        let applied = replica.machine.apply(&replica.store.view(), index, command);
+        replica.write(index, applied.expect("it applies").writes);
+    }
+    let mut cache = GroupVersionCache::within(Arc::default());
+    let missing = cache.missing(&commands);
+    assert_eq!(missing.len(), commands.len());
+    cache.read_ahead(&missing, &replica.store).await;
+    for prefix in &missing {
+        let counters = cache.get(prefix).and_then(|newest| newest.counters);
+        assert_eq!(counters.map(|it| it.version), Some(2));
+    }
+    assert!(cache.missing(&commands).is_empty());
 }
 
 #[test]
