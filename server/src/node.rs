@@ -420,6 +420,10 @@ async fn beat(stall_monitor: Arc<StallMonitor>) {
 }
 
 async fn leave(group: &Group, deadline: Instant) {
+    // An only voter has nobody to hand over to.
+    if group.status().voters.len() == 1 {
+        return;
+    }
     match group.hand_over(None, deadline).await {
         Ok(leader) => tracing::info!(group = group.id(), leader, "leadership handed over"),
         Err(HandOverError::NotLeader(_)) => {}

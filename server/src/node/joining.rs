@@ -38,20 +38,18 @@ impl Inner {
         // as no peer has it.
         let mut beside = JoinSet::new();
         let (inner, log) = (self.clone(), opened.log.clone());
-        beside.spawn(
-            async move {
-                let memory_now = || inner.memory_now(&log, &memory);
-                let error = match inner
-                    .introduce(&inner.introduction(&memory, &memory_now))
-                    .await
-                {
-                    Ok(lost) => inner.objection(&lost),
-                    Err(error) => error,
-                };
-                inner.give_up(error).await;
-            }
-            .boxed(),
-        );
+        let introducing = async move {
+            let memory_now = || inner.memory_now(&log, &memory);
+            let error = match inner
+                .introduce(&inner.introduction(&memory, &memory_now))
+                .await
+            {
+                Ok(lost) => inner.objection(&lost),
+                Err(error) => error,
+            };
+            inner.give_up(error).await;
+        };
+        beside.spawn(introducing.boxed());
         beside.spawn(self.keep_log_within(opened.log.clone()).boxed());
         beside.spawn(self.clone().keep_promises().boxed());
         beside.spawn(self.clone().keep_replicas_equal().boxed());

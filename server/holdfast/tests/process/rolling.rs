@@ -20,7 +20,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::harness::{Cluster, History, Node, PATIENCE, run_alone, until};
+use crate::harness::{Cluster, History, Node, PATIENCE, run, run_alone, until};
 
 const WRITERS: usize = 64;
 const READERS: usize = 64;
@@ -155,6 +155,17 @@ async fn under_load(cluster: &mut Cluster, work: impl AsyncFnOnce(&mut Cluster))
     history.acknowledge("read", "this", revision);
     cluster.verify(&history).await;
     history
+}
+
+#[test]
+fn an_only_voter_stops_without_a_warning_about_its_leadership() {
+    run(async |rng| {
+        let mut cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        assert!(cluster.node_mut(1).term().await.success());
+        let log = cluster.node(1).log();
+        assert!(log.contains("the node has stopped"), "{log}");
+        assert!(!log.contains("not handed over"), "{log}");
+    });
 }
 
 mod slow {
