@@ -126,39 +126,57 @@ fn origin(context: &ServiceContext, connection: &Opened) -> io::Result<Arc<Origi
 
 /// The routes to the services that the node implements.
 fn client_routes(kv: Arc<KvService>, context: &Arc<ServiceContext>) -> Routes {
-    let (large, small) = (message_max(context), DEFAULT_MESSAGE_BYTES);
+    let (configured_max, default_max) = (message_max(context), DEFAULT_MESSAGE_BYTES);
     let shared = || context.clone();
     let maintenance = MaintenanceService::new(shared(), context.reads.clone());
-    let watch = routes::watch(Arc::new(WatchService::new(shared())), large);
-    Routes::new(routes::kv(kv, large))
+    let watch = routes::watch(Arc::new(WatchService::new(shared())), configured_max);
+    Routes::new(routes::kv(kv, configured_max))
         .add_service(with_own_body(watch))
-        .add_service(routes::lease(Arc::new(LeaseService::new(shared())), small))
-        .add_service(routes::lock(Arc::new(LockService(shared())), large))
-        .add_service(routes::election(Arc::new(ElectionService(shared())), large))
+        .add_service(routes::lease(
+            Arc::new(LeaseService::new(shared())),
+            default_max,
+        ))
+        .add_service(routes::lock(
+            Arc::new(LockService(shared())),
+            configured_max,
+        ))
+        .add_service(routes::election(
+            Arc::new(ElectionService(shared())),
+            configured_max,
+        ))
         .add_service(routes::cluster(
             Arc::new(ClusterService::new(shared())),
-            small,
+            default_max,
         ))
-        .add_service(routes::maintenance(Arc::new(maintenance), small))
-        .add_service(routes::auth(Arc::new(AuthService(shared())), small))
-        .add_service(routes::admin(Arc::new(AdminService::new(shared())), small))
-        .add_service(routes::backups(Arc::new(BackupsService(shared())), large))
+        .add_service(routes::maintenance(Arc::new(maintenance), default_max))
+        .add_service(routes::auth(Arc::new(AuthService(shared())), default_max))
+        .add_service(routes::admin(
+            Arc::new(AdminService::new(shared())),
+            default_max,
+        ))
+        .add_service(routes::backups(
+            Arc::new(BackupsService(shared())),
+            configured_max,
+        ))
         .add_service(routes::keyspaces(
             Arc::new(KeyspacesService::new(shared())),
-            small,
+            default_max,
         ))
         .add_service(routes::membership(
             Arc::new(MembershipService(shared())),
-            small,
+            default_max,
         ))
-        .add_service(routes::monitor(Arc::new(MonitorService(shared())), large))
+        .add_service(routes::monitor(
+            Arc::new(MonitorService(shared())),
+            configured_max,
+        ))
         .add_service(routes::placement(
             Arc::new(PlacementService::new(shared())),
-            small,
+            default_max,
         ))
         .add_service(routes::sessions(
             Arc::new(SessionsService::new(shared())),
-            small,
+            default_max,
         ))
 }
 
@@ -218,21 +236,21 @@ pub async fn serve_clients(
 
 /// Adds the services that answer requests which other nodes forward.
 pub fn serve_forwarded(port: PeerPort, context: &Arc<ServiceContext>) -> PeerPort {
-    let (large, small) = (message_max(context), DEFAULT_MESSAGE_BYTES);
+    let (configured_max, default_max) = (message_max(context), DEFAULT_MESSAGE_BYTES);
     let shared = || context.clone();
     let kv = routes::kv(
         Arc::new(KvService::new(shared(), context.reads.clone())),
-        large,
+        configured_max,
     );
-    let watch = routes::watch(Arc::new(WatchService::new(shared())), large);
-    let lease = routes::lease(Arc::new(LeaseService::new(shared())), small);
-    let lock = routes::lock(Arc::new(LockService(shared())), large);
-    let election = routes::election(Arc::new(ElectionService(shared())), large);
+    let watch = routes::watch(Arc::new(WatchService::new(shared())), configured_max);
+    let lease = routes::lease(Arc::new(LeaseService::new(shared())), default_max);
+    let lock = routes::lock(Arc::new(LockService(shared())), configured_max);
+    let election = routes::election(Arc::new(ElectionService(shared())), configured_max);
     let maintenance = MaintenanceService::new(shared(), context.reads.clone());
-    let maintenance = routes::maintenance(Arc::new(maintenance), small);
-    let backups = routes::backups(Arc::new(BackupsService(shared())), large);
-    let monitor = routes::monitor(Arc::new(MonitorService(shared())), large);
-    let sessions = routes::sessions(Arc::new(SessionsService::new(shared())), small);
+    let maintenance = routes::maintenance(Arc::new(maintenance), default_max);
+    let backups = routes::backups(Arc::new(BackupsService(shared())), configured_max);
+    let monitor = routes::monitor(Arc::new(MonitorService(shared())), configured_max);
+    let sessions = routes::sessions(Arc::new(SessionsService::new(shared())), default_max);
     let own = shared();
     port.with_forwarded(ForPeers(kv, shared()))
         .with_forwarded(ForPeers(with_own_body(watch), shared()))
