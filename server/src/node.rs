@@ -420,13 +420,11 @@ async fn beat(stall_monitor: Arc<StallMonitor>) {
 }
 
 async fn leave(group: &Group, deadline: Instant) {
-    // An only voter has nobody to hand over to.
-    if group.status().voters.len() == 1 {
-        return;
-    }
     match group.hand_over(None, deadline).await {
         Ok(leader) => tracing::info!(group = group.id(), leader, "leadership handed over"),
         Err(HandOverError::NotLeader(_)) => {}
+        // An only voter has nobody to hand over to.
+        Err(HandOverError::NobodyReady(_)) if group.status().voters.len() == 1 => {}
         Err(e) => tracing::warn!(group = group.id(), error = %e, "leadership not handed over"),
     }
 }
