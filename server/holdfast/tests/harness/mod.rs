@@ -411,18 +411,37 @@ pub fn default_group(told: &GroupsResponse) -> Result<&Group, String> {
     group.ok_or_else(|| format!("node {} does not run {DEFAULT_KEYSPACE:?}", told.node_id))
 }
 
-/// Copies a directory with all that is in it.
+/// Copies a directory with all that is in it. No running node may use it.
 pub fn copy_dir(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a directory can be made");
-    for entry in std::fs::read_dir(from).expect("the directory can be read") {
-        let entry = entry.expect("the directory can be read");
+    try_copy_dir(from, to).expect("a directory that is not in use can be copied");
+}
+
+/// Copies a directory of a running node. The node renames and deletes files, so the copy starts
+/// again if a file has vanished. A copy without that file could look damaged.
+pub fn copy_live_dir(from: &Path, to: &Path) {
+    let deadline = std::time::Instant::now() + PATIENCE;
+    while let Err(error) = try_copy_dir(from, to) {
+        let vanished = error.kind() == std::io::ErrorKind::NotFound;
+        assert!(
+            vanished && std::time::Instant::now() < deadline,
+            "cannot copy {from:?}: {error}"
+        );
+        std::fs::remove_dir_all(to).expect("the partial copy can be removed");
+    }
+}
+
+fn try_copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(to)?;
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
-            copy_dir(&entry.path(), &target);
+            try_copy_dir(&entry.path(), &target)?;
         } else {
-            std::fs::copy(entry.path(), &target).expect("a file can be copied");
+            std::fs::copy(entry.path(), &target)?;
         }
     }
+    Ok(())
 }
 
 /// Waits at most so long for a request, whatever its connection does.

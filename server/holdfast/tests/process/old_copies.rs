@@ -10,7 +10,7 @@ use std::{
 use holdfast_server::{config::Config, limits};
 use tokio::time::{Instant, sleep};
 
-use crate::harness::{Cluster, PATIENCE, copy_dir, default_group, never_rejoin, run, until};
+use crate::harness::{Cluster, PATIENCE, copy_dir, copy_live_dir, default_group, never_rejoin, run, until};
 
 /// Longer than two elections with [`patient`] settings.
 const WATCHED: Duration = Duration::from_secs(12);
@@ -97,7 +97,7 @@ fn a_follower_put_back_from_a_copy_of_the_running_node_stays_out() {
         let id = cluster.others(leader)[1];
         let dir = cluster.node(id).data_dir().to_path_buf();
         let copy = cluster.dir().join("copy");
-        copy_dir(&dir, &copy);
+        copy_live_dir(&dir, &copy);
         history.extend(cluster.load_of(8, 100).await.finish().await);
         history.assert_no_failures();
         // It has acknowledged all of it.
@@ -199,7 +199,7 @@ mod slow {
             let id = cluster.leader().await;
             let dir = cluster.node(id).data_dir().to_path_buf();
             let copy = cluster.dir().join("copy");
-            copy_dir(&dir, &copy);
+            copy_live_dir(&dir, &copy);
             history.extend(cluster.load_of(8, 100).await.finish().await);
             history.assert_no_failures();
             // The followers know how far its log had come: the next heartbeat tells them.
