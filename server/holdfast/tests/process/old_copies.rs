@@ -10,7 +10,9 @@ use std::{
 use holdfast_server::{config::Config, limits};
 use tokio::time::{Instant, sleep};
 
-use crate::harness::{Cluster, PATIENCE, copy_dir, copy_live_dir, default_group, never_rejoin, run, until};
+use crate::harness::{
+    Cluster, PATIENCE, copy_dir, copy_live_dir, default_group, never_rejoin, run, until,
+};
 
 /// Longer than two elections with [`patient`] settings.
 const WATCHED: Duration = Duration::from_secs(12);

@@ -4,6 +4,7 @@
 mod generate;
 
 use std::{
+    fs,
     sync::{
         Barrier,
         atomic::{AtomicBool, Ordering},
@@ -17,7 +18,9 @@ use holdfast_proto::{
     command::{Command, command::Op},
     etcdserverpb::{PutRequest, RangeRequest},
 };
-use holdfast_store::{memory_engine::MemoryDisk, state::StateOptions};
+use holdfast_store::{
+    engine::OpenEngine, lsm_engine::Lsm, memory_engine::MemoryDisk, state::StateOptions,
+};
 use proptest::prelude::*;
 
 use super::{key_scan::note_piece, *};
@@ -55,8 +58,12 @@ struct Replica {
 
 impl Replica {
     fn new(dir: &std::path::Path) -> Self {
+        Self::with_engine(dir, Arc::new(MemoryDisk::default()))
+    }
+
+    fn with_engine(dir: &std::path::Path, engine: Arc<dyn OpenEngine>) -> Self {
         let options = StateOptions {
-            engine: Arc::new(MemoryDisk::default()),
+            engine,
             ..StateOptions::default()
         };
         let store = StateStore::open(dir, options).expect("a fresh state").store;
@@ -178,10 +185,8 @@ proptest! {
     }
 }
 
-#[tokio::test]
-async fn reading_ahead_caches_the_newest_version_of_each_written_key() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(dir.path());
+/// Puts each of 100 keys twice. Returns one command for each key.
+fn put_keys_twice(replica: &mut Replica) -> Vec<Command> {
     let put = |number| {
         command(Some(Op::Put(PutRequest {
             key: format!("key-{number}").into(),
@@ -193,6 +198,31 @@ async fn reading_ahead_caches_the_newest_version_of_each_written_key() {
         let applied = replica.machine.apply(&replica.store.view(), index, command);
         replica.write(index, applied.expect("it applies").writes);
     }
+    commands
+}
+
+/// A key that was cached as never written would restart at version 1, on this replica only.
+#[tokio::test]
+async fn reading_ahead_caches_nothing_after_a_read_error() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut replica = Replica::with_engine(dir.path(), Arc::new(Lsm::default()));
+    let commands = put_keys_twice(&mut replica);
+    replica.store.flush().await.expect("room");
+    for table in fs::read_dir(dir.path().join("db-1/tables")).unwrap() {
+        fs::write(table.unwrap().path(), "").unwrap();
+    }
+    let mut cache = GroupVersionCache::within(Arc::default());
+    let missing = cache.missing(&commands);
+    assert_eq!(missing.len(), commands.len());
+    cache.read_ahead(&missing, &replica.store).await;
+    assert_eq!(cache.missing(&commands), missing);
+}
+
+#[tokio::test]
+async fn reading_ahead_caches_the_newest_version_of_each_written_key() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut replica = Replica::new(dir.path());
+    let commands = put_keys_twice(&mut replica);
     let mut cache = GroupVersionCache::within(Arc::default());
     let missing = cache.missing(&commands);
     assert_eq!(missing.len(), commands.len());
