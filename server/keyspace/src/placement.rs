@@ -312,7 +312,7 @@ impl Controller {
                 let name = name.map_or("", |name| name.as_str()).to_owned();
                 let system = system.clone();
                 steps.spawn(async move {
-                    let outcome = Outcome::Failed(format!("refused, for want of {}", refusal.why));
+                    let outcome = Outcome::Failed(format!("refused: it needs {}", refusal.why));
                     history::record(&system, &name, &refusal.step, &outcome).await;
                 });
             }

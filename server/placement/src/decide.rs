@@ -392,7 +392,7 @@ impl Subject<'_> {
                         )
                     }
                     (false, true) => format!("{} caught up", list(&joining)),
-                    (true, _) => format!("{} is not wanted any more", list(&leaving)),
+                    (true, _) => format!("the voters no longer need {}", list(&leaving)),
                 };
                 if matches!(reason, Reason::BesideLeader) {
                     text.push_str("; the leader leaves later, once it has handed over");

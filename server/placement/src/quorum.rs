@@ -78,7 +78,9 @@ pub(crate) fn guard(
     policy: &Policy,
     new: &BTreeSet<NodeId>,
 ) -> Result<(), Shortage> {
-    for (voters, is_new) in [(&observation.voters, false), (new, true)] {
+    // A refusal is recorded once, so the lasting cause comes first. The present voters have a leader. They fall
+    // short only for a moment, such as after an election.
+    for (voters, is_new) in [(new, true), (&observation.voters, false)] {
         let is_fit = |node: &&NodeId| is_fit(index, observation, policy, **node);
         let fit = voters.iter().filter(is_fit).count();
         let needed = majority(voters.len());

@@ -243,8 +243,8 @@ fn replicas_of_a_zone_are_evened_out_one_at_a_time() {
     assert_eq!(world.run(secs(600)), none());
 }
 
-#[test]
-fn a_change_that_would_lose_a_quorum_is_refused_and_told_once() {
+/// Keyspace 7 has five voters. It is to move to nodes 1, 4 and 5, and two of those are down.
+fn moving_to_nodes_that_are_down() -> World {
     let mut world = World::new("a: 1 2 3, b: 4 5");
     let five = PlacementSpec {
         replicas: Some(5),
@@ -258,6 +258,24 @@ fn a_change_that_would_lose_a_quorum_is_refused_and_told_once() {
         replicas: Some(3),
         ..wish(Survive::Node, "b, a")
     };
+    world
+}
+
+#[test]
+fn a_refusal_names_the_lasting_cause_while_a_new_leader_does_not_know_all_lags() {
+    let mut world = moving_to_nodes_that_are_down();
+    world.seen(7).lag.remove(&2);
+    assert_eq!(world.run(secs(20)), none());
+    let refusals = world.memory.take_refusals();
+    let [refusal] = &refusals[..] else {
+        panic!("{refusals:?}");
+    };
+    assert!(refusal.why.contains("the new voters"), "{refusal:?}");
+}
+
+#[test]
+fn a_change_that_would_lose_a_quorum_is_refused_and_told_once() {
+    let mut world = moving_to_nodes_that_are_down();
     assert_eq!(world.run(secs(20)), none());
     let refusals = world.memory.take_refusals();
     let [refusal] = &refusals[..] else {
