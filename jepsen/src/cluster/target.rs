@@ -305,7 +305,7 @@ fn search_path() -> Vec<PathBuf> {
 
 /// Where a build puts the program: beside the running executable, or one level above `deps` when
 /// that is a test.
-fn beside_executable() -> Vec<PathBuf> {
+pub(crate) fn beside_executable() -> Vec<PathBuf> {
     let Some(dir) = std::env::current_exe()
         .ok()
         .and_then(|file| file.parent().map(Path::to_owned))

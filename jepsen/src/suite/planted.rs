@@ -155,6 +155,9 @@ pub async fn hunt(hunt: Hunt, interrupted: watch::Receiver<bool>) -> anyhow::Res
 /// Who caught the bug, and how long after the beginning of the run it had shown.
 async fn caught(results: &Results, dir: &Path) -> anyhow::Result<Catch> {
     if results.verdict() != Verdict::Invalid {
+        for reason in &results.reasons {
+            terminal::note(format_args!("        {reason}"));
+        }
         return Ok(Catch::Missed(results.verdict()));
     }
     let history = jsonl::read(&dir.join(HISTORY))?;
