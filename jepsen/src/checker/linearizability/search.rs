@@ -10,10 +10,10 @@
 //! - A call that changes nothing and fits the state is taken at once: whatever order exists without
 //!   it first exists with it first too.
 //! - A state that a call still has to see and that nothing left can bring back is not left.
-//! - A call that need not have happened is taken only if what it makes is still wanted by another.
-//! - Deletes that need not have happened are alike, so they are taken in the order of invocation.
+//! - An optional call is taken only if the next call may need it. Otherwise the order holds without it.
+//! - Optional deletes are alike, and so are optional puts whose value nobody sees. Only the first is tried.
 
-use std::{collections::HashSet, time::Instant};
+use std::{collections::HashSet, mem, time::Instant};
 
 /// What a key holds: the number of a value, or [`ABSENT`].
 pub(super) type State = u32;
@@ -115,8 +115,6 @@ struct Search {
     wanted_by_musts: Vec<u32>,
     /// By state: calls not taken that make it.
     makers: Vec<u32>,
-    /// Deletes not taken that must have happened, and so want any state but [`ABSENT`].
-    deletes: u32,
 }
 
 impl Search {
@@ -139,7 +137,6 @@ impl Search {
             wanted: vec![0; states],
             wanted_by_musts: vec![0; states],
             makers: vec![0; states],
-            deletes: 0,
             calls,
         };
         for at in 0..search.calls.len() {
@@ -160,9 +157,6 @@ impl Search {
         }
         if let Some(state) = call.action.makes() {
             change(&mut self.makers[state as usize]);
-        }
-        if call.action == Action::Delete && !call.optional {
-            change(&mut self.deletes);
         }
     }
 
@@ -243,34 +237,43 @@ impl Search {
     fn moves(&self) -> Vec<usize> {
         let state = self.state();
         let (mut moves, bound) = self.frontier();
+        let optional = self.optional_moves(&moves, bound);
         moves.retain(|&at| {
             let action = self.calls[at].action;
             action.makes().is_some() && action.step(state).is_some()
         });
         moves.sort_by_key(|&at| self.calls[at].completed);
-        let mut delete_tried = false;
-        for at in self.musts..self.calls.len() {
-            let call = self.calls[at];
-            if call.invoked > bound {
-                break;
-            }
-            if self.taken(at) || call.action.step(state).is_none() {
-                continue;
-            }
-            let useful = match call.action {
-                Action::See(_) => false,
-                Action::Delete => !std::mem::replace(&mut delete_tried, true),
-                Action::Put(_) | Action::Swap { .. } => self.deletes > 0,
+        moves.extend(optional);
+        moves
+    }
+
+    /// The optional calls that can come next, and that the call after them may need.
+    fn optional_moves(&self, frontier: &[usize], bound: u64) -> Vec<usize> {
+        let state = self.state();
+        let action = |at: &usize| self.calls[*at].action;
+        let invoked =
+            (self.musts..self.calls.len()).take_while(|&at| self.calls[at].invoked <= bound);
+        let mut moves: Vec<usize> = invoked.filter(|&at| !self.taken(at)).collect();
+        let next = frontier.iter().chain(&moves).map(action);
+        let wanted_next: Vec<State> = next.filter_map(Action::wants).collect();
+        let delete_needs_a_value =
+            state == ABSENT && frontier.iter().any(|at| action(at) == Action::Delete);
+        let (mut delete_tried, mut unseen_put_tried) = (false, false);
+        moves.retain(|at| {
+            let Some(made) = action(at).step(state).filter(|&made| made != state) else {
+                return false;
             };
-            let made = call.action.makes();
-            let wanted = made.is_some_and(|made| self.wanted[made as usize] > 0);
-            if match call.action {
-                Action::Delete => useful && wanted,
-                _ => useful || wanted,
-            } {
-                moves.push(at);
+            if !delete_needs_a_value && !wanted_next.contains(&made) {
+                return false;
             }
-        }
+            match action(at) {
+                Action::Delete => !mem::replace(&mut delete_tried, true),
+                Action::Put(_) if self.wanted[made as usize] == 0 => {
+                    !mem::replace(&mut unseen_put_tried, true)
+                }
+                _ => true,
+            }
+        });
         moves
     }
 

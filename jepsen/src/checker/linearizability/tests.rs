@@ -98,11 +98,30 @@ fn random_calls(random: &mut StdRng) -> Vec<Call> {
         .collect()
 }
 
+/// Turns about half of the calls into optional puts and deletes of both kinds, for which the search has rules.
+fn add_puts_and_deletes(calls: &mut [Call], random: &mut StdRng) {
+    for call in calls {
+        (call.action, call.optional) = match random.random_range(0..8) {
+            0 | 1 => (Action::Put(random.random_range(1..=5)), true),
+            2 => (Action::Delete, true),
+            3 | 4 => (Action::Delete, call.optional),
+            _ => continue,
+        };
+        if call.optional {
+            call.completed = u64::MAX;
+        }
+    }
+}
+
 #[test]
 fn agrees_with_the_search_that_tries_everything() {
     let mut answers = [0, 0];
-    for seed in 0..20_000 {
-        let calls = random_calls(&mut StdRng::seed_from_u64(seed));
+    for seed in 0..40_000 {
+        let random = &mut StdRng::seed_from_u64(seed);
+        let mut calls = random_calls(random);
+        if seed >= 20_000 {
+            add_puts_and_deletes(&mut calls, random);
+        }
         let expected = exists(&calls, &mut vec![false; calls.len()], ABSENT);
         let found = search(&calls, Instant::now() + LIMIT, false) == Answer::Linearizable;
         assert_eq!(found, expected, "seed {seed}: {calls:#?}");
@@ -220,6 +239,25 @@ fn a_write_of_unknown_outcome_may_come_late_once_or_never() {
         "not before what it overwrote"
     );
     assert_eq!(judge(&[2, 1, 2]), Verdict::Invalid, "not taken back");
+}
+
+/// Killed nodes leave such writes. Trying each subset of them would never end.
+#[test]
+fn decides_a_history_with_many_unknown_writes_that_nobody_saw() {
+    let mut events = Vec::new();
+    for value in 100..200 {
+        events.push((value as u64, Kind::Invoke, write(value), None));
+        events.push((value as u64, Kind::Info, write(value), None));
+    }
+    let delete = (Op::Delete { key: 7 }, Some(Data::Count(1)));
+    let phantom_read = (READ, found(1));
+    let deletes = std::iter::repeat_n(delete.clone(), 20);
+    for (op, data) in deletes.chain([phantom_read, delete]) {
+        events.push((0, Kind::Invoke, op.clone(), None));
+        events.push((0, Kind::Ok, op, data));
+    }
+    let finding = linearizability::check(&history(&events), LIMIT);
+    assert_eq!(finding.verdict, Verdict::Invalid, "{finding:#?}");
 }
 
 #[test]
