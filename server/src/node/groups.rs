@@ -123,7 +123,8 @@ impl Inner {
         let storage = &self.context.config.storage;
         let (budget_bytes, segment_bytes) = (storage.log_bytes_max, storage.log_segment_bytes);
         let keyspaces = self.context.keyspaces.clone();
-        keep_log_within(budget_bytes, segment_bytes, log, move || keyspaces.all())
+        let running = move || keyspaces.all();
+        keep_log_within(budget_bytes, segment_bytes, log, self.room.clone(), running)
     }
 
     pub(super) fn incoming_dir(&self) -> PathBuf {

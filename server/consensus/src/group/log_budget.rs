@@ -9,9 +9,12 @@
 //!
 //! Only applied entries can be purged. So a group that applies nothing can keep the log above its budget. The node
 //! reports that.
+//!
+//! While the disk is nearly full, every segment with little live data is relocated, whatever the budget.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
+use holdfast_host::disk_space::DiskSpace;
 use holdfast_wal::{GroupDropped, Log, SegmentUse};
 
 use super::Group;
@@ -26,8 +29,9 @@ struct Plan {
     purge: BTreeMap<u64, u64>,
 }
 
-/// Frees `over_bytes` or a little more, if there is so much to free.
-fn plan(uses: &[SegmentUse], segment_bytes: u64, over_bytes: u64) -> Plan {
+/// Frees `over_bytes` or a little more, if there is so much to free. A disk that `is_short` also gets all that is
+/// cheap to free.
+fn plan(uses: &[SegmentUse], segment_bytes: u64, over_bytes: u64, is_short: bool) -> Plan {
     let mut uses: Vec<&SegmentUse> = uses.iter().collect();
     let needed = over_bytes.div_ceil(segment_bytes) as usize;
     let little = segment_bytes / limits::LOG_VACATE_FRACTION;
@@ -36,10 +40,15 @@ fn plan(uses: &[SegmentUse], segment_bytes: u64, over_bytes: u64) -> Plan {
     uses.sort_by_key(|used| (used.live_bytes, used.segment));
     let cheap = uses.partition_point(|used| used.live_bytes <= little);
     let rest = uses.split_off(cheap);
-    plan.relocate = uses.iter().take(needed).map(|used| used.segment).collect();
+    let relocated = if is_short { cheap } else { needed };
+    plan.relocate = uses
+        .iter()
+        .take(relocated)
+        .map(|used| used.segment)
+        .collect();
     let mut oldest = rest;
     oldest.sort_by_key(|used| used.segment);
-    for used in oldest.iter().take(needed - plan.relocate.len()) {
+    for used in oldest.iter().take(needed.saturating_sub(cheap)) {
         // Without what holds much of it, the rest can be moved; without one that does, all must go.
         let much = used.held.values().any(|held| held.bytes > little);
         for (&group, held) in &used.held {
@@ -58,6 +67,7 @@ pub async fn keep_log_within(
     budget_bytes: u64,
     segment_bytes: u64,
     log: Log,
+    disk: Arc<DiskSpace>,
     running: impl Fn() -> Vec<Arc<Group>>,
 ) {
     let mut ticks = tokio::time::interval(limits::LOG_BUDGET_INTERVAL);
@@ -66,9 +76,12 @@ pub async fn keep_log_within(
     while log.failure().is_none() {
         ticks.tick().await;
         let over_bytes = log.disk_bytes().saturating_sub(budget_bytes);
+        let is_short = disk.is_short();
         if over_bytes == 0 {
             over_since = None;
-            continue;
+            if !is_short {
+                continue;
+            }
         }
         let groups = running();
         if groups.is_empty() {
@@ -90,8 +103,8 @@ pub async fn keep_log_within(
         let Plan {
             relocate,
             mut purge,
-        } = plan(&uses, segment_bytes, over_bytes);
-        tracing::debug!(over_bytes, vacate = ?relocate, ?purge, "the log is over its budget");
+        } = plan(&uses, segment_bytes, over_bytes, is_short);
+        tracing::debug!(over_bytes, vacate = ?relocate, ?purge, "the log has to shrink");
         for segment in relocate {
             if let Err(error) = log.relocate(segment).await {
                 if log.failure().is_some() {
@@ -138,6 +151,7 @@ pub async fn keep_log_within(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use holdfast_host::disk_space::Space;
     use holdfast_proto::{
         command::{Command, command::Op},
         etcdserverpb::PutRequest,
@@ -171,7 +185,7 @@ mod tests {
                 used(7, &[(2, 100, 12), (3, 120, 99)]),
             ]
         };
-        let of = |over_bytes| plan(&uses(), 1_000, over_bytes);
+        let of = |over_bytes| plan(&uses(), 1_000, over_bytes, false);
         assert_eq!(of(1).relocate, [6], "the least first");
         assert_eq!(of(2_000).relocate, [6, 4]);
         assert_eq!(of(2_000).purge, [].into());
@@ -188,7 +202,9 @@ mod tests {
             [(1, 95), (2, 12), (3, 99)].into(),
             "little of each is much"
         );
-        assert_eq!(plan(&[], 1_000, 5), Plan::default());
+        assert_eq!(plan(&[], 1_000, 5, false), Plan::default());
+        let short = plan(&uses(), 1_000, 0, true);
+        assert_eq!((short.relocate, short.purge), (vec![6, 4], [].into()));
     }
 
     fn put(bytes: usize) -> Command {
@@ -204,8 +220,22 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_log_keeps_within_its_budget_and_a_quiet_group_keeps_its_entries() {
+        shrink_the_log(Cause::Budget).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_full_disk_gets_back_the_segments_that_only_a_quiet_group_holds() {
+        shrink_the_log(Cause::FullDisk).await;
+    }
+
+    enum Cause {
+        Budget,
+        FullDisk,
+    }
+
+    async fn shrink_the_log(cause: Cause) {
         const SEGMENT_BYTES: u32 = 64 << 10;
-        let budget_bytes = 16 * u64::from(SEGMENT_BYTES);
+        let wanted_bytes = 16 * u64::from(SEGMENT_BYTES);
         let dir = tempfile::tempdir().unwrap();
         let options = LogOptions {
             segment_bytes: SEGMENT_BYTES,
@@ -222,7 +252,23 @@ mod tests {
         }
         let kept = log.group(2).unwrap().read(0..u64::MAX, usize::MAX).unwrap();
         assert!(kept.len() >= 60);
-        assert!(log.stats().disk_bytes > 2 * budget_bytes);
+        let disk = Arc::new(DiskSpace::new(1));
+        let budget_bytes = match cause {
+            Cause::Budget => wanted_bytes,
+            Cause::FullDisk => {
+                let applied = busy.read().0.index.unwrap();
+                busy.raft.checkpoint_and_purge(applied).await.unwrap();
+                disk.look(
+                    &[Space {
+                        free: 0,
+                        total: 100,
+                    }],
+                    0,
+                );
+                1 << 30
+            }
+        };
+        assert!(log.stats().disk_bytes > 2 * wanted_bytes);
 
         let groups = [busy.clone(), quiet.clone()];
         let running = {
@@ -230,18 +276,18 @@ mod tests {
             move || groups.to_vec()
         };
         let segment_bytes = u64::from(SEGMENT_BYTES);
-        let kept_within = keep_log_within(budget_bytes, segment_bytes, log.clone(), running);
+        let kept_within = keep_log_within(budget_bytes, segment_bytes, log.clone(), disk, running);
         // Aborted with the test.
         let mut beside = tokio::task::JoinSet::new();
         beside.spawn(kept_within);
         let within = async {
-            while log.stats().disk_bytes > budget_bytes {
+            while log.stats().disk_bytes > wanted_bytes {
                 tokio::time::sleep(std::time::Duration::from_millis(20)).await;
             }
         };
         tokio::time::timeout(std::time::Duration::from_secs(60), within)
             .await
-            .unwrap_or_else(|_| panic!("not within the budget: {:?}", log.stats()));
+            .unwrap_or_else(|_| panic!("the log stays large: {:?}", log.stats()));
         let now = log.group(2).unwrap().read(0..u64::MAX, usize::MAX).unwrap();
         assert_eq!(now, kept, "moved, not purged");
         assert!(busy.log_bounds().0 > 0, "the busy one was purged");
