@@ -8,6 +8,7 @@
 
 pub mod answers;
 pub mod append;
+pub mod backup;
 pub mod bank;
 pub mod convergence;
 pub mod coordination;

@@ -4,6 +4,7 @@
 //! interrupts heals, judges and writes what there is, and is *unknown* unless that is *invalid*.
 
 mod interruption;
+mod list;
 
 use std::{
     path::{Path, PathBuf},
@@ -11,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use self::interruption::interruption;
+use self::{interruption::interruption, list::list};
 use crate::{
     checker::Verdict,
     cluster::{
@@ -23,7 +24,6 @@ use crate::{
         self, Results, compare::Comparison, results::exit_code, scoreboard::Scoreboard, summary,
     },
     history::jsonl,
-    nemesis::{Incident, names},
     run::{
         conclusion,
         heal::heal,
@@ -35,10 +35,9 @@ use crate::{
     terminal,
     tls::TlsArgs,
     users::UserArgs,
-    workload::Workload,
 };
 use anyhow::{Context, bail};
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand};
 
 /// Exit code of everything that is no verdict.
 const EXIT_ERROR: u8 = 2;
@@ -161,6 +160,9 @@ struct SuiteArgs {
     /// Path of the server program [default: `holdfast` next to this program or in PATH; `etcd` in PATH]
     #[arg(long, value_name = "FILE")]
     bin: Option<PathBuf>,
+    /// Run every scenario with a continuous backup, and compare its restores with the history
+    #[arg(long)]
+    backup: bool,
     /// For `planted`: number of seeds to run for each bug and for the server without bugs
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
     seeds: u64,
@@ -288,7 +290,13 @@ async fn run(scenario: &Scenario, out: Option<PathBuf>) -> anyhow::Result<ExitCo
 }
 
 async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
+    if args.backup && args.target != Target::Holdfast {
+        bail!("--backup needs --target holdfast");
+    }
     if args.suite == Suite::Planted {
+        if args.backup {
+            bail!("the suite planted takes no --backup; its bugs of the backup bring their own");
+        }
         let hunt = planted::Hunt {
             source: args.source,
             planted_bin: args.planted_bin,
@@ -317,6 +325,7 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
     }
     for entry in &mut entries {
         entry.scenario.bin.clone_from(&args.bin);
+        entry.scenario.backup |= args.backup;
     }
     if args.list {
         for entry in &entries {
@@ -347,6 +356,7 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
     let surroundings = Surroundings::here();
     let scoreboard = Scoreboard {
         suite: match args.target {
+            Target::Holdfast if args.backup => format!("{}, with backup", args.suite.name()),
             Target::Holdfast => args.suite.name().to_owned(),
             other => format!("{}, {other}", args.suite.name()),
         },
@@ -453,34 +463,6 @@ async fn mend(dir: &Path) -> anyhow::Result<ExitCode> {
         true => ExitCode::SUCCESS,
         false => ExitCode::from(EXIT_ERROR),
     })
-}
-
-fn list() {
-    terminal::print("Workloads (--workload):");
-    for workload in Workload::ALL {
-        terminal::print(format_args!(
-            "  {:<18} {}",
-            workload.name(),
-            workload.describe()
-        ));
-    }
-    terminal::print("\nNemeses (--nemesis, several separated by commas):");
-    for (name, _, what) in names::FAULTS {
-        terminal::print(format_args!("  {name:<18} {what}"));
-    }
-    terminal::print("\nGroups of nemeses (each runs its faults in random order):");
-    for (name, members) in names::GROUPS {
-        terminal::print(format_args!("  {name:<18} {}", members.join(", ")));
-    }
-    terminal::print("\nIncidents (--incident):");
-    for incident in Incident::value_variants() {
-        let name = incident.to_string();
-        terminal::print(format_args!("  {name:<22} {}", incident.describe()));
-    }
-    terminal::print("\nSuites (holdfast-jepsen suite NAME; --list names the scenarios):");
-    for suite in Suite::value_variants() {
-        terminal::print(format_args!("  {}", suite.name()));
-    }
 }
 
 fn code(verdict: Verdict) -> ExitCode {

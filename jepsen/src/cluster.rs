@@ -13,6 +13,7 @@ pub mod netns;
 pub mod ports;
 pub mod preload;
 pub mod process;
+pub(crate) mod programs;
 pub mod proxy;
 mod sock_diag;
 pub mod target;

@@ -10,6 +10,7 @@
 //!
 //! Faults are events too, so that a report can say what was broken when.
 
+pub mod backup;
 pub mod call;
 pub mod edn;
 pub mod jsonl;

@@ -10,6 +10,7 @@
 //!   that does not come back then, or takes no write, is a finding, not an error of the harness.
 //! - Whatever happens, the cluster is shut down by the caller and the history is on disk.
 
+pub(crate) mod backup;
 mod clients;
 pub mod conclusion;
 mod coordination;
@@ -379,6 +380,7 @@ pub async fn run(
             shortcomings,
             healing,
             forwarders: held.forwarders,
+            backups: Vec::new(),
         },
         keyspaces: held.keyspaces,
         leaders,

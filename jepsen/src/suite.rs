@@ -29,6 +29,7 @@ use crate::{
         scoreboard::{Row, Scoreboard, verdict_word},
     },
     run::{
+        backup::{ARCHIVE, RESTORED},
         scenario::{ClusterKind, Scenario},
         session::{SessionError, run_scenario},
     },
@@ -104,10 +105,14 @@ pub async fn run_all(
 /// suite would fill the disk. Logs and evidence stay. What cannot be removed is told; the suite goes
 /// on.
 fn discard_data(dir: &Path) {
+    if dir.join(RESTORED).is_dir() {
+        discard_data(&dir.join(RESTORED));
+    }
     let removed = || {
         for entry in std::fs::read_dir(dir)? {
             let entry = entry?;
-            let is_data = entry.file_name().to_string_lossy().starts_with("node-");
+            let name = entry.file_name();
+            let is_data = name.to_string_lossy().starts_with("node-") || name == ARCHIVE;
             if is_data && entry.file_type()?.is_dir() {
                 std::fs::remove_dir_all(entry.path())?;
             }
@@ -180,6 +185,9 @@ mod tests {
         for data in ["node-1/log", "node-2", "node-1.wiped-1", "preload"] {
             fs::create_dir_all(dir.path().join(data)).unwrap();
         }
+        for data in ["backup/default", "restored/node-1"] {
+            fs::create_dir_all(dir.path().join(data)).unwrap();
+        }
         for file in ["node-1/log/1.log", "node-1.log", "history.jsonl"] {
             fs::write(dir.path().join(file), "x").unwrap();
         }
@@ -188,6 +196,7 @@ mod tests {
         let left = left.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         let mut left: Vec<String> = left.collect();
         left.sort();
-        assert_eq!(left, ["history.jsonl", "node-1.log", "preload"]);
+        assert_eq!(left, ["history.jsonl", "node-1.log", "preload", "restored"]);
+        assert!(!dir.path().join("restored/node-1").exists());
     }
 }

@@ -64,6 +64,25 @@ fn unknown_names_are_refused_with_the_known_ones() {
 }
 
 #[test]
+fn a_backup_is_refused_where_the_harness_cannot_make_one() {
+    let dir = tempdir().unwrap();
+    for args in [
+        &["run", "--target", "etcd"][..],
+        &[
+            "run",
+            "--cluster",
+            "existing",
+            "--cluster-file",
+            "none.toml",
+        ],
+        &["suite", "smoke", "--target", "etcd"],
+        &["suite", "planted"],
+    ] {
+        refused(dir.path(), &[args, &["--backup"]].concat(), &["--backup"]);
+    }
+}
+
+#[test]
 fn a_missing_program_is_named() {
     let dir = tempdir().unwrap();
     let bin = dir.path().join("none").display().to_string();

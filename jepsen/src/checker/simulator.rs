@@ -147,6 +147,16 @@ impl Simulation {
         self.simulate(Vec::new(), true).history
     }
 
+    /// Makes a history with the final reads of a run, and returns the keys at each revision from 0 on.
+    #[cfg(test)]
+    pub(super) fn run_with_states(
+        self,
+    ) -> (History, Vec<Vec<(StoreKey, crate::history::Version)>>) {
+        let Run { history, store, .. } = self.simulate(Vec::new(), false);
+        let states = (0..=store.revision).map(|revision| store.all(revision));
+        (history, states.collect())
+    }
+
     /// Makes a history, and tells how often the bug struck. The final reads are those of a run.
     pub fn strike(self) -> (History, u64) {
         let run = self.simulate(Vec::new(), false);

@@ -18,7 +18,7 @@ use super::{
     story,
 };
 use crate::{
-    checker::{Anomaly, Finding, Verdict},
+    checker::{Anomaly, Finding, Verdict, backup},
     history::History,
 };
 
@@ -184,9 +184,18 @@ fn banner(history: &History, results: &Results) -> Markup {
                     (fact("Without a quorum", &duration(availability.without_quorum_ns)))
                 }
                 (fact("RPO: writes lost", &results.lost_words()))
+                @if let Some(words) = backup_words(&results.findings) { (fact("Backup", &words)) }
             }
         }
     }
+}
+
+/// The worst verdict on the backups of all keyspaces, and how many restores it rests on.
+fn backup_words(findings: &[Finding]) -> Option<String> {
+    let findings = findings.iter().filter(|it| it.checker == backup::NAME);
+    let verdict = findings.clone().map(|it| it.verdict).max()?;
+    let restores = count(findings.map(|it| it.checked).sum());
+    Some(format!("{}, {restores} restores", verdict_word(verdict)))
 }
 
 fn fact(name: &str, value: &str) -> Markup {

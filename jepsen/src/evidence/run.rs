@@ -48,6 +48,9 @@ pub struct Run {
     /// What was expected besides a correct store.
     #[serde(default)]
     pub expected: Expected,
+    /// The nodes wrote a continuous backup, which must restore what the history says.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backup: bool,
 }
 
 /// What a scenario expects.

@@ -1,8 +1,8 @@
 //! From what a run saw to its verdict, the first time and whenever it is judged again.
 //!
 //! What a verdict rests on besides the history is kept in the directory of the run: what was run
-//! (`run.json`, from the beginning), what the nodes held afterwards (`states.json`), and, in
-//! `results.json`, which nodes were out and why the run can be no pass.
+//! (`run.json`, from the beginning), what the nodes held afterwards (`states.json`), what its backup
+//! restored (`restores.json`), and, in `results.json`, which nodes were out and why the run can be no pass.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,15 +13,17 @@ use std::{
 
 use super::judge::{Afterwards, judge};
 use crate::{
-    checker::{convergence::NodeState, healing::HealingLog},
+    checker::{Finding, backup, convergence::NodeState, healing::HealingLog},
     cluster::{Description, Node},
     evidence::{Results, Run, coverage, expected::Expected, keyspaces::Keyspace},
-    history::{History, NodeId, Op, What},
+    history::{History, KeyspaceId, NodeId, Op, What, backup::Backup},
     nemesis::Nemesis,
 };
 
 /// File with the states of the nodes after a run.
 pub const STATES: &str = "states.json";
+/// File with what the backup of a run has restored.
+pub const RESTORES: &str = "restores.json";
 /// File with what was run.
 pub const RUN: &str = "run.json";
 /// File with the outcome.
@@ -40,6 +42,17 @@ pub struct Aftermath {
     pub healing: HealingLog,
     /// Nodes without a replica of the default keyspace, if the load went there.
     pub forwarders: Vec<NodeId>,
+    /// What the backup has restored; empty if the run has none, or ended early.
+    pub backups: Vec<Backup>,
+}
+
+/// Judges the backup of one keyspace.
+fn judge_backup(history: &History, keyspace: KeyspaceId, backups: &[Backup]) -> Finding {
+    let restored = backups.iter().find(|it| it.keyspace == keyspace);
+    Finding {
+        keyspace,
+        ..backup::check(&history.of_keyspace(keyspace), restored)
+    }
 }
 
 /// Judges a run. A search gives up after `limit`.
@@ -50,6 +63,7 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
         shortcomings,
         healing,
         forwarders,
+        backups,
     } = aftermath;
     let nodes = run.nodes.iter().map(|node| node.id);
     let with_replica: Vec<NodeId> = nodes.filter(|node| !forwarders.contains(node)).collect();
@@ -59,7 +73,7 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
         let holders = nodes.iter().filter(|node| keyspace.voters.contains(node));
         (keyspace.id, holders.copied().collect())
     };
-    let nodes = match run.keyspaces.is_empty() {
+    let nodes: BTreeMap<_, _> = match run.keyspaces.is_empty() {
         true => [(0, nodes)].into(),
         false => run.keyspaces.iter().map(holding).collect(),
     };
@@ -75,6 +89,9 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
     };
     let mut findings = judge(history, Some(afterwards), limit);
     findings.extend(healing.finding());
+    if run.backup {
+        findings.extend(nodes.keys().map(|id| judge_backup(history, *id, &backups)));
+    }
     let mut results = Results::with_states(run, history, &states, findings);
     for shortcoming in &shortcomings {
         results.doubt(shortcoming);
@@ -119,6 +136,7 @@ pub fn draw_again(
 ) -> io::Result<Results> {
     let mut aftermath = Aftermath {
         states: read_json(&dir.join(STATES))?.unwrap_or_default(),
+        backups: read_json(&dir.join(RESTORES))?.unwrap_or_default(),
         ..Aftermath::default()
     };
     let file = dir.join(RESULTS);
@@ -198,6 +216,7 @@ fn described_by(history: &History) -> Run {
         started_at: String::new(),
         duration_seconds: history.duration() as f64 / 1e9,
         began_unix_ms: 0,
+        backup: false,
         keyspaces: Vec::new(),
         leaders: Vec::new(),
         groups: Vec::new(),

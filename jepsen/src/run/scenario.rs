@@ -138,6 +138,10 @@ pub struct Scenario {
     /// Pass only if at least one node received a snapshot
     #[arg(long)]
     pub needs_snapshot: bool,
+    /// Back up continuously. At the end, restore the newest state and three random revisions of each keyspace,
+    /// and compare them with the history. Needs holdfastctl. Holdfast only
+    #[arg(long)]
+    pub backup: bool,
     /// Extra conditions for a pass, separated by commas.
     ///
     /// `steady`: no election happens unless a fault hits the leader.
@@ -290,6 +294,9 @@ impl Scenario {
         if self.needs_snapshot {
             args.push("--needs-snapshot".to_owned());
         }
+        if self.backup {
+            args.push("--backup".to_owned());
+        }
         if self.stop_when_invalid {
             args.push("--stop-when-invalid".to_owned());
         }
@@ -399,6 +406,7 @@ mod tests {
             nofile: Some(256),
             log_mib_max: Some(33),
             needs_snapshot: true,
+            backup: true,
             expected: "steady,replaced-within=2s,unhurt-within=300ms"
                 .parse()
                 .unwrap(),
@@ -408,6 +416,7 @@ mod tests {
             .unwrap()
             .scenario;
         assert_eq!(again.seed, Some(42));
+        assert!(again.backup);
         assert_eq!(again.arguments(42), scenario.arguments(42));
         let command = scenario.command(42);
         assert!(command.contains(r"'--server-env=A=it'\''s'"), "{command}");

@@ -14,8 +14,8 @@ use futures_util::FutureExt;
 use tokio::{sync::watch, task::spawn_blocking};
 
 use super::{
-    Observed, Options, RunError,
-    conclusion::{self, RUN, STATES, write_json},
+    Observed, Options, RunError, backup,
+    conclusion::{self, Aftermath, RESTORES, RUN, STATES, write_json},
     keyspaces, run,
     scenario::{ClusterKind, Scenario},
 };
@@ -94,6 +94,10 @@ pub async fn run_scenario(
     }
     let cluster = start(scenario, seed, &dir).await?;
     let observed = async {
+        if scenario.backup {
+            let found = backup::find_holdfastctl(&*cluster).await;
+            found.map_err(SessionError::Cluster)?;
+        }
         let _signed_in = sign_in(scenario, &*cluster).await?;
         observe(scenario, seed, &dir, &cluster, interrupted, started).await
     };
@@ -175,11 +179,15 @@ async fn observe(
         leaders: Vec::new(),
         groups: Vec::new(),
         expected: scenario.expected,
+        backup: scenario.backup,
     };
     let path = dir.join(RUN);
     write_json(&path, &described).map_err(|error| RunError::File { path, error })?;
     let began = std::time::Instant::now();
-    let observed = run(&options, cluster.clone(), recorder, interrupted).await;
+    let mut observed = run(&options, cluster.clone(), recorder, interrupted.clone()).await;
+    if let Ok(Observed { aftermath, .. }) = &mut observed {
+        restore(scenario, &options, cluster.nodes(), aftermath, interrupted).await;
+    }
     let has_written = !matches!(observed, Err(RunError::Keyspaces(_)));
     if scenario.cluster == ClusterKind::Existing && has_written {
         options.stage.enter("removing the keys of this run");
@@ -212,7 +220,10 @@ async fn observe(
         let Observed {
             history, aftermath, ..
         } = observed;
-        let written = write_json(&dir.join(STATES), &aftermath.states);
+        let mut written = write_json(&dir.join(STATES), &aftermath.states);
+        if described.backup {
+            written = written.and_then(|()| write_json(&dir.join(RESTORES), &aftermath.backups));
+        }
         let results = conclusion::draw(described, &history, aftermath, limit);
         written
             .and_then(|()| evidence::write_all(&dir, &history, &results))
@@ -220,6 +231,30 @@ async fn observe(
         Ok(results)
     })
     .await?
+}
+
+/// Restores the backup, if the run has one and has reached its end.
+async fn restore(
+    scenario: &Scenario,
+    options: &Options,
+    nodes: &[Node],
+    aftermath: &mut Aftermath,
+    mut interrupted: watch::Receiver<bool>,
+) {
+    if !scenario.backup || aftermath.states.is_empty() {
+        return;
+    }
+    options.stage.enter("restoring the backup");
+    let restored = tokio::select! {
+        restored = backup::restore_all(scenario, options, nodes, &aftermath.states) => {
+            restored.map_err(|error| format!("the backup was not restored: {error}"))
+        }
+        _ = interrupted.wait_for(|yes| *yes) => Err("it was interrupted".to_owned()),
+    };
+    match restored {
+        Ok(backups) => aftermath.backups = backups,
+        Err(why) => aftermath.shortcomings.push(why),
+    }
 }
 
 /// Removes what a run has written to a cluster that was there before and stays. No judge looks at it
@@ -247,6 +282,8 @@ async fn start(
             &"--incident and --spares need --cluster local and --target holdfast",
         ));
     }
+    let mut extra_args = backup::server_arguments(scenario, dir).map_err(SessionError::Cluster)?;
+    extra_args.extend(scenario.server_arguments());
     Ok(match scenario.cluster {
         ClusterKind::Local => {
             let options = LocalOptions {
@@ -255,7 +292,7 @@ async fn start(
                 nodes: scenario.nodes as usize,
                 zones: scenario.zones.map(|zones| zones as usize),
                 dir: dir.to_owned(),
-                extra_args: scenario.server_arguments(),
+                extra_args,
                 env: scenario.server_env.clone(),
                 nofile: scenario.nofile,
                 preload: true,
@@ -272,7 +309,7 @@ async fn start(
                 nodes: scenario.nodes as usize,
                 zones: scenario.zones.map(|zones| zones as usize),
                 dir: dir.to_owned(),
-                extra_args: scenario.server_arguments(),
+                extra_args,
                 env: scenario.server_env.clone(),
                 nofile: scenario.nofile,
                 tmpfs_bytes: scenario.disk_mib.map(|mib| mib << 20),

@@ -117,6 +117,8 @@ struct Line {
     coordinated: bool,
     /// Zones of the nodes that may join.
     spares: &'static [&'static str],
+    /// Holdfast runs it with a continuous backup, also without `--backup`.
+    backup: bool,
 }
 
 const fn line(workload: Workload, nemesis: &'static str) -> Line {
@@ -138,6 +140,7 @@ const fn line(workload: Workload, nemesis: &'static str) -> Line {
         crowd: None,
         coordinated: false,
         spares: &[],
+        backup: false,
     }
 }
 
@@ -246,6 +249,11 @@ impl Line {
         self
     }
 
+    const fn backup(mut self) -> Self {
+        self.backup = true;
+        self
+    }
+
     fn entry(&self, target: Target, time: Duration, pace: Duration) -> Entry {
         let mut name = format!("{}-{}", self.workload, self.nemesis.replace(',', "+"));
         if !self.variant.is_empty() {
@@ -278,6 +286,7 @@ impl Line {
             nofile: self.nofile,
             log_mib_max: self.log_mib_max,
             needs_snapshot: self.server_args == SHORT_LOG,
+            backup: self.backup && target == Target::Holdfast,
             disk_mib: self.disk_mib,
             cluster: match self.disk_mib {
                 Some(_) => ClusterKind::Netns,
@@ -309,7 +318,7 @@ const SMOKE: &[Line] = &[
     line(Append, "partition-leader,compact"),
     line(Set, "power,slow-fsync-all").holdfast_only(),
     line(Register, "isolate-one,compact").short_log(),
-    line(Watch, "kill-leader").held(7, 1).coordinated(),
+    line(Watch, "kill-leader").held(7, 1).coordinated().backup(),
 ];
 
 const QUICK: &[Line] = &[

@@ -10,6 +10,7 @@
 //! store gives one.
 
 mod answer;
+mod entry;
 pub mod service;
 
 use std::sync::Arc;

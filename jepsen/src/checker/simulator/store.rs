@@ -32,6 +32,13 @@ impl Store {
         versions[..next].last()?.1.clone()
     }
 
+    #[cfg(test)]
+    pub(super) fn all(&self, revision: i64) -> Vec<(StoreKey, Version)> {
+        let keys = self.keys.keys();
+        keys.filter_map(|key| Some((*key, self.get(*key, revision)?)))
+            .collect()
+    }
+
     /// Goes back to an older state, as if nothing had happened since.
     pub(super) fn go_back(&mut self, revision: i64) {
         self.revision = revision;

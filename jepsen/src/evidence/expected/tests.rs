@@ -109,6 +109,7 @@ fn run(expected: Expected, groups: Vec<GroupLeadership>) -> Run {
         started_at: String::new(),
         duration_seconds: 20.0,
         began_unix_ms: 0,
+        backup: false,
         keyspaces: Vec::new(),
         leaders: Vec::new(),
         groups,

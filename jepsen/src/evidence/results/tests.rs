@@ -24,6 +24,7 @@ fn run(nemeses: &[&str]) -> Run {
         started_at: "2026-03-01T12:00:00Z".to_owned(),
         duration_seconds: 60.5,
         began_unix_ms: 1_764_000_000_000,
+        backup: false,
         keyspaces: Vec::new(),
         leaders: Vec::new(),
         groups: Vec::new(),

@@ -1,57 +1,14 @@
 //! Runs Holdfast's own commands for an incident.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    process::Stdio,
-    time::Duration,
-};
+use std::{io, time::Duration};
 
 use tokio::{process::Command, time::timeout};
 
 use super::script::{Ended, Outcome};
-use crate::cluster::{Cluster, target::beside_executable};
+pub(super) use crate::cluster::programs::{holdfast, holdfastctl};
 
-const CONTROL: &str = "holdfastctl";
 /// How long a command may take.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
-
-/// The server's program, for its commands that work on a stopped node.
-pub(super) fn holdfast(cluster: &dyn Cluster) -> Command {
-    let mut command = command(&cluster.program().unwrap_or_else(|| "holdfast".into()));
-    command.envs(cluster.variables().iter().cloned());
-    command
-}
-
-/// `holdfastctl` with the endpoints of the cluster.
-pub(super) fn holdfastctl(cluster: &dyn Cluster) -> Command {
-    let mut command = command(&find_control(cluster.program(), beside_executable()));
-    let endpoints: Vec<&str> = cluster.nodes().iter().map(|n| &*n.endpoint).collect();
-    command.args(["--endpoints", &endpoints.join(",")]);
-    command.args(crate::tls::client_flags());
-    if let Some((name, password)) = crate::users::operator() {
-        command.envs([("HOLDFAST_USER", name), ("HOLDFAST_PASSWORD", password)]);
-    }
-    command
-}
-
-/// Looks beside the server, then beside the harness, then in `PATH`. The server with planted bugs is built alone.
-fn find_control(server: Option<PathBuf>, harness_dirs: Vec<PathBuf>) -> PathBuf {
-    let beside_server = server.map(|server| server.with_file_name(CONTROL));
-    let beside_harness = harness_dirs.into_iter().map(|dir| dir.join(CONTROL));
-    let mut files = beside_server.into_iter().chain(beside_harness);
-    let found = files.find(|file| file.exists());
-    found.unwrap_or_else(|| CONTROL.into())
-}
-
-fn command(program: &Path) -> Command {
-    let mut command = Command::new(program);
-    // The user's variables may name another cluster.
-    command.env_clear();
-    command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-    command.stdin(Stdio::null()).kill_on_drop(true);
-    command
-}
 
 /// Runs a command that must succeed.
 pub(super) async fn run(command: &mut Command) -> Outcome {
@@ -66,21 +23,4 @@ pub(super) async fn run(command: &mut Command) -> Outcome {
     let args: Vec<_> = args.map(|arg| arg.to_string_lossy()).collect();
     let (program, args) = (program.display(), args.join(" "));
     Err(Ended::Harness(format!("`{program} {args}` failed: {why}")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn holdfastctl_comes_from_beside_the_harness_if_the_server_has_none() {
-        let [server, harness] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let (server, harness) = (server.path(), harness.path());
-        let find = || find_control(Some(server.join("holdfast")), vec![harness.to_owned()]);
-        assert_eq!(find(), Path::new(CONTROL));
-        for dir in [harness, server] {
-            std::fs::write(dir.join(CONTROL), "").unwrap();
-            assert_eq!(find(), dir.join(CONTROL));
-        }
-    }
 }

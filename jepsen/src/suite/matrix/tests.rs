@@ -75,3 +75,12 @@ fn watches_leases_and_locks_meet_every_nemesis_of_quick() {
         );
     }
 }
+
+#[test]
+fn smoke_restores_one_backup_of_holdfast() {
+    let backups = |target| {
+        let entries = scenarios(Suite::Smoke, target).into_iter();
+        entries.filter(|entry| entry.scenario.backup).count()
+    };
+    assert_eq!((backups(Target::Holdfast), backups(Target::Etcd)), (1, 0));
+}

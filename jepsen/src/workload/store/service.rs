@@ -42,7 +42,9 @@ const LOCK_WAIT: Duration = Duration::from_secs(TTL_SECONDS + 1);
 /// Time between two pings of a connection, and how long an answer may take.
 const PING: Duration = Duration::from_secs(5);
 /// Every lease has two keys, which must go together.
-const LEASED_KEYS: [&str; 2] = ["a", "b"];
+pub(super) const LEASED_KEYS: [&str; 2] = ["a", "b"];
+/// The low bits of the id of a lease, which are its number in the history.
+pub(super) const LEASE_BITS: u32 = 40;
 /// How etcd's API says that a lease does not exist.
 const LEASE_NOT_FOUND: &str = "requested lease not found";
 
@@ -145,7 +147,7 @@ impl Service {
     fn id(&self, lease: u64) -> i64 {
         let bytes = self.store.prefix.bytes();
         let run = bytes.fold(0, |hash, byte| (hash * 31 + u64::from(byte)) % (1 << 22));
-        ((run + 1) << 40 | lease).cast_signed()
+        ((run + 1) << LEASE_BITS | lease).cast_signed()
     }
 
     fn leased(&self) -> String {

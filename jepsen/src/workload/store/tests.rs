@@ -52,3 +52,36 @@ fn a_list_is_read_only_as_it_was_written() {
         assert!(parse_list(&holding(wrong)).is_err(), "{wrong:?}");
     }
 }
+
+#[tokio::test]
+async fn the_keys_of_a_run_are_recognized_only_as_they_are_spelled() {
+    use crate::history::backup::Name;
+
+    let store = store(0);
+    let name = |key: &str, value: &'static str| {
+        let key = key.to_owned().into();
+        let entry = store.entry(&KeyValue {
+            key,
+            ..holding(value)
+        });
+        entry.map(|entry| entry.map(|entry| entry.name))
+    };
+    for (key, value, expected) in [
+        (&*store.register(7), "1", Name::Key(7)),
+        (&store.counter(7), "1", Name::Key(7)),
+        (&store.account(7), "1", Name::Key(7)),
+        (&store.list(7), "1 2", Name::Key(7)),
+        (&store.element(2, 9), "9", Name::Element(2, 9)),
+        ("run/watched/00000003", "1", Name::Watched(3)),
+        ("run/leased/000000001001/b", "", Name::Leased(1001, 1)),
+        ("run/probe", "", Name::Probe),
+        ("run/guarded/00000000", "12", Name::Guarded(0)),
+        ("run/lock/00000000/7000000001a", "", Name::Contender(0, 26)),
+    ] {
+        assert_eq!(name(key, value).unwrap(), Some(expected));
+        assert!(name(key, "x").is_err(), "{key}");
+        assert!(name(&format!("{key}/"), value).is_err(), "{key}");
+    }
+    assert!(name("run/r/7", "1").is_err());
+    assert_eq!(name("other/r/00000007", "1").unwrap(), None);
+}

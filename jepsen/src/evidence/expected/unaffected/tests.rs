@@ -107,6 +107,7 @@ impl Story {
             started_at: String::new(),
             duration_seconds: 20.0,
             began_unix_ms: 0,
+            backup: false,
             keyspaces,
             leaders: Vec::new(),
             expected: "unhurt-within=300ms".parse::<Expected>().unwrap(),
