@@ -91,6 +91,10 @@ tests:
       - {series: 'holdfast_keyspace_size_bytes{job="holdfast", instance="1", keyspace="orders"}', values: 90x60}
       - {series: 'holdfast_keyspace_quota_bytes{job="holdfast", instance="1", keyspace="orders"}', values: 100x60}
       - {series: 'holdfast_backup_is_behind{job="holdfast", instance="1", keyspace="orders"}', values: 1x60}
+      - {series: 'holdfast_backup_is_healthy{job="holdfast", instance="1", keyspace="orders"}', values: 0x60}
+      - {series: 'holdfast_keyspace_info{job="holdfast", instance="1", keyspace="stock", owner="shop"}', values: 1x80}
+      - {series: 'holdfast_backup_is_behind{job="holdfast", instance="1", keyspace="stock"}', values: 0x60}
+      - {series: 'holdfast_backup_is_healthy{job="holdfast", instance="1", keyspace="stock"}', values: 0x60}
     promql_expr_test:
       - expr: count without (alertstate, severity, job) (ALERTS{alertstate="firing"})
         eval_time: 4m
@@ -100,6 +104,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="HoldfastQuotaNearlyFull", keyspace="orders", owner="shop"}', value: 1}
           - {labels: '{alertname="HoldfastBackupBehind", keyspace="orders", owner="shop"}', value: 1}
+          - {labels: '{alertname="HoldfastBackupUnhealthy", keyspace="stock", owner="shop"}', value: 1}
 
   - name: troubles of one node
     interval: 15s

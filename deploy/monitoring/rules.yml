@@ -84,6 +84,20 @@ groups:
           summary: 'The backup of keyspace {{ $labels.keyspace }} is behind.'
           runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastbackupbehind'
 
+      - alert: HoldfastBackupUnhealthy
+        expr: |
+          (
+            min by (job, keyspace) (holdfast_backup_is_healthy) == 0
+            unless max by (job, keyspace) (holdfast_backup_is_behind) == 1
+          )
+          * on (job, keyspace) group_left (owner) holdfast:keyspace_owner
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The backup of keyspace {{ $labels.keyspace }} fails, cannot be restored, or was not verified.'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastbackupunhealthy'
+
       - alert: HoldfastZoneLost
         expr: max by (job, member_zone) (holdfast:member_up) == 0
         for: 10s

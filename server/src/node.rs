@@ -136,7 +136,7 @@ impl Node {
     pub fn check(config: &Config) -> Result<(), StartError> {
         NodeTls::load(config)?;
         Tokens::load(&config.auth).map_err(AccessError::from)?;
-        Recipients::parse(&config.backup.encrypt_to).map_err(BackupError::from)?;
+        Recipients::parse(config.backup.keys()).map_err(BackupError::from)?;
         Ok(())
     }
 

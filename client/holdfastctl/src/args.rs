@@ -247,7 +247,8 @@ pub struct CompactArgs {
 
 #[derive(Debug, ClapArgs)]
 pub struct StatusArgs {
-    /// Exit with code 6 if a keyspace is at risk or refuses writes, or if the endpoints belong to different clusters
+    /// Exit with code 6 if a keyspace is at risk or refuses writes, if a backup is not healthy, or if the endpoints
+    /// belong to different clusters
     #[arg(long)]
     pub check: bool,
     /// Show the Raft state of the keyspace on each node: leader, term, index and revision

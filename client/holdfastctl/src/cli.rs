@@ -10,6 +10,7 @@ use crate::{
     },
     commands::{
         auth::AccessCommand,
+        backup::{self, BackupCommand},
         cert::{self, CertArgs},
         debug::DebugCommand,
         keyspace::KeyspaceCommand,
@@ -127,6 +128,9 @@ pub enum Command {
     /// compares all keys again.
     #[command(after_help = examples::MIRROR, alias = "make-mirror")]
     Mirror(MirrorArgs),
+    /// Verify the continuous or scheduled backups
+    #[command(subcommand, after_help = backup::EXAMPLES)]
+    Backup(BackupCommand),
     /// Save keyspaces to a file, check the file, and restore it
     #[command(subcommand, after_help = snapshot::EXAMPLES)]
     Snapshot(SnapshotCommand),
@@ -199,6 +203,7 @@ impl Command {
             | Self::Operate(_)
             | Self::Members
             | Self::Keyspace(_)
+            | Self::Backup(_)
             | Self::Snapshot(_)
             | Self::Restore(_)
             | Self::Placement(_)

@@ -2,6 +2,7 @@
 //! the screen, and says with which code the program ends.
 
 pub mod auth;
+pub mod backup;
 pub mod cert;
 pub mod cluster;
 pub mod debug;

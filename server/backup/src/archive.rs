@@ -5,22 +5,26 @@
 //!   KEYSPACE/HISTORY/changes/THROUGH-AFTER-TIME      the events of the revisions AFTER + 1 ..= THROUGH
 //! ```
 //!
-//! A history is the life of one keyspace in one cluster. A restored keyspace starts a new one.
+//! A history is the life of one keyspace in one cluster. A restored keyspace starts a new one, and so does a
+//! keyspace whose data no longer matches its history. `archive/receipts.rs` has the other files of a history.
 //!
 //! - An object appears whole or not at all, and is never changed.
 //! - An object holds only committed revisions. So two leaders that write at the same time cannot contradict each other.
 //!   Their objects may overlap, and a reader skips what it has seen.
-//! - Pruning deletes only what lies before a complete base.
+//! - Pruning deletes only what lies before a complete base. A wrong wall clock cannot make it delete more.
 
+mod receipts;
 mod replay;
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, buffered::BufWriter, path::Path};
 use tokio::io::AsyncWriteExt;
 
+use self::receipts::Stored;
+pub use self::receipts::{Receipt, Receipts};
 pub use self::replay::{At, Point};
 use crate::{
     Error, Location,
@@ -69,8 +73,18 @@ pub enum Keep {
     Bases(usize),
 }
 
+/// The present, by two clocks. Pruning needs both to agree that a base is old.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// The wall clock.
+    pub time_ms: u64,
+    /// The age of the history. Each writer adds the time on its monotonic clock to the last age that it finds. So it
+    /// never runs ahead of real time, but it stands still while no node writes the history.
+    pub age_ms: u64,
+}
+
 /// An object that is being written. It does not exist before [`Upload::finish`].
-pub struct Upload(BufWriter, Sealer);
+pub struct Upload(BufWriter, Sealer, Stored);
 
 impl Archive {
     /// Opens an archive. `create` makes a missing directory.
@@ -151,6 +165,13 @@ impl Object {
     }
 }
 
+impl fmt::Display for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let folder = if self.is_base() { BASES } else { CHANGES };
+        write!(f, "{folder}/{}", self.name())
+    }
+}
+
 /// Of `changes`, in order, those that continue from `revision` without a gap.
 pub fn chain(mut revision: i64, changes: &[Object]) -> Vec<Object> {
     let continues = |object: &&Object| {
@@ -201,7 +222,11 @@ impl History {
     /// Begins to write an object.
     pub fn upload(&self, object: &Object, recipients: &Recipients) -> Upload {
         let writer = BufWriter::new(self.store.clone(), self.path_of(object));
-        Upload(writer.with_max_concurrency(2), recipients.sealer())
+        Upload(
+            writer.with_max_concurrency(2),
+            recipients.sealer(),
+            Stored::default(),
+        )
     }
 
     fn read(&self, object: &Object) -> Parts {
@@ -224,14 +249,22 @@ impl History {
     }
 
     /// Deletes what `keep` does not need. The newest base always stays.
-    pub async fn prune(&self, keep: Keep, now_ms: u64) -> Result<(), Error> {
+    pub async fn prune(&self, keep: Keep, now: Now) -> Result<(), Error> {
         let bases = self.bases().await?;
         let first_kept = match keep {
             Keep::Bases(count) => bases.len().saturating_sub(count.max(1)),
             Keep::Period(period) => {
-                let age =
-                    |base: &Object| Duration::from_millis(now_ms.saturating_sub(base.time_ms));
-                let old = bases.iter().take_while(|base| age(base) >= period);
+                let receipts = self.list_receipts(true, 0).await?;
+                let is_over =
+                    |now: u64, then| Duration::from_millis(now.saturating_sub(then)) >= period;
+                let old = (0..bases.len()).take_while(|&at| {
+                    // A base without a receipt is at least as old as the next one.
+                    let receipt = bases[at..].iter().find_map(|it| receipts.of(it).last());
+                    // A time in the future is wrong, and must not keep everything for good.
+                    let time_ms = bases[at].time_ms;
+                    receipt.is_some_and(|it| is_over(now.age_ms, it.age_ms))
+                        && (is_over(now.time_ms, time_ms) || time_ms > now.time_ms)
+                });
                 old.count().saturating_sub(1)
             }
         };
@@ -242,11 +275,18 @@ impl History {
         let mut changes = self.changes_after(0).await?;
         changes.retain(|object| object.through <= bases[first_kept].through);
         self.delete(&changes).await?;
+        self.delete_receipts_before(bases[first_kept].through)
+            .await?;
         self.delete(&bases[..first_kept]).await
     }
 
     async fn delete(&self, objects: &[Object]) -> Result<(), Error> {
-        let paths: Vec<_> = objects.iter().map(|it| Ok(self.path_of(it))).collect();
+        let paths = objects.iter().map(|it| self.path_of(it)).collect();
+        self.delete_paths(paths).await
+    }
+
+    async fn delete_paths(&self, paths: Vec<Path>) -> Result<(), Error> {
+        let paths: Vec<_> = paths.into_iter().map(Ok).collect();
         let mut deleted = self.store.delete_stream(stream::iter(paths).boxed());
         while let Some(result) = deleted.next().await {
             match result {
@@ -261,12 +301,28 @@ impl History {
 impl Upload {
     /// Adds bytes. It waits while the store is behind.
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
-        Ok(self.0.put(self.1.seal(bytes)).await?)
+        let sealed = self.1.seal(bytes);
+        self.2.add(&sealed);
+        Ok(self.0.put(sealed).await?)
     }
 
     /// Makes the object durable and visible.
-    pub async fn finish(mut self) -> Result<(), Error> {
-        self.0.put(self.1.finish()).await?;
+    pub async fn finish(self) -> Result<(), Error> {
+        self.finish_after(|_| async { Ok(()) }).await
+    }
+
+    /// The same, but `record` comes first. It is told about all stored bytes.
+    async fn finish_after<F>(mut self, record: impl FnOnce(Stored) -> F) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), Error>>,
+    {
+        let last = self.1.finish();
+        self.2.add(&last);
+        self.0.put(last).await?;
+        if let Err(error) = record(self.2).await {
+            let _ = self.0.abort().await;
+            return Err(error);
+        }
         Ok(self.0.shutdown().await?)
     }
 

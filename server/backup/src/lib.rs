@@ -9,6 +9,7 @@
 //! This crate knows neither consensus nor gRPC. The node writes backups with it, and `holdfastctl` reads them.
 
 pub mod archive;
+pub mod digest;
 pub mod encryption;
 mod error;
 mod etcd;

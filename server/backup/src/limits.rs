@@ -16,6 +16,10 @@ pub const ETCD_PAGE_BYTES_MAX: u64 = 256 * MIB as u64;
 pub const READ_BYTES_MAX: u64 = 4 * MIB as u64;
 /// Objects with changes that a restore downloads at the same time. At the bound: the next one waits.
 pub const READS_RUNNING_MAX: usize = 16;
+/// Bytes per second at which a node reads one object to verify it. At the bound: it pauses.
+pub const VERIFY_BYTES_PER_SECOND_MAX: u64 = 16 * MIB as u64;
+/// Size of a note in a history. Beyond: it counts as missing.
+pub const NOTE_BYTES_MAX: u64 = 1024;
 /// Repeats of a request to S3. At the bound: the request fails.
 pub const STORE_RETRIES_MAX: usize = 3;
 /// Time after which a request to S3 is not repeated any more.

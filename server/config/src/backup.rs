@@ -11,7 +11,7 @@ use crate::{compaction::text_or_number, limits, quantity};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BackupConfig {
-    /// A directory or `s3://BUCKET/PREFIX`. Empty means no backups.
+    /// A directory or `s3://BUCKET/PREFIX`. Empty means the cluster's, if it has one. `none` ends the backups.
     pub to: String,
     /// Whether the changes between two bases are written too.
     #[serde(deserialize_with = "value::word")]
@@ -22,7 +22,8 @@ pub struct BackupConfig {
     /// How far back a restore can go: a time, or a number of bases.
     #[serde(deserialize_with = "text_or_number")]
     pub keep: String,
-    /// Public keys of age. Each of their private keys can read the backups. Empty means no encryption.
+    /// Public keys of age. Each of their private keys can read the backups. Empty means the cluster's keys, if it has
+    /// any. `none` ends the encryption.
     #[serde(deserialize_with = "value::list")]
     pub encrypt_to: Vec<String>,
 }
@@ -59,6 +60,17 @@ impl Default for BackupConfig {
 }
 
 impl BackupConfig {
+    /// As `to`, it ends the backups of the cluster. As `encrypt_to`, it ends their encryption.
+    pub const NONE: &'static str = "none";
+
+    /// The public keys in `encrypt_to`.
+    pub fn keys(&self) -> &[String] {
+        match &self.encrypt_to[..] {
+            [word] if word.trim() == Self::NONE => &[],
+            keys => keys,
+        }
+    }
+
     /// Reads `keep`, or says what it must be.
     pub fn keep(&self) -> Result<BackupKeep, &'static str> {
         let text = self.keep.trim();
@@ -73,7 +85,7 @@ impl BackupConfig {
     pub(crate) fn problems(&self) -> Vec<(&'static str, String, &'static str)> {
         let mut problems = Vec::new();
         let to = self.to.trim();
-        if !to.is_empty()
+        if !["", Self::NONE].contains(&to)
             && !["/", "file:///", "s3://"]
                 .iter()
                 .any(|it| to.starts_with(it))
@@ -107,6 +119,8 @@ mod tests {
         assert_eq!(read("").keep(), Ok(week));
         assert_eq!(read("keep = 3").keep(), Ok(BackupKeep::Bases(3)));
         assert_eq!(read("to = 's3://bucket'").problems(), []);
+        assert_eq!(read("to = 'none'").problems(), []);
+        assert!(read("encrypt_to = ['none']").keys().is_empty());
         for (line, field) in [
             ("keep = 0", "backup.keep"),
             ("keep = 'long'", "backup.keep"),

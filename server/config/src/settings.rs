@@ -375,7 +375,7 @@ const OPERATION: &[Setting] = &[
         "backup-to",
         Kind::Text,
         Some("no backups"),
-        "Where leaders write backups: a directory that all nodes share, or s3://BUCKET/PREFIX?endpoint=URL&region=NAME. Use the same value on every node",
+        "Where leaders write backups: a directory that all nodes share, or s3://BUCKET/PREFIX?endpoint=URL&region=NAME. The cluster uses the value that most nodes have, also after they drop it. The word none ends the backups",
     ),
     setting(
         "backup",
@@ -407,7 +407,7 @@ const OPERATION: &[Setting] = &[
         "backup-encrypt-to",
         Kind::Keys,
         Some("no encryption"),
-        "Public keys of age (age1pq1...) for which backups are encrypted. Use the same value on every node. May be repeated",
+        "Public keys of age (age1pq1...) for which backups are encrypted. The cluster uses the keys that most nodes have, also after they drop them. The word none ends the encryption. May be repeated",
     ),
     setting(
         "console",

@@ -2,8 +2,11 @@
 //!
 //! ```text
 //!   replica ── export ──▶ snapshot for a client
-//!   leader ─── archiver ─┬─ export ──▶ base ─────┐
-//!                        └─ changes ─▶ changes ──┴─▶ archive
+//!   settings of all nodes ─▶ target
+//!   leader ─── archiver ─┬─ timeline: may it continue? ◀──────────┐
+//!                        ├─ writer ─┬─ export ──▶ base ─────┐     │
+//!                        │          └─ changes ─▶ changes ──┴─▶ archive
+//!                        └─ verify ◀──────────────────────────────┘
 //!   client ─── restore ──▶ registry, then the log of a new group
 //! ```
 //!
@@ -11,10 +14,16 @@
 
 mod archiver;
 mod changes;
+mod digests;
 mod export;
 mod pinned;
 mod progress;
 mod restore;
+mod settings;
+mod target;
+mod timeline;
+mod verify;
+mod writer;
 
 use std::{
     collections::BTreeMap,
@@ -28,11 +37,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, stream};
-use holdfast_backup::{
-    Location,
-    archive::{Archive, Keep},
-};
-use holdfast_config::{BackupConfig, BackupKeep, BackupMode};
+use holdfast_config::BackupConfig;
 use holdfast_consensus::{
     group::{Group, GroupError},
     raft::{GroupId, NodeId},
@@ -48,7 +53,12 @@ use tokio::{
 pub use holdfast_backup::encryption::Recipients;
 
 pub use self::restore::RestoreError;
-use self::{archiver::Archiver, export::Export, progress::Progress};
+use self::{
+    archiver::Archiver,
+    export::Export,
+    progress::Progress,
+    target::{Target, Targets},
+};
 use crate::{ChangeError, Keyspaces, Registry, SYSTEM_GROUP, events::Kind, limits};
 
 /// Why a backup was not made.
@@ -81,24 +91,18 @@ impl From<mvcc::StateError<StateError>> for BackupError {
 pub struct Backups {
     keyspaces: Arc<Keyspaces>,
     registry: Arc<Registry>,
-    target: Option<Arc<Target>>,
+    targets: Targets,
+    /// The cluster's backup id and its secret for digests, after the first success.
+    drawn: OnceCell<(u64, Bytes)>,
     /// Held while a chunk of any snapshot is read, and for the pause after it.
     pace: Arc<tokio::sync::Mutex<()>>,
     snapshots: Arc<Semaphore>,
     /// The keyspaces that this node archives.
     archived: Mutex<BTreeMap<GroupId, Arc<Progress>>>,
-}
-
-/// The archive, with what all its writers on this node share.
-struct Target {
-    location: Location,
-    recipients: Recipients,
-    keep: Keep,
-    interval: Duration,
-    is_continuous: bool,
-    /// The archive and the cluster's backup id, after the first success.
-    opened: OnceCell<(Archive, u64)>,
+    /// A node writes one base at a time, runs one verification, and checks one listing.
     base_turn: tokio::sync::Mutex<()>,
+    verify_turn: tokio::sync::Mutex<()>,
+    check_turn: tokio::sync::Mutex<()>,
     /// For listings and sets of changes. A directory that hangs must not take all threads of the node.
     turns: Semaphore,
     failures: AtomicU64,
@@ -116,8 +120,25 @@ pub struct Archived {
     pub is_behind: bool,
     /// When the archive was last written, in milliseconds since 1970; 0 if that is not known.
     pub written_at_ms: u64,
-    /// Why the last attempt failed, until one succeeds.
+    /// Why the last attempt failed, or what is wrong with the archive.
     pub error: Option<String>,
+    /// The history that is written; empty if that is not known yet.
+    pub history: String,
+    /// When the archive was last verified, in milliseconds since 1970; 0 if it never was.
+    pub verified_at_ms: u64,
+    /// The revision that was verified then.
+    pub verified_revision: i64,
+    /// The verification is overdue.
+    pub is_unverified: bool,
+    /// Only bases are written.
+    pub is_scheduled: bool,
+}
+
+impl Archived {
+    /// It is not failing, not behind, and its verification is not overdue.
+    pub fn is_healthy(&self) -> bool {
+        self.error.is_none() && !self.is_behind && !self.is_unverified
+    }
 }
 
 async fn blocking<T: Send + 'static>(
@@ -127,33 +148,24 @@ async fn blocking<T: Send + 'static>(
     done.map_err(|_| BackupError::Interrupted("the node is stopping"))?
 }
 
-impl Target {
-    fn new(config: &BackupConfig) -> Result<Self, BackupError> {
-        let location: Location = config.to.trim().parse()?;
-        location.check()?;
-        Ok(Self {
-            location,
-            recipients: Recipients::parse(&config.encrypt_to)?,
-            keep: match config.keep().map_err(BackupError::Interrupted)? {
-                BackupKeep::Period(period) => Keep::Period(period),
-                BackupKeep::Bases(count) => Keep::Bases(count),
-            },
-            interval: Duration::from_millis(config.interval_ms),
-            is_continuous: config.mode == BackupMode::Continuous,
-            opened: OnceCell::new(),
-            base_turn: tokio::sync::Mutex::new(()),
-            turns: Semaphore::new(limits::BACKUP_UPLOADS_MAX),
-            failures: AtomicU64::new(0),
-        })
-    }
+/// Reads one chunk of a replica, and then keeps all other readers of this node waiting for a while.
+async fn paced<T: Send + 'static>(
+    pace: &tokio::sync::Mutex<()>,
+    work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
+) -> Result<T, BackupError> {
+    let _turn = pace.lock().await;
+    let begun = Instant::now();
+    let done = blocking(work).await;
+    // On a busy machine a chunk takes longer, and so the pause grows.
+    let pause = begun.elapsed() * limits::SNAPSHOT_PAUSE_FACTOR;
+    tokio::time::sleep(pause.min(limits::SNAPSHOT_PAUSE_MAX)).await;
+    done
+}
 
-    /// The lag beyond which a backup is behind.
-    fn lag_max(&self) -> Duration {
-        if self.is_continuous {
-            return limits::BACKUP_LAG_MAX;
-        }
-        self.interval.saturating_add(limits::BACKUP_LAG_MAX)
-    }
+/// A file system can hang for good. The caller holds a pin, so it must not wait that long.
+async fn unless_stalled<T>(step: impl Future<Output = T>) -> Result<T, BackupError> {
+    let done = tokio::time::timeout(limits::BACKUP_STALL_MAX, step).await;
+    done.map_err(|_| BackupError::Interrupted("the store does not answer"))
 }
 
 impl Backups {
@@ -163,14 +175,19 @@ impl Backups {
         keyspaces: Arc<Keyspaces>,
         registry: Arc<Registry>,
     ) -> Result<Arc<Self>, BackupError> {
-        let target = (!config.to.trim().is_empty()).then(|| Target::new(config));
         Ok(Arc::new(Self {
             keyspaces,
+            targets: Targets::new(config, registry.clone())?,
             registry,
-            target: target.transpose()?.map(Arc::new),
+            drawn: OnceCell::new(),
             pace: Arc::default(),
             snapshots: Arc::new(Semaphore::new(limits::SNAPSHOTS_RUNNING_MAX)),
             archived: Mutex::default(),
+            base_turn: Default::default(),
+            verify_turn: Default::default(),
+            check_turn: Default::default(),
+            turns: Semaphore::new(limits::BACKUP_UPLOADS_MAX),
+            failures: AtomicU64::new(0),
         }))
     }
 
@@ -231,44 +248,105 @@ impl Backups {
 
     /// Failed attempts to write to the archive; `None` if there is no archive.
     pub fn failures(&self) -> Option<u64> {
-        Some(self.target.as_ref()?.failures.load(Ordering::Relaxed))
+        let target = self.targets.current();
+        target.map(|_| self.failures.load(Ordering::Relaxed))
+    }
+
+    /// Where the backups of the cluster go, if it makes any.
+    pub fn location(&self) -> Option<String> {
+        Some(self.targets.current()?.location().to_owned())
+    }
+
+    /// What an operator should change on this node.
+    pub fn warnings(&self) -> Vec<String> {
+        self.targets.warnings()
+    }
+
+    /// The id of the first history of a keyspace, and the cluster's secret for digests.
+    async fn first_history(&self, group: GroupId) -> Result<(String, Bytes), BackupError> {
+        let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
+        let draw = || async {
+            let id = self.registry.backup_id(deadline).await?;
+            Ok::<_, BackupError>((id, self.registry.backup_secret(deadline).await?))
+        };
+        let (backup_id, secret) = self.drawn.get_or_try_init(draw).await?;
+        // A recovered cluster has the old backup id, but may have lost revisions. Its cluster id is new.
+        let cluster_id = self.registry.members.cluster_id();
+        if cluster_id == 0 {
+            return Err(BackupError::Interrupted("the cluster has no id yet"));
+        }
+        let id = format!("{:016x}-{group}", backup_id ^ cluster_id);
+        Ok((id, secret.clone()))
+    }
+
+    /// The id of the history that a keyspace writes now, and the cluster's secret for digests.
+    async fn history_of(&self, group: &Group) -> Result<(String, Bytes), BackupError> {
+        let (first, secret) = self.first_history(group.id()).await?;
+        let (id, _) = self.registry.backup_history(group.keyspace(), &first)?;
+        Ok((id, secret))
+    }
+
+    /// Makes a keyspace leave the history `present`. Returns the id of the next; `None` if it has already left.
+    async fn start_successor(
+        &self,
+        group: &Group,
+        present: &str,
+    ) -> Result<Option<String>, BackupError> {
+        let (first, _) = self.first_history(group.id()).await?;
+        let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
+        let next =
+            (self.registry).succeed_backup_history(group.keyspace(), &first, present, deadline);
+        Ok(next.await?)
     }
 
     /// Archives the keyspaces that `node` leads, until this is dropped.
     pub fn run(self: Arc<Self>, node: NodeId) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let Some(target) = &self.target else {
-                return;
-            };
-            let (mut tasks, mut running) =
-                (JoinSet::new(), BTreeMap::<GroupId, AbortHandle>::new());
-            loop {
-                tokio::time::sleep(limits::BACKUP_TICK).await;
-                while tasks.try_join_next().is_some() {}
-                let mut before = std::mem::take(&mut running);
-                for group in self.keyspaces.served() {
-                    let leads = group.leadership().borrow().leader == Some(node);
-                    // The empty keyspaces of a new cluster must not hide the backups of the lost one.
-                    if !leads || group.id() == SYSTEM_GROUP || group.read().0.revisions.current == 1
-                    {
-                        continue;
-                    }
-                    let task = before
-                        .remove(&group.id())
-                        .filter(|task| !task.is_finished());
-                    let task = task.unwrap_or_else(|| {
-                        let archiver = Archiver::new(&self, target.clone(), &group);
-                        let progress = archiver.progress();
-                        self.archived.lock().insert(group.id(), progress);
-                        tasks.spawn(archiver.run())
-                    });
-                    running.insert(group.id(), task);
-                }
-                before.values().for_each(AbortHandle::abort);
-                let mut archived = self.archived.lock();
-                archived.retain(|group, _| running.contains_key(group));
-                archived.values().for_each(|it| it.warn_if_behind());
+            tokio::select! {
+                _ = self.targets.run(node) => {}
+                () = self.run_archivers(node) => {}
             }
         })
+    }
+
+    async fn run_archivers(self: &Arc<Self>, node: NodeId) {
+        let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<GroupId, AbortHandle>::new());
+        let mut used: Option<Arc<Target>> = None;
+        loop {
+            tokio::time::sleep(limits::BACKUP_TICK).await;
+            while tasks.try_join_next().is_some() {}
+            let target = self.targets.current();
+            if target.as_ref().map(Arc::as_ptr) != used.as_ref().map(Arc::as_ptr) {
+                tasks.shutdown().await;
+                running.clear();
+                self.archived.lock().clear();
+                used = target;
+            }
+            let Some(target) = &used else {
+                continue;
+            };
+            let mut before = std::mem::take(&mut running);
+            for group in self.keyspaces.served() {
+                let leads = group.leadership().borrow().leader == Some(node);
+                // The empty keyspaces of a new cluster must not hide the backups of the lost one.
+                if !leads || group.id() == SYSTEM_GROUP || group.read().0.revisions.current == 1 {
+                    continue;
+                }
+                let task = before
+                    .remove(&group.id())
+                    .filter(|task| !task.is_finished());
+                let task = task.unwrap_or_else(|| {
+                    let archiver = Archiver::new(self, target.clone(), &group);
+                    let progress = archiver.progress();
+                    self.archived.lock().insert(group.id(), progress);
+                    tasks.spawn(archiver.run())
+                });
+                running.insert(group.id(), task);
+            }
+            before.values().for_each(AbortHandle::abort);
+            let mut archived = self.archived.lock();
+            archived.retain(|group, _| running.contains_key(group));
+            archived.values().for_each(|it| it.warn_if_behind());
+        }
     }
 }

@@ -115,6 +115,11 @@ fn backup_state(archived: &Archived) -> BackupState {
         written_at_ms: archived.written_at_ms,
         is_behind: archived.is_behind,
         error: archived.error.clone().unwrap_or_default(),
+        history: archived.history.clone(),
+        verified_at_ms: archived.verified_at_ms,
+        verified_revision: archived.verified_revision,
+        is_unverified: archived.is_unverified,
+        is_scheduled: archived.is_scheduled,
     }
 }
 

@@ -112,7 +112,7 @@ impl Backups for BackupsService {
         &self,
         _: Request<BackupLocationRequest>,
     ) -> Result<Response<BackupLocationResponse>, Status> {
-        let location = self.0.config.backup.to.trim().to_owned();
+        let location = self.0.backups.location().unwrap_or_default();
         Ok(Response::new(BackupLocationResponse { location }))
     }
 }

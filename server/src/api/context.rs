@@ -135,6 +135,7 @@ impl ServiceContext {
             let warning = "authentication is on, but the peer port has no TLS, so whoever reaches it can pose as a node; see docs/security.md";
             warnings.push(warning.to_owned());
         }
+        warnings.extend(self.backups.warnings());
         let dropped = self.access.audit.as_ref().map_or(0, AuditLog::dropped);
         warnings.extend((dropped > 0).then(|| format!("the audit log has lost {dropped} lines")));
         warnings.extend(

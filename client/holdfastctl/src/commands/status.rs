@@ -8,6 +8,7 @@
 //!
 //! etcd has no zones and no placement; of its nodes the endpoints are shown.
 
+mod backups;
 mod endpoints;
 mod topology;
 
@@ -26,6 +27,7 @@ use holdfast_client::{
 use serde_json::json;
 use tokio::task::JoinHandle;
 
+use self::backups::Backups;
 use super::{
     cluster::nodes,
     operate::Notes,
@@ -81,9 +83,10 @@ pub async fn status(
             None
         }
     };
-    let (rows, notes) = tokio::join!(
+    let (rows, notes, backups) = tokio::join!(
         ask_all(client, given, &nodes, placement.as_ref()),
-        Notes::ask(client, &nodes)
+        Notes::ask(client, &nodes),
+        Backups::ask(client, placement.is_some())
     );
     let mut rows = rows?;
     if args.hash {
@@ -94,7 +97,7 @@ pub async fn status(
             let nodes: Vec<_> = rows.values().map(endpoints::json).collect();
             let placement = placement.as_ref().map(topology::json);
             screen.json(
-                &json!({ "nodes": nodes, "placement": placement, "membership": notes.json(), "warnings": notes.warnings }),
+                &json!({ "nodes": nodes, "placement": placement, "membership": notes.json(), "warnings": notes.warnings, "backups": backups.json() }),
             )?;
         }
         _ if args.peers => {
@@ -107,8 +110,8 @@ pub async fn status(
         }
         (Some(placement), _) if !args.raft && !args.hash => {
             topology::show(placement, &rows, screen)?;
-            notes
-                .lines()
+            [backups.lines(), notes.lines()]
+                .concat()
                 .iter()
                 .try_for_each(|note| screen.line(note))?;
         }
@@ -117,16 +120,21 @@ pub async fn status(
             endpoints::show(&rows, args.hash, screen)?;
         }
     }
-    Ok(code(&rows, placement.as_ref(), args.check))
+    Ok(code(&rows, placement.as_ref(), &backups, args.check))
 }
 
 /// What the program ends with.
-fn code(rows: &BTreeMap<u64, Row>, placement: Option<&OverviewResponse>, check: bool) -> Code {
+fn code(
+    rows: &BTreeMap<u64, Row>,
+    placement: Option<&OverviewResponse>,
+    backups: &Backups,
+    check: bool,
+) -> Code {
     let reached = rows.values().filter(|row| row.status.is_ok()).count();
     let at_risk = placement.is_some_and(|seen| seen.keyspaces.iter().any(|k| !k.risks.is_empty()));
     match reached {
         0 => Code::Unreachable,
-        _ if check && at_risk => Code::AtRisk,
+        _ if check && (at_risk || backups.has_problem()) => Code::AtRisk,
         n if n == rows.len() => Code::Ok,
         _ => Code::Failed,
     }

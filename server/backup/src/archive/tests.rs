@@ -84,7 +84,8 @@ async fn write(history: &History, after: i64, through: i64) {
         upload.write(encoder.encode(part)).await.unwrap();
     }
     upload.write(encoder.finish()).await.unwrap();
-    upload.finish().await.unwrap();
+    let finished = history.finish(upload, &object, through as u64, time_ms);
+    finished.await.unwrap();
 }
 
 async fn archive(objects: &[(i64, i64)]) -> (TempDir, Archive, History) {
@@ -153,6 +154,47 @@ async fn a_missing_or_damaged_object_is_never_passed_over() {
     assert_eq!(restored(&archive, At::Revision(12)).await, Ok(12));
 }
 
+/// The present, while both clocks are right.
+fn now(time_ms: u64) -> Now {
+    let age_ms = time_ms;
+    Now { time_ms, age_ms }
+}
+
+#[tokio::test]
+async fn one_wrong_clock_prunes_nothing_and_does_not_stop_pruning() {
+    let (dir, _, history) = archive(&[(0, 5), (5, 10), (0, 10), (0, 15), (0, 20)]).await;
+    let left_after = async |time_ms, age_ms| {
+        let period = Keep::Period(Duration::from_millis(1100));
+        let pruned = history.prune(period, Now { time_ms, age_ms });
+        pruned.await.unwrap();
+        history.bases().await.unwrap().len()
+    };
+    assert_eq!(left_after(u64::MAX, 2000).await, 4);
+    assert_eq!(left_after(2000, u64::MAX).await, 4);
+    // By this wall clock, all bases are from the future.
+    assert_eq!(left_after(0, 2100).await, 3);
+    let receipts = history.receipts_from(0).await.unwrap();
+    assert!(receipts.all().all(|it| it.revision >= 10));
+    // Bases of an older program have no receipts, so their age is unknown.
+    std::fs::remove_dir_all(dir.path().join("orders/first/base-receipts")).unwrap();
+    assert_eq!(left_after(u64::MAX, u64::MAX).await, 3);
+}
+
+#[tokio::test]
+async fn a_receipt_shows_a_changed_byte() {
+    let (dir, _, history) = archive(&[(0, 5), (5, 9)]).await;
+    let receipts = history.receipts_from(5).await.unwrap();
+    let digests: Vec<_> = receipts.all().map(|it| it.digest).collect();
+    assert_eq!(digests, [5, 9]);
+    let base = history.bases().await.unwrap().remove(0);
+    assert!(history.is_intact(&base, &receipts).await.unwrap());
+    let path = dir.path().join(history.path_of(&base).as_ref());
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[20] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+    assert!(!history.is_intact(&base, &receipts).await.unwrap());
+}
+
 #[tokio::test]
 async fn pruning_keeps_all_that_the_period_needs() {
     let objects = [
@@ -171,12 +213,12 @@ async fn pruning_keeps_all_that_the_period_needs() {
         objects.iter().map(|it| it.through).collect::<Vec<_>>()
     };
     let period = Keep::Period(Duration::from_millis(1100));
-    history.prune(period, 2099).await.unwrap();
+    history.prune(period, now(2099)).await.unwrap();
     assert_eq!(ends().await, [5, 10, 20, 9, 12, 20, 22]);
-    history.prune(period, 2200).await.unwrap();
+    history.prune(period, now(2200)).await.unwrap();
     assert_eq!(ends().await, [10, 20, 12, 20, 22]);
     assert_eq!(restored(&archive, At::Time(1100)).await, Ok(11));
-    history.prune(Keep::Bases(1), 2200).await.unwrap();
-    history.prune(period, u64::MAX).await.unwrap();
+    history.prune(Keep::Bases(1), now(2200)).await.unwrap();
+    history.prune(period, now(u64::MAX)).await.unwrap();
     assert_eq!(ends().await, [20, 22]);
 }

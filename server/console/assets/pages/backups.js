@@ -12,7 +12,9 @@ function state({ state }) {
   if (state.revision === "1") return ["", "empty"];
   if (state.backup?.error) return ["bad", "failing"];
   if (!state.backup?.revision) return ["bad", "none"];
-  return state.backup.is_behind ? ["bad", "behind"] : ["good", "good"];
+  if (state.backup.is_behind) return ["bad", "behind"];
+  if (state.backup.is_unverified) return ["bad", "not verified"];
+  return state.backup.verified_at_ms ? ["good", "good"] : ["warn", "not verified yet"];
 }
 
 /** @param {import("../page.js").Page} page */
@@ -23,6 +25,7 @@ export function backups(page) {
       { title: "Keyspace", cell: (it) => keyspaceLink(it.name) },
       { title: "Backup", cell: (it) => [badge(...state(it)), " ", it.state?.backup?.error] },
       numbers("Last written", (it) => it.state?.backup?.written_at_ms, time),
+      numbers("Last verified", (it) => it.state?.backup?.verified_at_ms, time),
       numbers("Oldest missing write", (it) => it.state?.backup?.lag_ms, duration),
       numbers("Backed-up revision", (it) => it.state?.backup?.revision, count),
       numbers("Current revision", (it) => it.state?.revision, count),
@@ -31,21 +34,23 @@ export function backups(page) {
   );
   const verdict = element("div", {});
   const note = hint(
-    "Good means written without an error, and in time. Only a restore proves it: ",
-    element("span", { className: "text" }, "holdfastctl restore --help"),
+    "Good means written in time, read back, and equal to the keyspace. To test your credentials and keys too: ",
+    element("span", { className: "text" }, "holdfastctl backup verify --all"),
     ".",
   );
   page.show("Backups", verdict, table.element, note);
   page.repeat(5000, async () => {
     const { nodes, keyspaces = [] } = await report("activity");
-    const { bad = [], good = [], "": empty = [] } = Object.groupBy(keyspaces, (it) => state(it)[0]);
+    const { bad = [], warn = [], good = [], "": empty = [] } = Object.groupBy(keyspaces, (it) => state(it)[0]);
     if (!nodes.some((/** @type {Message} */ node) => node.writes_backups)) {
       fill(verdict, notice("warn", "No node writes backups. To start them, set backup.to on every node."));
     } else if (bad.length) {
       fill(verdict, notice("bad", `${plural(bad.length, "keyspace")} without a good backup.`));
+    } else if (warn.length) {
+      fill(verdict, notice("warn", `${plural(warn.length, "backup")} not verified yet.`));
     } else {
       fill(verdict, notice("good", "Every keyspace with data has a good backup."));
     }
-    table.show([...bad, ...good, ...empty]);
+    table.show([...bad, ...warn, ...good, ...empty]);
   });
 }

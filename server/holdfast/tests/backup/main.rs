@@ -12,6 +12,7 @@ mod harness;
 mod archive;
 mod encrypted;
 mod files;
+mod health;
 mod needs_etcd;
 mod needs_s3;
 mod speed;

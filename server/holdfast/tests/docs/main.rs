@@ -36,6 +36,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("holdfast recover", "it needs a cluster that has stopped"),
     ("server/holdfast/benches/", "it measures for minutes"),
     ("holdfast dev --demo --trials", "it measures for minutes"),
+    ("holdfastctl backup verify", "it needs a continuous backup"),
     ("holdfastctl restore", "it needs a continuous backup"),
     ("HOLDFAST_TEST_BACKUP_KEYS=", "it measures for minutes"),
     ("holdfast-jepsen suite", "it runs for minutes"),

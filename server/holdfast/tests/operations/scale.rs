@@ -246,7 +246,7 @@ async fn start() -> (Dev, Browser, String) {
         let behind = states.find(|it| {
             it.backup
                 .as_ref()
-                .is_none_or(|backup| backup.revision < it.revision)
+                .is_none_or(|backup| backup.revision < it.revision || backup.verified_at_ms == 0)
         });
         sleep(Duration::from_secs(1)).await;
         behind.map_or(Ok(()), |it| Err(format!("{it:?}")))

@@ -1,14 +1,14 @@
-//! The task that writes one keyspace to the archive while this node leads it.
+//! The task that keeps the backup of one keyspace restorable while this node leads it.
 //!
 //! ```text
-//!   find the end of the archive ─▶ compacted since, or empty? ─ yes ─▶ write a base
-//!            ▲                              │ no                          │
-//!            │ after a failure              ▼                             │
-//!            └─────────────────── changes, every second ◀─────────────────┘      beside it: bases, when they are due
+//!   find the end of the history ─┬─ it agrees ──────────────────────────────┬─▶ changes, every second
+//!        ▲                       ├─ it cannot be continued ─▶ write a base ─┼─▶ verifications and bases, when due
+//!        │                       └─ it differs ─▶ start a successor ─┐      └─▶ a listing, twice a minute
+//!        └───────────────────────────────────────────────────────────┴──────── after a failure or a surprise
 //! ```
 //!
-//! It keeps no state of its own: a new leader continues from what the archive holds. It pins the end of the archive, so
-//! a compaction loses no revision. After a failure it gives the pin up, so an outage of the store fills no disk.
+//! A new leader continues from what the archive holds. It pins the end of the archive, so a compaction loses no revision.
+//! After a failure it gives the pin up, so an outage of the store fills no disk.
 
 use std::{
     convert::Infallible,
@@ -16,21 +16,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use holdfast_backup::{
-    archive::{self, Archive, History, Object},
+    archive::{Now, Object},
     time,
 };
 use holdfast_consensus::group::Group;
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until, timeout_at};
 
 use super::{
-    BackupError, Backups, Recipients, Target,
-    changes::Changes,
-    export::Export,
+    BackupError, Backups,
     pinned::{Pinned, running},
     progress::Progress,
+    target::Target,
+    timeline::{self, Start},
+    unless_stalled,
+    verify::{self, Finding},
+    writer::{Stop, Writer},
 };
 use crate::{events::Kind, limits};
 
@@ -39,54 +41,24 @@ pub(super) struct Archiver {
     target: Arc<Target>,
     group: Weak<Group>,
     progress: Arc<Progress>,
-    /// The number and the bytes of the sets of changes since the last base. A restore must read them all.
-    since_base: Mutex<(usize, u64)>,
-}
-
-/// A file system can hang for good. The caller holds a pin, so it must not wait that long.
-async fn unless_stalled<T>(step: impl Future<Output = T>) -> Result<T, BackupError> {
-    let done = tokio::time::timeout(limits::BACKUP_STALL_MAX, step).await;
-    done.map_err(|_| BackupError::Interrupted("the store does not answer"))
-}
-
-/// Writes the pieces that `next` makes of `source` as one object. Returns its size.
-async fn upload<S, F>(
-    history: &History,
-    recipients: &Recipients,
-    object: &Object,
-    source: S,
-    next: impl Fn(S) -> F,
-) -> Result<u64, BackupError>
-where
-    F: Future<Output = Result<(Bytes, Option<S>), BackupError>>,
-{
-    let (mut upload, mut size) = (history.upload(object, recipients), 0);
-    let written = async {
-        let mut rest = Some(source);
-        while let Some(source) = rest {
-            let bytes;
-            (bytes, rest) = next(source).await?;
-            size += bytes.len() as u64;
-            unless_stalled(upload.write(bytes)).await??;
-        }
-        Ok(())
-    };
-    if let Err(error) = written.await {
-        unless_stalled(upload.abort()).await?;
-        return Err(error);
-    }
-    unless_stalled(upload.finish()).await??;
-    Ok(size)
+    /// When the next verification is due. A failure of the store does not bring it forward.
+    verify_at: Mutex<Instant>,
 }
 
 impl Archiver {
     pub fn new(backups: &Arc<Backups>, target: Arc<Target>, group: &Arc<Group>) -> Self {
+        let progress = Progress::new(
+            group.keyspace(),
+            target.lag_max(),
+            target.verify_every(),
+            target.is_continuous(),
+        );
         Self {
             backups: backups.clone(),
-            progress: Arc::new(Progress::new(group.keyspace(), target.lag_max())),
+            progress: Arc::new(progress),
             target,
             group: Arc::downgrade(group),
-            since_base: Mutex::default(),
+            verify_at: Mutex::new(Instant::now()),
         }
     }
 
@@ -96,16 +68,9 @@ impl Archiver {
 
     /// Runs until the group stops or this is dropped.
     pub async fn run(self) {
-        let archive = async {
-            loop {
-                let Err(error) = self.attempt().await;
-                self.failed(&error);
-                sleep(limits::BACKUP_RETRY_AFTER).await;
-            }
-        };
         tokio::select! {
             _ = self.note_times() => {}
-            () = archive => {}
+            _ = self.archive() => {}
         }
     }
 
@@ -126,183 +91,218 @@ impl Archiver {
         }
     }
 
-    async fn attempt(&self) -> Result<Infallible, BackupError> {
-        let history = self.history().await?;
-        let mut resumed = None;
-        if let Some((base, changes)) = self.newest(&history).await? {
-            let changes = archive::chain(base.through, &changes);
-            let newest = changes.last().unwrap_or(&base);
-            let end = newest.through;
-            if end > running(&self.group)?.read().0.revisions.current {
-                // Either another node leads now, or a copy of this cluster writes to the same place.
-                return Err(BackupError::Interrupted(
-                    "the archive is ahead of this replica",
-                ));
+    async fn archive(&self) -> Infallible {
+        let (mut held, mut successor_at) = (None, None);
+        loop {
+            if let Err(error) = self.attempt(&mut held, &mut successor_at).await {
+                held = None;
+                self.failed(&error);
+                sleep(limits::BACKUP_RETRY_AFTER).await;
+            } else {
+                *self.verify_at.lock() = Instant::now();
+                sleep(limits::BACKUP_TICK).await;
             }
-            *self.since_base.lock() = (changes.len(), changes.iter().map(|it| it.bytes).sum());
-            self.progress.archived(end);
-            self.progress.found(newest.time_ms);
-            if !self.target.is_continuous {
-                return self.write_bases(&history, base).await;
-            }
-            resumed = Pinned::at(&running(&self.group)?, Some(end)).map(|end| (base, end));
-        }
-        let (base, end) = match resumed {
-            Some(resumed) => resumed,
-            None => self.write_base(&history).await?,
-        };
-        self.progress.archived(end.revision());
-        if !self.target.is_continuous {
-            drop(end);
-            return self.write_bases(&history, base).await;
-        }
-        tokio::select! {
-            failed = self.write_changes(&history, end) => failed,
-            failed = self.write_bases(&history, base) => failed,
         }
     }
 
-    /// The newest base, and the changes after it.
-    async fn newest(
+    /// Runs one writer, and handles its end. `held` passes its pin on to the next one.
+    async fn attempt(
         &self,
-        history: &History,
-    ) -> Result<Option<(Object, Vec<Object>)>, BackupError> {
-        let _turn = self.target.turns.acquire().await;
-        let Some(base) = history.bases().await?.pop() else {
-            return Ok(None);
-        };
-        let changes = history.changes_after(base.through).await?;
-        Ok(Some((base, changes)))
-    }
-
-    /// Returns after this node has applied all that an earlier leader can have archived.
-    async fn history(&self) -> Result<History, BackupError> {
-        let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
-        let open = || async {
-            let id = self.backups.registry.backup_id(deadline).await?;
-            let archive = Archive::open(&self.target.location, true).await?;
-            Ok::<_, BackupError>((archive, id))
-        };
-        let (archive, backup_id) = self.target.opened.get_or_try_init(open).await?;
+        held: &mut Option<Pinned>,
+        successor_at: &mut Option<Instant>,
+    ) -> Result<(), BackupError> {
+        let opened = unless_stalled(self.target.open()).await??;
         let group = running(&self.group)?;
-        group.linearizable(deadline).await?;
-        // A recovered cluster has the old backup id, but may have lost revisions. Its cluster id is new.
-        let cluster_id = self.backups.registry.members.cluster_id();
-        if cluster_id == 0 {
-            return Err(BackupError::Interrupted("the cluster has no id yet"));
-        }
-        let id = format!("{:016x}-{}", backup_id ^ cluster_id, group.id());
-        Ok(archive.history(group.keyspace(), &id))
-    }
-
-    async fn write_changes(
-        &self,
-        history: &History,
-        mut end: Pinned,
-    ) -> Result<Infallible, BackupError> {
-        loop {
-            let after = end.revision();
-            let revision = self.revision_after(after).await?;
-            self.progress.applied(revision, time::now_ms());
-            let begun = Instant::now();
-            let turn = unless_stalled(self.target.turns.acquire()).await?;
-            let through_max = after + limits::BACKUP_REVISIONS_MAX;
-            let marks = self.progress.next_marks(through_max);
-            let last = *marks.last().expect("a later revision was noted above");
-            let object = Object {
-                after,
-                through: last.revision,
-                time_ms: last.time_ms,
-                bytes: 0,
-            };
-            let changes = Changes::new(end.later(after)?, object.through, marks);
-            let bytes = upload(
-                history,
-                &self.target.recipients,
-                &object,
-                changes,
-                Changes::next,
-            )
-            .await?;
-            drop(turn);
-            end = end.later(object.through)?;
-            self.progress.archived(object.through);
-            self.succeeded();
-            {
-                let mut since_base = self.since_base.lock();
-                *since_base = (since_base.0 + 1, since_base.1 + bytes);
-            }
-            if object.through < through_max {
-                tokio::time::sleep_until((begun + limits::BACKUP_CHANGES_EVERY).into()).await;
-            }
-        }
-    }
-
-    /// A base that fails does not stop the changes.
-    async fn write_bases(
-        &self,
-        history: &History,
-        mut base: Object,
-    ) -> Result<Infallible, BackupError> {
-        loop {
-            self.revision_after(base.through).await?;
-            while !self.is_due(&base) {
-                sleep(limits::BACKUP_CHANGES_EVERY).await;
-            }
-            match self.write_base(history).await {
-                Ok((newer, _)) => base = newer,
-                Err(error) => {
-                    self.failed(&error);
+        let (id, secret) = self.backups.history_of(&group).await?;
+        drop(group);
+        let mut writer = Writer {
+            backups: self.backups.clone(),
+            target: self.target.clone(),
+            group: self.group.clone(),
+            keyspace: self.progress.keyspace.clone(),
+            history: opened.archive.history(&self.progress.keyspace, &id),
+            opened,
+            secret,
+            token: format!("{:032x}", rand::random::<u128>()),
+            age: (0, Instant::now()),
+            written: Mutex::default(),
+        };
+        let Err(stop) = self.write(&mut writer, held.take()).await;
+        match stop {
+            Stop::Changed => *held = writer.written.lock().pinned.take(),
+            Stop::Failed(error) => return Err(error),
+            Stop::Lost(why) => self.unrestorable(&why)?,
+            Stop::Diverged(why) => {
+                self.unrestorable(&why)?;
+                if successor_at.is_some_and(|it| it.elapsed() < limits::BACKUP_MEND_PAUSE_MIN) {
                     sleep(limits::BACKUP_BASE_RETRY_AFTER).await;
+                    return Ok(());
+                }
+                let group = running(&self.group)?;
+                if let Some(next) = self.backups.start_successor(&group, &id).await? {
+                    *successor_at = Some(Instant::now());
+                    let text =
+                        format!("the backup leaves the history {id} and starts {next}: {why}");
+                    tracing::warn!(keyspace = self.progress.keyspace, "{text}");
+                    self.record(text);
                 }
             }
-            if !self.target.is_continuous {
-                self.progress.archived(base.through);
+        }
+        Ok(())
+    }
+
+    async fn write(&self, writer: &mut Writer, held: Option<Pinned>) -> Result<Infallible, Stop> {
+        let verified = verify::last(writer).await?;
+        writer.age = (verified.age_ms, Instant::now());
+        let start = timeline::resume(writer, held).await?;
+        let (writer, base_is_own) = (&*writer, matches!(start, Start::WithBase(_)));
+        match start {
+            Start::Continue(time_ms) => self.progress.written(time_ms),
+            Start::WithBase(previous) => self.write_base(writer, previous.as_ref()).await?,
+        }
+        let (end, base) = {
+            let written = writer.written.lock();
+            (written.end, written.base.clone().unwrap_or_default())
+        };
+        let id = writer.history.id();
+        self.progress.started(id, verified, base.time_ms);
+        self.progress.archived(end);
+        tokio::select! {
+            stop = self.write_changes(writer, end), if self.target.is_continuous() => stop,
+            stop = self.keep_up(writer, base_is_own) => stop,
+            stop = self.check_listing(writer) => stop,
+        }
+    }
+
+    async fn write_changes(&self, writer: &Writer, mut end: i64) -> Result<Infallible, Stop> {
+        loop {
+            let revision = self.revision_after(end).await?;
+            self.progress.applied(revision, time::now_ms());
+            let (begun, through_max) = (Instant::now(), end + limits::BACKUP_REVISIONS_MAX);
+            let marks = || self.progress.next_marks(through_max);
+            end = writer.write_changes(marks).await?;
+            self.progress.archived(end);
+            self.progress.written(time::now_ms());
+            self.succeeded();
+            if end < through_max {
+                sleep_until((begun + limits::BACKUP_CHANGES_EVERY).into()).await;
             }
         }
     }
 
-    fn is_due(&self, base: &Object) -> bool {
-        let (objects, bytes) = *self.since_base.lock();
+    async fn check_listing(&self, writer: &Writer) -> Result<Infallible, Stop> {
+        loop {
+            sleep(limits::BACKUP_CHECK_EVERY).await;
+            let _turn = self.backups.check_turn.lock().await;
+            let begun = Instant::now();
+            let group = running(&self.group)?;
+            if self.backups.history_of(&group).await?.0 != writer.history.id() {
+                return Err(Stop::Changed);
+            }
+            drop(group);
+            writer.check().await?;
+            self.succeeded();
+            let pause = begun.elapsed() * limits::SNAPSHOT_PAUSE_FACTOR;
+            sleep(pause.clamp(limits::BACKUP_TICK, limits::BACKUP_CHECK_EVERY)).await;
+        }
+    }
+
+    /// Verifies, prunes and writes bases. If one of these fails, the changes go on.
+    async fn keep_up(&self, writer: &Writer, mut base_is_own: bool) -> Result<Infallible, Stop> {
+        // It grows while new bases do not help, so that a store that damages every object is not filled with them.
+        let mut mend_pause = Duration::ZERO;
+        loop {
+            let base = writer.written.lock().base.clone().unwrap_or_default();
+            let verify_at = *self.verify_at.lock();
+            let is_verification_due = verify_at <= Instant::now() || {
+                let due = timeout_at(verify_at.into(), self.until_due(writer, &base)).await;
+                due.ok().transpose()?.is_none()
+            };
+            if is_verification_due {
+                match self.verify(writer, base_is_own).await {
+                    Ok(None) => {
+                        mend_pause = Duration::ZERO;
+                        continue;
+                    }
+                    Ok(Some(why)) => {
+                        self.report_fault(format!("the backup cannot be restored: {why}"))
+                    }
+                    Err(Stop::Failed(error)) => {
+                        self.report_fault(format!("the verification has failed: {error}"));
+                        *self.verify_at.lock() = Instant::now() + limits::BACKUP_BASE_RETRY_AFTER;
+                        continue;
+                    }
+                    Err(stop) => return Err(stop),
+                }
+                sleep(mend_pause.min(self.target.verify_every())).await;
+                mend_pause = (mend_pause.saturating_mul(2)).max(limits::BACKUP_MEND_PAUSE_MIN);
+            }
+            while let Err(stop) = self.write_base(writer, Some(&base)).await {
+                let Stop::Failed(error) = stop else {
+                    return Err(stop);
+                };
+                self.report_fault(format!("the base was not written: {error}"));
+                sleep(limits::BACKUP_BASE_RETRY_AFTER).await;
+            }
+            base_is_own = true;
+        }
+    }
+
+    async fn until_due(&self, writer: &Writer, base: &Object) -> Result<(), BackupError> {
+        self.revision_after(base.through).await?;
+        while !self.is_due(writer, base) {
+            sleep(limits::BACKUP_CHANGES_EVERY).await;
+        }
+        Ok(())
+    }
+
+    fn is_due(&self, writer: &Writer, base: &Object) -> bool {
+        let changes = &writer.written.lock().changes;
+        let bytes: u64 = changes.iter().map(|it| it.bytes).sum();
         // A base from the future is due too, or one wrong clock would stop the schedule.
-        Duration::from_millis(time::now_ms().abs_diff(base.time_ms)) >= self.target.interval
-            || objects >= limits::BACKUP_CHANGE_OBJECTS_MAX
+        Duration::from_millis(time::now_ms().abs_diff(base.time_ms)) >= self.target.interval()
+            || changes.len() >= limits::BACKUP_CHANGE_OBJECTS_MAX
             || bytes >= base.bytes.max(limits::BACKUP_CHANGE_BYTES_MIN)
     }
 
-    /// Writes a base and prunes the history. Returns the base with a pin at its revision.
-    async fn write_base(&self, history: &History) -> Result<(Object, Pinned), BackupError> {
-        let _turn = self.target.base_turn.lock().await;
-        let Backups { registry, pace, .. } = &*self.backups;
-        let export = Export::begin(&running(&self.group)?, registry, pace.clone()).await?;
-        let mut base = Object {
-            after: 0,
-            through: export.header().revision,
-            time_ms: export.header().time_ms,
-            bytes: 0,
-        };
-        let pinned = export.pinned().later(base.through)?;
-        base.bytes = upload(
-            history,
-            &self.target.recipients,
-            &base,
-            export,
-            Export::next,
-        )
-        .await?;
-        *self.since_base.lock() = (0, 0);
+    async fn write_base(&self, writer: &Writer, previous: Option<&Object>) -> Result<(), Stop> {
+        let base = writer.write_base(previous).await?;
+        *self.verify_at.lock() = Instant::now();
+        if !self.target.is_continuous() {
+            self.progress.archived(base.through);
+        }
+        self.progress.written(time::now_ms());
         self.succeeded();
         let (keyspace, revision, bytes) = (&self.progress.keyspace, base.through, base.bytes);
         tracing::info!(keyspace, revision, bytes, "backup written");
         self.record(format!(
             "backed up revision {revision} in a base of {bytes} bytes"
         ));
-        let pruned = unless_stalled(history.prune(self.target.keep, time::now_ms())).await;
+        Ok(())
+    }
+
+    /// Returns why a new base is needed. Old objects are deleted only if the newest state is good.
+    async fn verify(&self, writer: &Writer, base_is_own: bool) -> Result<Option<String>, Stop> {
+        let verified = match verify::run(writer, base_is_own).await? {
+            Finding::Good(verified) => verified,
+            Finding::NeedsBase(why) => return Ok(Some(why)),
+        };
+        *self.verify_at.lock() = Instant::now() + self.target.verify_every();
+        let keyspace = &self.progress.keyspace;
+        if self.progress.verified(verified) {
+            tracing::info!(keyspace, "the backup is restorable again");
+            self.record("the backup is restorable again");
+        }
+        let now = Now {
+            time_ms: time::now_ms(),
+            age_ms: writer.age_ms(),
+        };
+        let pruned = unless_stalled(writer.history.prune(writer.opened.keep, now)).await;
         if let Err(error) = pruned.and_then(|pruned| Ok(pruned?)) {
-            self.target.failures.fetch_add(1, Ordering::Relaxed);
+            self.backups.failures.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(keyspace, %error, "old backups were not deleted");
         }
-        Ok((base, pinned))
+        Ok(None)
     }
 
     fn record(&self, text: impl AsRef<str>) {
@@ -318,11 +318,29 @@ impl Archiver {
     }
 
     fn failed(&self, error: &BackupError) {
-        self.target.failures.fetch_add(1, Ordering::Relaxed);
+        self.backups.failures.fetch_add(1, Ordering::Relaxed);
         let keyspace = &self.progress.keyspace;
         if self.progress.failed(error.to_string()) {
             tracing::warn!(keyspace, %error, "the backup has failed; trying again");
             self.record(format!("the backup has failed: {error}"));
         }
+    }
+
+    /// Reports a fault that lasts until a verification succeeds.
+    fn report_fault(&self, text: String) {
+        self.backups.failures.fetch_add(1, Ordering::Relaxed);
+        if self.progress.fault(text.clone()) {
+            tracing::warn!(keyspace = self.progress.keyspace, "{text}");
+            self.record(text);
+        }
+    }
+
+    /// Reports that the archive does not have the keyspace, whatever was written before.
+    fn unrestorable(&self, why: &str) -> Result<(), BackupError> {
+        self.report_fault(format!("the backup cannot be restored: {why}"));
+        self.progress.archived(0);
+        let revision = running(&self.group)?.read().0.revisions.current;
+        self.progress.applied(revision, time::now_ms());
+        Ok(())
     }
 }

@@ -1,9 +1,10 @@
 //! Writes the events of consecutive revisions, chunk by chunk. It reads them from the store, as a slow watcher does.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use holdfast_backup::{
+    digest::Digest,
     format::{Encoder, Part},
     limits::CHUNK_BYTES,
 };
@@ -25,11 +26,12 @@ pub(super) struct Changes {
     /// The revision of the last event so far.
     reached: i64,
     encoder: Encoder,
+    digest: Arc<Digest>,
 }
 
 impl Changes {
-    /// The revisions after `pinned`, up to `through`.
-    pub fn new(pinned: Pinned, through: i64, marks: Vec<Mark>) -> Self {
+    /// The revisions after `pinned`, up to `through`. `digest` follows their events.
+    pub fn new(pinned: Pinned, through: i64, marks: Vec<Mark>, digest: Arc<Digest>) -> Self {
         let reached = pinned.revision();
         Self {
             pinned,
@@ -41,6 +43,7 @@ impl Changes {
             }),
             reached,
             encoder: Encoder::default(),
+            digest,
         }
     }
 
@@ -76,9 +79,11 @@ impl Changes {
                 return Err(gap());
             }
             self.reached = change.revision.main;
-            let event = change.event(&view, false)?;
+            let mut event = change.event(&view, true)?;
+            self.digest.apply(&event);
             lease_ids.extend(event.kv.iter().map(|kv| kv.lease).filter(|id| *id != 0));
             bytes += event.encoded_len();
+            event.prev_kv = None;
             chunk.events.push(event);
         }
         if self.next.is_none() && self.reached != self.through {

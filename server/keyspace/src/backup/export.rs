@@ -3,10 +3,11 @@
 //! The keys are read at one pinned revision. Leases have no revisions, so they are read just after it. If a lease ends
 //! in between, its keys get a lease with the shortest time to live.
 
-use std::{collections::HashSet, sync::Arc, time::Instant};
+use std::{collections::HashSet, sync::Arc};
 
 use bytes::Bytes;
 use holdfast_backup::{
+    digest::Digest,
     format::{Encoder, Part},
     limits::{CHUNK_BYTES, CHUNK_LEASES_MAX},
     time,
@@ -21,8 +22,8 @@ use holdfast_proto::{
 use holdfast_store::state::StateError;
 use tokio::sync::Mutex;
 
-use super::{BackupError, blocking, pinned::Pinned};
-use crate::{Registry, limits};
+use super::{BackupError, blocking, paced, pinned::Pinned};
+use crate::Registry;
 
 /// The part of a snapshot that is not written yet.
 pub(super) struct Export {
@@ -34,6 +35,21 @@ pub(super) struct Export {
     listing: Listing,
     encoder: Encoder,
     pace: Arc<Mutex<()>>,
+    digest: Option<Arc<Digest>>,
+}
+
+/// All keys at a revision that is pinned.
+pub(super) fn all_keys(revision: i64) -> Result<Listing, BackupError> {
+    let revisions = Revisions {
+        current: revision,
+        compact: revision,
+    };
+    let all = RangeRequest {
+        key: Bytes::from_static(b"\0"),
+        range_end: Bytes::from_static(b"\0"),
+        ..Default::default()
+    };
+    Ok(Listing::new::<StateError>(revisions, &all)?)
 }
 
 pub(super) fn lease_record(id: i64, lease: Lease) -> LeaseRecord {
@@ -69,27 +85,26 @@ impl Export {
                 let (id, lease) = lease?;
                 leases.push(lease_record(id, lease));
             }
-            let revisions = Revisions {
-                current: header.revision,
-                compact: header.revision,
-            };
-            let all = RangeRequest {
-                key: Bytes::from_static(b"\0"),
-                range_end: Bytes::from_static(b"\0"),
-                ..Default::default()
-            };
+            let listing = all_keys(header.revision)?;
             Ok(Self {
                 pinned,
                 header,
                 is_begun: false,
                 lease_ids: leases.iter().map(|lease| lease.id).collect(),
                 unwritten_leases: leases,
-                listing: Listing::new::<StateError>(revisions, &all)?,
+                listing,
                 encoder: Encoder::default(),
                 pace,
+                digest: None,
             })
         })
         .await
+    }
+
+    /// Adds each key that is written to a digest.
+    pub fn adding_to(self, digest: Arc<Digest>) -> Self {
+        let digest = Some(digest);
+        Self { digest, ..self }
     }
 
     pub fn header(&self) -> &BackupHeader {
@@ -105,17 +120,12 @@ impl Export {
         if self.listing.is_done() {
             return Ok((self.encoder.finish(), None));
         }
-        let _turn = self.pace.clone().lock_owned().await;
-        let begun = Instant::now();
-        let read = blocking(move || {
+        let pace = self.pace.clone();
+        let read = move || {
             let part = self.next_part()?;
             Ok((self.encoder.encode(part), Some(self)))
-        });
-        let read = read.await;
-        // On a busy machine a chunk takes longer, and so the pause grows.
-        let pause = begun.elapsed() * limits::SNAPSHOT_PAUSE_FACTOR;
-        tokio::time::sleep(pause.min(limits::SNAPSHOT_PAUSE_MAX)).await;
-        read
+        };
+        paced(&pace, read).await
     }
 
     fn next_part(&mut self) -> Result<Part, BackupError> {
@@ -130,6 +140,9 @@ impl Export {
             records.leases = self.unwritten_leases.split_off(first);
         }
         for kv in &records.keys {
+            if let Some(digest) = &self.digest {
+                digest.add(kv);
+            }
             if kv.lease != 0 && self.lease_ids.insert(kv.lease) {
                 records.leases.push(LeaseRecord {
                     id: kv.lease,

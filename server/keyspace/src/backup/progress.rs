@@ -1,4 +1,4 @@
-//! Tracks which revisions of a keyspace are not in the archive yet, and when they were written.
+//! Tracks which revisions of a keyspace are not in the archive yet, when they were written, and what is wrong.
 
 use std::{
     collections::VecDeque,
@@ -9,31 +9,47 @@ use holdfast_backup::time;
 use holdfast_proto::v1::backup_times::Mark;
 use parking_lot::Mutex;
 
-use super::Archived;
+use super::{Archived, verify::Verified};
 use crate::limits;
 
 /// The progress of one keyspace.
 pub(super) struct Progress {
     pub keyspace: String,
     lag_max: Duration,
+    verify_every: Duration,
+    is_continuous: bool,
     state: Mutex<State>,
 }
 
 /// - The revisions of `marks` ascend, and all are above `archived`.
 #[derive(Default)]
 struct State {
-    marks: VecDeque<Mark>,
+    /// The lag is measured on the monotonic clock, so that a wall clock that is set back hides none.
+    marks: VecDeque<(Mark, Instant)>,
     archived: i64,
     written_at_ms: u64,
     /// Why the last attempt failed, until one succeeds.
     error: Option<String>,
+    /// What is wrong with the archive, until a verification succeeds.
+    fault: Option<String>,
+    history: String,
+    verified: Verified,
+    /// From then on, the verification is overdue.
+    overdue_at: Option<Instant>,
     warned: Option<Instant>,
 }
 
 impl Progress {
-    pub fn new(keyspace: &str, lag_max: Duration) -> Self {
+    pub fn new(
+        keyspace: &str,
+        lag_max: Duration,
+        verify_every: Duration,
+        is_continuous: bool,
+    ) -> Self {
         Self {
             lag_max,
+            verify_every,
+            is_continuous,
             keyspace: keyspace.to_owned(),
             state: Mutex::default(),
         }
@@ -42,19 +58,26 @@ impl Progress {
     /// Notes that a revision was applied by `time_ms`.
     pub fn applied(&self, revision: i64, time_ms: u64) {
         let mut state = self.state.lock();
-        if revision <= state.marks.back().map_or(state.archived, |it| it.revision) {
+        if revision
+            <= state
+                .marks
+                .back()
+                .map_or(state.archived, |it| it.0.revision)
+        {
             return;
         }
         if state.marks.len() >= limits::BACKUP_MARKS_MAX {
             state.marks = state.marks.iter().copied().step_by(2).collect();
         }
-        state.marks.push_back(Mark { revision, time_ms });
+        state
+            .marks
+            .push_back((Mark { revision, time_ms }, Instant::now()));
     }
 
     /// The marks for the next set of changes. The last one is its end, which is not after `through_max`.
     pub fn next_marks(&self, through_max: i64) -> Vec<Mark> {
         let mut marks = Vec::new();
-        for mark in &self.state.lock().marks {
+        for (mark, _) in &self.state.lock().marks {
             let revision = mark.revision.min(through_max);
             marks.push(Mark { revision, ..*mark });
             if revision == through_max {
@@ -68,19 +91,47 @@ impl Progress {
     pub fn archived(&self, revision: i64) {
         let mut state = self.state.lock();
         state.archived = revision;
-        state.marks.retain(|mark| mark.revision > revision);
+        state.marks.retain(|(mark, _)| mark.revision > revision);
     }
 
-    /// Notes a successful write. Returns whether the attempt before had failed.
+    /// Notes a success. Returns whether the attempt before had failed.
     pub fn succeeded(&self) -> bool {
-        let mut state = self.state.lock();
-        state.written_at_ms = time::now_ms();
-        state.error.take().is_some()
+        self.state.lock().error.take().is_some()
     }
 
-    /// Notes the time of the newest object that was found in the archive.
-    pub fn found(&self, time_ms: u64) {
+    /// Notes the time of the newest object in the archive.
+    pub fn written(&self, time_ms: u64) {
         self.state.lock().written_at_ms = time_ms;
+    }
+
+    /// Notes the history that is written, with its last verification and the time of its base.
+    ///
+    /// The verification is due by the times in the archive, so that changes of the leader do not put it off.
+    pub fn started(&self, history: &str, verified: Verified, base_time_ms: u64) {
+        let (since_ms, period) = if verified.time_ms == 0 {
+            (base_time_ms, Duration::ZERO)
+        } else {
+            (verified.time_ms, self.verify_every)
+        };
+        let age = Duration::from_millis(time::now_ms().saturating_sub(since_ms));
+        let left = (period + limits::BACKUP_VERIFY_DELAY_MAX).saturating_sub(age);
+        let mut state = self.state.lock();
+        (state.history, state.verified) = (history.to_owned(), verified);
+        state.overdue_at = Some(Instant::now() + left);
+    }
+
+    /// Notes a good verification. Returns whether it has ended a fault.
+    pub fn verified(&self, verified: Verified) -> bool {
+        let mut state = self.state.lock();
+        state.verified = verified;
+        state.overdue_at =
+            Some(Instant::now() + self.verify_every + limits::BACKUP_VERIFY_DELAY_MAX);
+        state.fault.take().is_some()
+    }
+
+    /// Notes a fault of the archive. Returns whether there was none.
+    pub fn fault(&self, text: String) -> bool {
+        self.state.lock().fault.replace(text).is_none()
     }
 
     /// Notes a failure. Returns whether it is the first in a row.
@@ -90,16 +141,20 @@ impl Progress {
 
     pub fn report(&self) -> Archived {
         let state = self.state.lock();
-        let oldest = state.marks.front();
-        let lag_ms = oldest.map_or(0, |mark| time::now_ms().saturating_sub(mark.time_ms));
-        let lag = Duration::from_millis(lag_ms);
+        let lag = state.marks.front().map(|(_, at)| at.elapsed());
+        let lag = lag.unwrap_or_default();
         Archived {
             keyspace: self.keyspace.clone(),
             revision: state.archived,
             lag,
             is_behind: lag > self.lag_max,
             written_at_ms: state.written_at_ms,
-            error: state.error.clone(),
+            error: state.error.clone().or_else(|| state.fault.clone()),
+            history: state.history.clone(),
+            verified_at_ms: state.verified.time_ms,
+            verified_revision: state.verified.revision,
+            is_unverified: state.overdue_at.is_some_and(|at| at <= Instant::now()),
+            is_scheduled: !self.is_continuous,
         }
     }
 
@@ -124,8 +179,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_verification_ends_a_fault_or_an_overdue_check() {
+        let progress = Progress::new("orders", Duration::MAX, Duration::from_secs(60), true);
+        let now = Verified {
+            time_ms: time::now_ms(),
+            ..Default::default()
+        };
+        progress.started("first", Verified::default(), now.time_ms);
+        assert!(progress.report().is_healthy());
+        progress.started("first", Verified { time_ms: 1, ..now }, now.time_ms);
+        assert!(progress.report().is_unverified && !progress.report().is_healthy());
+        assert!(!progress.verified(now) && progress.report().is_healthy());
+        progress.fault("the base is damaged".into());
+        progress.succeeded();
+        assert!(!progress.report().is_healthy());
+        assert!(progress.verified(now) && progress.report().is_healthy());
+    }
+
+    #[test]
     fn marks_stay_few_and_never_date_a_revision_too_early() {
-        let progress = Progress::new("orders", Duration::ZERO);
+        let progress = Progress::new("orders", Duration::ZERO, Duration::ZERO, true);
         for step in 1..=100_000 {
             progress.applied(10 * step, step as u64);
         }

@@ -35,6 +35,21 @@ pub const BACKUP_RETRY_AFTER: Duration = Duration::from_secs(2);
 pub const BACKUP_BASE_RETRY_AFTER: Duration = Duration::from_secs(30);
 /// Time by which a backup may be overdue. Beyond: a warning, which is repeated at this interval.
 pub const BACKUP_LAG_MAX: Duration = Duration::from_secs(60);
+/// Longest wait for all members to enter their backup settings. At the bound: those that have are used.
+pub const BACKUP_SETTINGS_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Revisions at the end of a history that a new leader compares before it continues, unless they are compacted.
+pub const BACKUP_COMPARED_REVISIONS_MIN: i64 = 1_000;
+/// Interval at which a leader lists a history. A node lists at most one in each [`BACKUP_TICK`].
+pub const BACKUP_CHECK_EVERY: Duration = Duration::from_secs(30);
+/// Longest interval between two verifications of a history. A shorter `backup.interval_ms` replaces it.
+pub const BACKUP_VERIFY_EVERY_MAX: Duration = Duration::from_secs(6 * 3_600);
+/// Time by which a verification may be overdue. Beyond: the backup is not healthy.
+pub const BACKUP_VERIFY_DELAY_MAX: Duration = Duration::from_secs(3_600);
+/// Objects that a verification reads at the same time. At the bound: the next one waits.
+pub const BACKUP_VERIFY_READS_MAX: usize = 4;
+/// Shortest interval at which a leader starts a successor of a history, or mends it with a base. A fault that returns
+/// sooner stays reported, and does not fill the store.
+pub const BACKUP_MEND_PAUSE_MIN: Duration = Duration::from_secs(120);
 
 /// Revisions that a restore skips above a keyspace that it replaces, for the writes until that has stopped.
 pub const RESTORE_REVISION_MARGIN: i64 = 10_000_000;

@@ -1,14 +1,27 @@
 //! The changes of the registry that backups and restores need.
+//!
+//! ```text
+//!   backup/settings       BackupSettingsRecord   where backups go, and for which keys
+//!   backup/secret         32 random bytes        goes into the digests in the archive
+//!   backup/history/NAME   id of a history        the successor that a keyspace writes, if it has left its first history
+//! ```
 
 use std::time::Instant;
 
+use bytes::Bytes;
 use holdfast_proto::{
     command::{Command, answer::Result as Outcome, command::Op},
-    etcdserverpb::response_op::Response,
+    etcdserverpb::{RangeRequest, TxnRequest, response_op::Response},
+    registry::BackupSettingsRecord,
     v1::Keyspace,
 };
+use prost::Message;
 
-use super::{ChangeError, Contents, Registry, records};
+use super::{ChangeError, Contents, ReadError, Registry, records};
+
+const SETTINGS: &str = "backup/settings";
+const SECRET: &str = "backup/secret";
+const HISTORIES: &str = "backup/history/";
 
 impl Registry {
     /// Records a new keyspace, and drops the one that has its name in `contents`. False if `contents` are outdated.
@@ -43,5 +56,100 @@ impl Registry {
             _ => None,
         };
         id.ok_or_else(|| ChangeError::Answer(format!("{answer:?}")))
+    }
+
+    /// A value in this node's replica, and the revision at which it was written. Empty and 0 if there is none.
+    fn backup_record(&self, key: &str) -> Result<(Bytes, i64), ChangeError> {
+        let system = self.system().ok_or(ChangeError::NotRunning)?;
+        let (published, view, _pin) = system.read_pinned();
+        let get = RangeRequest {
+            key: key.to_owned().into(),
+            ..Default::default()
+        };
+        let found = holdfast_mvcc::range(&view, published.revisions, &get);
+        let kv = found
+            .map_err(ReadError::from)?
+            .kvs
+            .pop()
+            .unwrap_or_default();
+        Ok((kv.value, kv.mod_revision))
+    }
+
+    /// Writes a value unless it was written after `read_at`. Returns whether it did.
+    async fn write_backup_record(
+        &self,
+        key: &str,
+        value: Vec<u8>,
+        read_at: i64,
+        deadline: Instant,
+    ) -> Result<bool, ChangeError> {
+        let change = TxnRequest {
+            compare: vec![records::unchanged(key.to_owned(), read_at)],
+            success: vec![records::put(key.to_owned(), value)],
+            failure: Vec::new(),
+        };
+        self.changed(change, deadline).await
+    }
+
+    /// The backup settings in this node's replica, and the revision at which they were written.
+    pub(crate) fn backup_settings(&self) -> Result<(BackupSettingsRecord, i64), ChangeError> {
+        let (value, revision) = self.backup_record(SETTINGS)?;
+        let record = BackupSettingsRecord::decode(value).map_err(|error| ReadError::Damaged {
+            key: SETTINGS.to_owned(),
+            why: error.to_string(),
+        })?;
+        Ok((record, revision))
+    }
+
+    /// Writes the backup settings unless they were written after `read_at`. Returns whether it did.
+    pub(crate) async fn write_backup_settings(
+        &self,
+        record: &BackupSettingsRecord,
+        read_at: i64,
+        deadline: Instant,
+    ) -> Result<bool, ChangeError> {
+        self.write_backup_record(SETTINGS, record.encode_to_vec(), read_at, deadline)
+            .await
+    }
+
+    /// A secret that the cluster draws once.
+    pub(crate) async fn backup_secret(&self, deadline: Instant) -> Result<Bytes, ChangeError> {
+        if self.backup_record(SECRET)?.0.is_empty() {
+            let drawn = rand::random::<[u8; 32]>().to_vec();
+            self.write_backup_record(SECRET, drawn, 0, deadline).await?;
+            self.read(deadline).await?;
+        }
+        Ok(self.backup_record(SECRET)?.0)
+    }
+
+    /// The history that a keyspace writes, as far as this node knows, and the revision of that record.
+    pub(crate) fn backup_history(
+        &self,
+        keyspace: &str,
+        first: &str,
+    ) -> Result<(String, i64), ChangeError> {
+        let (value, revision) = self.backup_record(&format!("{HISTORIES}{keyspace}"))?;
+        let id = String::from_utf8_lossy(&value);
+        // The record may be of an earlier keyspace with this name, or of the cluster before a recovery.
+        let is_successor = id.starts_with(&format!("{first}-"));
+        Ok((if is_successor { &id } else { first }.to_owned(), revision))
+    }
+
+    /// Gives a keyspace a new history, and returns its id. `None` if it no longer writes `present`.
+    pub(crate) async fn succeed_backup_history(
+        &self,
+        keyspace: &str,
+        first: &str,
+        present: &str,
+        deadline: Instant,
+    ) -> Result<Option<String>, ChangeError> {
+        let (id, read_at) = self.backup_history(keyspace, first)?;
+        // A counter would be rolled back with the disks, and would be the same in a copy of the cluster.
+        let next = format!("{first}-{:08x}", rand::random::<u32>());
+        let key = format!("{HISTORIES}{keyspace}");
+        let write = self.write_backup_record(&key, next.clone().into(), read_at, deadline);
+        let is_written = id == present && write.await?;
+        self.read(deadline).await?;
+        Ok(is_written.then_some(next))
     }
 }

@@ -339,8 +339,20 @@ fn backups(families: &mut Families, context: &ServiceContext) {
             .iter()
             .map(|it| ([it.keyspace.clone()], it.revision as f64)),
     );
+    families.gauges(
+        "holdfast_backup_is_healthy",
+        "0 if the backup fails, cannot be restored, is behind, or was not verified in time. The leader reports it.",
+        ["keyspace"],
+        (archived.iter()).map(|it| ([it.keyspace.clone()], it.is_healthy().into())),
+    );
+    families.gauges(
+        "holdfast_backup_verified_timestamp_seconds",
+        "When the backup was last verified, or 0. The leader reports it.",
+        ["keyspace"],
+        (archived.iter()).map(|it| ([it.keyspace.clone()], it.verified_at_ms as f64 / 1e3)),
+    );
     if let Some(failures) = context.backups.failures() {
-        let help = "Failed attempts to write or prune backups.";
+        let help = "Failed attempts to write, verify or prune backups.";
         families.counter("holdfast_backup_failures_total", help, failures as f64);
     }
 }

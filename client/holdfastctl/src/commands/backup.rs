@@ -1,0 +1,296 @@
+//! `backup verify`: reads the archive as a restore does, and compares it with the live keyspace.
+//!
+//! ```text
+//!   archive ─▶ newest state, at revision R ─▶ keys in order ─┐
+//!   cluster ─▶ the same key ranges, read at revision R ──────┴─▶ first difference
+//! ```
+
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use futures_util::TryStreamExt;
+use holdfast_backup::{
+    Error, Location, Source,
+    archive::{Archive, At},
+    format::Part,
+};
+use holdfast_client::{
+    Bytes, Client, DEFAULT_KEYSPACE, ErrorKind, KeyValue, proto::v1::BackupState,
+};
+use serde_json::{Value, json};
+
+use super::restore::Keys;
+use crate::{
+    args::Global,
+    exit::{Code, Failure},
+    output::{Format, Screen},
+};
+
+pub const EXAMPLES: &str = "\
+Examples:
+  holdfastctl backup verify
+  holdfastctl backup verify --all";
+
+/// Longest wait for the leaders to archive the writes from before the command.
+const CATCH_UP_MAX: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Bytes of a key that a message shows.
+const SHOWN_KEY_BYTES: usize = 100;
+
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// Check that the newest backup can be restored and equals the live keyspace
+    ///
+    /// This command reads the backups itself, as `restore` does, and changes nothing. It exits with code 6 if a backup
+    /// is missing, behind, damaged or different.
+    Verify(VerifyArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct VerifyArgs {
+    /// A directory, or s3://BUCKET/PREFIX [default: backup.to of the cluster]
+    #[arg(long, value_name = "LOCATION")]
+    from: Option<String>,
+    /// Verify every keyspace of the cluster
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    keys: Keys,
+}
+
+/// One keyspace, and what is known of its backup.
+#[derive(Default)]
+struct Report {
+    keyspace: String,
+    /// The revision of the keyspace when the command began.
+    live_revision: i64,
+    /// What the leader says. All 0 if it makes no backups.
+    state: BackupState,
+    /// The newest revision in the archive.
+    revision: i64,
+    keys: u64,
+    problem: Option<String>,
+}
+
+/// Why a comparison has ended early.
+enum Stop {
+    Problem(String),
+    Failure(Failure),
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Problem(error.to_string())
+    }
+}
+
+pub async fn run(
+    client: &Client,
+    global: &Global,
+    BackupCommand::Verify(args): BackupCommand,
+    screen: &mut Screen,
+) -> Result<Code, Failure> {
+    let from = match args.from {
+        Some(from) => Some(from),
+        None => client.backup_location().await?,
+    };
+    let from = from.ok_or_else(|| {
+        let why = "the cluster has no backup.to, so it makes no backups";
+        Failure::Stopped(Code::AtRisk, why.into())
+    })?;
+    let failed = |error| match error {
+        Error::Location(why) => Failure::usage(format!("{from}: {why}")),
+        error => Failure::Stopped(Code::AtRisk, format!("{from}: {error}")),
+    };
+    let location: Location = from.parse().map_err(failed)?;
+    let identities = args.keys.read()?;
+    let names = if args.all {
+        let keyspaces = client.activity().await?.keyspaces;
+        keyspaces.into_iter().map(|it| it.name).collect()
+    } else {
+        vec![
+            global
+                .keyspace
+                .as_deref()
+                .unwrap_or(DEFAULT_KEYSPACE)
+                .to_owned(),
+        ]
+    };
+    let mut reports = Vec::new();
+    for keyspace in names {
+        let header = client.keyspace(&keyspace)?.get("\0").await?.header;
+        reports.push(Report {
+            keyspace,
+            live_revision: header.map_or(0, |header| header.revision),
+            ..Default::default()
+        });
+    }
+    until_archived(client, &mut reports).await?;
+    let archive = Archive::open(&location, false).await.map_err(failed)?;
+    let archive = archive.with_identities(identities);
+    for report in reports.iter_mut().filter(|it| !it.is_empty()) {
+        match report
+            .verify(&client.keyspace(&report.keyspace)?, &archive)
+            .await
+        {
+            Ok(()) => {}
+            Err(Stop::Problem(problem)) => report.problem = Some(problem),
+            Err(Stop::Failure(failure)) => return Err(failure),
+        }
+    }
+    show(&reports, screen)?;
+    let is_good = reports.iter().all(|it| it.problem.is_none());
+    Ok(if is_good { Code::Ok } else { Code::AtRisk })
+}
+
+/// Asks the leaders how far they are, until they have archived enough or the time is over.
+async fn until_archived(client: &Client, reports: &mut [Report]) -> Result<(), Failure> {
+    let begun = Instant::now();
+    loop {
+        for keyspace in client.activity().await?.keyspaces {
+            let report = reports.iter_mut().find(|it| it.keyspace == keyspace.name);
+            if let (Some(report), Some(state)) = (report, keyspace.state.and_then(|it| it.backup)) {
+                report.state = state;
+            }
+        }
+        let is_ready = |it: &Report| it.is_empty() || it.state.revision >= it.revision_expected();
+        if reports.iter().all(is_ready) || begun.elapsed() >= CATCH_UP_MAX {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl Report {
+    /// A keyspace is backed up from its first write on.
+    fn is_empty(&self) -> bool {
+        self.live_revision == 1
+    }
+
+    /// The revision that the archive must have.
+    fn revision_expected(&self) -> i64 {
+        if self.state.is_scheduled && !self.state.is_behind {
+            self.state.revision.max(2)
+        } else {
+            self.live_revision
+        }
+    }
+
+    async fn verify(&mut self, client: &Client, archive: &Archive) -> Result<(), Stop> {
+        let history = Some(self.state.history.as_str()).filter(|id| !id.is_empty());
+        let source = Source::from(archive.find(&self.keyspace, history, At::Latest).await?);
+        let (mut parts, mut start) = (source.parts(), Bytes::from_static(b"\0"));
+        while let Some(part) = parts.try_next().await? {
+            match part {
+                Part::Keyspace(header) => self.revision = header.revision,
+                Part::Records(records) => {
+                    if let Some(last) = records.keys.last() {
+                        let end = Bytes::from([&last.key[..], b"\0"].concat());
+                        self.compare(client, start, end.clone(), &records.keys)
+                            .await?;
+                        start = end;
+                    }
+                }
+                _ => return Err(Stop::Problem("its base holds changes".into())),
+            }
+        }
+        self.compare(client, start, Bytes::from_static(b"\0"), &[])
+            .await?;
+        if self.revision < self.revision_expected() {
+            return Err(Stop::Problem(format!(
+                "it is behind: the keyspace is at revision {}",
+                self.live_revision
+            )));
+        }
+        Ok(())
+    }
+
+    /// Compares the keys that the archive has in a range with those of the keyspace.
+    async fn compare(
+        &mut self,
+        client: &Client,
+        start: Bytes,
+        end: Bytes,
+        archived: &[KeyValue],
+    ) -> Result<(), Stop> {
+        let read = client.range(start, end).revision(self.revision);
+        let live = read.limit(archived.len() as i64 + 1).await;
+        let live = live.map_err(|error| match error.kind() {
+            ErrorKind::Compacted => Stop::Problem(
+                "it cannot be compared, because the keyspace has compacted its revision".into(),
+            ),
+            ErrorKind::FutureRevision => Stop::Problem("it is ahead of the keyspace".into()),
+            _ => Stop::Failure(error.into()),
+        })?;
+        self.keys += archived.len() as u64;
+        first_difference(archived, &live.kvs).map_or(Ok(()), |it| Err(Stop::Problem(it)))
+    }
+
+    fn result(&self) -> &str {
+        let good = if self.is_empty() { "empty" } else { "good" };
+        self.problem.as_deref().unwrap_or(good)
+    }
+}
+
+/// Both lists are ordered by key.
+fn first_difference(archived: &[KeyValue], live: &[KeyValue]) -> Option<String> {
+    let at = (0..archived.len().max(live.len())).find(|&at| archived.get(at) != live.get(at))?;
+    let (kv, how) = match (archived.get(at), live.get(at)) {
+        (Some(one), Some(other)) if one.key == other.key => (one, "differs from the live one"),
+        (Some(one), other) if other.is_none_or(|it| one.key < it.key) => {
+            (one, "is only in the backup")
+        }
+        (_, other) => (other?, "is missing in the backup"),
+    };
+    let key = kv.key[..kv.key.len().min(SHOWN_KEY_BYTES)].escape_ascii();
+    Some(format!("the key \"{key}\" {how}"))
+}
+
+fn show(reports: &[Report], screen: &mut Screen) -> Result<(), Failure> {
+    if screen.format == Format::Json {
+        let keyspaces = reports.iter().map(|it| {
+            json!({
+                "keyspace": it.keyspace,
+                "history": it.state.history,
+                "revision": it.revision,
+                "keys": it.keys,
+                "problem": it.problem,
+            })
+        });
+        return screen.json(&json!({ "keyspaces": keyspaces.collect::<Value>() }));
+    }
+    let rows = reports.iter().map(|it| {
+        let (revision, keys) = (it.revision.to_string(), it.keys.to_string());
+        [it.keyspace.clone(), revision, keys, it.result().to_owned()]
+    });
+    screen.rows(&["keyspace", "revision", "keys", "backup"], rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_difference_is_named() {
+        let keys = |text: &str| -> Vec<KeyValue> {
+            let pairs = text.split_whitespace().filter_map(|it| it.split_once('='));
+            let kv = |(key, value): (&str, &str)| KeyValue {
+                key: key.to_owned().into(),
+                value: value.to_owned().into(),
+                ..Default::default()
+            };
+            pairs.map(kv).collect()
+        };
+        assert_eq!(first_difference(&keys("a=1 b=2"), &keys("a=1 b=2")), None);
+        for (archived, live, how) in [
+            ("a=1 b=2", "a=1 b=3", "differs from the live one"),
+            ("a=1 b=2 c=3", "a=1 c=3", "is only in the backup"),
+            ("a=1 b=2", "a=1", "is only in the backup"),
+            ("a=1 c=3", "a=1 b=2 c=3", "is missing in the backup"),
+            ("", "b=2", "is missing in the backup"),
+        ] {
+            let found = first_difference(&keys(archived), &keys(live));
+            assert_eq!(found, Some(format!("the key \"b\" {how}")));
+        }
+    }
+}

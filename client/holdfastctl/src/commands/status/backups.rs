@@ -1,0 +1,134 @@
+//! The backups of the keyspaces, as their leaders report them. A cluster without backups gets no lines.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use holdfast_backup::time;
+use holdfast_client::{
+    Client,
+    proto::v1::{ActivityResponse, BackupState},
+};
+use serde_json::{Value, json};
+
+use crate::commands::naming;
+
+/// A node that hangs delays `status` by no more than this.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Different problems that are shown. The JSON has all.
+const PROBLEMS_SHOWN: usize = 10;
+
+/// The keyspaces that have data and a leader, each with its backup if the leader makes one.
+#[derive(Default)]
+pub(super) struct Backups(Vec<(String, Option<BackupState>)>);
+
+fn problem(state: &BackupState) -> Option<&str> {
+    if !state.error.is_empty() {
+        Some(&state.error)
+    } else if state.is_behind {
+        Some("it is behind")
+    } else {
+        state.is_unverified.then_some("its verification is overdue")
+    }
+}
+
+impl Backups {
+    /// etcd is not asked. Older nodes have nothing to report, so errors are left out.
+    pub async fn ask(client: &Client, is_holdfast: bool) -> Self {
+        if !is_holdfast {
+            return Self::default();
+        }
+        let activity = client.with_timeout(TIMEOUT).activity().await;
+        activity.map(Self::of).unwrap_or_default()
+    }
+
+    fn of(activity: ActivityResponse) -> Self {
+        if !activity.nodes.iter().any(|node| node.writes_backups) {
+            return Self::default();
+        }
+        let keyspaces = activity.keyspaces.into_iter().filter_map(|keyspace| {
+            let state = keyspace.state.filter(|state| state.revision > 1)?;
+            Some((keyspace.name, state.backup))
+        });
+        Self(keyspaces.collect())
+    }
+
+    fn states(&self) -> impl Iterator<Item = &BackupState> {
+        self.0.iter().filter_map(|(_, state)| state.as_ref())
+    }
+
+    /// Whether a leader reports a problem. A backup that has only just begun is none.
+    pub fn has_problem(&self) -> bool {
+        self.states().any(|state| problem(state).is_some())
+    }
+
+    pub fn lines(&self) -> Vec<String> {
+        let (mut problems, mut verified_ms) = (BTreeMap::<&str, Vec<String>>::new(), Vec::new());
+        for (name, state) in &self.0 {
+            let why = match state.as_ref().map(|state| (problem(state), state)) {
+                None => "its leader has not begun it",
+                Some((Some(problem), _)) => problem,
+                Some((None, state)) if state.verified_at_ms == 0 => "it is not verified yet",
+                Some((None, state)) => {
+                    verified_ms.push(state.verified_at_ms);
+                    continue;
+                }
+            };
+            problems.entry(why).or_default().push(name.clone());
+        }
+        let (good, all) = (verified_ms.len(), self.0.len());
+        let summary = verified_ms.into_iter().min().map(|oldest| {
+            let oldest = time::show(oldest);
+            format!("{good} of {all} backups are good; the oldest verification is from {oldest}")
+        });
+        let problems = problems.iter().take(PROBLEMS_SHOWN);
+        let problems =
+            problems.map(|(why, names)| format!("backup of {}: {why}", naming::some_of(names)));
+        summary.into_iter().chain(problems).collect()
+    }
+
+    pub fn json(&self) -> Value {
+        let keyspaces = self.0.iter().map(|(name, state)| {
+            let state = state.clone().unwrap_or_default();
+            json!({
+                "keyspace": name,
+                "history": state.history,
+                "revision": state.revision,
+                "lag_ms": state.lag_ms,
+                "verified_at_ms": state.verified_at_ms,
+                "verified_revision": state.verified_revision,
+                "problem": problem(&state),
+            })
+        });
+        keyspaces.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_is_good_only_after_its_verification() {
+        let state = |verified_at_ms, is_unverified| BackupState {
+            verified_at_ms,
+            is_unverified,
+            ..Default::default()
+        };
+        let mut backups = Backups(vec![
+            ("good".into(), Some(state(1000, false))),
+            ("new".into(), Some(state(0, false))),
+            ("none".into(), None),
+        ]);
+        assert!(!backups.has_problem());
+        backups.0.push(("old".into(), Some(state(1, true))));
+        assert!(backups.has_problem());
+        assert_eq!(
+            backups.lines(),
+            [
+                "1 of 4 backups are good; the oldest verification is from 1970-01-01T00:00:01.000Z",
+                "backup of new: it is not verified yet",
+                "backup of none: its leader has not begun it",
+                "backup of old: its verification is overdue",
+            ]
+        );
+    }
+}

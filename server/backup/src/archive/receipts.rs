@@ -1,0 +1,255 @@
+//! What a writer records beside its objects, so that a node can verify them without a private key.
+//!
+//! ```text
+//!   HISTORY/base-receipts/OBJECT_DIGEST_AGE_CHECKSUM      empty; a listing returns all that they say
+//!   HISTORY/change-receipts/OBJECT_DIGEST_AGE_CHECKSUM
+//!   HISTORY/writer, HISTORY/verified                      notes: one line each, which is overwritten
+//!   holdfast-archive                                      marks a directory as the shared one
+//! ```
+//!
+//! - A receipt is written before its object appears. So an object without one is of an older program.
+//! - A repeated upload can leave several receipts for one object.
+//! - A restore needs none of these.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::TryStreamExt;
+use object_store::{ObjectStoreExt, PutPayload, path::Path};
+use ring::digest::{Context, SHA256};
+
+use super::{Archive, History, Object, Upload};
+use crate::{Error, limits};
+
+const BASE_RECEIPTS: &str = "base-receipts";
+const CHANGE_RECEIPTS: &str = "change-receipts";
+const MARK: &str = "holdfast-archive";
+
+/// What the writer of an object has recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    /// The last revision of the object.
+    pub revision: i64,
+    /// The [digest](crate::digest) of the keyspace at that revision.
+    pub digest: u64,
+    /// The age of the history when the object was written. See [`Now::age_ms`](super::Now::age_ms).
+    pub age_ms: u64,
+    /// The first half of the SHA-256 of the stored bytes.
+    checksum: u128,
+}
+
+/// The receipts of a history, by the names of their objects.
+#[derive(Default)]
+pub struct Receipts(BTreeMap<String, Vec<Receipt>>);
+
+/// The size and the checksum of the bytes that are stored.
+pub(super) struct Stored(u64, Context);
+
+impl Default for Stored {
+    fn default() -> Self {
+        Self(0, Context::new(&SHA256))
+    }
+}
+
+impl Stored {
+    pub(super) fn add(&mut self, bytes: &[u8]) {
+        self.0 += bytes.len() as u64;
+        self.1.update(bytes);
+    }
+
+    fn checksum(self) -> u128 {
+        let hash = self.1.finish();
+        u128::from_be_bytes(*hash.as_ref().first_chunk().expect("it has 32 bytes"))
+    }
+}
+
+impl Receipt {
+    fn name(&self, object: &str) -> String {
+        let (digest, age_ms, checksum) = (self.digest, self.age_ms, self.checksum);
+        format!("{object}_{digest:016x}_{age_ms}_{checksum:032x}")
+    }
+
+    /// The name of the object, and its receipt. `None` for a file that no node wrote.
+    fn parse(name: &str) -> Option<(&str, Self)> {
+        let mut fields = name.split('_');
+        let object = fields.next()?;
+        let receipt = Self {
+            revision: object.split_once('-')?.0.parse().ok()?,
+            digest: u64::from_str_radix(fields.next()?, 16).ok()?,
+            age_ms: fields.next()?.parse().ok()?,
+            checksum: u128::from_str_radix(fields.next()?, 16).ok()?,
+        };
+        (receipt.name(object) == name).then_some((object, receipt))
+    }
+}
+
+impl Receipts {
+    /// Those of one object.
+    pub fn of(&self, object: &Object) -> &[Receipt] {
+        self.0.get(&object.name()).map_or(&[], Vec::as_slice)
+    }
+
+    /// All of them, ordered by revision.
+    pub fn all(&self) -> impl Iterator<Item = &Receipt> {
+        self.0.values().flatten()
+    }
+}
+
+impl Archive {
+    /// Marks the location as an archive, unless it is marked.
+    pub async fn mark(&self) -> Result<(), Error> {
+        if !self.is_marked().await? {
+            self.store.put(&MARK.into(), PutPayload::new()).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether a node has marked the location. A directory that is not mounted lacks the mark.
+    pub async fn is_marked(&self) -> Result<bool, Error> {
+        match self.store.head(&MARK.into()).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+impl History {
+    /// Writes the receipt of an upload, and then makes its object visible. Returns the stored size.
+    pub async fn finish(
+        &self,
+        upload: Upload,
+        object: &Object,
+        digest: u64,
+        age_ms: u64,
+    ) -> Result<u64, Error> {
+        let record = |stored: Stored| {
+            let receipt = Receipt {
+                revision: object.through,
+                digest,
+                age_ms,
+                checksum: stored.checksum(),
+            };
+            let folder = self.receipt_folder(object.is_base());
+            let (store, path) = (
+                self.store.clone(),
+                folder.join(receipt.name(&object.name())),
+            );
+            async move { Ok(store.put(&path, PutPayload::new()).await.map(drop)?) }
+        };
+        let mut bytes = 0;
+        let finished = upload.finish_after(|stored| {
+            bytes = stored.0;
+            record(stored)
+        });
+        finished.await?;
+        Ok(bytes)
+    }
+
+    fn receipt_folder(&self, of_bases: bool) -> Path {
+        let folder = if of_bases {
+            BASE_RECEIPTS
+        } else {
+            CHANGE_RECEIPTS
+        };
+        self.path.clone().join(folder)
+    }
+
+    /// The receipts of the objects that end at `revision` or later.
+    pub async fn receipts_from(&self, revision: i64) -> Result<Receipts, Error> {
+        let mut receipts = self.list_receipts(true, revision).await?;
+        let mut of_changes = self.list_receipts(false, revision).await?;
+        receipts.0.append(&mut of_changes.0);
+        Ok(receipts)
+    }
+
+    pub(super) async fn list_receipts(&self, of_bases: bool, from: i64) -> Result<Receipts, Error> {
+        let folder = self.receipt_folder(of_bases);
+        let offset = folder.clone().join(format!("{from:020}"));
+        let mut listing = self.store.list_with_offset(Some(&folder), &offset);
+        let mut receipts = Receipts::default();
+        while let Some(meta) = listing.try_next().await? {
+            if let Some((object, receipt)) = meta.location.filename().and_then(Receipt::parse) {
+                let of_object = receipts.0.entry(object.to_owned()).or_default();
+                of_object.push(receipt);
+            }
+        }
+        Ok(receipts)
+    }
+
+    /// Deletes the receipts of the objects that end before `revision`.
+    pub(super) async fn delete_receipts_before(&self, revision: i64) -> Result<(), Error> {
+        for of_bases in [false, true] {
+            let (folder, mut paths) = (self.receipt_folder(of_bases), Vec::new());
+            for (object, receipts) in self.list_receipts(of_bases, 0).await?.0 {
+                let old = receipts.iter().filter(|it| it.revision < revision);
+                paths.extend(old.map(|it| folder.clone().join(it.name(&object))));
+            }
+            self.delete_paths(paths).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the stored bytes of an object, at a bounded rate. Returns whether one of its receipts has their checksum.
+    pub async fn is_intact(&self, object: &Object, receipts: &Receipts) -> Result<bool, Error> {
+        let (path, mut stored) = (self.path_of(object), Stored::default());
+        for start in (0..object.bytes).step_by(limits::READ_BYTES_MAX as usize) {
+            let range = start..object.bytes.min(start + limits::READ_BYTES_MAX);
+            let bytes = self.store.get_range(&path, range).await?;
+            stored.add(&bytes);
+            let micros = bytes.len() as u64 * 1_000_000 / limits::VERIFY_BYTES_PER_SECOND_MAX;
+            tokio::time::sleep(Duration::from_micros(micros)).await;
+        }
+        let checksum = stored.checksum();
+        Ok(receipts.of(object).iter().any(|it| it.checksum == checksum))
+    }
+
+    /// Whether an object is encrypted.
+    pub async fn is_encrypted(&self, object: &Object) -> Result<bool, Error> {
+        let magic = crate::encryption::MAGIC;
+        if object.bytes < magic.len() as u64 {
+            return Ok(false);
+        }
+        let path = self.path_of(object);
+        Ok(self.store.get_range(&path, 0..magic.len() as u64).await? == magic)
+    }
+
+    /// Reads a note. It is empty if it is missing or too long.
+    pub async fn note(&self, name: &str) -> Result<String, Error> {
+        match self.store.get(&self.path.clone().join(name)).await {
+            Ok(found) if found.meta.size <= limits::NOTE_BYTES_MAX => {
+                Ok(String::from_utf8_lossy(&found.bytes().await?).into_owned())
+            }
+            Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(String::new()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Writes or replaces a note.
+    pub async fn write_note(&self, name: &str, text: String) -> Result<(), Error> {
+        let path = self.path.clone().join(name);
+        Ok(self.store.put(&path, text.into()).await.map(drop)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_names_of_receipts() {
+        let receipt = Receipt {
+            revision: 9,
+            digest: u64::MAX,
+            age_ms: 7,
+            checksum: 1,
+        };
+        let name = receipt.name("00000000000000000009-900");
+        assert_eq!(Receipt::parse(&name).unwrap().1, receipt);
+        holdfast_testing::fuzz::check("receipt", [name.into_bytes()], |bytes| {
+            let name = String::from_utf8_lossy(bytes);
+            if let Some((object, receipt)) = Receipt::parse(&name) {
+                assert_eq!(receipt.name(object), name);
+            }
+        });
+    }
+}

@@ -1,0 +1,264 @@
+//! Writes the bases and the changes of one history, and remembers what the history must hold.
+//!
+//! A copy of the cluster may write to the same history. So a writer puts a random token into the note `writer`, and reads
+//! the note before each object. If it has changed, the writer first looks for objects that it does not know.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+    time::Instant,
+};
+
+use bytes::Bytes;
+use holdfast_backup::{
+    archive::{History, Object},
+    digest::Digest,
+    time,
+};
+use holdfast_consensus::group::Group;
+use holdfast_proto::v1::backup_times::Mark;
+use parking_lot::Mutex;
+
+use super::{
+    BackupError, Backups,
+    changes::Changes,
+    digests,
+    export::Export,
+    pinned::{Pinned, running},
+    target::{Opened, Target},
+    unless_stalled,
+};
+
+const WRITER: &str = "writer";
+
+/// Why a writer cannot go on.
+pub(super) enum Stop {
+    /// Another writer has added to the history, or has replaced it. It may have been an earlier leader.
+    Changed,
+    /// An object is gone, or has another size.
+    Lost(String),
+    /// The history does not hold the data of this replica.
+    Diverged(String),
+    Failed(BackupError),
+}
+
+impl<E: Into<BackupError>> From<E> for Stop {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+/// What a restore of the newest state reads.
+///
+/// - `changes` lead from `base` to `end`, unless the base is ahead of them.
+/// - `pinned` is at `end`. Only the continuous mode keeps it.
+#[derive(Default)]
+pub(super) struct Written {
+    pub base: Option<Object>,
+    pub changes: Vec<Object>,
+    pub end: i64,
+    /// The digest of the keyspace at `end`.
+    pub digest: u64,
+    pub pinned: Option<Pinned>,
+    /// The objects that were found at the start, and those whose upload has begun since.
+    known: BTreeSet<(i64, i64, u64)>,
+}
+
+fn key(object: &Object) -> (i64, i64, u64) {
+    (object.through, object.after, object.time_ms)
+}
+
+impl Written {
+    pub fn know(&mut self, object: &Object) {
+        self.known.insert(key(object));
+    }
+
+    /// The base, then the changes.
+    pub fn objects(&self) -> Vec<Object> {
+        self.base.iter().chain(&self.changes).cloned().collect()
+    }
+}
+
+/// The writer of one history, from one start to the next [`Stop`].
+pub(super) struct Writer {
+    pub backups: Arc<Backups>,
+    pub target: Arc<Target>,
+    pub opened: Opened,
+    pub group: Weak<Group>,
+    pub keyspace: String,
+    pub history: History,
+    /// The cluster's secret for digests.
+    pub secret: Bytes,
+    pub token: String,
+    /// The age of the history in milliseconds, and when it had that age.
+    pub age: (u64, Instant),
+    pub written: Mutex<Written>,
+}
+
+impl Writer {
+    /// For how long leaders have written or verified this history, by their monotonic clocks.
+    pub fn age_ms(&self) -> u64 {
+        (self.age.0).saturating_add(self.age.1.elapsed().as_millis() as u64)
+    }
+
+    /// A second pin at the end of the history, with the digest there. `None` if no pin is kept.
+    pub fn pinned_end(&self) -> Result<Option<(Pinned, u64)>, BackupError> {
+        let written = self.written.lock();
+        let pinned = written.pinned.as_ref().map(|it| it.later(written.end));
+        Ok(pinned.transpose()?.map(|pinned| (pinned, written.digest)))
+    }
+
+    /// The newest base, and all changes after it.
+    pub async fn list(&self) -> Result<(Option<Object>, Vec<Object>), BackupError> {
+        let _turn = unless_stalled(self.backups.turns.acquire()).await?;
+        let base = unless_stalled(self.history.bases()).await??.pop();
+        let after = base.as_ref().map_or(0, |base| base.through);
+        let changes = unless_stalled(self.history.changes_after(after)).await??;
+        Ok((base, changes))
+    }
+
+    /// Checks by a listing that the history holds what was written, and nothing newer of another writer.
+    pub async fn check(&self) -> Result<(), Stop> {
+        let expected = self.written.lock().objects();
+        let Some(own_base) = expected.first() else {
+            return Ok(());
+        };
+        let (base, changes) = self.list().await?;
+        let listed: Vec<_> = base.iter().chain(&changes).collect();
+        let written = self.written.lock();
+        let is_known = |object: &&Object| written.known.contains(&key(object));
+        match &base {
+            Some(base) if key(base) < key(own_base) => {}
+            // This writer has just finished a newer base.
+            _ if written.base.as_ref() != Some(own_base) => return Ok(()),
+            Some(base) if key(base) > key(own_base) && is_known(&base) => return Ok(()),
+            Some(_) if !listed.iter().all(is_known) => return Err(Stop::Changed),
+            _ => {}
+        }
+        let listed: BTreeSet<_> = listed.iter().map(|it| (key(it), it.bytes)).collect();
+        let is_lost = |object: &&Object| !listed.contains(&(key(object), object.bytes));
+        match expected.iter().find(is_lost) {
+            Some(lost) => Err(Stop::Lost(format!("{lost} is missing or cut short"))),
+            None => Ok(()),
+        }
+    }
+
+    async fn claim(&self) -> Result<(), Stop> {
+        let turn = unless_stalled(self.backups.turns.acquire()).await?;
+        if unless_stalled(self.history.note(WRITER)).await?? == self.token {
+            return Ok(());
+        }
+        unless_stalled(self.history.write_note(WRITER, self.token.clone())).await??;
+        drop(turn);
+        self.check().await
+    }
+
+    /// Writes the pieces that `next` makes of `source` as one object, and sets its size.
+    ///
+    /// Making the pieces brings `digest` to the object's last revision. If it is not `expected`, nothing is written.
+    async fn upload<S, F>(
+        &self,
+        object: &mut Object,
+        source: S,
+        next: impl Fn(S) -> F,
+        (digest, expected): (&Digest, Option<u64>),
+    ) -> Result<(), Stop>
+    where
+        F: Future<Output = Result<(Bytes, Option<S>), BackupError>>,
+    {
+        self.written.lock().know(object);
+        let mut upload = self.history.upload(object, &self.opened.recipients);
+        let revision = object.through;
+        let sent = async {
+            let mut rest = Some(source);
+            while let Some(source) = rest {
+                let bytes;
+                (bytes, rest) = next(source).await?;
+                unless_stalled(upload.write(bytes)).await??;
+            }
+            if expected.is_some_and(|expected| expected != digest.value()) {
+                return Err(differs_at(revision));
+            }
+            Ok::<_, Stop>(())
+        };
+        if let Err(stop) = sent.await {
+            unless_stalled(upload.abort()).await?;
+            return Err(stop);
+        }
+        let finished = (self.history).finish(upload, object, digest.value(), self.age_ms());
+        let bytes = unless_stalled(finished).await??;
+        object.bytes = bytes;
+        Ok(())
+    }
+
+    /// Writes the changes after the end of the history. `marks` is called when it is their turn; the last mark is the
+    /// new end, which is returned.
+    pub async fn write_changes(&self, marks: impl FnOnce() -> Vec<Mark>) -> Result<i64, Stop> {
+        self.claim().await?;
+        let _turn = unless_stalled(self.backups.turns.acquire()).await?;
+        let (end, digest) = self.pinned_end()?.expect("the continuous mode keeps a pin");
+        let (marks, digest) = (marks(), Arc::new(Digest::new(&self.secret, digest)));
+        let last = *marks.last().expect("a later revision was noted");
+        let mut object = Object {
+            after: end.revision(),
+            through: last.revision,
+            time_ms: last.time_ms,
+            bytes: 0,
+        };
+        let pinned = end.later(object.through)?;
+        let changes = Changes::new(end, object.through, marks, digest.clone());
+        self.upload(&mut object, changes, Changes::next, (&digest, None))
+            .await?;
+        let mut written = self.written.lock();
+        (written.end, written.digest) = (object.through, digest.value());
+        written.pinned = Some(pinned);
+        if (written.base.as_ref()).is_some_and(|base| base.through < object.through) {
+            written.changes.push(object);
+        }
+        Ok(last.revision)
+    }
+
+    /// Writes a base. Beside changes, it must agree with them: a replica that has gone wrong writes none.
+    pub async fn write_base(&self, previous: Option<&Object>) -> Result<Object, Stop> {
+        let Backups { registry, pace, .. } = &*self.backups;
+        let _turn = self.backups.base_turn.lock().await;
+        self.claim().await?;
+        let (end, digest) = (self.pinned_end()?, Arc::new(Digest::new(&self.secret, 0)));
+        let export = Export::begin(&running(&self.group)?, registry, pace.clone()).await?;
+        let mut base = Object {
+            after: 0,
+            through: export.header().revision,
+            time_ms: export.header().time_ms,
+            bytes: 0,
+        };
+        // Of two bases with one revision, a restore takes the one with the later time.
+        if let Some(previous) = previous.filter(|it| it.through == base.through) {
+            base.time_ms = time::now_ms().max(previous.time_ms.saturating_add(1));
+        }
+        let mut expected = None;
+        if let Some((end, digest)) = end {
+            let digest = Digest::new(&self.secret, digest);
+            let digests = digests::after_events(end, digest, [base.through], pace).await?;
+            expected = digests.into_values().next();
+        }
+        let pinned = export.pinned().later(base.through)?;
+        let export = export.adding_to(digest.clone());
+        self.upload(&mut base, export, Export::next, (&digest, expected))
+            .await?;
+        let mut written = self.written.lock();
+        written.base = Some(base.clone());
+        written.changes.retain(|it| it.through > base.through);
+        written.known.retain(|it| it.0 >= base.through);
+        if written.pinned.is_none() {
+            (written.end, written.digest) = (base.through, digest.value());
+            written.pinned = self.target.is_continuous().then_some(pinned);
+        }
+        Ok(base)
+    }
+}
+
+pub(super) fn differs_at(revision: i64) -> Stop {
+    Stop::Diverged(format!(
+        "the archive differs from the leader's replica at revision {revision}"
+    ))
+}
