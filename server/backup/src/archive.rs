@@ -13,6 +13,8 @@
 //!   Their objects may overlap, and a reader skips what it has seen.
 //! - Pruning deletes only what lies before a complete base. A wrong wall clock cannot make it delete more.
 
+mod choice;
+mod deletion;
 mod receipts;
 mod replay;
 
@@ -24,8 +26,12 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, buffered::BufWriter,
 use tokio::io::AsyncWriteExt;
 
 use self::receipts::Stored;
-pub use self::receipts::{Receipt, Receipts};
-pub use self::replay::{At, Point};
+pub use self::{
+    choice::Wanted,
+    deletion::Deletion,
+    receipts::{Receipt, Receipts},
+    replay::{At, Point},
+};
 use crate::{
     Error, Location,
     encryption::{Identities, Recipients, Sealer},
@@ -111,9 +117,12 @@ impl Archive {
         }
     }
 
-    /// The names of the keyspaces, sorted.
+    /// The names of the keyspaces, sorted. Folders that no keyspace can be named after, such as `lost+found`, are left out.
     pub async fn keyspaces(&self) -> Result<Vec<String>, Error> {
-        self.folders(None).await
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        let mut names = self.folders(None).await?;
+        names.retain(|name| name.chars().all(is_allowed) && name != "system");
+        Ok(names)
     }
 
     /// All histories of a keyspace.

@@ -36,6 +36,9 @@ pub enum Error {
     /// The archive does not have what was asked for.
     #[error("{0}")]
     Missing(String),
+    /// More than one history could be meant.
+    #[error("{0}")]
+    Ambiguous(String),
     /// An object of an archive cannot be used.
     #[error("{name}: {error}")]
     Object {
@@ -55,5 +58,13 @@ pub enum Error {
 impl Error {
     pub(crate) fn damaged(why: impl ToString) -> Self {
         Self::Damaged(why.to_string())
+    }
+
+    /// Whether the bytes are wrong. Neither a key nor a later attempt can help then.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::Object { error, .. } => error.is_damage(),
+            other => matches!(other, Self::NotABackup | Self::CutShort | Self::Damaged(_)),
+        }
     }
 }

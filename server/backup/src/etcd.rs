@@ -105,6 +105,10 @@ impl<R: ReadAt> Snapshot<R> {
         let (mut revision, mut live) = (1, BTreeMap::new());
         let has_keys = database.walk_bucket("key", |entry| {
             revision = revision.max(main_revision(&entry.key)?);
+            // `etcdutl snapshot restore --bump-revision` leaves a record that has only its revision.
+            if entry.value.is_empty() {
+                return Ok(());
+            }
             let place = (
                 entry.position,
                 entry.value.len(),

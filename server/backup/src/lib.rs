@@ -9,6 +9,7 @@
 //! This crate knows neither consensus nor gRPC. The node writes backups with it, and `holdfastctl` reads them.
 
 pub mod archive;
+mod detour;
 pub mod digest;
 pub mod encryption;
 mod error;
@@ -20,6 +21,7 @@ mod source;
 pub mod time;
 
 pub use self::{
+    detour::Checked,
     error::Error,
     etcd::Accounts,
     location::Location,

@@ -20,6 +20,11 @@ pub const READS_RUNNING_MAX: usize = 16;
 pub const VERIFY_BYTES_PER_SECOND_MAX: u64 = 16 * MIB as u64;
 /// Size of a note in a history. Beyond: it counts as missing.
 pub const NOTE_BYTES_MAX: u64 = 1024;
+/// Objects that a restore leaves out because it cannot read them. Beyond: the restore fails.
+pub const OBJECTS_PASSED_OVER_MAX: usize = 16;
+/// Time by which a history may seem to outlast the start of its successor, because clocks differ. Beyond: a restore
+/// asks which one is meant.
+pub const HISTORY_OVERLAP_MS_MAX: u64 = 10_000;
 /// Repeats of a request to S3. At the bound: the request fails.
 pub const STORE_RETRIES_MAX: usize = 3;
 /// Time after which a request to S3 is not repeated any more.

@@ -20,11 +20,11 @@ use holdfast_proto::{
     v1::{BackupHeader, BackupRecords},
 };
 
-use super::{Archive, History, Object, chain};
+use super::{Archive, History, Object, Wanted, chain, choice::missing};
 use crate::{
     Error,
     format::{Part, Parts},
-    limits, time,
+    limits,
 };
 
 /// The state that a restore asks for.
@@ -39,7 +39,7 @@ pub enum At {
 }
 
 impl At {
-    fn includes(self, revision: i64, time_ms: u64) -> bool {
+    pub(super) fn includes(self, revision: i64, time_ms: u64) -> bool {
         match self {
             At::Latest => true,
             At::Revision(last) => revision <= last,
@@ -73,67 +73,117 @@ impl Archive {
 
     /// Finds a state of a keyspace, and reads the changes that lead to it.
     ///
-    /// Unless `history` names one, the history with the newest fitting base is used.
+    /// Unless `history` names one, it must be clear which history is meant: see [`Archive::choose`].
     pub async fn find(
         &self,
         keyspace: &str,
         history: Option<&str>,
         at: At,
     ) -> Result<Point, Error> {
-        let mut candidates = Vec::new();
-        for candidate in self.histories(keyspace).await? {
-            if history.is_none_or(|id| id == candidate.id()) {
-                let mut bases = candidate.bases().await?.into_iter();
-                let base = bases.rfind(|base| at.includes(base.through, base.time_ms));
-                candidates.extend(base.map(|base| (candidate, base)));
-            }
-        }
-        candidates.sort_by_key(|(_, base)| std::cmp::Reverse(base.time_ms));
-        for (history, base) in candidates {
-            let all = history.changes_after(base.through).await?;
-            let changes = chain(base.through, &all);
-            let end = changes.last().unwrap_or(&base).through;
-            if let At::Revision(revision) = at {
-                if end < revision {
-                    continue;
-                }
-            } else if all
-                .iter()
-                .any(|it| it.after > end && at.includes(it.through, it.time_ms))
-            {
-                return Err(Error::Missing(format!(
-                    "the changes of keyspace {keyspace:?} after revision {end} are missing; \
-                     --at {end} restores the state before the gap"
-                )));
-            }
-            return Point::replay(history, base, changes, at).await;
-        }
-        let wanted = match at {
-            At::Latest => String::new(),
-            At::Revision(revision) => format!(" with revision {revision}"),
-            At::Time(time_ms) => format!(" from {} or before", time::show(time_ms)),
+        let wanted = Wanted {
+            keyspace,
+            history,
+            at,
+            own_cluster: None,
         };
+        self.choose(wanted).await?.point(at).await
+    }
+}
+
+/// The objects that lead to a state, or as near to it as the archive allows.
+pub(crate) struct Route {
+    pub base: Object,
+    pub changes: Vec<Object>,
+    at: At,
+    /// The archive has later changes that belong to the state, but lacks those in between.
+    ends_at_gap: bool,
+}
+
+impl History {
+    /// Finds a state, and reads the changes that lead to it from the newest base.
+    pub async fn point(&self, at: At) -> Result<Point, Error> {
+        let route = self.route(at, &[]).await?;
+        route.refuse_gap(self)?;
+        route.replay(self).await
+    }
+
+    /// The route from the newest fitting base, without the objects that are `left_out`.
+    pub(crate) async fn route(&self, at: At, left_out: &[Object]) -> Result<Route, Error> {
+        let is_within = |it: &Object| at.includes(it.through, it.time_ms);
+        let mut bases = self.bases().await?.into_iter();
+        let base = bases.rfind(|base| is_within(base) && !left_out.contains(base));
+        let base = base.ok_or_else(|| missing(&self.keyspace_name(), at))?;
+        let mut all = self.changes_after(base.through).await?;
+        all.retain(|object| !left_out.contains(object));
+        let mut changes = chain(base.through, &all);
+        let end = changes.last().unwrap_or(&base).through;
+        let ends_at_gap = match at {
+            At::Revision(revision) => end < revision,
+            _ => all.iter().any(|it| it.after > end && is_within(it)),
+        };
+        // The first object that ends after the point may still begin before it.
+        let whole = changes.iter().take_while(|it| is_within(it)).count();
+        changes.truncate(whole + 1);
+        if let At::Revision(revision) = at {
+            changes.retain(|object| object.after.max(base.through) < revision);
+        }
+        Ok(Route {
+            base,
+            changes,
+            at,
+            ends_at_gap,
+        })
+    }
+
+    fn keyspace_name(&self) -> String {
+        let first = self.path.parts().next();
+        first.map(|it| it.as_ref().to_owned()).unwrap_or_default()
+    }
+
+    /// The name of an object in errors.
+    pub(crate) fn name_of(&self, object: &Object) -> String {
+        self.path_of(object).to_string()
+    }
+}
+
+impl Route {
+    /// The last revision that is read.
+    pub fn end(&self) -> i64 {
+        let end = self.changes.last().unwrap_or(&self.base).through;
+        match self.at {
+            At::Revision(revision) => end.min(revision),
+            _ => end,
+        }
+    }
+
+    pub fn refuse_gap(&self, history: &History) -> Result<(), Error> {
+        if !self.ends_at_gap {
+            return Ok(());
+        }
+        let (keyspace, end) = (history.keyspace_name(), self.end());
         Err(Error::Missing(format!(
-            "there is no backup of keyspace {keyspace:?}{wanted}; `holdfastctl restore --list` shows what there is"
+            "the changes of keyspace {keyspace:?} after revision {end} are missing; \
+             --at {end} restores the state before the gap"
         )))
+    }
+
+    pub async fn replay(self, history: &History) -> Result<Point, Error> {
+        Point::replay(history.clone(), self.base, self.changes, self.at).await
     }
 }
 
 impl Point {
+    /// The revision of this state.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
     async fn replay(
         history: History,
         base: Object,
-        mut changes: Vec<Object>,
+        changes: Vec<Object>,
         at: At,
     ) -> Result<Self, Error> {
-        // The first object that ends after the point may still begin before it.
-        let whole = changes.iter();
-        let whole = whole.take_while(|it| at.includes(it.through, it.time_ms));
-        changes.truncate(whole.count() + 1);
-        if let At::Revision(revision) = at {
-            let is_needed = |object: &Object| object.after.max(base.through) < revision;
-            changes.retain(is_needed);
-        }
         let mut point = Self {
             history: history.clone(),
             revision: base.through,
@@ -180,7 +230,7 @@ impl Point {
 
     fn not_as_named(&self, object: &Object) -> Error {
         Error::Object {
-            name: self.history.path_of(object).to_string(),
+            name: self.history.name_of(object),
             error: Box::new(Error::damaged("it does not hold what its name says")),
         }
     }

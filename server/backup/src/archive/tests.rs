@@ -14,6 +14,8 @@ use crate::{
     format::{Encoder, Part},
 };
 
+mod restores;
+
 fn event(revision: i64) -> Event {
     let kind = if revision % 4 == 0 {
         EventType::Delete

@@ -40,6 +40,16 @@ fn a_snapshot_has_the_last_version_of_each_live_key() {
 }
 
 #[test]
+fn the_record_of_a_revision_bump_is_no_key() {
+    // Written by `testdata/record-etcd-snapshot-after-bump`.
+    let bytes: &[u8] = include_bytes!("../../testdata/etcd-3.5-after-bump.db");
+    let snapshot = Snapshot::open(bytes, bytes.len() as u64).unwrap();
+    assert_eq!(snapshot.revision, 1_000_000_004);
+    let keys = snapshot.keys(0).unwrap().into_iter().map(|kv| kv.key);
+    assert_eq!(keys.collect::<Vec<_>>(), ["a", "b"]);
+}
+
+#[test]
 fn a_cut_or_changed_snapshot_is_refused() {
     let check = |bytes: &[u8]| check_hash(&bytes, bytes.len() as u64);
     let cut = &SNAPSHOT[..SNAPSHOT.len() - 32];

@@ -1,0 +1,82 @@
+//! Finds the revision that deleted the keys under a prefix, so that a restore can undo only that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_proto::mvccpb::event::EventType;
+
+use super::{History, Object, chain};
+use crate::{Error, format::Part, limits};
+
+/// What one revision deleted under a prefix.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Deletion {
+    /// The revision.
+    pub revision: i64,
+    /// The number of keys that it deleted.
+    pub count: u64,
+    /// Those of them that no later revision in the archive has written.
+    pub untouched: BTreeSet<Bytes>,
+}
+
+impl History {
+    /// Of the revisions after `after`, the first that deleted the most keys under `prefix`. With `prefers_next`, the
+    /// revision `after + 1` wins if it deleted any.
+    pub async fn deletion(
+        &self,
+        prefix: &[u8],
+        after: i64,
+        prefers_next: bool,
+    ) -> Result<Option<Deletion>, Error> {
+        let changes = chain(after, &self.changes_after(after).await?);
+        let history = self.clone();
+        let begin = move |object: Object| {
+            let parts = history.read(&object);
+            async move { (object, parts.into_future().await) }
+        };
+        let mut begun = stream::iter(changes)
+            .map(begin)
+            .buffered(limits::READS_RUNNING_MAX);
+        // The keys that are deleted so far, each with its revision, and the deletes of each revision.
+        let (mut deleted, mut counts) = (BTreeMap::new(), BTreeMap::<i64, u64>::new());
+        let mut seen = after;
+        while let Some((object, (times, mut parts))) = begun.next().await {
+            times.transpose()?;
+            while let Some(part) = parts.try_next().await? {
+                let Part::Changes(changes) = part else {
+                    continue;
+                };
+                for event in changes.events {
+                    let is_delete = event.r#type() == EventType::Delete;
+                    let kv = event.kv.unwrap_or_default();
+                    if kv.mod_revision <= seen || !kv.key.starts_with(prefix) {
+                        continue;
+                    }
+                    if is_delete {
+                        // A slice would keep its whole frame in memory.
+                        deleted.insert(Bytes::copy_from_slice(&kv.key), kv.mod_revision);
+                        *counts.entry(kv.mod_revision).or_default() += 1;
+                    } else {
+                        deleted.remove(&kv.key);
+                    }
+                }
+            }
+            seen = object.through;
+        }
+        let rank = |&(revision, count): &(i64, u64)| {
+            (prefers_next && revision - 1 == after, count, -revision)
+        };
+        Ok(counts
+            .into_iter()
+            .max_by_key(rank)
+            .map(|(revision, count)| {
+                deleted.retain(|_, at| *at == revision);
+                Deletion {
+                    revision,
+                    count,
+                    untouched: deleted.into_keys().collect(),
+                }
+            }))
+    }
+}
