@@ -6,7 +6,10 @@ use bytes::Bytes;
 use holdfast_proto::{
     etcdserverpb::{SnapshotRequest, SnapshotResponse, maintenance_client::MaintenanceClient},
     metadata::TIMEOUT,
-    v1::{BackupLocationRequest, BeginRestoreRequest, BeginRestoreResponse, LoadRequest},
+    v1::{
+        ArchiveIdRequest, BackupLocationRequest, BeginRestoreRequest, BeginRestoreResponse,
+        LoadRequest, RaiseRevisionRequest, RestoreRequest, RestoreResponse,
+    },
 };
 use tonic::{Request, Response, Status, Streaming};
 
@@ -72,6 +75,23 @@ impl Client {
         request: BeginRestoreRequest,
     ) -> Result<BeginRestoreResponse> {
         self.run(request).await
+    }
+
+    /// Like [`begin_restore`](Self::begin_restore), but it can load a replacement while the keyspace still serves.
+    pub async fn restore(&self, request: RestoreRequest) -> Result<RestoreResponse> {
+        self.run(request).await
+    }
+
+    /// Makes the history of this handle's keyspace begin after the revision `above`, and returns where it begins. If the
+    /// revision must jump for that, the history so far is compacted.
+    pub async fn raise_revision(&self, above: i64) -> Result<i64> {
+        let raised = self.run(RaiseRevisionRequest { above }).await?;
+        Ok(raised.compact_revision)
+    }
+
+    /// How the names of this cluster's histories begin in an archive.
+    pub async fn archive_id(&self) -> Result<String> {
+        Ok(self.run(ArchiveIdRequest {}).await?.id)
     }
 
     /// Adds records to a restore, or finishes it.

@@ -177,6 +177,10 @@ rpc!(WarningsRequest => WarningsResponse, AdminClient.warnings, |_| Class::Read)
 rpc!(RegisterRequest => RegisterResponse, SessionsClient.register, |_| Class::Read);
 rpc!(TransferLeaderRequest => TransferLeaderResponse, AdminClient.transfer_leader, |_| Class::Once);
 rpc!(BeginRestoreRequest => BeginRestoreResponse, BackupsClient.begin_restore, |begin| if begin.check_only { Class::Read } else { Class::Once });
+rpc!(v1::RestoreRequest => v1::RestoreResponse, BackupsClient.restore, |restore| if restore.begin.as_ref().is_some_and(|it| it.check_only) { Class::Read } else { Class::Once });
+// A repeat finds the revision raised.
+rpc!(v1::RaiseRevisionRequest => v1::RaiseRevisionResponse, BackupsClient.raise_revision, |_| Class::Read);
+rpc!(v1::ArchiveIdRequest => v1::ArchiveIdResponse, BackupsClient.archive_id, |_| Class::Read);
 // A repeat writes the same records.
 rpc!(LoadRequest => LoadResponse, BackupsClient.load, |_| Class::Read);
 rpc!(BackupLocationRequest => BackupLocationResponse, BackupsClient.location, |_| Class::Read);

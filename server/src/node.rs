@@ -69,6 +69,7 @@ mod opening;
 mod quarantine;
 mod refusals;
 mod rejoin;
+mod renaming;
 mod starting;
 mod stop_tasks;
 mod stopped;

@@ -151,6 +151,8 @@ pub struct GroupLimits {
 /// One group on this node.
 pub struct Group {
     keyspace: String,
+    /// The name that has replaced `keyspace`.
+    renamed: std::sync::OnceLock<String>,
     node_id: NodeId,
     raft: RaftGroup,
     log: GroupLog,
@@ -187,7 +189,7 @@ crate::thread_safe! {
     Group {
         keyspace, node_id, raft, log, transport, suspicions, powerless, writes, election_order, raising, admission,
         quota, leases, read_confirmation, index_batcher, read_batcher, confirmation, freshness, leader_silence_max,
-        proof_age_max, uses_reserve, collected, watch_hub, degraded
+        proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed
     }
 }
 
@@ -220,6 +222,7 @@ impl Group {
             let weak = weak.clone();
             Self {
                 keyspace,
+                renamed: Default::default(),
                 node_id,
                 raft,
                 log,
@@ -270,7 +273,12 @@ impl Group {
 
     /// Keyspace that the group replicates.
     pub fn keyspace(&self) -> &str {
-        &self.keyspace
+        self.renamed.get().unwrap_or(&self.keyspace)
+    }
+
+    /// Gives a group that was restored under a temporary name its final name. Only the first call counts.
+    pub fn rename(&self, keyspace: &str) {
+        self.renamed.get_or_init(|| keyspace.to_owned());
     }
 
     /// Counts a write that a client has sent to this node.

@@ -18,6 +18,7 @@ mod digests;
 mod export;
 mod pinned;
 mod progress;
+mod raise;
 mod restore;
 mod settings;
 mod target;
@@ -52,7 +53,7 @@ use tokio::{
 
 pub use holdfast_backup::encryption::Recipients;
 
-pub use self::restore::RestoreError;
+pub use self::restore::{Begun, RestoreError};
 use self::{
     archiver::Archiver,
     export::Export,

@@ -30,6 +30,8 @@ pub mod placement_spec;
 mod planted;
 mod reconciler;
 mod registry;
+mod replacement;
+pub mod revisions;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -119,11 +121,28 @@ impl Keyspaces {
     fn announce_end_of_restore(&self, group: &Group) {
         if group.raft().shared().awaits_restore() {
             let (mut published, changes) = (group.raft().shared().watch(), self.changes.clone());
+            let end = group.raft().shared().expected_restore();
             tokio::spawn(async move {
-                let _ = published.until(|now| now.revisions.current > 1).await;
+                let _ = published.until(|now| now.revisions.current >= end).await;
                 changes.send_modify(|changes| *changes += 1);
             });
         }
+    }
+
+    /// Gives a staged group its final name, if it runs. No other group on this node may have that name.
+    pub fn rename(&self, to: &Assignment) {
+        let mut running = self.running.write();
+        let Some(group) = running.by_id.get(&to.id).cloned() else {
+            return;
+        };
+        if let Some(served) = running.by_name.remove(group.keyspace()) {
+            running.by_name.insert(to.keyspace.clone(), served);
+        }
+        group.rename(&to.keyspace);
+        group.raft().shared().expect_restore(to.restored_revision);
+        drop(running);
+        self.announce_end_of_restore(&group);
+        self.changes.send_modify(|changes| *changes += 1);
     }
 
     /// Says whether clients reach a group here, if it runs.

@@ -61,6 +61,9 @@ pub trait Lifecycle: Send + Sync {
     /// stays so.
     fn create(&self, groups: Vec<Assignment>) -> BoxFuture<Result<(), LifecycleError>>;
 
+    /// Gives a group that a restore has staged its final name and revision. It keeps running.
+    fn rename(&self, group: Assignment) -> BoxFuture<Result<(), LifecycleError>>;
+
     /// Drops groups with all that the node has of them. Their ids are refused from then on.
     fn drop_groups(&self, groups: Vec<GroupId>) -> BoxFuture<Result<(), LifecycleError>>;
 

@@ -27,7 +27,10 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
-use holdfast_consensus::raft::{GroupId, NodeId};
+use holdfast_consensus::{
+    group::GroupError,
+    raft::{GroupId, NodeId},
+};
 use holdfast_planted::planted;
 use holdfast_proto::v1::Keyspace;
 
@@ -37,7 +40,7 @@ use super::{
     peers::PlacementPeers,
     registry::{ChangeError, Contents, ReadError, Registry},
 };
-use crate::limits;
+use crate::{limits, replacement};
 
 /// Pause before what failed is tried again.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
@@ -55,6 +58,8 @@ enum ReconcileError {
     Registry(#[from] ChangeError),
     #[error("keyspace {0:?} goes on without this node, and no leader of it has said so yet")]
     NotSaid(String),
+    #[error("a restored keyspace cannot begin to serve: {0}")]
+    Restore(#[from] GroupError),
 }
 
 /// What is to be done on a node.
@@ -73,12 +78,7 @@ fn compare(contents: &Contents, me: NodeId, assigned: &[Assignment]) -> Work {
     let drop = drop.filter(|id| contents.dropped.contains(*id)).collect();
     let wanted = contents.keyspaces.values();
     let wanted = wanted.filter(|keyspace| runs(keyspace, me) && !here.contains(&keyspace.group_id));
-    let create = wanted.map(|keyspace| Assignment {
-        id: keyspace.group_id,
-        keyspace: keyspace.name.clone(),
-        voters: keyspace.founders.clone(),
-        restored_revision: keyspace.restored_revision,
-    });
+    let create = wanted.map(replacement::assignment);
     let left = contents.keyspaces.values();
     let left = left.filter(|keyspace| !runs(keyspace, me) && here.contains(&keyspace.group_id));
     Work {
@@ -227,6 +227,10 @@ impl Reconciler {
         if dropped.is_ok() {
             self.tell_of_drops(contents);
         }
+        let mut renamed = Ok(());
+        for group in replacement::renamed(contents, &assigned) {
+            renamed = renamed.and(self.lifecycle.rename(group).await);
+        }
         let here: BTreeSet<GroupId> = assigned.iter().map(|group| group.id).collect();
         let leaves = work.leave.iter().map(|keyspace| keyspace.group_id);
         let stays = &here - &leaves.collect();
@@ -241,8 +245,11 @@ impl Reconciler {
         for keyspace in work.leave {
             left = left.and(self.leave(&keyspace).await);
         }
+        let completed = self.registry.complete_replacements(contents).await;
         // What cannot be dropped yet holds up nothing else.
-        Ok(dropped.and(started)?).and(left)
+        dropped.and(renamed).and(started)?;
+        left?;
+        Ok(completed?)
     }
 
     /// Says that nothing of what was dropped runs here, if none of it is being created still.

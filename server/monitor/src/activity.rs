@@ -182,7 +182,8 @@ impl Monitor {
     /// Adds up the reports of all nodes.
     pub fn cluster_activity(&self, mut nodes: Vec<NodeActivity>) -> ActivityResponse {
         let contents = self.sources.registry.known().unwrap_or_default();
-        let sums = contents.keyspaces.iter().map(|(name, keyspace)| {
+        let serving = contents.keyspaces.iter().filter(|(_, it)| !it.is_staged);
+        let sums = serving.map(|(name, keyspace)| {
             let sum = KeyspaceActivity {
                 name: name.clone(),
                 settings: keyspace.settings.clone(),

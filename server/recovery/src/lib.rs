@@ -27,7 +27,7 @@ use holdfast_consensus::raft::{
     GroupId, NodeId, Voter,
     offline::{self, Replica},
 };
-use holdfast_keyspace::{SYSTEM, SYSTEM_GROUP};
+use holdfast_keyspace::{SYSTEM, SYSTEM_GROUP, revisions::Clock};
 use holdfast_proto::{
     command::{Command, Restore, Settings, command::Op},
     v1::Roster,
@@ -40,7 +40,8 @@ pub use self::{
 };
 use self::{replay::Replay, survivor::Survivor};
 
-/// Revisions that a keyspace skips if it may have lost some. At 100,000 writes per second, they last for hours.
+/// Revisions that a keyspace skips if the revision clock is no bound for it. At 100,000 writes per second, they last
+/// for hours.
 const SKIPPED_REVISIONS: i64 = 1_000_000_000;
 /// Terms that it skips. Clients discard an answer whose term is lower than one that they have seen.
 const SKIPPED_TERMS: u64 = 1_000;
@@ -162,7 +163,7 @@ impl Plan {
                 }) => {
                     let (replayed, safe) = Replay::run(survivor, group, &replica)?;
                     let (voter, kept) = (survivor.node.node_id, replayed.revisions().current);
-                    let continues_at = kept + SKIPPED_REVISIONS;
+                    let continues_at = Clock::now().above_lost(kept, 0, SKIPPED_REVISIONS);
                     takeovers.push(Takeover {
                         group,
                         voter,

@@ -1,17 +1,18 @@
 //! The Backups service, and the stream of `Maintenance.Snapshot`. `holdfast_keyspace::backup` does the work.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use futures_util::{StreamExt, TryStreamExt};
 use holdfast_keyspace::{
     ChangeError,
-    backup::{BackupError, RestoreError},
+    backup::{BackupError, Begun, RestoreError},
 };
 use holdfast_proto::{
     etcdserverpb::{SnapshotRequest, SnapshotResponse},
     v1::{
-        BackupLocationRequest, BackupLocationResponse, BeginRestoreRequest, BeginRestoreResponse,
-        LoadRequest, LoadResponse, backups_server::Backups,
+        ArchiveIdRequest, ArchiveIdResponse, BackupLocationRequest, BackupLocationResponse,
+        BeginRestoreRequest, BeginRestoreResponse, LoadRequest, LoadResponse, RaiseRevisionRequest,
+        RaiseRevisionResponse, RestoreRequest, RestoreResponse, backups_server::Backups,
     },
 };
 use tonic::{Request, Response, Status, codegen::BoxStream};
@@ -42,6 +43,19 @@ fn not_restored(error: RestoreError) -> Status {
     }
 }
 
+/// Waits until a dropped keyspace of this name is over. Two groups must never serve one name.
+async fn until_over(
+    service: &KeyspacesService,
+    name: &str,
+    deadline: Instant,
+) -> Result<(), Status> {
+    let left = service.until_free(name, deadline).await;
+    if left.map_err(status::registry)?.is_empty() {
+        return Ok(());
+    }
+    Err(status::registry(ChangeError::Deletion(name.to_owned())))
+}
+
 /// Answers `Maintenance.Snapshot`.
 pub(super) async fn snapshot(
     context: &ServiceContext,
@@ -67,36 +81,82 @@ impl Backups for BackupsService {
         &self,
         request: Request<BeginRestoreRequest>,
     ) -> Result<Response<BeginRestoreResponse>, Status> {
+        let request = request.map(|begin| RestoreRequest {
+            begin: Some(begin),
+            ..Default::default()
+        });
+        let answer = self.restore(request).await?;
+        Ok(answer.map(|answer| answer.begun.unwrap_or_default()))
+    }
+
+    async fn restore(
+        &self,
+        request: Request<RestoreRequest>,
+    ) -> Result<Response<RestoreResponse>, Status> {
         let (context, asked) = (&self.0, request.get_ref());
         let name = context.named(request.metadata().as_ref(), request.extensions())?;
         let deadline = context::deadline(request.metadata());
         let bytes_max = context.request_bytes_max() as u64;
         // The revisions of a key take some bytes that its put did not have.
-        if asked.record_bytes_max > bytes_max + limits::RESTORE_RECORD_OVERHEAD_BYTES {
+        let record_bytes_max = asked.begin.as_ref().map_or(0, |it| it.record_bytes_max);
+        if record_bytes_max > bytes_max + limits::RESTORE_RECORD_OVERHEAD_BYTES {
             return Err(keyspaces::invalid(format_args!(
-                "the backup has a key of {} bytes with its value; raise limits.request_bytes_max, which is {bytes_max}",
-                asked.record_bytes_max
+                "the backup has a key of {record_bytes_max} bytes with its value; raise limits.request_bytes_max, which is {bytes_max}"
             )));
         }
         let service = KeyspacesService::new(context.clone());
-        // Two groups must never serve one name.
-        let until_over = || async {
-            let left = service.until_free(name, deadline).await;
-            if left.map_err(status::registry)?.is_empty() {
-                return Ok(());
-            }
-            Err(status::registry(ChangeError::Deletion(name.to_owned())))
-        };
-        until_over().await?;
+        until_over(&service, name, deadline).await?;
         let cluster = service.cluster();
-        let begun = (context.backups).begin_restore(name, asked, &cluster, deadline);
-        let keyspace = begun.await.map_err(not_restored)?;
-        until_over().await?;
-        Ok(Response::new(BeginRestoreResponse {
-            group_id: keyspace.group_id,
-            revision: keyspace.restored_revision,
-            load_bytes_max: bytes_max,
+        let begin = || (context.backups).begin_restore(name, asked, &cluster, deadline);
+        let mut begun = begin().await;
+        // An earlier restore has left a staging keyspace, which is being dropped.
+        if let Err(RestoreError::Registry(ChangeError::Deletion(dropped))) = &begun {
+            until_over(&service, dropped, deadline).await?;
+            begun = begin().await;
+        }
+        let Begun {
+            keyspace,
+            deletes_data,
+        } = begun.map_err(not_restored)?;
+        until_over(&service, &keyspace.name, deadline).await?;
+        Ok(Response::new(RestoreResponse {
+            begun: Some(BeginRestoreResponse {
+                group_id: keyspace.group_id,
+                revision: keyspace.restored_revision,
+                load_bytes_max: bytes_max,
+            }),
+            staging_keyspace: if keyspace.is_staged {
+                keyspace.name
+            } else {
+                String::new()
+            },
+            deletes_data,
         }))
+    }
+
+    async fn raise_revision(
+        &self,
+        request: Request<RaiseRevisionRequest>,
+    ) -> Result<Response<RaiseRevisionResponse>, Status> {
+        let group = self.0.group(&request).await?;
+        let (above, deadline) = (
+            request.get_ref().above,
+            context::deadline(request.metadata()),
+        );
+        let raised = self.0.backups.raise_revision(&group, above, deadline).await;
+        Ok(Response::new(RaiseRevisionResponse {
+            compact_revision: raised.map_err(not_restored)?,
+        }))
+    }
+
+    async fn archive_id(
+        &self,
+        request: Request<ArchiveIdRequest>,
+    ) -> Result<Response<ArchiveIdResponse>, Status> {
+        let deadline = context::deadline(request.metadata());
+        let id = self.0.backups.archive_id(deadline).await;
+        let id = id.map_err(status::registry)?;
+        Ok(Response::new(ArchiveIdResponse { id }))
     }
 
     async fn load(&self, request: Request<LoadRequest>) -> Result<Response<LoadResponse>, Status> {

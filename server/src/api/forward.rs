@@ -58,6 +58,8 @@ const HASH: &str = "/etcdserverpb.Maintenance/Hash";
 const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 const BEGIN_RESTORE: &str = "/holdfast.v1.Backups/BeginRestore";
+const RESTORE: &str = "/holdfast.v1.Backups/Restore";
+const RAISE_REVISION: &str = "/holdfast.v1.Backups/RaiseRevision";
 const LOAD: &str = "/holdfast.v1.Backups/Load";
 const SIZES: &str = "/holdfast.v1.Monitor/Sizes";
 const TXN: &str = "/etcdserverpb.KV/Txn";
@@ -76,6 +78,7 @@ pub(super) fn is_forwarded(path: &str) -> bool {
             path,
             REGISTER | HASH | HASH_KV | SNAPSHOT | BEGIN_RESTORE | LOAD | SIZES
         )
+        || matches!(path, RESTORE | RAISE_REVISION)
         || (path.starts_with("/etcdserverpb.Lease/") && path != KEEP_ALIVE)
 }
 
@@ -110,7 +113,7 @@ impl Kind {
                 let txn = txn.filter(mvcc::is_read_only);
                 txn.map_or(Kind::Write, |txn| read(ReadShape::of_txn(&txn)))
             }
-            HASH | HASH_KV | SNAPSHOT | LOAD | SIZES => Kind::Read,
+            HASH | HASH_KV | SNAPSHOT | LOAD | RAISE_REVISION | SIZES => Kind::Read,
             // An id that nobody uses gives way by itself.
             REGISTER => Kind::Read,
             LEASE_TIME_TO_LIVE | LEASE_LEASES | KEEP_ALIVE => Kind::Read,
@@ -178,7 +181,7 @@ impl ServiceContext {
 
     /// Whether a call is a step of a restore that this node takes, although the keyspace does not serve here.
     pub(super) fn restores_here(&self, path: &str, keyspace: &str) -> bool {
-        matches!(path, BEGIN_RESTORE | LOAD)
+        matches!(path, BEGIN_RESTORE | RESTORE | LOAD)
             && self.registry.known().is_none_or(|contents| {
                 let keyspace = contents.keyspaces.get(keyspace);
                 keyspace.is_none_or(|it| it.voters.contains(&self.config.node.id))

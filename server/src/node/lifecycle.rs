@@ -78,6 +78,10 @@ impl Lifecycle for Handle {
         self.run(|inner| async move { inner.create_groups(groups).await })
     }
 
+    fn rename(&self, group: Assignment) -> BoxFuture<Result<(), LifecycleError>> {
+        self.run(|inner| async move { inner.rename_group(group).await })
+    }
+
     fn drop_groups(&self, groups: Vec<GroupId>) -> BoxFuture<Result<(), LifecycleError>> {
         self.run(|inner| async move { inner.drop_groups(groups).await })
     }

@@ -189,7 +189,7 @@ impl Group {
             why: format!(
                 "keyspace {:?}{} takes {per_second} requests a second on each node \
                  (requests_per_second_max); ask again in {} ms",
-                self.keyspace,
+                self.keyspace(),
                 state.limits.owner(),
                 wait.as_millis().max(1)
             ),
@@ -236,7 +236,7 @@ impl Group {
         };
         Err(GroupError::Full(format!(
             "keyspace {:?}{} holds {used} bytes of {max} at most (bytes_max); delete keys and compact",
-            self.keyspace,
+            self.keyspace(),
             state.limits.owner(),
         )))
     }

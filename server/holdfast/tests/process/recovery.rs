@@ -127,6 +127,7 @@ async fn trial(rng: &mut StdRng, nodes: u64) -> usize {
         acknowledged.keys().all(|at| *at < revision),
         "revisions went back to {revision}"
     );
+    assert!(revision < 100_000_000_000_000, "{revision} has 15 digits");
     cluster.same_hash(&survivors).await;
     println!(
         "{} of {nodes} survive: stated after {safe}, first lost {:?}",

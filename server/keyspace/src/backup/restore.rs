@@ -7,22 +7,23 @@
 //!
 //! - A replica serves only after it has reached the revision in the registry. So no client sees a part of a restore.
 //! - An interrupted restore leaves a keyspace that does not serve. The next restore replaces it.
+//! - A keyspace that has data can keep serving during the load: see `replacement.rs`.
 
-use std::{
-    sync::Arc,
-    time::{Instant, SystemTime, UNIX_EPOCH},
-};
+use std::{sync::Arc, time::Instant};
 
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_mvcc as mvcc;
 use holdfast_placement::Cluster;
 use holdfast_proto::{
     command::{Command, Restore, answer::Result as Outcome, command::Op},
-    v1::{BeginRestoreRequest, Keyspace, KeyspaceSettings, LoadRequest},
+    v1::{BeginRestoreRequest, Keyspace, KeyspaceSettings, LoadRequest, RestoreRequest},
 };
 
 use super::Backups;
-use crate::{ChangeError, Contents, events::Kind, limits, name, placement_spec};
+use crate::{
+    ChangeError, Contents, events::Kind, limits, members::features, name, placement_spec,
+    replacement, revisions::Clock,
+};
 
 /// Why a step of a restore was not taken.
 #[derive(Debug, thiserror::Error)]
@@ -32,7 +33,7 @@ pub enum RestoreError {
     Invalid(String),
     /// The keyspace has data that the request does not allow to delete.
     #[error(
-        "keyspace {0:?} exists and is at revision {1}; restore it under another name with --as, or delete its data with --replace"
+        "keyspace {0:?} exists and is at revision {1}; restore it under another name with --as, or replace its data with --replace"
     )]
     InUse(String, i64),
     /// The registry refused, or did not answer.
@@ -43,7 +44,7 @@ pub enum RestoreError {
     Group(#[from] GroupError),
 }
 
-fn invalid(why: impl ToString) -> RestoreError {
+pub(super) fn invalid(why: impl ToString) -> RestoreError {
     RestoreError::Invalid(why.to_string())
 }
 
@@ -51,81 +52,195 @@ fn refused(why: String) -> RestoreError {
     ChangeError::Refused(why).into()
 }
 
+/// The result of the first step of a restore, or of the switch.
+pub struct Begun {
+    /// The keyspace that takes the next loads.
+    pub keyspace: Keyspace,
+    /// The step drops a keyspace that has data.
+    pub deletes_data: bool,
+}
+
+/// What a restore finds under its name.
+#[derive(Default)]
+struct Replaced {
+    /// The lowest revision at which the restored keyspace may continue.
+    floor: i64,
+    has_data: bool,
+}
+
 /// The revision at which a restored keyspace continues. `floor` is above what the replaced keyspace reached.
-///
-/// Nobody knows how far a lost keyspace got, perhaps after earlier restores. But no keyspace gains a revision in every
-/// microsecond. So the time in microseconds is above every revision that a client can have seen.
-fn continuing_revision(request: &BeginRestoreRequest, floor: i64, now_us: i64) -> i64 {
-    let above_backup = |bump| request.backup_revision.saturating_add(bump);
-    holdfast_planted::planted!(RestoreSetsRevisionsBack => return above_backup(1));
-    floor.max(match request.revision_bump {
-        0 => above_backup(limits::RESTORE_REVISION_MARGIN).max(now_us),
+fn continuing_revision(
+    request: &RestoreRequest,
+    begin: &BeginRestoreRequest,
+    floor: i64,
+    clock: Clock,
+) -> Result<i64, RestoreError> {
+    let above_backup = |bump| begin.backup_revision.saturating_add(bump);
+    holdfast_planted::planted!(RestoreSetsRevisionsBack => return Ok(above_backup(1)));
+    let seen = request.revision_seen.max(begin.backup_revision).max(0);
+    let revision = floor.max(match begin.revision_bump {
+        0 => clock.above_lost(seen, request.seen_at_ms, limits::RESTORE_REVISION_MARGIN),
         bump => above_backup(bump),
-    })
+    });
+    let max = mvcc::RESTORED_REVISION_MAX;
+    if begin.backup_revision < 1 || begin.revision_bump < 0 || revision > max {
+        return Err(invalid(format_args!(
+            "the revision of the backup and its bump must be positive, and together at most {max}"
+        )));
+    }
+    Ok(revision)
+}
+
+pub(super) async fn require_version(group: &Group, deadline: Instant) -> Result<(), RestoreError> {
+    let raised = group.raised_to(mvcc::RESTORE, deadline).await;
+    raised.map_err(|why| refused(format!("this cluster cannot restore a backup yet: {why}")))
+}
+
+fn overtaken(name: &str) -> RestoreError {
+    refused(format!(
+        "keyspace {name:?} was dropped, or another restore has replaced this one"
+    ))
 }
 
 impl Backups {
-    /// Puts an empty keyspace in place, unless the request only checks. The caller must wait until the replaced group
-    /// is over, before it lets anything be loaded.
+    /// Puts an empty keyspace in place or beside the present one, unless the request only checks. Or it switches to a
+    /// staged one. The caller must wait until a group that this drops is over, before it lets anything be loaded.
     pub async fn begin_restore(
         &self,
         name: &str,
-        request: &BeginRestoreRequest,
+        request: &RestoreRequest,
         cluster: &Cluster,
         deadline: Instant,
-    ) -> Result<Keyspace, RestoreError> {
+    ) -> Result<Begun, RestoreError> {
         name::check(name).map_err(invalid)?;
-        let system = self.registry.system().ok_or(ChangeError::NotRunning)?;
+        let begin = request.begin.as_ref();
+        let begin = begin.ok_or_else(|| invalid("begin: it is missing"))?;
+        if request.origin.len() > limits::RESTORE_ORIGIN_BYTES_MAX {
+            let max = limits::RESTORE_ORIGIN_BYTES_MAX;
+            return Err(invalid(format_args!("origin: at most {max} bytes")));
+        }
+        let registry = &self.registry;
+        let system = registry.system().ok_or(ChangeError::NotRunning)?;
         // Every node runs `system`. An older node would serve the empty keyspace.
-        Self::require_version(&system, deadline).await?;
+        require_version(&system, deadline).await?;
+        if request.staged_group_id != 0 {
+            return self.switch(name, request, begin, deadline).await;
+        }
+        let may_stage = request.stage && registry.members.now().has_feature(features::REPLACE);
         loop {
-            let contents = self.registry.read(deadline).await?;
+            let contents = registry.read(deadline).await?;
             let present = contents.keyspaces.get(name);
-            let floor = match present {
-                Some(present) => self.floor(present, request.replace, deadline).await?,
-                None => 0,
+            let replaced = match present {
+                Some(present) => self.replaced(present, begin.replace, deadline).await?,
+                None => Replaced::default(),
             };
-            let keyspace = plan(name, request, floor, cluster, &contents)?;
-            if request.check_only {
-                return Ok(keyspace);
+            let revision = continuing_revision(request, begin, replaced.floor, Clock::now())?;
+            let mut keyspace = Keyspace {
+                restored_revision: revision,
+                restored_from: request.origin.clone(),
+                ..place(name, begin.settings.clone(), cluster, &contents)?
+            };
+            if let Some(present) = present.filter(|_| may_stage && replaced.has_data) {
+                keyspace = staged(keyspace, present, begin.backup_revision, &contents)?;
             }
-            let registry = &self.registry;
-            if registry
-                .put_in_place(&contents, &keyspace, deadline)
-                .await?
-            {
-                let revision = request.backup_revision;
-                let text = format!(
-                    "a restore of revision {revision} began; the keyspace does not serve until it ends"
-                );
+            let begun = Begun {
+                deletes_data: replaced.has_data && !keyspace.is_staged,
+                keyspace,
+            };
+            if begin.check_only {
+                return Ok(begun);
+            }
+            let keyspace = &begun.keyspace;
+            if registry.put_in_place(&contents, keyspace, deadline).await? {
+                let meanwhile = if keyspace.is_staged {
+                    "the present data serves until it is loaded"
+                } else {
+                    "the keyspace does not serve until it ends"
+                };
+                let of = begin.backup_revision;
+                let text = format!("a restore of revision {of} began; {meanwhile}");
                 registry.events.record(Kind::Backup, name, text);
-                return Ok(keyspace);
+                tokio::time::sleep(Clock::now().until(keyspace.restored_revision)).await;
+                return Ok(begun);
             }
-            if contents.ending.contains_key(name) {
-                return Err(ChangeError::Deletion(name.to_owned()).into());
+            if contents.ending.contains_key(&keyspace.name) {
+                return Err(ChangeError::Deletion(keyspace.name.clone()).into());
             }
         }
     }
 
-    async fn require_version(group: &Group, deadline: Instant) -> Result<(), RestoreError> {
-        let raised = group.raised_to(mvcc::RESTORE, deadline).await;
-        raised.map_err(|why| refused(format!("this cluster cannot restore a backup yet: {why}")))
+    /// Drops a keyspace, and gives its name to the group that was loaded beside it.
+    async fn switch(
+        &self,
+        name: &str,
+        request: &RestoreRequest,
+        begin: &BeginRestoreRequest,
+        deadline: Instant,
+    ) -> Result<Begun, RestoreError> {
+        loop {
+            let contents = self.registry.read(deadline).await?;
+            let present = contents
+                .keyspaces
+                .get(name)
+                .ok_or_else(|| overtaken(name))?;
+            if present.group_id == request.staged_group_id {
+                return Ok(Begun {
+                    keyspace: present.clone(),
+                    deletes_data: true,
+                });
+            }
+            let staged = contents.keyspaces.get(&replacement::staging_name(present));
+            let staged = staged.filter(|it| it.is_staged && it.group_id == request.staged_group_id);
+            let staged = staged.ok_or_else(|| overtaken(name))?;
+            let replaced = self.replaced(present, begin.replace, deadline).await?;
+            let clock = Clock::now();
+            // Expiring leases raise the revision of the staged group. That must not make it serve early.
+            let floor = clock
+                .above_live(staged.restored_revision)
+                .max(replaced.floor);
+            let switched = Keyspace {
+                name: name.to_owned(),
+                restored_revision: continuing_revision(request, begin, floor, clock)?,
+                is_staged: false,
+                ..staged.clone()
+            };
+            let records = [present, staged, &switched];
+            if begin.check_only || self.registry.switch(&contents, records, deadline).await? {
+                tokio::time::sleep(Clock::now().until(switched.restored_revision)).await;
+                return Ok(Begun {
+                    keyspace: switched,
+                    deletes_data: true,
+                });
+            }
+        }
     }
 
-    /// The lowest revision at which a keyspace may continue that replaces this one.
-    async fn floor(
+    /// Refuses a keyspace that has data, unless it is to be replaced.
+    async fn replaced(
         &self,
         present: &Keyspace,
         replace: bool,
         deadline: Instant,
-    ) -> Result<i64, RestoreError> {
+    ) -> Result<Replaced, RestoreError> {
+        let name = &present.name;
+        if present.is_staged {
+            return Err(refused(format!(
+                "keyspace {name:?} belongs to another restore; choose another name"
+            )));
+        }
         let group = self.replica(present, deadline).await?;
         group.linearizable(deadline).await?;
         match group.read().0.revisions.current {
             // It was never written, or its restore is unfinished.
-            1 => Ok(present.restored_revision),
-            revision if replace => Ok(revision + limits::RESTORE_REVISION_MARGIN),
-            revision => Err(RestoreError::InUse(present.name.clone(), revision)),
+            1 => Ok(Replaced {
+                floor: present.restored_revision,
+                has_data: false,
+            }),
+            revision if replace => Ok(Replaced {
+                floor: Clock::now().above_live(revision.max(present.restored_revision)),
+                has_data: true,
+            }),
+            revision => Err(RestoreError::InUse(name.clone(), revision)),
         }
     }
 
@@ -155,11 +270,7 @@ impl Backups {
         let keyspace = contents.keyspaces.get(name);
         let keyspace =
             keyspace.filter(|it| it.group_id == request.group_id && it.restored_revision > 0);
-        let Some(keyspace) = keyspace else {
-            return Err(refused(format!(
-                "keyspace {name:?} was dropped, or another restore has replaced this one"
-            )));
-        };
+        let keyspace = keyspace.ok_or_else(|| overtaken(name))?;
         if contents.ending.contains_key(name) {
             return Err(ChangeError::Deletion(name.to_owned()).into());
         }
@@ -169,7 +280,18 @@ impl Backups {
             let raised = group.raised_to(mvcc::RESTORE, deadline).await;
             raised.map_err(GroupError::Stopped)?;
         }
-        let records = request.records.unwrap_or_default();
+        let mut records = request.records.unwrap_or_default();
+        // A checkpoint in the backup can be older than the last keep-alive. Each time to live starts again.
+        for lease in &mut records.leases {
+            lease.remaining_seconds = 0;
+        }
+        if request.finish && !keyspace.is_staged {
+            group.linearizable(deadline).await?;
+            // It was staged, so it has all its records and lacks only the jump.
+            if (2..keyspace.restored_revision).contains(&group.read().0.revisions.current) {
+                replacement::skip_to(&group, keyspace.restored_revision, deadline).await?;
+            }
+        }
         let command = Command {
             op: Some(Op::Restore(Restore {
                 revision: keyspace.restored_revision,
@@ -184,7 +306,7 @@ impl Backups {
         if let Some(Outcome::Error(error)) = group.propose(command, deadline).await?.answer.result {
             return Err(refused(error.message));
         }
-        if request.finish {
+        if request.finish && !keyspace.is_staged {
             let revision = keyspace.restored_revision;
             tracing::info!(keyspace = name, revision, "keyspace restored");
             let text = format!("restored; the keyspace continues at revision {revision}");
@@ -192,28 +314,39 @@ impl Backups {
         }
         Ok(())
     }
+
+    /// How the names of this cluster's histories begin in an archive.
+    pub async fn archive_id(&self, deadline: Instant) -> Result<String, ChangeError> {
+        let backup_id = self.registry.backup_id(deadline).await?;
+        Ok(format!(
+            "{:016x}",
+            backup_id ^ self.registry.members.cluster_id()
+        ))
+    }
 }
 
-/// The record of the keyspace that a restore creates.
-fn plan(
-    name: &str,
-    request: &BeginRestoreRequest,
-    floor: i64,
-    cluster: &Cluster,
+/// The record under which `keyspace` is loaded beside `present`. The load ends just above the backup.
+fn staged(
+    keyspace: Keyspace,
+    present: &Keyspace,
+    backup_revision: i64,
     contents: &Contents,
 ) -> Result<Keyspace, RestoreError> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now_us = i64::try_from(now.unwrap_or_default().as_micros()).unwrap_or(i64::MAX);
-    let revision = continuing_revision(request, floor, now_us);
-    let max = mvcc::RESTORED_REVISION_MAX;
-    if request.backup_revision < 1 || request.revision_bump < 0 || revision > max {
-        return Err(invalid(format_args!(
-            "the revision of the backup and its bump must be positive, and together at most {max}"
+    let name = replacement::staging_name(present);
+    if contents
+        .keyspaces
+        .get(&name)
+        .is_some_and(|it| !it.is_staged)
+    {
+        return Err(refused(format!(
+            "the restore needs the name {name:?} while it loads, but a keyspace has it"
         )));
     }
     Ok(Keyspace {
-        restored_revision: revision,
-        ..place(name, request.settings.clone(), cluster, contents)?
+        name,
+        restored_revision: backup_revision + 1,
+        is_staged: true,
+        ..keyspace
     })
 }
 
@@ -260,20 +393,27 @@ mod tests {
 
     #[test]
     fn a_keyspace_continues_above_the_backup_the_clock_and_what_it_replaces() {
-        let revision = |backup_revision, revision_bump, floor, now_us| {
-            let request = BeginRestoreRequest {
+        let clock = Clock::at(std::time::Duration::from_secs(1_800_000_000));
+        let revision = |backup_revision, revision_bump, revision_seen, floor| {
+            let begin = BeginRestoreRequest {
                 backup_revision,
                 revision_bump,
                 ..Default::default()
             };
-            continuing_revision(&request, floor, now_us)
+            let request = RestoreRequest {
+                revision_seen,
+                ..Default::default()
+            };
+            continuing_revision(&request, &begin, floor, clock).ok()
         };
-        let now = 1_800_000_000_000_000;
-        assert_eq!(revision(50, 0, 0, now), now);
-        assert_eq!(revision(50, 0, now + 7, now), now + 7);
-        assert_eq!(revision(50, 0, 0, 0), 50 + limits::RESTORE_REVISION_MARGIN);
-        assert_eq!(revision(50, 1, 0, now), 51);
-        assert_eq!(revision(50, 1, 900, now), 900);
-        assert_eq!(revision(i64::MAX, 1, 0, now), i64::MAX);
+        let now = 9_593_280_000_000;
+        assert_eq!(revision(50, 0, 0, 0), Some(now));
+        assert_eq!(revision(50, 0, 0, now + 7), Some(now + 7));
+        let with_16_digits = 1_799_000_000_000_000;
+        assert!(revision(50, 0, with_16_digits, 0) > Some(with_16_digits));
+        assert_eq!(revision(50, 1, 0, 0), Some(51));
+        assert_eq!(revision(50, 1, 0, 900), Some(900));
+        assert_eq!(revision(i64::MAX, 1, 0, 0), None);
+        assert_eq!(revision(i64::MIN, 0, i64::MIN, 0), None);
     }
 }

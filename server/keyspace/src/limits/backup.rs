@@ -53,5 +53,7 @@ pub const BACKUP_MEND_PAUSE_MIN: Duration = Duration::from_secs(120);
 
 /// Revisions that a restore skips above a keyspace that it replaces, for the writes until that has stopped.
 pub const RESTORE_REVISION_MARGIN: i64 = 10_000_000;
+/// Bytes of the text that says from which backup a keyspace was restored. Beyond: the restore is refused.
+pub const RESTORE_ORIGIN_BYTES_MAX: usize = 256;
 /// Longest wait of a restore for its group to start on this node. At the bound: the client tries again.
 pub const RESTORE_START_WAIT_MAX: Duration = Duration::from_secs(2);

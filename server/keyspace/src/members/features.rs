@@ -8,6 +8,8 @@ use holdfast_proto::v1::Roster;
 pub const MEMBERS: &str = "members";
 /// Keyspaces use the commands that restore a backup.
 pub const RESTORE: &str = "restore";
+/// Nodes can rename a group, so a restore loads it beside the keyspace that it replaces.
+pub const REPLACE: &str = "replace";
 
 /// The cluster has used authentication. The first `auth enable` sets it, so it is not in [`ALL`].
 ///
@@ -18,6 +20,10 @@ pub const AUTH: &str = "auth";
 pub const ALL: &[(&str, &str)] = &[
     (MEMBERS, "nodes join, leave and heal while the cluster runs"),
     (RESTORE, "backups can be restored into this cluster"),
+    (
+        REPLACE,
+        "a keyspace serves until a restore has loaded its replacement",
+    ),
 ];
 
 /// The version of the state machine that the program before these features knows.

@@ -163,6 +163,10 @@ mod tests {
             self.begin(groups)
         }
 
+        fn rename(&self, _: Assignment) -> BoxFuture<Result<(), LifecycleError>> {
+            unreachable!("nothing is renamed")
+        }
+
         fn drop_groups(&self, _: Vec<GroupId>) -> BoxFuture<Result<(), LifecycleError>> {
             unreachable!("nothing is dropped")
         }

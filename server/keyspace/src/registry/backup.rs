@@ -9,6 +9,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use holdfast_consensus::group::GroupError;
 use holdfast_proto::{
     command::{Command, answer::Result as Outcome, command::Op},
     etcdserverpb::{RangeRequest, TxnRequest, response_op::Response},
@@ -18,6 +19,7 @@ use holdfast_proto::{
 use prost::Message;
 
 use super::{ChangeError, Contents, ReadError, Registry, records};
+use crate::replacement;
 
 const SETTINGS: &str = "backup/settings";
 const SECRET: &str = "backup/secret";
@@ -33,6 +35,25 @@ impl Registry {
     ) -> Result<bool, ChangeError> {
         let change = records::backup::put_in_place(contents, keyspace);
         self.changed(change, deadline).await
+    }
+
+    /// Drops `present`, and records the group of `staged` as `switched`. False if `contents` are outdated.
+    pub(crate) async fn switch(
+        &self,
+        contents: &Contents,
+        [present, staged, switched]: [&Keyspace; 3],
+        deadline: Instant,
+    ) -> Result<bool, ChangeError> {
+        let change = records::backup::switch(contents, present, staged, switched);
+        self.changed(change, deadline).await
+    }
+
+    /// Completes the replacements whose groups run on this node.
+    pub(crate) async fn complete_replacements(
+        &self,
+        contents: &Contents,
+    ) -> Result<(), GroupError> {
+        replacement::complete(contents, &self.keyspaces).await
     }
 
     /// A random number that the cluster draws once. It keeps the backups of different clusters apart.

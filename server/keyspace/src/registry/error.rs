@@ -16,7 +16,7 @@ pub enum ChangeError {
     /// There was one, which some nodes may still serve.
     #[error(
         "a keyspace {0:?} was dropped, and nodes that have not heard of it may still serve it; the name is free once \
-         they have"
+         they have, or once `holdfastctl node remove` has removed those that are lost"
     )]
     Deletion(String),
     /// It cannot be as it was asked for.

@@ -123,6 +123,11 @@ impl SharedState {
         self.restored_revision.store(revision, Ordering::Relaxed);
     }
 
+    /// The revision at which its restore ends. 0 if there is none, and possibly after its end.
+    pub fn expected_restore(&self) -> i64 {
+        self.restored_revision.load(Ordering::Acquire)
+    }
+
     /// Whether this replica still lacks the end of its restore. Clients must not see it before.
     pub fn awaits_restore(&self) -> bool {
         let revision = self.restored_revision.load(Ordering::Acquire);

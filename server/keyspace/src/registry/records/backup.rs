@@ -5,7 +5,7 @@ use holdfast_proto::{
     v1::Keyspace,
 };
 
-use super::{Contents, create, delete, drop, key_of, put, unchanged};
+use super::{Contents, create, delete, drop, key_of, put, record, unchanged};
 
 const BACKUP_ID: &str = "registry/backup-id";
 
@@ -19,6 +19,25 @@ pub(in crate::registry) fn put_in_place(contents: &Contents, keyspace: &Keyspace
         change.compare.append(&mut dropping.compare);
         change.success.append(&mut dropping.success);
     }
+    change
+}
+
+/// Drops `present`, and gives its name to the group of `staged`, whose record becomes `switched`.
+pub(in crate::registry) fn switch(
+    contents: &Contents,
+    present: &Keyspace,
+    staged: &Keyspace,
+    switched: &Keyspace,
+) -> TxnRequest {
+    let (key, staged_key) = (key_of(&present.name), key_of(&staged.name));
+    let mut change = drop(contents, present);
+    change
+        .compare
+        .push(unchanged(staged_key.clone(), staged.mod_revision));
+    change.success.retain(|op| *op != delete(key.clone()));
+    change
+        .success
+        .extend([delete(staged_key), put(key, record(switched))]);
     change
 }
 
