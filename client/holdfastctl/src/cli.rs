@@ -137,7 +137,7 @@ pub enum Command {
     /// Restore a keyspace from continuous or scheduled backups, as it was at a time or revision
     ///
     /// This command reads the backups itself. For S3 it needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. A keyspace
-    /// serves no client while it is loaded. If the command is interrupted, run it again.
+    /// that is replaced serves until the new data is loaded. If the command is interrupted, run it again.
     #[command(after_help = restore::EXAMPLES)]
     Restore(RestoreArgs),
     #[command(flatten)]

@@ -14,6 +14,7 @@ mod copy;
 mod destination;
 mod follow;
 mod leases;
+mod revisions;
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
@@ -27,6 +28,7 @@ use self::{
     copy::Copying,
     destination::Destination,
     leases::{LeaseMode, Leases},
+    revisions::RaiseMode,
 };
 use crate::{
     args::{Global, name_and_password, tls_files},
@@ -80,6 +82,9 @@ pub struct MirrorArgs {
     /// What to do with keys that have a lease
     #[arg(long, value_enum, default_value_t = LeaseMode::Copy)]
     leases: LeaseMode,
+    /// When to raise the destination's revision above the source's, which compacts its history
+    #[arg(long, value_enum, default_value_t = RaiseMode::Auto, value_name = "WHEN")]
+    raise_revision: RaiseMode,
     /// Store the position in this key of the destination, and resume from it
     #[arg(long, value_name = "KEY")]
     state_key: Option<OsString>,
@@ -103,6 +108,8 @@ struct Mirror<'a> {
     revision: i64,
     /// The highest revision that the source is known to have.
     latest_revision: i64,
+    /// The history of the destination is known to begin at this revision or later.
+    raised_to: i64,
     copying: Option<Copying>,
     /// Keys written or deleted.
     changes: u64,
@@ -189,6 +196,7 @@ impl<'a> Mirror<'a> {
             leases: Leases::new(args.leases, source.clone(), target),
             revision,
             latest_revision: 0,
+            raised_to: 0,
             copying: None,
             changes: 0,
             reported: None,
@@ -207,6 +215,8 @@ impl<'a> Mirror<'a> {
 
     /// Works until an error, or with `--once` until the destination has caught up.
     async fn advance(&mut self) -> Result<(), Failure> {
+        self.latest_revision = self.source_revision().await?;
+        self.raise_revision().await?;
         while self.copying.is_some() {
             self.copy_page().await?;
         }

@@ -1,22 +1,24 @@
 //! `restore`: brings keyspaces back from the archive of scheduled and continuous backups.
 
 pub(super) mod accounts;
+mod begin;
 pub(super) mod load;
 pub(super) mod progress;
+mod undelete;
 
-use std::{io, path::PathBuf};
+use std::{ffi::OsString, io, path::PathBuf};
 
 use clap::Args as ClapArgs;
 use holdfast_backup::{
-    Error, Location, Source,
-    archive::{self, Archive, At, History},
+    Error, Location,
+    archive::{self, Archive, At, History, Wanted},
     encryption::Identities,
     time,
 };
-use holdfast_client::DEFAULT_KEYSPACE;
+use holdfast_client::{Client, DEFAULT_KEYSPACE, ErrorKind};
 use serde_json::{Value, json};
 
-use self::load::Options;
+use self::load::{Archived, Options};
 use crate::{
     args::Global,
     exit::{Code, Failure},
@@ -38,11 +40,14 @@ pub struct RestoreArgs {
     #[arg(long, value_parser = point, value_name = "TIME|REVISION")]
     at: Option<At>,
     /// Restore every keyspace in the archive, also those that were dropped
-    #[arg(long, conflicts_with_all = ["name", "history"])]
+    #[arg(long, conflicts_with = "name")]
     all: bool,
-    /// Use this history from --list [default: the newest that has the state]
+    /// Use this history from --list. The part before its first - selects all histories of a cluster
     #[arg(long, value_name = "ID")]
     history: Option<String>,
+    /// Only put back the keys under this prefix that one deletion after --at removed; later writes stay
+    #[arg(long, value_name = "PREFIX", requires = "at", conflicts_with_all = ["all", "list", "name", "replace"])]
+    undelete: Option<OsString>,
     /// Only show which revisions and times can be restored
     #[arg(long, conflicts_with_all = ["at", "history", "name", "replace"])]
     list: bool,
@@ -111,24 +116,96 @@ pub async fn run(global: &Global, args: RestoreArgs, screen: &mut Screen) -> Res
     if args.list {
         return show(&periods(&archive, &names).await.map_err(failed)?, screen);
     }
-    let mut plans = Vec::new();
-    for name in &names {
-        if args.all && !archive.has(name, at).await.map_err(failed)? {
-            crate::exit::warn(format_args!(
-                "{name:?} has no backup from that time; skipped"
-            ));
-            continue;
+    let client = global.client().connect().await?;
+    let own_cluster = own_cluster(&client).await?;
+    let own_cluster = own_cluster.as_deref();
+    let mut chosen = Vec::new();
+    for keyspace in &names {
+        let wanted = Wanted {
+            keyspace,
+            history: args.history.as_deref(),
+            at,
+            own_cluster,
+        };
+        match archive.choose(wanted).await {
+            Err(Error::Missing(_)) if args.all => crate::exit::warn(format_args!(
+                "{keyspace:?} has no backup from that time; skipped"
+            )),
+            history => chosen.push((keyspace, history.map_err(failed)?)),
         }
-        let point = archive.find(name, args.history.as_deref(), at).await;
-        let source = Source::from(point.map_err(failed)?);
-        let contents = load::check(&source).await.map_err(failed)?;
-        plans.push(load::plan(source, contents, None, &args.options)?);
+    }
+    if let (Some(prefix), [(_, history)]) = (&args.undelete, &chosen[..]) {
+        let prefix = screen.encoding.decode_arg(prefix)?;
+        return undelete::run(&client, history, &prefix, at, screen).await;
+    }
+    check_one_cluster(chosen.iter().map(|(_, history)| history), own_cluster).map_err(failed)?;
+    let mut plans = Vec::new();
+    for (name, history) in &chosen {
+        let (source, contents) = load::check_point(history, at).await.map_err(failed)?;
+        let mut plan = load::plan(source, contents, None, &args.options)?;
+        let target = args.options.name.as_deref().unwrap_or(name);
+        let clusters = [Some(history.cluster()), own_cluster];
+        plan.archived = Some(Archived {
+            origin: origin(history, at),
+            seen: highest(&archive, target, clusters).await.map_err(failed)?,
+            is_own_newest: at == At::Latest && own_cluster == Some(history.cluster()),
+            is_of_all: args.all,
+        });
+        plans.push(plan);
     }
     if plans.is_empty() {
         return Err(failed(Error::Missing("there is no backup".into())));
     }
-    let client = global.client().connect().await?;
     load::run(&client, &plans, &args.options, screen).await
+}
+
+/// How the cluster's histories are named. An older node cannot tell.
+async fn own_cluster(client: &Client) -> Result<Option<String>, Failure> {
+    match client.archive_id().await {
+        Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => Ok(None),
+        id => Ok(Some(id?)),
+    }
+}
+
+/// Refuses to mix the keyspaces of two other clusters.
+fn check_one_cluster<'a>(
+    histories: impl Iterator<Item = &'a History>,
+    own: Option<&str>,
+) -> Result<(), Error> {
+    let clusters = histories.map(History::cluster);
+    let others: std::collections::BTreeSet<_> = clusters.filter(|it| Some(*it) != own).collect();
+    if others.len() <= 1 {
+        return Ok(());
+    }
+    Err(Error::Ambiguous(format!(
+        "the keyspaces are from the clusters {others:?}; choose one with --history"
+    )))
+}
+
+fn origin(history: &History, at: At) -> String {
+    let point = match at {
+        At::Latest => "the newest state".to_owned(),
+        At::Revision(revision) => format!("revision {revision}"),
+        At::Time(time_ms) => format!("the state at {}", time::show(time_ms)),
+    };
+    format!("{point} of history {}", history.id())
+}
+
+/// The highest revision that these clusters have archived under a name, and its time.
+async fn highest(
+    archive: &Archive,
+    keyspace: &str,
+    clusters: [Option<&str>; 2],
+) -> Result<(i64, u64), Error> {
+    let mut highest = (0, 0);
+    for history in archive.histories(keyspace).await? {
+        if clusters.contains(&Some(history.cluster()))
+            && let Some(object) = history.newest_object().await?
+        {
+            highest = highest.max((object.through, object.time_ms));
+        }
+    }
+    Ok(highest)
 }
 
 /// Consecutive revisions that can all be restored, with the times of the first and the last.

@@ -74,7 +74,7 @@ pub enum SnapshotCommand {
     /// Load a snapshot of Holdfast or etcd into the running cluster
     ///
     /// It restores all keyspaces of the file, or the one that --keyspace names. The file is checked before anything
-    /// changes. A keyspace serves no client while it is loaded. If the command is interrupted, run it again.
+    /// changes. A keyspace that is replaced serves until the new data is loaded. If the command is interrupted, run it again.
     Restore {
         /// The file to read
         file: PathBuf,
@@ -249,6 +249,9 @@ async fn copy_all(
 ) -> Result<(), Failure> {
     let mut encoder = Encoder::default();
     for keyspace in client.keyspaces().await? {
+        if keyspace.is_staged {
+            continue;
+        }
         let name = keyspace.name;
         let broken = |error| io::Error::other(format!("the snapshot of {name:?}: {error}"));
         let mut stream = client.keyspace(&name)?.snapshot().await?;

@@ -15,5 +15,6 @@ mod files;
 mod health;
 mod needs_etcd;
 mod needs_s3;
+mod restores;
 mod speed;
 mod tool;

@@ -86,6 +86,7 @@ impl Mirror<'_> {
                     }
                 }
             }
+            self.raise_revision().await?;
             self.report_position(false)?;
         }
         self.store_position().await?;

@@ -3,20 +3,30 @@
 //! ```text
 //!   check the backup ─▶ ask whether every keyspace would be accepted ─▶ for each: begin ─▶ load … ─▶ finish
 //! ```
+//!
+//! A keyspace that has data is replaced in two more steps. The backup is loaded beside it, and then the cluster switches.
 
 use std::{collections::HashMap, io, time::Duration};
 
 use clap::Args as ClapArgs;
 use futures_util::{StreamExt, TryStreamExt, stream::FuturesUnordered};
-use holdfast_backup::{Contents, Error, Source, format::Part, limits::CHUNK_BYTES, time};
+use holdfast_backup::{
+    Contents, Error, Source,
+    archive::{At, History},
+    format::Part,
+    limits::CHUNK_BYTES,
+    time,
+};
 use holdfast_client::{
-    BoxFuture, Client,
-    proto::v1::{BackupRecords, BeginRestoreRequest, BeginRestoreResponse, LoadRequest},
+    BoxFuture, Client, ErrorKind,
+    proto::v1::{
+        BackupRecords, BeginRestoreRequest, BeginRestoreResponse, LoadRequest, RestoreRequest,
+    },
 };
 use prost::Message;
 use serde_json::{Value, json};
 
-use super::progress::Progress;
+use super::{begin, progress::Progress};
 use crate::{
     exit::{self, Code, Failure},
     output::{Format, Screen},
@@ -31,8 +41,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Options {
     /// Restore under this name, beside the present keyspace
     #[arg(long = "as", value_name = "NAME")]
-    name: Option<String>,
-    /// Delete the present data of the keyspace first
+    pub name: Option<String>,
+    /// Replace the present data of the keyspace, once the backup is loaded
     #[arg(long)]
     replace: bool,
     /// Let holders renew the restored leases [default: keep-alives fail, and the leases run out]
@@ -51,6 +61,20 @@ pub struct Plan {
     source: Source,
     /// By their names in the source: the name in the cluster, and the contents.
     keyspaces: HashMap<String, (String, Contents)>,
+    /// Only for a state of an archive.
+    pub archived: Option<Archived>,
+}
+
+/// What an archive tells about a restore besides its state.
+pub struct Archived {
+    /// Names the history and the point. It is the same when the command is run again.
+    pub origin: String,
+    /// The highest revision that the restored keyspace is known to have had, and its time.
+    pub seen: (i64, u64),
+    /// The state is the newest of the cluster's own history.
+    pub is_own_newest: bool,
+    /// It is a part of `--all`.
+    pub is_of_all: bool,
 }
 
 impl Plan {
@@ -65,6 +89,19 @@ pub async fn check(source: &Source) -> Result<Vec<Contents>, Error> {
     let mut progress = Progress::default();
     let show = |keys| progress.show(|| format!("checked {keys} keys"));
     source.check(show).await
+}
+
+/// Reads and checks a state of an archive. It warns of each object that it had to do without.
+pub async fn check_point(history: &History, at: At) -> Result<(Source, Vec<Contents>), Error> {
+    let mut progress = Progress::default();
+    let show = |keys| progress.show(|| format!("checked {keys} keys"));
+    let checked = history.checked(at, show).await?;
+    for error in &checked.passed_over {
+        exit::warn(format_args!(
+            "warning: {error}; the same state was read from other objects"
+        ));
+    }
+    Ok((checked.source, checked.contents))
 }
 
 /// Chooses the keyspaces of a source and their names. `chosen` is `--keyspace`.
@@ -92,20 +129,75 @@ pub fn plan(
     Ok(Plan {
         keyspaces: keyspaces.collect(),
         source,
+        archived: None,
     })
 }
 
-impl Options {
-    fn request(&self, contents: &Contents, check_only: bool) -> BeginRestoreRequest {
-        let settings = contents.header.settings.clone();
-        BeginRestoreRequest {
-            settings: settings.filter(|_| !self.default_settings),
-            backup_revision: contents.header.revision,
-            revision_bump: self.revision_bump.unwrap_or(0),
-            replace: self.replace,
+impl Plan {
+    fn request(&self, contents: &Contents, options: &Options, check_only: bool) -> RestoreRequest {
+        let header = &contents.header;
+        let begin = BeginRestoreRequest {
+            settings: header
+                .settings
+                .clone()
+                .filter(|_| !options.default_settings),
+            backup_revision: header.revision,
+            revision_bump: options.revision_bump.unwrap_or(0),
+            replace: options.replace,
             record_bytes_max: contents.record_bytes_max,
             check_only,
+        };
+        let of_backup = (header.revision, header.time_ms);
+        let archived = self.archived.as_ref();
+        let (revision_seen, seen_at_ms) = archived.map_or(of_backup, |it| it.seen.max(of_backup));
+        let origin = archived.map(|it| it.origin.clone()).unwrap_or_else(|| {
+            let time = time::show(header.time_ms);
+            format!("a snapshot of revision {} from {time}", header.revision)
+        });
+        RestoreRequest {
+            begin: Some(begin),
+            revision_seen,
+            seen_at_ms,
+            origin,
+            stage: true,
+            staged_group_id: 0,
         }
+    }
+
+    /// Asks whether a keyspace would be accepted. Returns false if an interrupted run has restored it already.
+    async fn is_needed(
+        &self,
+        client: &Client,
+        name: &str,
+        request: RestoreRequest,
+    ) -> Result<bool, Failure> {
+        let origin = request.origin.clone();
+        let error = match begin::send(&client.keyspace(name)?, request).await {
+            Ok(answer) => {
+                if answer.deletes_data {
+                    exit::warn(format_args!(
+                        "warning: the present data of {name:?} is deleted when the load begins, because the \
+                         feature `replace` is not enabled"
+                    ));
+                }
+                return Ok(true);
+            }
+            Err(error) => error,
+        };
+        let archived = self.archived.as_ref();
+        let is_one_of_many = self.keyspaces.len() > 1 || archived.is_some_and(|it| it.is_of_all);
+        let exists = matches!(error.kind(), ErrorKind::Refused { code, .. } if *code == tonic::Code::AlreadyExists);
+        if is_one_of_many && exists {
+            let from = client.describe_keyspace(name).await?.0.restored_from;
+            // A restored keyspace begins its own history, which the next run finds.
+            if from == origin || !from.is_empty() && archived.is_some_and(|it| it.is_own_newest) {
+                exit::warn(format_args!(
+                    "{name:?} is left as it is: it was already restored from {from}; --replace restores it again"
+                ));
+                return Ok(false);
+            }
+        }
+        Err(begin::explain(client, name, error).await)
     }
 }
 
@@ -116,9 +208,14 @@ pub async fn run(
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
     let client = client.with_timeout(REQUEST_TIMEOUT);
-    for (name, contents) in plans.iter().flat_map(|plan| plan.keyspaces.values()) {
-        let request = options.request(contents, true);
-        client.keyspace(name)?.begin_restore(request).await?;
+    let mut kept = Vec::new();
+    for plan in plans {
+        for (name, contents) in plan.keyspaces.values() {
+            let request = plan.request(contents, options, true);
+            if !plan.is_needed(&client, name, request).await? {
+                kept.push(name.as_str());
+            }
+        }
     }
     let mut restored = Vec::new();
     let mut report = |loader: &Loader<'_>| {
@@ -144,14 +241,17 @@ pub async fn run(
         }
     };
     for plan in plans {
-        if let Err(failure) = restore(&client, plan, options, &mut report).await {
+        if plan.names().all(|name| kept.contains(&name)) {
+            continue;
+        }
+        if let Err(failure) = restore(&client, plan, options, &kept, &mut report).await {
             exit::warn(failure);
-            exit::warn("the restore is unfinished, and its keyspace may not serve; run it again");
+            exit::warn("the restore is unfinished; run it again");
             return Ok(Code::EffectUnknown);
         }
     }
     if screen.format == Format::Json {
-        screen.json(&json!({ "keyspaces": Value::from(restored) }))?;
+        screen.json(&json!({ "keyspaces": Value::from(restored), "already_restored": kept }))?;
     }
     Ok(Code::Ok)
 }
@@ -164,6 +264,7 @@ async fn restore(
     client: &Client,
     plan: &Plan,
     options: &Options,
+    kept: &[&str],
     report: &mut impl FnMut(&Loader<'_>),
 ) -> Result<(), Failure> {
     let (mut parts, mut loader) = (plan.source.parts(), None::<Loader<'_>>);
@@ -190,11 +291,17 @@ async fn restore(
             if header != contents.header {
                 return Err(changed());
             }
-            let client = client.keyspace(name)?;
-            let begun = client.begin_restore(options.request(contents, false));
+            if kept.contains(&name.as_str()) {
+                finished += 1;
+                continue;
+            }
+            let request = plan.request(contents, options, false);
+            let answer = begin::send(&client.keyspace(name)?, request.clone()).await?;
+            let staging = Some(answer.staging_keyspace.as_str()).filter(|it| !it.is_empty());
             loader = Some(Loader {
-                begun: begun.await?,
-                client,
+                begun: answer.begun.unwrap_or_default(),
+                client: client.keyspace(staging.unwrap_or(name))?,
+                switch: staging.map(|_| request),
                 name,
                 contents,
                 keep_leases: options.keep_leases,
@@ -210,7 +317,10 @@ async fn restore(
 
 /// Loads one keyspace.
 struct Loader<'a> {
+    /// For the keyspace that takes the records.
     client: Client,
+    /// The request that began the restore, if that keyspace is only staged.
+    switch: Option<RestoreRequest>,
     name: &'a str,
     contents: &'a Contents,
     begun: BeginRestoreResponse,
@@ -283,6 +393,13 @@ impl Loader<'_> {
         self.send(false);
         self.wait_for(0).await?;
         self.send(true);
+        self.wait_for(0).await?;
+        if let Some(mut switch) = self.switch.take() {
+            switch.staged_group_id = self.begun.group_id;
+            self.client = self.client.keyspace(self.name)?;
+            self.begun = self.client.restore(switch).await?.begun.unwrap_or_default();
+            self.send(true);
+        }
         self.wait_for(0).await
     }
 }

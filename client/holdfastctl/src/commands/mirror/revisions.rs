@@ -1,0 +1,78 @@
+//! Keeps the revisions of the destination above those of the source.
+//!
+//! A client that moves to the destination resumes its watch at a revision of the source. If the destination had not
+//! reached that revision, the watch would wait in silence. After the jump it gets the compaction error instead, and the
+//! client reads the keys again.
+
+use clap::ValueEnum;
+use holdfast_client::{Bytes, ServerKind, prefix_end};
+
+use super::Mirror;
+use crate::exit::{Code, Failure, warn};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum RaiseMode {
+    /// If the destination allows it, and has no keys outside the mirrored prefix
+    Auto,
+    /// In any case; fail if it is not possible
+    Always,
+    /// Leave the revisions of the destination alone
+    Never,
+}
+
+impl Mirror<'_> {
+    /// Raises the destination, if a watch after `latest_revision` would not get the compaction error there.
+    pub(super) async fn raise_revision(&mut self) -> Result<(), Failure> {
+        let (mode, resumed_at) = (self.args.raise_revision, self.latest_revision + 1);
+        // No client has seen a revision of a source that was never written.
+        if mode == RaiseMode::Never || self.latest_revision <= 1 || resumed_at < self.raised_to {
+            return Ok(());
+        }
+        let obstacle = match self.try_raise(resumed_at).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(obstacle)) => obstacle.to_owned(),
+            Err(error) if error.is_retryable() => return Err(error.into()),
+            Err(error) => error.to_string(),
+        };
+        let problem = format!("the revision of the destination was not raised: {obstacle}");
+        if mode == RaiseMode::Always {
+            return Err(Failure::Stopped(Code::Failed, problem));
+        }
+        warn(format_args!(
+            "warning: {problem}. A watch that resumes there can miss events, so restart the clients that move"
+        ));
+        self.raised_to = i64::MAX;
+        Ok(())
+    }
+
+    /// Returns the reason if it does not ask the destination.
+    async fn try_raise(&mut self, above: i64) -> holdfast_client::Result<Option<&'static str>> {
+        if self.destination.client.server_kind() == ServerKind::Etcd {
+            return Ok(Some("etcd cannot do that"));
+        }
+        if self.args.raise_revision == RaiseMode::Auto && self.has_other_keys().await? {
+            return Ok(Some(
+                "it has other keys, whose history would be compacted; --raise-revision always accepts that",
+            ));
+        }
+        self.raised_to = self.destination.client.raise_revision(above).await?;
+        Ok(None)
+    }
+
+    async fn has_other_keys(&self) -> holdfast_client::Result<bool> {
+        let (first, end) = (Bytes::from_static(b"\0"), prefix_end(&self.dest_prefix));
+        let below = (self.dest_prefix > first).then(|| (first.clone(), self.dest_prefix.clone()));
+        let above = (end != first).then_some((end, first));
+        for (start, end) in below.into_iter().chain(above) {
+            let range = self.destination.client.range(start, end);
+            let keys = range.keys_only().limit(2).await?.kvs;
+            if keys
+                .iter()
+                .any(|kv| !self.destination.is_state_key(&kv.key))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
