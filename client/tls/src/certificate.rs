@@ -2,26 +2,32 @@
 
 use std::{
     net::IpAddr,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use rustls::CommonState;
+use rustls::{CommonState, pki_types::CertificateDer};
 use x509_parser::{
     error::X509Error,
-    prelude::{FromDer, GeneralName, X509Certificate},
+    prelude::{ASN1Time, FromDer, GeneralName, X509Certificate},
 };
 
 /// The facts of one certificate. They count only if a handshake has verified it.
 #[derive(Clone, Debug)]
 pub struct Certificate {
-    /// The common name of its subject. It may be empty.
+    /// The common name of its subject. Of several, it is the last, as in etcd. It may be empty.
     pub common_name: String,
     /// The DNS names and IP addresses for which it is valid.
     pub hosts: Vec<String>,
     /// When it ends.
     pub not_after: SystemTime,
-    /// Whether it may be that of a server. A client's certificate may not, so a client cannot pose as a node.
+    /// Whether it may be that of a server. A certificate without an extended key usage may.
     pub may_serve: bool,
+    lists_server_usage: bool,
+    not_before: SystemTime,
+    pub(crate) der: CertificateDer<'static>,
+    /// The certificates that came with it.
+    pub(crate) intermediates: Arc<[CertificateDer<'static>]>,
     pub(crate) subject: Vec<u8>,
     pub(crate) issuer: Vec<u8>,
 }
@@ -29,26 +35,41 @@ pub struct Certificate {
 impl Certificate {
     /// The certificate that the other side of a connection has shown.
     pub fn of_peer(connection: &CommonState) -> Option<Self> {
-        Self::parse(connection.peer_certificates()?.first()?).ok()
+        let (first, intermediates) = connection.peer_certificates()?.split_first()?;
+        let mut certificate = Self::parse(first).ok()?;
+        certificate.intermediates = intermediates.into();
+        Some(certificate)
     }
 
     pub(crate) fn parse(der: &[u8]) -> Result<Self, X509Error> {
         let (_, parsed) = X509Certificate::from_der(der)?;
-        let common_name = parsed.subject().iter_common_name().next();
+        let common_name = parsed.subject().iter_common_name().last();
         let common_name = common_name.and_then(|name| name.as_str().ok());
         let names = parsed.subject_alternative_name()?;
         let names = names.iter().flat_map(|names| &names.value.general_names);
-        let usage = parsed.extended_key_usage()?;
-        let seconds = parsed.validity().not_after.timestamp();
+        let serves = parsed.extended_key_usage()?.map(|it| it.value.server_auth);
         Ok(Self {
             common_name: common_name.unwrap_or_default().to_owned(),
             hosts: names.filter_map(host).collect(),
-            not_after: SystemTime::UNIX_EPOCH
-                + Duration::from_secs(seconds.try_into().unwrap_or(0)),
-            may_serve: usage.is_none_or(|usage| usage.value.server_auth),
+            not_after: time(parsed.validity().not_after),
+            may_serve: serves != Some(false),
+            lists_server_usage: serves == Some(true),
+            not_before: time(parsed.validity().not_before),
+            der: der.to_vec().into(),
+            intermediates: Arc::default(),
             subject: parsed.subject().as_raw().to_vec(),
             issuer: parsed.issuer().as_raw().to_vec(),
         })
+    }
+
+    /// Whether it was issued for a server: it lists server authentication as a usage, and has a host.
+    pub fn is_made_for_server(&self) -> bool {
+        self.lists_server_usage && !self.hosts.is_empty()
+    }
+
+    /// Whether a time is within its dates.
+    pub fn is_valid_at(&self, time: SystemTime) -> bool {
+        (self.not_before..=self.not_after).contains(&time)
     }
 
     /// Whether this is its common name or one of its DNS names.
@@ -71,6 +92,10 @@ impl Certificate {
                 None => known.eq_ignore_ascii_case(host),
             })
     }
+}
+
+fn time(time: ASN1Time) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_secs(time.timestamp().try_into().unwrap_or(0))
 }
 
 fn host(name: &GeneralName<'_>) -> Option<String> {

@@ -13,24 +13,25 @@ use parking_lot::RwLock;
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     client::Resumption,
-    crypto::{CryptoProvider, ring},
-    server::{NoServerSessionStorage, WebPkiClientVerifier},
+    pki_types::UnixTime,
+    server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
-use crate::{certificate::Certificate, error::FileError, pem, verifier::ChainVerifier};
+use crate::{
+    certificate::Certificate,
+    error::{FileError, explain_refusal},
+    pem,
+    verifier::{Authorities, PROVIDER, ServerVerifier},
+};
 
 /// The ALPN name of the protocol between failure detectors.
 pub const DETECTOR_PROTOCOL: &[u8] = b"holdfast-detector";
 /// How long a refused client has to read the reason.
 const ALERT_DELIVERY_MAX: Duration = Duration::from_secs(1);
 const HAS_VERSIONS: &str = "ring supports the default versions of TLS";
-
-#[allow(deprecated, reason = "the other provider needs a much longer build")]
-static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(ring::default_provider()));
 
 /// Paths of PEM files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,13 +68,25 @@ impl Credentials {
 
     /// Reads the files again, and returns whether they have changed. After an error, the former ones stay in use.
     pub fn reload(&self) -> Result<bool, FileError> {
+        self.reload_if(|_| Ok(()))
+    }
+
+    /// Like [`Self::reload`], but changed files must also pass `check`.
+    pub fn reload_if(
+        &self,
+        check: impl FnOnce(&Self) -> Result<(), FileError>,
+    ) -> Result<bool, FileError> {
         let texts = Texts::read(&self.files)?;
-        let has_changed = texts != self.loaded.read().texts;
-        if has_changed {
-            let loaded = Arc::new(Loaded::new(texts)?);
-            *self.loaded.write() = loaded;
+        if texts == self.loaded.read().texts {
+            return Ok(false);
         }
-        Ok(has_changed)
+        let new = Self {
+            files: self.files.clone(),
+            loaded: RwLock::new(Arc::new(Loaded::new(texts)?)),
+        };
+        check(&new)?;
+        *self.loaded.write() = new.loaded.into_inner();
+        Ok(true)
     }
 
     /// The files.
@@ -86,13 +99,43 @@ impl Credentials {
         self.loaded.read().chain.first().cloned()
     }
 
+    /// Whether a server with this CA file accepts a client's certificate. The CAs of `other` may complete its chain.
+    pub fn trusts_client(&self, certificate: &Certificate, other: &Self) -> bool {
+        let mut chain = certificate.intermediates.to_vec();
+        let others = other.authorities();
+        chain.extend(others.certificates.iter().map(|ca| ca.der.clone()));
+        let cas = self.authorities();
+        let verified = cas.verify_client_cert(&certificate.der, &chain, UnixTime::now());
+        self.files.ca.is_some() && verified.is_ok()
+    }
+
+    /// Whether a client with these CAs accepts a server's certificate, apart from its names.
+    pub fn trusts_server(&self, certificate: &Certificate) -> bool {
+        let (der, chain) = (&certificate.der, &certificate.intermediates);
+        let cas = self.authorities();
+        cas.verify_server_chain(der, chain, UnixTime::now()).is_ok()
+    }
+
+    /// Checks that these CAs accept a certificate on both sides of a connection, as that of a node must be.
+    pub fn check_both_sides(&self, certificate: &Certificate) -> Result<(), String> {
+        let (der, chain) = (&certificate.der, &certificate.intermediates);
+        let (cas, now) = (self.authorities(), UnixTime::now());
+        let verified = cas.verify_client_cert(der, chain, now);
+        let verified = verified.and_then(|_| cas.verify_server_chain(der, chain, now));
+        verified.map_err(|error| explain_refusal(&error))
+    }
+
+    fn authorities(&self) -> Arc<Authorities> {
+        self.loaded.read().authorities.clone()
+    }
+
     /// When the certificate file and the CA file stop working.
     ///
     /// A CA file may hold many CAs. The one that has signed the own certificate counts, or else the one that ends last.
     pub fn expiries(&self) -> Vec<(&Path, SystemTime)> {
         let loaded = self.loaded.read();
         let issuer = loaded.chain.last().map(|last| &last.issuer);
-        let cas = loaded.authorities.iter();
+        let cas = loaded.authorities.certificates.iter();
         let ca = cas.max_by_key(|ca| (Some(&ca.subject) == issuer, ca.not_after));
         let own = loaded.chain.iter().map(|link| link.not_after).min();
         let own = self.files.cert.as_deref().zip(own);
@@ -169,7 +212,7 @@ impl Texts {
 struct Loaded {
     texts: Texts,
     chain: Vec<Certificate>,
-    authorities: Vec<Certificate>,
+    authorities: Arc<Authorities>,
     server: Option<Arc<ServerConfig>>,
     to_host: Arc<ClientConfig>,
     to_any: Arc<ClientConfig>,
@@ -180,25 +223,23 @@ impl Loaded {
         let identity = texts.identity.as_ref();
         let identity = identity.map(|(cert, key)| read_identity(cert, key));
         let (identity, chain) = identity.transpose()?.unzip();
-        let (roots, authorities) = match &texts.ca {
-            Some(ca) => read_roots(ca)?,
-            None => (system_roots(), Vec::new()),
+        let authorities = match &texts.ca {
+            Some(ca) => read_authorities(ca)?,
+            None => system_authorities(),
         };
-        let to_host = client_config(roots.clone(), identity.clone());
-        let mut to_any = to_host.clone();
-        let verifier = ChainVerifier {
-            roots: roots.clone(),
-            algorithms: PROVIDER.signature_verification_algorithms,
-        };
-        to_any
-            .dangerous()
-            .set_certificate_verifier(Arc::new(verifier));
-        let client_roots = texts.ca.is_some().then_some(roots);
+        let [to_host, to_any] = [true, false].map(|checks_host| {
+            let verifier = ServerVerifier {
+                authorities: authorities.clone(),
+                checks_host,
+            };
+            client_config(verifier, identity.clone())
+        });
+        let of_clients = texts.ca.is_some().then(|| authorities.clone());
         Ok(Self {
             texts,
             chain: chain.unwrap_or_default(),
             authorities,
-            server: identity.map(|identity| Arc::new(server_config(client_roots, identity))),
+            server: identity.map(|identity| Arc::new(server_config(of_clients, identity))),
             to_host: Arc::new(to_host),
             to_any: Arc::new(to_any),
         })
@@ -210,7 +251,10 @@ type Identity = Arc<SingleCertAndKey>;
 fn read_identity(cert: &Text, key: &Text) -> Result<(Identity, Vec<Certificate>), FileError> {
     let chain = pem::certificates(&cert.pem).map_err(|why| cert.error(why))?;
     let facts = chain.iter().map(|link| parse(cert, link));
-    let facts = facts.collect::<Result<_, _>>()?;
+    let mut facts: Vec<_> = facts.collect::<Result<_, _>>()?;
+    if let Some(own) = facts.first_mut() {
+        own.intermediates = chain[1..].into();
+    }
     let private = pem::key(&key.pem).map_err(|why| key.error(why))?;
     let private = PROVIDER
         .key_provider
@@ -229,13 +273,13 @@ fn read_identity(cert: &Text, key: &Text) -> Result<(Identity, Vec<Certificate>)
     Ok((Arc::new(certified.into()), facts))
 }
 
-fn read_roots(ca: &Text) -> Result<(Arc<RootCertStore>, Vec<Certificate>), FileError> {
+fn read_authorities(ca: &Text) -> Result<Arc<Authorities>, FileError> {
     let (mut roots, mut facts) = (RootCertStore::empty(), Vec::new());
     for root in pem::certificates(&ca.pem).map_err(|why| ca.error(why))? {
         facts.push(parse(ca, &root)?);
         roots.add(root).map_err(|error| ca.error(error))?;
     }
-    Ok((Arc::new(roots), facts))
+    Ok(Authorities::new(roots, facts))
 }
 
 fn parse(file: &Text, der: &[u8]) -> Result<Certificate, FileError> {
@@ -243,19 +287,20 @@ fn parse(file: &Text, der: &[u8]) -> Result<Certificate, FileError> {
         .map_err(|error| file.error(format!("a certificate is damaged: {error}")))
 }
 
-fn system_roots() -> Arc<RootCertStore> {
-    static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+fn system_authorities() -> Arc<Authorities> {
+    static SYSTEM: LazyLock<Arc<Authorities>> = LazyLock::new(|| {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Arc::new(roots)
+        Authorities::new(roots, Vec::new())
     });
-    ROOTS.clone()
+    SYSTEM.clone()
 }
 
-fn client_config(roots: Arc<RootCertStore>, identity: Option<Identity>) -> ClientConfig {
+fn client_config(verifier: ServerVerifier, identity: Option<Identity>) -> ClientConfig {
     let builder = ClientConfig::builder_with_provider(PROVIDER.clone());
     let builder = builder.with_safe_default_protocol_versions();
-    let builder = builder.expect(HAS_VERSIONS).with_root_certificates(roots);
+    let builder = builder.expect(HAS_VERSIONS).dangerous();
+    let builder = builder.with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match identity {
         Some(identity) => builder.with_client_cert_resolver(identity),
         None => builder.with_no_client_auth(),
@@ -266,11 +311,9 @@ fn client_config(roots: Arc<RootCertStore>, identity: Option<Identity>) -> Clien
     config
 }
 
-fn server_config(client_roots: Option<Arc<RootCertStore>>, identity: Identity) -> ServerConfig {
-    let verifier = match client_roots {
-        Some(roots) => WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone())
-            .build()
-            .expect("a CA file has at least one certificate"),
+fn server_config(of_clients: Option<Arc<Authorities>>, identity: Identity) -> ServerConfig {
+    let verifier: Arc<dyn ClientCertVerifier> = match of_clients {
+        Some(authorities) => authorities,
         None => WebPkiClientVerifier::no_client_auth(),
     };
     let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())

@@ -26,6 +26,26 @@ impl FileError {
     }
 }
 
+/// Says why the CAs in a file refuse a certificate. The text does not change with the time, so it is logged once.
+pub(crate) fn explain_refusal(error: &Error) -> String {
+    let Error::InvalidCertificate(error) = error else {
+        return error.to_string();
+    };
+    let why = match error {
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "it is not from a CA in that file"
+        }
+        CertificateError::Expired => "its CA has expired or is not valid yet",
+        CertificateError::ExpiredContext { .. } => "it has expired",
+        CertificateError::NotValidYetContext { .. } => "it is not valid yet",
+        CertificateError::InvalidPurposeContext { .. } => {
+            "it must allow both server and client authentication"
+        }
+        other => return other.to_string(),
+    };
+    why.to_owned()
+}
+
 /// Says why TLS failed. `None` if the error is not one of TLS.
 pub fn explain(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<Error>()?;
@@ -34,6 +54,9 @@ pub fn explain(error: &io::Error) -> Option<String> {
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => "its certificate is not from a trusted CA",
+        Error::InvalidCertificate(CertificateError::Expired) => {
+            "the CA of its certificate has expired or is not valid yet"
+        }
         Error::InvalidMessage(_) => "it does not speak TLS",
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "it requires a client certificate"
@@ -42,7 +65,7 @@ pub fn explain(error: &io::Error) -> Option<String> {
             "it does not trust the CA of our certificate"
         }
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
-            "by its clock, our certificate has expired or is not valid yet"
+            "by its clock, our certificate has expired or is not valid yet, or its CA"
         }
         other => return Some(other.to_string()),
     };

@@ -1,5 +1,6 @@
-//! Shared code for the tests of the server's crates: a small fuzzer, and waiting for conditions.
+//! Shared code for the tests of the server's crates: a small fuzzer, certificates, and waiting for conditions.
 
+pub mod certificates;
 pub mod fuzz;
 
 use std::time::Duration;
