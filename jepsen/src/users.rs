@@ -95,6 +95,19 @@ pub async fn admit_load(operator: &Client) -> Result<(), Error> {
     operator.role_grant_permission(LOAD, permission).await
 }
 
+/// Announces a node that is about to join. A cluster with users requires that of a node without a certificate.
+pub async fn announce(endpoints: Vec<String>, peer_url: &str) -> Result<(), Error> {
+    if RUN.lock().password.is_none() {
+        return Ok(());
+    }
+    let mut client = Client::builder().endpoints(endpoints);
+    if let Some((name, password)) = operator() {
+        client = client.user(name, password);
+    }
+    client.connect_lazy()?.add_node("", peer_url).await?;
+    Ok(())
+}
+
 /// The users of one run. They are forgotten when it is dropped.
 #[derive(Default)]
 pub struct SignedIn {

@@ -135,7 +135,7 @@ impl Node {
 
     /// Reads the certificates and keys that a configuration names. It changes nothing.
     pub fn check(config: &Config) -> Result<(), StartError> {
-        NodeTls::load(config)?;
+        NodeTls::load(config)?.check()?;
         Tokens::load(&config.auth).map_err(AccessError::from)?;
         Recipients::parse(config.backup.keys()).map_err(BackupError::from)?;
         Ok(())
@@ -157,10 +157,7 @@ impl Node {
             incarnation: identity.incarnation,
         };
         let queue_max = config.limits.forward_queue_requests_max;
-        let trust = Trust {
-            tls: tls.peers.clone(),
-            members: members.clone(),
-        };
+        let trust = Trust::new(&tls, members.clone());
         if let Some(problem) = trust.own_problem(identity.node_id) {
             tracing::error!("{problem}");
         }
@@ -327,7 +324,7 @@ impl Node {
                     inner.clone().join(),
                     inner.follow_members(peer_list),
                     inner.rejoin_if_needed(),
-                    tls.follow_files(),
+                    tls.follow_files(|| inner.transport.trust.client_warning()),
                     inner.context.access.policies.follow(),
                 );
             }

@@ -36,6 +36,8 @@ pub enum Kind {
     Urls,
     /// `ID=URL`, separated by commas.
     Routes,
+    /// Names in certificates, separated by commas.
+    Names,
     /// Rules of the audit log, separated by commas.
     Rules,
     /// Public keys, separated by commas.
@@ -59,6 +61,7 @@ impl Kind {
             Kind::Domains => "DOMAIN,...",
             Kind::Urls => "URL,...",
             Kind::Routes => "ID=URL,...",
+            Kind::Names => "NAME,...",
             Kind::Rules => "RULE,...",
             Kind::Keys => "KEY,...",
         }
@@ -73,6 +76,7 @@ impl Kind {
                 | Kind::Domains
                 | Kind::Urls
                 | Kind::Routes
+                | Kind::Names
                 | Kind::Rules
                 | Kind::Keys
         )
@@ -104,7 +108,7 @@ impl Kind {
                 .map(|word| (*word).into())
                 .ok_or_else(|| format!("must be {}", words.join(" or "))),
             Kind::Members => parse_members(text),
-            Kind::Domains | Kind::Urls | Kind::Rules | Kind::Keys => {
+            Kind::Domains | Kind::Urls | Kind::Names | Kind::Rules | Kind::Keys => {
                 Ok(split(text).collect::<Vec<_>>().into())
             }
             Kind::Routes => parse_routes(text),

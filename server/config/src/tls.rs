@@ -27,6 +27,12 @@ pub struct TlsConfig {
     /// Refuses a configuration without `peer_trusted_ca_file`.
     #[serde(deserialize_with = "value::switch")]
     pub peer_client_cert_auth: bool,
+    /// The certificate of another node must have one of these common names. Empty allows any.
+    #[serde(deserialize_with = "value::list")]
+    pub peer_cert_allowed_cn: Vec<String>,
+    /// The certificate of another node must be valid for one of these hosts. Empty allows any.
+    #[serde(deserialize_with = "value::list")]
+    pub peer_cert_allowed_hostname: Vec<String>,
     /// Ports with a certificate also accept connections without TLS.
     #[serde(deserialize_with = "value::switch")]
     pub allow_plain: bool,
@@ -68,7 +74,7 @@ impl TlsConfig {
         ]
     }
 
-    /// The field and the remedy of each file that is missing. The node reads the files when it starts.
+    /// The field and the remedy of each setting that is missing or in conflict. The node reads the files when it starts.
     pub(crate) fn problems(&self) -> Vec<(&'static str, &'static str)> {
         let client = [&self.cert_file, &self.key_file, &self.trusted_ca_file];
         let has_client = self.client_cert_auth || client.iter().any(|path| is_set(path));
@@ -77,7 +83,11 @@ impl TlsConfig {
             ("tls.peer_key_file", &self.peer_key_file),
             ("tls.peer_trusted_ca_file", &self.peer_trusted_ca_file),
         ];
-        let has_peer = self.peer_client_cert_auth || peer.iter().any(|(_, path)| is_set(path));
+        let has_lists = [&self.peer_cert_allowed_cn, &self.peer_cert_allowed_hostname];
+        let has_lists = has_lists.map(|list| !list.is_empty());
+        let has_peer = self.peer_client_cert_auth
+            || has_lists.contains(&true)
+            || peer.iter().any(|(_, path)| is_set(path));
         let mut needed = Vec::new();
         if has_client {
             let remedy = "TLS for clients needs --cert-file and --key-file";
@@ -93,7 +103,12 @@ impl TlsConfig {
             needed.extend(peer.map(|(field, path)| (field, path, remedy)));
         }
         let missing = needed.into_iter().filter(|(_, path, _)| !is_set(path));
-        missing.map(|(field, _, remedy)| (field, remedy)).collect()
+        let conflict = (has_lists == [true, true]).then_some((
+            "tls.peer_cert_allowed_hostname",
+            "use either --peer-cert-allowed-cn or --peer-cert-allowed-hostname, as in etcd",
+        ));
+        let missing = missing.map(|(field, _, remedy)| (field, remedy));
+        missing.chain(conflict).collect()
     }
 }
 
@@ -138,6 +153,12 @@ mod tests {
         for (node, tls, field) in [
             ("", "cert_file = 'c'", "tls.key_file"),
             ("", "trusted_ca_file = 'ca'", "tls.cert_file"),
+            ("", "peer_cert_allowed_cn = 'a'", "tls.peer_cert_file"),
+            (
+                "",
+                &format!("{PEER}peer_cert_allowed_cn = 'a'\npeer_cert_allowed_hostname = ['b']"),
+                "tls.peer_cert_allowed_hostname",
+            ),
             (
                 "",
                 &format!("{CLIENT}client_cert_auth = true"),

@@ -1,4 +1,7 @@
 //! The certificates of this node. It loads them, follows their files, and says what an operator should change.
+//!
+//! A node keeps its connections when its files change, so an unusable certificate would show only at a restart. A reload
+//! therefore never replaces a certificate that works with one that does not.
 
 use std::{
     collections::BTreeMap,
@@ -8,8 +11,8 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use holdfast_config::Config;
-use holdfast_tls::{Credentials, FileError, Files};
+use holdfast_config::{Config, TlsConfig};
+use holdfast_tls::{Certificate, Credentials, FileError, Files};
 use parking_lot::Mutex;
 
 use crate::limits;
@@ -21,6 +24,47 @@ pub struct PortTls {
     pub credentials: Option<Arc<Credentials>>,
     /// Whether it also accepts plain connections while it has credentials.
     pub allows_plain: bool,
+    /// Which certificates of its CAs the peer port accepts.
+    pub allowed: Allowed,
+}
+
+/// The names that the certificate of a peer must have one of.
+#[derive(Clone, Debug, Default)]
+pub enum Allowed {
+    /// There is no list.
+    #[default]
+    Any,
+    /// `--peer-cert-allowed-cn`.
+    CommonNames(Arc<[String]>),
+    /// `--peer-cert-allowed-hostname`. The common name does not count as a host.
+    Hosts(Arc<[String]>),
+}
+
+impl Allowed {
+    fn of(tls: &TlsConfig) -> Self {
+        match (
+            &tls.peer_cert_allowed_cn[..],
+            &tls.peer_cert_allowed_hostname[..],
+        ) {
+            ([], []) => Self::Any,
+            ([], hosts) => Self::Hosts(hosts.into()),
+            (names, _) => Self::CommonNames(names.into()),
+        }
+    }
+
+    fn check(&self, certificate: &Certificate) -> Result<(), String> {
+        let name = &certificate.common_name;
+        let is_for = |host: &String| certificate.is_for_host(host.trim_end_matches('.'));
+        match self {
+            Self::CommonNames(names) if !names.contains(name) => Err(format!(
+                "the common name {name:?} is not in --peer-cert-allowed-cn"
+            )),
+            Self::Hosts(hosts) if !hosts.iter().any(is_for) => Err(format!(
+                "the certificate of {name:?} is valid for no host in --peer-cert-allowed-hostname"
+            )),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl PortTls {
@@ -28,10 +72,18 @@ impl PortTls {
     pub fn is_required(&self) -> bool {
         self.credentials.is_some() && !self.allows_plain
     }
+
+    /// Refuses a certificate of a trusted CA that cannot be a node's. It applies to both sides of a connection.
+    pub fn check_peer(&self, certificate: &Certificate) -> Result<(), String> {
+        if !certificate.may_serve {
+            return Err("its certificate is that of a client, not of a node".to_owned());
+        }
+        self.allowed.check(certificate)
+    }
 }
 
 /// The TLS of both ports.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct NodeTls {
     /// That of the client port.
     pub clients: PortTls,
@@ -39,40 +91,53 @@ pub struct NodeTls {
     pub peers: PortTls,
     /// Warnings that follow from the configuration.
     open_ports: Vec<String>,
-    /// Why the last reload failed.
-    reload_errors: Mutex<Vec<FileError>>,
+    /// Whether the certificate of the client port was from a CA of the clients at the start. It need not be.
+    shared_ca_with_clients: bool,
+    /// Why the last reload failed, and what is wrong with the files in use.
+    file_problems: Mutex<Vec<String>>,
 }
 
 impl NodeTls {
     /// Reads and checks the files that the configuration names.
     pub fn load(config: &Config) -> Result<Self, FileError> {
         let (tls, node) = (&config.tls, &config.node);
-        let port = |paths: [&PathBuf; 3]| {
+        let port = |paths: [&PathBuf; 3], allowed| {
             let given = |path: &PathBuf| (!path.as_os_str().is_empty()).then(|| path.clone());
             let [cert, key, ca] = paths.map(given);
             let files = cert.is_some().then_some(Files { cert, key, ca });
             Ok::<_, FileError>(PortTls {
                 credentials: files.map(Credentials::load).transpose()?,
                 allows_plain: tls.allow_plain,
+                allowed,
             })
         };
-        let clients = port([&tls.cert_file, &tls.key_file, &tls.trusted_ca_file])?;
+        let client_files = [&tls.cert_file, &tls.key_file, &tls.trusted_ca_file];
+        let clients = port(client_files, Allowed::Any)?;
         let peer_files = [
             &tls.peer_cert_file,
             &tls.peer_key_file,
             &tls.peer_trusted_ca_file,
         ];
-        let peers = port(peer_files)?;
+        let peers = port(peer_files, Allowed::of(tls))?;
         let open_ports = [
             open_port("client", &clients, &node.client_addrs()),
             open_port("peer", &peers, &[node.peer_addr]),
         ];
-        Ok(Self {
+        let this = Self {
+            shared_ca_with_clients: trusts_own_certificate(&clients),
             clients,
             peers,
             open_ports: open_ports.into_iter().flatten().collect(),
-            reload_errors: Mutex::default(),
-        })
+            file_problems: Mutex::default(),
+        };
+        *this.file_problems.lock() = this.problems_in_use();
+        Ok(this)
+    }
+
+    /// Fails if a node with the same CA file would refuse this one. A node starts regardless, with a warning.
+    pub fn check(&self) -> Result<(), FileError> {
+        let peers = self.peers.credentials.as_deref();
+        peers.map_or(Ok(()), |peers| check_for_peers(peers, peers))
     }
 
     fn credentials(&self) -> impl Iterator<Item = &Arc<Credentials>> {
@@ -98,18 +163,19 @@ impl NodeTls {
                 ));
             }
         }
-        let errors = self.reload_errors.lock();
-        let errors = errors.iter();
-        warnings.extend(errors.map(|error| format!("the former TLS files stay in use: {error}")));
+        warnings.extend_from_slice(&self.file_problems.lock());
         warnings.dedup();
         warnings
     }
 
     /// Reloads changed files, and logs each warning when it appears and then at intervals. It never ends.
-    pub async fn follow_files(self: Arc<Self>) {
+    ///
+    /// `further` gives a warning about certificates that the files do not show.
+    pub async fn follow_files(self: Arc<Self>, further: impl Fn() -> Option<String>) {
         let mut logged = BTreeMap::<String, Instant>::new();
         loop {
-            let warnings = self.warnings();
+            let mut warnings = self.warnings();
+            warnings.extend(further());
             logged.retain(|warning, at| {
                 warnings.contains(warning) && at.elapsed() < limits::WARNING_REPEATS_AFTER
             });
@@ -130,16 +196,91 @@ impl NodeTls {
     }
 
     fn reload(&self) {
-        let mut errors = Vec::new();
-        for (port, tls) in [("clients", &self.clients), ("peers", &self.peers)] {
-            match tls.credentials.as_ref().map(|it| it.reload()) {
-                Some(Ok(true)) => tracing::info!(server = port, "new TLS files are in use"),
-                Some(Err(error)) => errors.push(error),
-                Some(Ok(false)) | None => {}
-            }
-        }
-        *self.reload_errors.lock() = errors;
+        // The peer port is first, because the client port may need its new CAs.
+        let peers = reload_port("peers", &self.peers, |it| check_for_peers(it, it));
+        let clients = reload_port("clients", &self.clients, |it| self.check_for_clients(it));
+        let mut problems: Vec<_> = peers.into_iter().chain(clients).collect();
+        problems.extend(self.problems_in_use());
+        *self.file_problems.lock() = problems;
     }
+
+    /// Checks the files of the client port. Its certificate need not be from a CA that this node knows.
+    fn check_for_clients(&self, clients: &Credentials) -> Result<(), FileError> {
+        let peers = self.peers.credentials.as_deref();
+        if let Some(peers) = peers.filter(|it| it.files().cert == clients.files().cert) {
+            return check_for_peers(clients, peers);
+        }
+        check_own_certificate(clients, |own| {
+            if !own.is_valid_at(SystemTime::now()) {
+                Err("the certificate has expired or is not valid yet".to_owned())
+            } else if !own.may_serve {
+                Err("the certificate must allow server authentication".to_owned())
+            } else {
+                Ok(())
+            }
+        })
+    }
+
+    fn problems_in_use(&self) -> Vec<String> {
+        let mut problems = Vec::from_iter(self.check().err().map(|error| error.to_string()));
+        let peers = self.peers.credentials.as_ref();
+        if let Some(own) = peers.and_then(|it| it.certificate())
+            && let Err(why) = self.peers.allowed.check(&own)
+        {
+            problems.push(format!(
+                "nodes with the same settings refuse this node: {why}"
+            ));
+        }
+        if self.shared_ca_with_clients && !trusts_own_certificate(&self.clients) {
+            let problem = "the CAs in --trusted-ca-file no longer accept --cert-file, so clients that trust only them \
+                           refuse this node";
+            problems.push(problem.to_owned());
+        }
+        problems
+    }
+}
+
+/// Takes the changed files of a port if they pass `check`, or if the files in use do not pass it either.
+fn reload_port(
+    name: &str,
+    port: &PortTls,
+    check: impl Fn(&Credentials) -> Result<(), FileError>,
+) -> Option<String> {
+    let used = port.credentials.as_deref()?;
+    match used.reload_if(|new| check(used).map_or(Ok(()), |()| check(new))) {
+        Ok(true) => tracing::info!(server = name, "new TLS files are in use"),
+        Ok(false) => {}
+        Err(error) => return Some(format!("the former TLS files stay in use: {error}")),
+    }
+    None
+}
+
+/// Checks that the CAs of `peers` accept the certificate of `holder` as that of a node.
+fn check_for_peers(holder: &Credentials, peers: &Credentials) -> Result<(), FileError> {
+    check_own_certificate(holder, |own| {
+        let checked = peers.check_both_sides(own);
+        checked.map_err(|why| {
+            format!("nodes with this --peer-trusted-ca-file refuse the certificate: {why}")
+        })
+    })
+}
+
+fn check_own_certificate(
+    holder: &Credentials,
+    check: impl FnOnce(&Certificate) -> Result<(), String>,
+) -> Result<(), FileError> {
+    let Some((own, path)) = holder.certificate().zip(holder.files().cert.clone()) else {
+        return Ok(());
+    };
+    check(&own).map_err(|why| FileError { path, why })
+}
+
+fn trusts_own_certificate(port: &PortTls) -> bool {
+    let with_ca = port
+        .credentials
+        .as_ref()
+        .filter(|it| it.files().ca.is_some());
+    with_ca.is_some_and(|it| it.certificate().is_some_and(|own| it.trusts_server(&own)))
 }
 
 fn open_port(name: &str, tls: &PortTls, addresses: &[SocketAddr]) -> Option<String> {
@@ -153,3 +294,6 @@ fn open_port(name: &str, tls: &PortTls, addresses: &[SocketAddr]) -> Option<Stri
         "the {name} port {address} has no TLS, so whoever reaches it can read and write all data; see docs/security.md"
     ))
 }
+
+#[cfg(test)]
+mod tests;

@@ -131,6 +131,7 @@ impl ServiceContext {
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = self.tls.warnings();
         warnings.extend(self.gossip.transport.trust.own_problem(self.config.node.id));
+        warnings.extend(self.gossip.transport.trust.client_warning());
         if self.access.policies.known().is_enabled() && !self.tls.peers.is_required() {
             let warning = "authentication is on, but the peer port has no TLS, so whoever reaches it can pose as a node; see docs/security.md";
             warnings.push(warning.to_owned());

@@ -111,6 +111,9 @@ fn message_max(context: &ServiceContext) -> usize {
 
 /// Where a connection comes from. Fails if its address has too many.
 fn origin(context: &ServiceContext, connection: &Opened) -> io::Result<Arc<Origin>> {
+    if let Some(certificate) = connection.certificate() {
+        context.gossip.transport.trust.note_client(certificate);
+    }
     let certificate = connection
         .certificate()
         .filter(|_| context.config.tls.client_cert_auth);

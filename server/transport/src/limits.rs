@@ -69,3 +69,8 @@ pub const WATCH_RELAY_WINDOW_BYTES: u32 = 500 * 1024;
 /// The window of a connection for relayed streams.
 pub const WATCH_RELAY_CONNECTION_WINDOW_BYTES: u32 =
     WATCH_RELAY_WINDOW_BYTES * STREAMS_PER_CONNECTION_MAX;
+
+/// Clients that the warning about certificates that could join names. At the bound: further ones are left out.
+pub const SUSPECT_CLIENTS_MAX: usize = 8;
+/// That warning names a client for this long after its last new connection.
+pub const SUSPECT_CLIENT_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);

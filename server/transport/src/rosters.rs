@@ -184,11 +184,10 @@ impl Rosters for Gossip {
                 "etcdserver: cluster ID mismatch",
             ));
         }
-        // A node that is not known here yet speaks for no member.
-        if self.members().now().member(news.node_id).is_some() {
-            self.transport.trust.check_sender(&request, news.node_id)?;
+        let (trust, registry) = (&self.transport.trust, &self.membership.registry);
+        if trust.believes_news(&request, registry)? {
+            self.learn(news);
         }
-        self.learn(news);
         if let Some(admission) = request.extensions().get::<Admission>()
             && self.members().now().node(news.node_id).is_some()
         {
@@ -201,6 +200,9 @@ impl Rosters for Gossip {
         let trust = &self.transport.trust;
         let checked = trust.check_applicant(&request, self.sender.cluster_id);
         checked.map_err(Status::failed_precondition)?;
+        trust
+            .check_right_to_join(&request, &self.membership)
+            .await?;
         answer_join(&self.membership, request.get_ref())
             .await
             .map(Response::new)

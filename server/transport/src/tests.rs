@@ -203,10 +203,8 @@ async fn transport() -> GrpcTransport {
     };
     let peers = [PeerAddress { id: TO, url }];
     let gate = Arc::new(Gate::open_to([TO]));
-    let trust = super::trust::Trust {
-        tls: Default::default(),
-        members: Arc::new(holdfast_keyspace::members::Members::new(Default::default())),
-    };
+    let members = holdfast_keyspace::members::Members::new(Default::default());
+    let trust = super::trust::Trust::new(&Default::default(), Arc::new(members));
     let transport = GrpcTransport::new(sender, Duration::from_secs(60), 16, gate, trust);
     transport.set_peers(peers.to_vec()).unwrap();
     transport

@@ -5,20 +5,34 @@
 //!
 //! - the member's name, as its common name or as a DNS name; or
 //! - the host of the member's peer URL, if that is not loopback and no other node has it. etcd's certificates are such.
+//!
+//! Clients may have certificates of the same CA. [`newcomers`] keeps them from becoming members, and [`clients`] reports
+//! those that the peer port does not refuse in its handshake.
 
-use std::{fmt, net::IpAddr, sync::Arc};
+mod clients;
+mod newcomers;
+#[cfg(test)]
+mod rights_tests;
+
+use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc};
 
 use holdfast_consensus::raft::NodeId;
 use holdfast_detector::PeerTrust;
 use holdfast_keyspace::members::{
     Members,
     changes::{self, Admission as Admitted, default_name},
+    features,
 };
 use holdfast_proto::v1::{JoinRequest, Member, Roster};
-use holdfast_tls::{Certificate, Check, Dialer};
+use holdfast_tls::{Certificate, Check, Credentials, Dialer};
+use parking_lot::Mutex;
 use tonic::{Request, Status};
 
-use holdfast_net::{listener::Admission, tls::PortTls};
+use self::clients::Suspects;
+use holdfast_net::{
+    listener::Admission,
+    tls::{Allowed, NodeTls, PortTls},
+};
 
 /// Decides how this node dials its peers, and whom a certificate may speak for.
 #[derive(Clone)]
@@ -27,6 +41,11 @@ pub struct Trust {
     pub tls: PortTls,
     /// The roster.
     pub members: Arc<Members>,
+    /// The TLS of the client port, if it asks for certificates.
+    client_port: Option<Arc<Credentials>>,
+    /// What each member, by its first id, showed when this node last connected to it.
+    served: Arc<Mutex<BTreeMap<NodeId, Certificate>>>,
+    suspects: Arc<Suspects>,
 }
 
 impl fmt::Debug for Trust {
@@ -36,6 +55,18 @@ impl fmt::Debug for Trust {
 }
 
 impl Trust {
+    /// The trust of a node with these certificates.
+    pub fn new(tls: &NodeTls, members: Arc<Members>) -> Self {
+        let client_port = tls.clients.credentials.clone();
+        Self {
+            tls: tls.peers.clone(),
+            members,
+            client_port: client_port.filter(|it| it.files().ca.is_some()),
+            served: Arc::default(),
+            suspects: Arc::default(),
+        }
+    }
+
     /// Refuses a call in the name of a member that came with the certificate of another node.
     pub(super) fn check_sender<T>(&self, request: &Request<T>, from: NodeId) -> Result<(), Status> {
         let checked = shown(request).map_or(Ok(()), |it| self.check(it, from));
@@ -70,23 +101,75 @@ impl Trust {
     /// Why the peers of this node will refuse it, if they will.
     pub fn own_problem(&self, me: NodeId) -> Option<String> {
         let certificate = self.tls.credentials.as_ref()?.certificate()?;
-        self.members.now().member(me)?;
-        let why = self.check(&certificate, me).err()?;
+        let roster = self.members.now();
+        let why = check(&certificate, roster.member(me)?, &roster).err()?;
         Some(format!("other nodes refuse this node: {why}"))
     }
 
     fn check(&self, certificate: &Certificate, id: NodeId) -> Result<(), String> {
         let roster = self.members.now();
-        let member = roster.member(id);
-        let member = member.ok_or_else(|| format!("node {id} is not a member"))?;
-        check(certificate, member, &roster)
+        self.check_caller(certificate, member(&roster, id)?, &roster)
+    }
+
+    /// Checks a certificate that calls in the name of a member.
+    ///
+    /// A client's certificate can have the name or host of a member, and no usage. With users, such a certificate speaks
+    /// only for a member that does not serve with a better one.
+    fn check_caller(
+        &self,
+        certificate: &Certificate,
+        member: &Member,
+        roster: &Roster,
+    ) -> Result<(), String> {
+        check(certificate, member, roster)?;
+        if certificate.is_made_for_server() || !roster.has_feature(features::AUTH) {
+            return Ok(());
+        }
+        let served = self.served_by(member, roster);
+        if served.is_some_and(|it| it.is_made_for_server()) && !self.excludes_clients(certificate) {
+            return Err(format!(
+                "the certificate of {:?} may be a client's: it lacks the usage server authentication or a host, and \
+                 the one that {} serves with has both",
+                certificate.common_name, member.name
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks the certificate at the address of a member, and remembers it.
+    fn check_server(&self, certificate: &Certificate, id: NodeId) -> Result<(), String> {
+        let roster = self.members.now();
+        let member = member(&roster, id)?;
+        check(certificate, member, &roster)?;
+        let mut served = self.served.lock();
+        served.retain(|first_id, _| roster.members.iter().any(|it| it.first_id == *first_id));
+        served.insert(member.first_id, certificate.clone());
+        Ok(())
+    }
+
+    /// The certificate of a member, if this node has seen it. The member may be this node.
+    fn served_by(&self, member: &Member, roster: &Roster) -> Option<Certificate> {
+        let served = self.served.lock().get(&member.first_id).cloned();
+        let own = || self.tls.credentials.as_ref()?.certificate();
+        served.or_else(|| own().filter(|own| check(own, member, roster).is_ok()))
+    }
+
+    /// Whether the settings show that no client has this certificate, which has passed the handshake of the peer port.
+    fn excludes_clients(&self, certificate: &Certificate) -> bool {
+        let ports = self.client_port.as_ref().zip(self.tls.credentials.as_ref());
+        !matches!(self.tls.allowed, Allowed::Any)
+            || ports.is_some_and(|(clients, peers)| !clients.trusts_client(certificate, peers))
     }
 }
 
 impl PeerTrust for Trust {
     fn dialer(&self, peer: NodeId, url: &str) -> Dialer {
         let this = self.clone();
-        dialer(&self.tls, url, Arc::new(move |it| this.check(it, peer)))
+        dialer(
+            &self.tls,
+            url,
+            Arc::new(move |it| this.check_server(it, peer)),
+        )
     }
 
     fn is_of(&self, certificate: &Certificate, peer: NodeId) -> bool {
@@ -103,7 +186,9 @@ pub fn to_any_node(tls: &PortTls, url: &str) -> Dialer {
 fn dialer(tls: &PortTls, url: &str, check: Check) -> Dialer {
     match &tls.credentials {
         Some(credentials) if tls.is_required() || url.starts_with("https://") => {
-            Dialer::ToNode(credentials.clone(), check)
+            let tls = tls.clone();
+            let check = move |it: &Certificate| tls.check_peer(it).and_then(|()| check(it));
+            Dialer::ToNode(credentials.clone(), Arc::new(check))
         }
         _ => Dialer::Plain,
     }
@@ -111,6 +196,11 @@ fn dialer(tls: &PortTls, url: &str, check: Check) -> Dialer {
 
 fn shown<T>(request: &Request<T>) -> Option<&Certificate> {
     request.extensions().get::<Admission>()?.certificate()
+}
+
+fn member(roster: &Roster, id: NodeId) -> Result<&Member, String> {
+    let member = roster.member(id);
+    member.ok_or_else(|| format!("node {id} is not a member"))
 }
 
 fn check(certificate: &Certificate, member: &Member, roster: &Roster) -> Result<(), String> {

@@ -37,6 +37,13 @@ impl Cluster for LocalCluster {
     }
 
     async fn join(&self, node: NodeId) -> Result<(), FaultError> {
+        if !crate::tls::dialer().is_secure() {
+            let others = self.plans.iter().filter(|plan| plan.member.id != node);
+            let endpoints = others.map(|plan| plan.member.client_url.clone()).collect();
+            let announced = crate::users::announce(endpoints, &self.plan(node)?.member.peer_url);
+            let announced = announced.await;
+            announced.map_err(|error| FaultError::Failed(error.to_string()))?;
+        }
         self.joined.lock().insert(node);
         self.start(node).await
     }

@@ -69,6 +69,22 @@ pub(super) const SECURITY: &[Setting] = &[
     ),
     setting(
         "tls",
+        "peer_cert_allowed_cn",
+        "peer-cert-allowed-cn",
+        Kind::Names,
+        Some("any"),
+        "The certificate of another node must have one of these common names",
+    ),
+    setting(
+        "tls",
+        "peer_cert_allowed_hostname",
+        "peer-cert-allowed-hostname",
+        Kind::Names,
+        Some("any"),
+        "The certificate of another node must be valid for one of these DNS names or IP addresses. Use this or --peer-cert-allowed-cn",
+    ),
+    setting(
+        "tls",
         "allow_plain",
         "allow-plain",
         Kind::Switch,

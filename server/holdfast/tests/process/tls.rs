@@ -1,5 +1,6 @@
 //! Clusters with TLS: new certificates and the move to TLS under load, joining and healing, and warnings.
 
+mod joining;
 pub mod ports;
 
 use std::{

@@ -295,7 +295,12 @@ fn a_new_node_joins_and_never_answers_without_a_user() {
         let (mut cluster, root) = start(rng, 3, |_| {}).await;
         root.put("a/1", "v").await.unwrap();
         let new = cluster.add_node(rng, "zone-c");
-        cluster.node_mut(new).start();
+        let node = cluster.node_mut(new);
+        node.start();
+        assert!(!node.exit(PATIENCE).await.success());
+        assert!(node.log().contains("holdfastctl node add"));
+        root.add_node("", &node.peer_url()).await.unwrap();
+        node.start();
         until("the node asks for a user", PATIENCE, async || {
             let refusal = cluster
                 .node(new)

@@ -53,7 +53,9 @@ impl Opening<'_> {
             return Ok(None);
         }
         match (first[0], &tls.credentials) {
-            (holdfast_tls::FIRST_BYTE, Some(credentials)) => self.secure(socket, credentials).await,
+            (holdfast_tls::FIRST_BYTE, Some(credentials)) => {
+                self.secure(socket, credentials, tls).await
+            }
             (holdfast_tls::FIRST_BYTE, None) => {
                 Err("it speaks TLS, and this port has no certificate".to_owned())
             }
@@ -67,6 +69,7 @@ impl Opening<'_> {
         &self,
         socket: TcpStream,
         credentials: &Credentials,
+        tls: &PortTls,
     ) -> Result<Option<Stream>, String> {
         let stream = match credentials.accept(socket).await {
             Ok(stream) => stream,
@@ -75,8 +78,8 @@ impl Opening<'_> {
         let session = stream.get_ref().1;
         let certificate = Certificate::of_peer(session);
         let is_peer_port = self.detector.is_some();
-        if is_peer_port && !certificate.as_ref().is_some_and(|it| it.may_serve) {
-            return Err("its certificate is that of a client, not of a node".to_owned());
+        if is_peer_port {
+            tls.check_peer(certificate.as_ref().ok_or("its certificate is damaged")?)?;
         }
         if let Some(certificate) = certificate {
             self.admission.0.certificate.get_or_init(|| certificate);

@@ -23,7 +23,7 @@ fn dialer(files: Option<Files>) -> Dialer {
     credentials.map_or(Dialer::Plain, Dialer::ToHost)
 }
 
-fn channel(url: String, files: Option<Files>) -> Channel {
+pub(super) fn channel(url: String, files: Option<Files>) -> Channel {
     dialer(files).channel(&Endpoint::from_shared(url).unwrap())
 }
 

@@ -1,0 +1,165 @@
+//! Clients and nodes with certificates of one CA that lack an extended key usage, as cert-manager's do by default.
+
+use holdfast_proto::{
+    peer::{RosterNews, rosters_client::RostersClient},
+    v1::Roster,
+};
+use holdfast_testing::certificates::{Ca, Usage};
+use tonic::{Code, Status};
+
+use super::{
+    ports::{channel, founding_id},
+    *,
+};
+
+/// Up to three nodes with such certificates. The test connects as `root`.
+async fn start(rng: &mut StdRng, nodes: usize, change: impl Fn(&mut TlsConfig)) -> (Cluster, Ca) {
+    let mut cluster = Cluster::down(rng, |config| config.auth.bcrypt_cost = 4);
+    cluster.nodes.truncate(nodes);
+    let dir = certs(&cluster);
+    let ca = Ca::new(&dir, "ca");
+    ca.issue("ann", "ann", Usage::Unset, &[]);
+    ca.issue("root", "root", Usage::Client, &[]);
+    for node in &mut cluster.nodes {
+        let name = format!("node-{}", node.id);
+        ca.issue(&name, &name, Usage::Unset, &["127.0.0.1"]);
+        secure(node, authority::files(&dir, &name));
+        node.config.cluster.members.truncate(nodes);
+        node.config.tls.client_cert_auth = true;
+        change(&mut node.config.tls);
+        node.connect_with(authority::files(&dir, "root"));
+        node.start();
+    }
+    cluster.until_leaders().await;
+    (cluster, ca)
+}
+
+/// Adds a node that has the certificate of this name, and does not start it.
+fn applicant<'a>(cluster: &'a mut Cluster, rng: &mut StdRng, name: &str) -> &'a mut Node {
+    let (dir, number) = (certs(cluster), cluster.add_node(rng, "zone-c"));
+    let node = cluster.node_mut(number);
+    node.config.node.name = name.to_owned();
+    node.config.cluster.join.truncate(1);
+    secure(node, authority::files(&dir, name));
+    node
+}
+
+/// Sends news to the peer port of node 1 with ann's certificate.
+async fn tell_as_ann(cluster: &Cluster, news: RosterNews) -> Result<RosterNews, Status> {
+    let (node, ann) = (cluster.node(1), authority::files(&certs(cluster), "ann"));
+    let mut rosters = RostersClient::new(channel(node.peer_url(), Some(ann)));
+    let news = RosterNews {
+        founding_id: founding_id(node),
+        ..news
+    };
+    rosters.exchange(news).await.map(|it| it.into_inner())
+}
+
+async fn until_member(cluster: &Cluster, name: &str) {
+    until("a node has joined", PATIENCE, async || {
+        let listed = cluster.node(1).members().await?;
+        let mut members = listed.members.iter().flat_map(|status| &status.member);
+        let has_joined = members.any(|it| it.name == name && it.has_started());
+        has_joined.then_some(()).ok_or(format!("{listed:?}"))
+    })
+    .await;
+}
+
+#[test]
+fn with_users_a_client_stays_out_and_nodes_join() {
+    run(async |rng| {
+        let (mut cluster, ca) = start(rng, 1, |_| {}).await;
+        let (dir, root) = (certs(&cluster), cluster.client(1).await);
+        crate::users::enable(&root).await;
+        until_warnings(cluster.node(1), &[]).await;
+
+        let ann = applicant(&mut cluster, rng, "ann");
+        ann.start();
+        assert!(!ann.exit(PATIENCE).await.success());
+        assert!(ann.log().contains(r#""ann" may be a client's"#));
+        until_warnings(cluster.node(1), &["could join the cluster"]).await;
+        cluster
+            .until_logged(1, 0, &["could join the cluster"])
+            .await;
+
+        issue(&dir, "db-2", Holder::Node(&[]));
+        applicant(&mut cluster, rng, "db-2").start();
+        until_member(&cluster, "db-2").await;
+
+        ca.issue("db-3", "db-3", Usage::Unset, &["127.0.0.1"]);
+        let announced = applicant(&mut cluster, rng, "db-3");
+        announced.start();
+        assert!(!announced.exit(PATIENCE).await.success());
+        let url = announced.peer_url().replace("http:", "https:");
+        root.add_node("db-3", &url).await.unwrap();
+        announced.start();
+        until_member(&cluster, "db-3").await;
+    });
+}
+
+#[test]
+fn with_users_a_member_with_such_a_certificate_heals() {
+    run(async |rng| {
+        let (mut cluster, _) = start(rng, 3, |_| {}).await;
+        crate::users::enable(&cluster.client(1).await).await;
+        cluster.node_mut(2).kill9();
+        cluster.node(2).wipe();
+        cluster.node_mut(2).start();
+        cluster.until_voters(1, &[1, 3, 4]).await;
+    });
+}
+
+#[test]
+fn with_users_a_client_brings_no_roster() {
+    run(async |rng| {
+        let (cluster, _) = start(rng, 1, |_| {}).await;
+        let root = cluster.client(1).await;
+        let removed = root.add_node("", "https://127.0.0.1:1").await.unwrap().id;
+        root.remove_node(removed, false).await.unwrap();
+        crate::users::enable(&root).await;
+        let forged = Roster {
+            cluster_id: cluster.node(1).members().await.unwrap().cluster_id,
+            version: 1000,
+            ..Roster::default()
+        };
+        let news = |node_id| RosterNews {
+            node_id,
+            roster: Some(forged.clone()),
+            is_superseded: true,
+            ..RosterNews::default()
+        };
+        for id in [0, 1, 99] {
+            let refusal = tell_as_ann(&cluster, news(id)).await.unwrap_err();
+            assert_eq!(refusal.code(), Code::PermissionDenied, "{refusal}");
+        }
+        // A removed node with such a certificate must still learn that it was removed.
+        let answer = tell_as_ann(&cluster, news(removed)).await.unwrap();
+        assert_eq!(answer.roster.unwrap().members.len(), 1);
+        root.put("a", "b").await.unwrap();
+        let groups = cluster.node(1).groups().await.unwrap();
+        assert_eq!(groups.stays_out_because, "");
+    });
+}
+
+#[test]
+fn a_list_of_allowed_peers_counts_on_both_sides_of_a_connection() {
+    run(async |rng| {
+        let allowed = ["node-1", "node-2", "node-3"].map(str::to_owned);
+        let (mut cluster, ca) =
+            start(rng, 3, |tls| tls.peer_cert_allowed_cn = allowed.to_vec()).await;
+        let refusal = tell_as_ann(&cluster, RosterNews::default()).await;
+        refusal.unwrap_err();
+        let refused = [
+            "a connection was refused",
+            "is not in --peer-cert-allowed-cn",
+        ];
+        cluster.until_logged(1, 0, &refused).await;
+
+        // It belongs to node 2 by its DNS name, and only the list refuses it.
+        ca.issue("node-2", "other", Usage::Both, &["node-2", "127.0.0.1"]);
+        cluster.node_mut(2).kill9();
+        cluster.node_mut(2).start();
+        let refused = ["TLS with the server failed: the common name"];
+        cluster.until_logged(1, 0, &refused).await;
+    });
+}

@@ -1,0 +1,127 @@
+use std::fs;
+
+use holdfast_testing::certificates::{Ca, Usage};
+
+use super::*;
+
+/// Both ports trust `ca.pem`. The peer port has the certificate `node`.
+fn load(dir: &Path, for_clients: &str, change: impl FnOnce(&mut TlsConfig)) -> NodeTls {
+    let path = |name: &str| dir.join(format!("{name}.pem"));
+    let mut config = Config {
+        tls: TlsConfig {
+            cert_file: path(for_clients),
+            key_file: path(&format!("{for_clients}-key")),
+            trusted_ca_file: path("ca"),
+            peer_cert_file: path("node"),
+            peer_key_file: path("node-key"),
+            peer_trusted_ca_file: path("ca"),
+            ..TlsConfig::default()
+        },
+        ..Config::default()
+    };
+    change(&mut config.tls);
+    NodeTls::load(&config).unwrap()
+}
+
+fn certificate(port: &PortTls) -> Certificate {
+    port.credentials.as_ref().unwrap().certificate().unwrap()
+}
+
+/// The common names in use on the client port and the peer port after a reload.
+fn reloaded(tls: &NodeTls) -> [String; 2] {
+    tls.reload();
+    [&tls.clients, &tls.peers].map(|port| certificate(port).common_name)
+}
+
+#[track_caller]
+fn assert_warns(tls: &NodeTls, text: &str) {
+    let warnings = tls.warnings();
+    assert!(
+        matches!(&warnings[..], [warning] if warning.contains(text)),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn a_renewal_that_peers_would_refuse_is_not_taken_and_fails_the_check() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let (ca, other) = (Ca::new(dir, "ca"), Ca::new(dir, "other"));
+    ca.issue("node", "first", Usage::Both, &[]);
+    let tls = load(dir, "node", |_| {});
+    tls.check().unwrap();
+    for (issuer, usage, cause) in [
+        (&ca, Usage::Client, "both server and client"),
+        (&ca, Usage::Server, "both server and client"),
+        (&other, Usage::Both, "not from a CA in that file"),
+    ] {
+        issuer.issue("node", "second", usage, &[]);
+        assert_eq!(reloaded(&tls), ["first", "first"]);
+        assert_warns(&tls, cause);
+        let restarted = load(dir, "node", |_| {});
+        assert!(restarted.check().unwrap_err().why.contains(cause));
+        assert_warns(&restarted, cause);
+    }
+
+    let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
+    fs::write(dir.join("ca.pem"), read("ca.pem") + &read("other.pem")).unwrap();
+    assert_eq!(reloaded(&tls), ["second", "second"]);
+    assert_eq!(tls.warnings(), Vec::<String>::new());
+}
+
+#[test]
+fn a_node_whose_ca_file_has_only_the_cas_of_others_can_renew() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, own) = (Ca::new(dir.path(), "ca"), Ca::new(dir.path(), "own"));
+    own.issue("node", "first", Usage::Both, &[]);
+    let tls = load(dir.path(), "node", |_| {});
+    own.issue("node", "second", Usage::Both, &[]);
+    assert_eq!(reloaded(&tls), ["second", "second"]);
+    assert_warns(&tls, "refuse the certificate");
+}
+
+#[test]
+fn the_client_port_takes_any_certificate_that_can_serve() {
+    let dir = tempfile::tempdir().unwrap();
+    let (ca, public) = (Ca::new(dir.path(), "ca"), Ca::new(dir.path(), "public"));
+    ca.issue("node", "node", Usage::Both, &[]);
+    ca.issue("server", "first", Usage::Server, &[]);
+    let tls = load(dir.path(), "server", |_| {});
+    ca.issue("server", "second", Usage::Client, &[]);
+    assert_eq!(reloaded(&tls), ["first", "node"]);
+    assert_warns(&tls, "must allow server authentication");
+
+    public.issue("server", "third", Usage::Server, &[]);
+    assert_eq!(reloaded(&tls), ["third", "node"]);
+    assert_warns(&tls, "no longer accept --cert-file");
+    let restarted = load(dir.path(), "server", |_| {});
+    assert_eq!(restarted.warnings(), Vec::<String>::new());
+}
+
+#[test]
+fn the_lists_of_allowed_peers_mean_what_they_do_in_etcd() {
+    let dir = tempfile::tempdir().unwrap();
+    let hosts = ["db.example.com", "*.nodes.example.com", "10.0.0.1"];
+    Ca::new(dir.path(), "ca").issue("node", "first/etcd", Usage::Both, &hosts);
+    let list = |text: &str| text.split_terminator(',').map(str::to_owned).collect();
+    for (names, hosts, is_allowed) in [
+        ("", "", true),
+        ("other,etcd", "", true),
+        ("ETCD", "", false),
+        ("first", "", false),
+        ("db.example.com", "", false),
+        ("", "other,DB.example.com.", true),
+        ("", "a.nodes.example.com", true),
+        ("", "a.b.nodes.example.com", false),
+        ("", "10.0.0.1", true),
+        ("", "etcd", false),
+    ] {
+        let tls = load(dir.path(), "node", |tls| {
+            tls.peer_cert_allowed_cn = list(names);
+            tls.peer_cert_allowed_hostname = list(hosts);
+        });
+        let checked = tls.peers.check_peer(&certificate(&tls.peers));
+        assert_eq!(checked.is_ok(), is_allowed, "{names} {hosts}");
+        assert_eq!(tls.warnings().is_empty(), is_allowed, "{names} {hosts}");
+    }
+}

@@ -1,0 +1,68 @@
+//! Reports clients whose certificates the peer port would accept too.
+//!
+//! Nodes also call the client port, to join and in probes. Their certificates are not reported.
+
+use std::{collections::BTreeMap, time::Instant};
+
+use holdfast_tls::Certificate;
+use parking_lot::Mutex;
+
+use super::{Trust, check};
+use crate::limits;
+
+/// The certificates of these clients by common name, each with the time of its last new connection.
+pub(super) type Suspects = Mutex<BTreeMap<String, (Certificate, Instant)>>;
+
+impl Trust {
+    /// Takes the certificate of a new connection to the client port.
+    pub fn note_client(&self, certificate: &Certificate) {
+        let (Some(clients), Some(peers)) = (&self.client_port, &self.tls.credentials) else {
+            return;
+        };
+        if self.tls.check_peer(certificate).is_err()
+            || self.is_used_by_member(certificate)
+            || !peers.trusts_client(certificate, clients)
+        {
+            return;
+        }
+        let (mut suspects, name) = (self.suspects.lock(), &certificate.common_name);
+        if suspects.len() < limits::SUSPECT_CLIENTS_MAX || suspects.contains_key(name) {
+            suspects.insert(name.clone(), (certificate.clone(), Instant::now()));
+        }
+    }
+
+    /// The warning about these clients, if there are any.
+    pub fn client_warning(&self) -> Option<String> {
+        let mut suspects = self.suspects.lock();
+        // A node that asked to join may be a member by now.
+        suspects.retain(|_, (certificate, seen)| {
+            seen.elapsed() < limits::SUSPECT_CLIENT_KEPT_FOR && !self.is_used_by_member(certificate)
+        });
+        let names: Vec<_> = suspects.keys().map(|name| format!("{name:?}")).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "a client has shown a certificate that could join the cluster, because the peer port accepts it too: \
+                 {}. Give clients only the usage client authentication, or set --peer-cert-allowed-cn; see \
+                 docs/security.md",
+                names.join(", ")
+            )
+        })
+    }
+
+    /// A node may have one certificate for each port, so this compares the name and the kind.
+    fn is_used_by_member(&self, certificate: &Certificate) -> bool {
+        let is_alike = |known: Certificate| {
+            known.common_name == certificate.common_name
+                && known.is_made_for_server() == certificate.is_made_for_server()
+        };
+        let own = self.client_port.as_ref().and_then(|it| it.certificate());
+        let roster = self.members.now();
+        own.is_some_and(is_alike)
+            || roster
+                .nodes()
+                .any(|node| match self.served_by(node, &roster) {
+                    Some(served) => is_alike(served),
+                    None => check(certificate, node, &roster).is_ok(),
+                })
+    }
+}

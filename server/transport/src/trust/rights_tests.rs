@@ -1,0 +1,223 @@
+//! What a certificate may do in a cluster with users, whose clients and nodes share a CA unless a test says otherwise.
+
+use holdfast_config::Config;
+use holdfast_proto::{
+    registry::PolicyRecord,
+    v1::{FormerMember, MemberState},
+};
+use holdfast_testing::certificates::{Ca, Usage};
+use holdfast_tls::Files;
+use tempfile::TempDir;
+
+use super::{newcomers::Application, *};
+
+const FOUNDING_ID: u64 = 7;
+
+/// Node 1 of the members `db-1` at 10.0.0.1 and `db-2` at 10.0.0.2. `ann` is a user.
+struct Fixture {
+    dir: TempDir,
+    ca: Ca,
+    trust: Trust,
+}
+
+fn node(name: &str, number: u64) -> Member {
+    Member {
+        id: number,
+        first_id: number,
+        incarnation: number,
+        name: name.to_owned(),
+        zone: "a".to_owned(),
+        peer_url: format!("https://10.0.0.{number}:2380"),
+        client_url: format!("https://10.0.0.{number}:2379"),
+        ..Member::default()
+    }
+}
+
+/// A request with a new data directory from 10.0.0.`number`.
+fn request(name: &str, number: u64) -> JoinRequest {
+    JoinRequest {
+        member: Some(Member {
+            incarnation: 99,
+            ..node(name, number)
+        }),
+        ..JoinRequest::default()
+    }
+}
+
+impl Fixture {
+    fn new(change: impl FnOnce(&mut holdfast_config::TlsConfig)) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let ca = Ca::new(dir.path(), "ca");
+        Ca::new(dir.path(), "other");
+        ca.issue("own", "db-1", Usage::Both, &["10.0.0.1"]);
+        let mut config = Config::default();
+        let (tls, path) = (&mut config.tls, |name: &str| dir.path().join(name));
+        (tls.cert_file, tls.peer_cert_file) = (path("own.pem"), path("own.pem"));
+        (tls.key_file, tls.peer_key_file) = (path("own-key.pem"), path("own-key.pem"));
+        (tls.trusted_ca_file, tls.peer_trusted_ca_file) = (path("ca.pem"), path("ca.pem"));
+        change(tls);
+        let members = Members::new(Roster {
+            members: vec![node("db-1", 1), node("db-2", 2)],
+            next_id: 3,
+            features: vec![features::AUTH.to_owned()],
+            ..Roster::default()
+        });
+        let trust = Trust::new(&NodeTls::load(&config).unwrap(), Arc::new(members));
+        Self { dir, ca, trust }
+    }
+
+    fn issue(&self, name: &str, usage: Usage, hosts: &[&str]) -> Certificate {
+        self.ca.issue("new", name, usage, hosts);
+        let path = |name: &str| Some(self.dir.path().join(name));
+        let files = Files {
+            cert: path("new.pem"),
+            key: path("new-key.pem"),
+            ca: path("ca.pem"),
+        };
+        Credentials::load(files).unwrap().certificate().unwrap()
+    }
+
+    fn announce(&self, name: &str, number: u64) {
+        let mut roster = (*self.trust.members.now()).clone();
+        let url = node(name, number).peer_url;
+        changes::reserve(&mut roster, name, &url, MemberState::Active).unwrap();
+        roster.version += 1;
+        self.trust.members.adopt(&roster);
+    }
+
+    fn admits(&self, certificate: Option<&Certificate>, request: &JoinRequest) -> bool {
+        let mut policy = PolicyRecord::default();
+        policy.users.insert("ann".to_owned(), Default::default());
+        let judged = self.trust.judge(&Application {
+            request,
+            certificate,
+            founding_id: FOUNDING_ID,
+            roster: &self.trust.members.now(),
+            policy: Some(&policy),
+        });
+        judged.is_ok()
+    }
+}
+
+#[test]
+fn a_new_member_needs_a_certificate_that_no_client_can_have() {
+    let shared = Fixture::new(|_| {});
+    let no_client_ca = Fixture::new(|tls| tls.trusted_ca_file.clear());
+    let own_ca = Fixture::new(|tls| tls.trusted_ca_file.set_file_name("other.pem"));
+    let listed = Fixture::new(|tls| tls.peer_cert_allowed_cn = vec!["db-3".into(), "ann".into()]);
+    for (name, usage, hosts, wanted) in [
+        ("db-3", Usage::Both, &["localhost"][..], [true; 4]),
+        (
+            "db-3",
+            Usage::Unset,
+            &["10.0.0.3"],
+            [false, true, true, true],
+        ),
+        ("db-3", Usage::Unset, &[], [false, false, true, true]),
+        ("db-3", Usage::Both, &[], [false, false, true, true]),
+        (
+            "ann",
+            Usage::Both,
+            &["10.0.0.3"],
+            [false, false, true, true],
+        ),
+    ] {
+        let admitted = [&shared, &no_client_ca, &own_ca, &listed]
+            .map(|it| it.admits(Some(&it.issue(name, usage, hosts)), &request(name, 3)));
+        assert_eq!(admitted, wanted, "{name} {usage:?} {hosts:?}");
+    }
+    assert!(!shared.admits(None, &request("db-3", 3)));
+}
+
+#[test]
+fn a_ca_below_that_of_the_clients_is_not_the_peers_own() {
+    let mut fixture = Fixture::new(|_| {});
+    fixture.ca = fixture.ca.intermediate("nodes");
+    let peers = fixture.trust.tls.credentials.clone().unwrap();
+    let files = Files {
+        ca: Some(fixture.dir.path().join("nodes.pem")),
+        ..peers.files().clone()
+    };
+    fixture.trust.tls.credentials = Some(Credentials::load(files).unwrap());
+    // Without its chain, the client port alone would not recognize it.
+    let ann = fixture.issue("ann", Usage::Unset, &[]);
+    assert!(!fixture.admits(Some(&ann), &request("ann", 3)));
+}
+
+#[test]
+fn an_announcement_admits_only_a_certificate_that_fits_it() {
+    let fixture = Fixture::new(|_| {});
+    fixture.announce("db-3", 3);
+    fixture.announce("", 4);
+    let issue = |name, hosts| fixture.issue(name, Usage::Unset, hosts);
+    let ann = issue("ann", &[]);
+    assert!(fixture.admits(Some(&issue("db-3", &[])), &request("db-3", 3)));
+    assert!(fixture.admits(Some(&issue("etcd", &["10.0.0.4"])), &request("db-4", 4)));
+    assert!(fixture.admits(None, &request("db-4", 4)));
+    for (name, number) in [("ann", 3), ("ann", 4), ("db-3", 5), ("ann", 5)] {
+        assert!(!fixture.admits(Some(&ann), &request(name, number)));
+    }
+}
+
+#[test]
+fn only_its_own_certificate_takes_the_place_of_a_member() {
+    let fixture = Fixture::new(|_| {});
+    let [own, ann] = ["db-2", "ann"].map(|name| fixture.issue(name, Usage::Unset, &[]));
+    let former = |incarnation| JoinRequest {
+        former: Some(FormerMember {
+            id: 2,
+            founding_id: FOUNDING_ID,
+            incarnation,
+            ..FormerMember::default()
+        }),
+        ..request("ann", 2)
+    };
+    let by_url = request("ann", 2);
+    for request in [request("db-2", 5), by_url, former(0), former(2)] {
+        assert!(fixture.admits(Some(&own), &request), "{request:?}");
+        assert!(!fixture.admits(Some(&ann), &request), "{request:?}");
+    }
+}
+
+#[test]
+fn a_certificate_without_usage_does_not_speak_for_a_member_that_has_a_better_one() {
+    let fixture = Fixture::new(|_| {});
+    let trust = &fixture.trust;
+    let [beside_1, beside_2] =
+        ["10.0.0.1", "10.0.0.2"].map(|host| fixture.issue("app", Usage::Unset, &[host]));
+    assert!(!trust.is_of(&beside_1, 1));
+
+    let better = fixture.issue("db-2", Usage::Both, &["10.0.0.2"]);
+    trust.check_server(&better, 2).unwrap();
+    assert!(trust.is_of(&better, 2) && !trust.is_of(&beside_2, 2));
+    assert!(!fixture.admits(Some(&beside_2), &request("db-2", 2)));
+
+    // The member itself may change to such a certificate.
+    trust.check_server(&beside_2, 2).unwrap();
+    assert!(trust.is_of(&beside_2, 2));
+}
+
+#[test]
+fn clients_that_the_peer_port_accepts_are_reported_and_nodes_are_not() {
+    let warning = |fixture: &Fixture, name: &str, usage| {
+        let certificate = fixture.issue(name, usage, &["localhost"]);
+        fixture.trust.note_client(&certificate);
+        fixture.trust.client_warning().unwrap_or_default()
+    };
+    let listed = Fixture::new(|tls| tls.peer_cert_allowed_cn = vec!["db-1".into()]);
+    assert_eq!(warning(&listed, "ann", Usage::Unset), "");
+    let own_ca = Fixture::new(|tls| tls.peer_trusted_ca_file.set_file_name("other.pem"));
+    assert_eq!(warning(&own_ca, "ann", Usage::Unset), "");
+
+    let shared = Fixture::new(|_| {});
+    assert_eq!(warning(&shared, "bob", Usage::Client), "");
+    assert_eq!(warning(&shared, "db-1", Usage::Both), "");
+    assert_eq!(warning(&shared, "db-2", Usage::Both), "");
+    assert!(warning(&shared, "ann", Usage::Unset).contains(r#": "ann"."#));
+    assert!(warning(&shared, "db-1", Usage::Unset).contains(r#": "ann", "db-1"."#));
+    for number in 0..2 * crate::limits::SUSPECT_CLIENTS_MAX {
+        warning(&shared, &format!("app-{number}"), Usage::Both);
+    }
+    let suspects = shared.trust.suspects.lock().len();
+    assert_eq!(suspects, crate::limits::SUSPECT_CLIENTS_MAX);
+}
