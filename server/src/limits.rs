@@ -135,8 +135,10 @@ pub const CONNECTIONS_PER_PEER_MAX: u64 = 12;
 /// Connections to the port of peers that belong to no member, if all members have all of theirs. At
 /// the bound: as with clients, where a call that a member has signed counts as the handshake.
 pub const PEER_PORT_STRANGERS_MAX: u64 = 16;
-/// How long a new node without peers listens for a cluster that it belonged to, before it founds one.
-pub const LONE_FOUNDER_WAIT: Duration = Duration::from_millis(500);
+/// How long founders listen for a cluster that they belonged to, before they found one.
+pub const FOUNDERS_WAIT: Duration = Duration::from_secs(1);
+/// Time between two checks for a conflict with another cluster.
+pub const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause before a node asks for a member id again.
 pub const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// The same after a refusal that only an operator can end.

@@ -39,6 +39,7 @@ use holdfast_store::state::Database;
 use holdfast_transport::{
     Gate, GrpcTransport, Participation, PeerPort, PeerServer, Sender, leader_poll,
     reachability::{Heard, watch},
+    recognition::DetectorTrust,
     rosters::Gossip,
     trust::Trust,
 };
@@ -56,6 +57,7 @@ use crate::{
 
 mod admission;
 mod assigned;
+mod conflicts;
 mod disk_space;
 mod error;
 mod founding;
@@ -170,14 +172,6 @@ impl Node {
         ));
         transport.set_peers(members::connected_peers(&config, &roster))?;
         let stall_monitor = Arc::new(StallMonitor::default());
-        let watched = Watched {
-            cluster_id: identity.founding_id,
-            me: identity.node_id,
-            session: rand::random_range(1..=u64::MAX),
-            peers: members::watched_peers(&config, &roster),
-            trust: Some(Arc::new(trust.clone())),
-        };
-        let detector = Detector::start(watched, stall_monitor.clone())?;
         let keyspaces = Arc::new(Keyspaces::default());
         let peer_addr = config.node.peer_addr;
         let registry = Arc::new(Registry::new(
@@ -185,6 +179,16 @@ impl Node {
             keyspaces.clone(),
             members.clone(),
         ));
+        let recognition = conflicts::recognition(&config, &data, &registry, &keyspaces, &gate);
+        let detector_trust = DetectorTrust(trust.clone(), recognition.contacts.clone());
+        let watched = Watched {
+            cluster_id: identity.founding_id,
+            me: identity.node_id,
+            session: recognition.own.process_id,
+            peers: members::watched_peers(&config, &roster),
+            trust: Some(Arc::new(detector_trust)),
+        };
+        let detector = Detector::start(watched, stall_monitor.clone())?;
         let backups = Backups::new(&config.backup, keyspaces.clone(), registry.clone())?;
         let here = LocalView::new(identity.node_id, keyspaces.clone(), detector.reporter());
         let here = Arc::new(here);
@@ -204,7 +208,7 @@ impl Node {
         });
         let gossip = Arc::new(Gossip {
             sender,
-            peer_url: config.node.advertise_peer_url.clone(),
+            recognition,
             former_founding_ids: identity.former_founding_ids.clone(),
             is_superseded: watch::Sender::default(),
             is_url_recorded: false.into(),
@@ -271,7 +275,7 @@ impl Node {
             Box::new(move || reporter.round_trips()),
         );
         let peer_server = PeerServer::new(
-            data,
+            gossip,
             here,
             versions.clone(),
             trust,
@@ -280,7 +284,7 @@ impl Node {
             participation,
         )
         .with_traces(context.monitor.traces.clone());
-        let peers = serve_forwarded(PeerPort::new(peer_server, gossip), &context)
+        let peers = serve_forwarded(PeerPort::new(peer_server), &context)
             .serve(
                 peer_addr,
                 shares.peers_max,

@@ -17,6 +17,7 @@ mod acks;
 mod append_stream;
 mod barrier;
 mod codec;
+mod committed;
 mod election;
 mod install;
 mod lease_observer;
@@ -79,6 +80,7 @@ pub use holdfast_detector::Voters;
 pub use self::{
     acked::{AckedStates, Broken, Reach, has_promised_nothing, reach_of},
     codec::DecodeError,
+    committed::CommittedLog,
     members::MemberChange,
     messages::MessageError,
     reconcile::purge_applied,

@@ -400,8 +400,11 @@ impl Shell {
                 Stage::Unverified { .. } => match socket.take_greeting() {
                     Ok(None) => return true,
                     Ok(Some(greeting)) => {
-                        let shown = self.watched.trust.as_ref().zip(socket.certificate());
+                        let trust = self.watched.trust.as_ref();
+                        let shown = trust.zip(socket.certificate());
                         let known = shown.is_none_or(|(trust, it)| trust.is_of(&it, greeting.from))
+                            && trust
+                                .is_none_or(|it| it.may_speak_for(greeting.session, greeting.from))
                             && greeting.cluster_id == self.watched.cluster_id
                             && greeting.to == self.watched.me
                             && greeting.session != 0;

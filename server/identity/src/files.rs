@@ -44,7 +44,7 @@ pub enum IdentityError {
     },
     /// It belongs to another node.
     #[error(
-        "data directory {path} belongs to node {found}, but node.id is {expected}; set node.id to {found}, or choose another node.data_dir"
+        "data directory {path} belongs to node {found}, but node.id is {expected}; set node.id to {found}, or choose another node.data_dir. Nothing was changed. Put the right data directory back; if it is lost, start with an empty one"
     )]
     OtherNode {
         /// The directory.
@@ -56,7 +56,7 @@ pub enum IdentityError {
     },
     /// It belongs to another cluster.
     #[error(
-        "data directory {path} belongs to cluster {found:?}, but cluster.name is {expected:?}; set cluster.name to {found:?}, or choose another node.data_dir"
+        "data directory {path} belongs to cluster {found:?}, but cluster.name is {expected:?}; set cluster.name to {found:?}, or choose another node.data_dir. Nothing was changed. Put the right data directory back; if it is lost, start with an empty one"
     )]
     OtherCluster {
         /// The directory.
@@ -137,6 +137,11 @@ impl IdentityError {
                 | Self::Orphaned { .. }
                 | Self::Damaged { .. }
         )
+    }
+
+    /// Whether the directory is intact, and belongs to another node or cluster.
+    pub fn is_misplaced(&self) -> bool {
+        matches!(self, Self::OtherNode { .. } | Self::OtherCluster { .. })
     }
 
     /// What kind of trouble it is.
@@ -225,6 +230,15 @@ impl Identity {
             roster: Some(roster),
             ..Self::new(cluster_name, founding_id, node_id)
         })
+    }
+
+    /// The id that clients see. 0 for a founder that has not met the other founders yet.
+    pub fn cluster_id(&self) -> u64 {
+        match &self.roster {
+            Some(roster) => roster.cluster_id,
+            None if self.took_part => self.founding_id,
+            None => 0,
+        }
     }
 
     /// The format that the directory has.

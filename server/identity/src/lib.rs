@@ -10,6 +10,7 @@
 //!     groups.json     the groups that the node runs besides those that every node runs
 //!     incoming/       snapshots being received
 //!     set-aside/      the files that the node had before it got its present id
+//!     set-aside-N/    the same for earlier ids
 //! ```
 //!
 //! The incarnation is a random number that is chosen when the directory is created. A voter that returns with another
@@ -20,6 +21,7 @@
 //! [`log_owner`], [`session`] and [`peers`] explain how these cases are detected.
 
 mod checksum;
+mod contents;
 #[cfg(test)]
 mod file_tests;
 mod files;
@@ -44,6 +46,7 @@ use parking_lot::Mutex;
 
 pub use self::files::{read_json, write_json};
 pub use self::{
+    contents::Contents,
     files::{FORMAT, Identity, IdentityError},
     peers::{Contradiction, Memory, Recorded},
     session::{Session, Sessions},
@@ -363,7 +366,7 @@ fn remove_contents(dir: &Path) -> io::Result<()> {
         let entry = entry?;
         let path = entry.path();
         match entry.file_type()?.is_dir() {
-            true if entry.file_name() == "lost+found" => {}
+            true if !set_aside::is_in_use(&entry.file_name().to_string_lossy()) => {}
             true => fs::remove_dir_all(path)?,
             false => fs::remove_file(path)?,
         }

@@ -22,7 +22,7 @@ pub(super) const OWNER: &str = "owner.json";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LogOwner {
     node_id: NodeId,
-    incarnation: u64,
+    pub(super) incarnation: u64,
     log_id: u64,
     session: Session,
     predecessor: Option<Session>,

@@ -275,6 +275,32 @@ impl DataDir {
             .map(|record| record.incarnation)
     }
 
+    /// The incarnation that a peer must have, by this node's record or else by its roster.
+    pub fn expected_incarnation(&self, peer: NodeId) -> Option<u64> {
+        self.known_peer(peer)
+            .or_else(|| self.registered_incarnation(peer))
+    }
+
+    /// Why a peer's directory is not the one that this node has met, or a continuation of it. Records nothing.
+    pub fn check_peer(
+        &self,
+        peer: NodeId,
+        incarnation: u64,
+        sessions: Sessions,
+    ) -> Option<Contradiction> {
+        let recorded = Recorded {
+            incarnation: self.expected_incarnation(peer)?,
+            session: self.peers.lock().get(&peer).and_then(|it| it.session),
+            promised: Vec::new(),
+        };
+        let memory = Memory {
+            incarnation,
+            sessions,
+            ..Memory::default()
+        };
+        memory.contradicts(&recorded)
+    }
+
     /// Forgets what peers have promised in groups that are no more. Blocks.
     pub fn forget_groups(&self, groups: &[GroupId]) -> Result<(), IdentityError> {
         for group in groups {

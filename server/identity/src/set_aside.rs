@@ -1,12 +1,15 @@
 //! Gives a data directory a new identity, and moves the files of the former one to `set-aside/`.
 //!
 //! ```text
-//!   replace_identity   empty set-aside/ ─▶ copy the old identity there ─▶ write the new one, marked
+//!   replace_identity   new set-aside/ ─▶ copy the old identity there ─▶ write the new one, marked
 //!   the next open      move the other files ─▶ remove the mark
 //! ```
 //!
-//! A crash at any point is safe: a marked identity never runs with the old files. Only the latest former identity is
-//! kept. Files that Holdfast did not write stay where they are.
+//! A crash at any point is safe: a marked identity never runs with the old files. Files that Holdfast did not write
+//! stay where they are.
+//!
+//! Nothing is deleted, because no node can prove that its cluster still holds everything in an old directory. An
+//! earlier `set-aside/` becomes `set-aside-1/`, `set-aside-2/` and so on.
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
@@ -21,8 +24,13 @@ const FILES: [&str; 4] = [PEERS, "groups.json", "quarantine", "refused-by-"];
 /// Writes the new identity. The caller holds the lock of the directory.
 pub fn replace_identity(dir: &Path, mut next: Identity) -> Result<(), IdentityError> {
     let prepare = || {
-        for parent in DIRECTORIES.into_iter().chain([""]) {
-            unless_missing(fs::remove_dir_all(dir.join(parent).join(SET_ASIDE)))?;
+        let parents = DIRECTORIES.into_iter().chain([""]);
+        let parents: Vec<_> = parents.map(|name| dir.join(name)).collect();
+        let mut names = (1_u64..).map(|number| format!("{SET_ASIDE}-{number}"));
+        let free = names.find(|name| parents.iter().all(|parent| !parent.join(name).exists()));
+        let free = free.expect("a directory has fewer entries than there are numbers");
+        for parent in &parents {
+            unless_missing(fs::rename(parent.join(SET_ASIDE), parent.join(&free)))?;
         }
         fs::create_dir(dir.join(SET_ASIDE))
     };
@@ -47,13 +55,18 @@ pub(super) fn finish(dir: &Path, identity: &mut Identity) -> Result<(), Identity
     identity.write(dir)
 }
 
+/// Whether an entry of `log/` or `state/` belongs to the present identity. Each may be the root of a disk.
+pub(super) fn is_in_use(name: &str) -> bool {
+    !name.starts_with(SET_ASIDE) && name != "lost+found"
+}
+
 fn move_files(dir: &Path) -> io::Result<()> {
     let device = fs::metadata(dir)?.dev();
     let is_file_of_node = |name: &str| FILES.iter().any(|start| name.starts_with(start));
     for name in DIRECTORIES {
         let path = dir.join(name);
         if path.is_dir() && (path.is_symlink() || fs::metadata(&path)?.dev() != device) {
-            move_entries(&path, |name| ![SET_ASIDE, "lost+found"].contains(&name))?;
+            move_entries(&path, is_in_use)?;
         } else {
             move_entries(dir, |found| found == name)?;
         }

@@ -206,4 +206,19 @@ fn a_new_identity_starts_without_the_old_files_and_keeps_them_aside() {
         assert!(path(name).exists(), "{name}");
     }
     assert!(open(dir.path(), "c", 3).is_err_and(|error| error.is_loss()));
+
+    // Later healings delete nothing.
+    for _ in 0..2 {
+        std::fs::write(path("log/1.log"), "later").unwrap();
+        replace_identity(dir.path(), identity.clone()).unwrap();
+        open(dir.path(), "c", 2).unwrap();
+    }
+    for name in [
+        "log/set-aside-1/1.log",
+        "set-aside-1/state/table",
+        "log/set-aside-2/1.log",
+        "log/set-aside/1.log",
+    ] {
+        assert!(path(name).exists(), "{name}");
+    }
 }

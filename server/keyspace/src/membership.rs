@@ -54,10 +54,11 @@ struct Draft {
 }
 
 impl Membership {
-    /// Gives a starting node its member id.
+    /// Gives a starting node its member id. `answers_for` tells whether the node answers at the address of a member.
     pub async fn join(
         &self,
         request: &JoinRequest,
+        answers_for: &(dyn Fn(NodeId) -> bool + Sync),
         deadline: Instant,
     ) -> Result<JoinResponse, MembershipError> {
         if request.cluster_name != self.cluster_name {
@@ -89,6 +90,9 @@ impl Membership {
                         }
                         checked => checked?,
                     }
+                    if !answers_for(old) {
+                        return Err(MembershipError::NotAtAddress(old));
+                    }
                     let reason = request.former.as_ref().map(|former| former.reason.as_str());
                     let reason =
                         reason.unwrap_or("it started with --join and an empty data directory");
@@ -113,7 +117,9 @@ impl Membership {
         if overview.is_up(old) {
             return Err(MembershipError::StillUp(old));
         }
-        overview.leaderless_with(old).map_or(Ok(()), |keyspace| {
+        let needed = overview.leaderless_with(old);
+        let needed = needed.or_else(|| overview.without_quorum_but_for(old));
+        needed.map_or(Ok(()), |keyspace| {
             Err(MembershipError::Leaderless(keyspace.to_owned()))
         })
     }

@@ -69,6 +69,7 @@ pub(crate) fn recovered(
             features::names()
         },
         has_changed: true,
+        former_cluster_ids: [&former.former_cluster_ids[..], &[former.cluster_id]].concat(),
         ..former.clone()
     };
     holdfast_planted::planted!(RecoveryKeepsClusterId => roster.cluster_id = former.cluster_id);

@@ -7,7 +7,7 @@ mod authority;
 mod fuzz;
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::Ordering},
     time::{Instant, SystemTime},
 };
 
@@ -132,6 +132,9 @@ impl ServiceContext {
         let mut warnings = self.tls.warnings();
         warnings.extend(self.gossip.transport.trust.own_problem(self.config.node.id));
         warnings.extend(self.gossip.transport.trust.client_warning());
+        if self.stays_out.read().is_none() {
+            warnings.extend(self.gossip.recognition.rival());
+        }
         if self.access.policies.known().is_enabled() && !self.tls.peers.is_required() {
             let warning = "authentication is on, but the peer port has no TLS, so whoever reaches it can pose as a node; see docs/security.md";
             warnings.push(warning.to_owned());
@@ -175,6 +178,10 @@ impl ServiceContext {
     pub(super) async fn group<T: Sync>(&self, request: &Request<T>) -> Result<Arc<Group>, Status> {
         let headers = request.metadata().as_ref();
         let name = self.named(headers, request.extensions())?;
+        // The groups of a held node run, but their data may be the wrong data.
+        if self.gossip.recognition.is_held.load(Ordering::Relaxed) {
+            return Err(self.unknown_keyspace(name));
+        }
         let group = match self.keyspaces.by_name(name) {
             Some(group) => group,
             None => {

@@ -18,7 +18,6 @@ use holdfast_proto::v1::{
     PauseAutopilotResponse, RemoveMemberRequest, RemoveMemberResponse, Roster,
     membership_server::Membership,
 };
-use holdfast_transport::rosters::answer_join;
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -98,7 +97,9 @@ impl Membership for MembershipService {
                 ..JoinResponse::default()
             }));
         }
-        answer_join(&self.0.membership, request.get_ref())
+        self.0
+            .gossip
+            .answer_join(request.get_ref())
             .await
             .map(Response::new)
     }

@@ -2,18 +2,24 @@
 //!
 //! The node asks every address that it knows at once, so a node that hangs delays nothing. All attempts name the same
 //! new incarnation, so the cluster gives one id however often it is asked.
+//!
+//! A new id sets the node's data aside. So the request says whose data that is, and only that cluster may admit the node.
 
 use std::time::Instant;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use holdfast_config::{Config, Rejoin};
-use holdfast_identity::{DataDir, Identity, IdentityError, replace_identity};
+use holdfast_identity::{Contents, DataDir, Identity, IdentityError, replace_identity};
+use holdfast_keyspace::members::changes::RuleError;
 use holdfast_net::tls::NodeTls;
-use holdfast_proto::v1::{FormerMember, JoinRequest, Member};
-use holdfast_transport::rosters::{Contact, NoAdmission};
+use holdfast_proto::v1::{FormerMember, JoinRequest, Member, Roster};
+use holdfast_transport::applying::{Contact, NoAdmission};
 
 use super::{StartError, founding::founding_id};
 use crate::limits;
+
+const UNKNOWN_DATA: &str = "the data directory holds data, and no intact file says of which cluster. Put the right data \
+     directory back; if it is lost, start with an empty one";
 
 /// Opens the data directory. A node that joins, or whose identity is lost, first gets one from the cluster.
 pub(super) async fn open_data_dir(config: &Config, tls: &NodeTls) -> Result<DataDir, StartError> {
@@ -27,7 +33,8 @@ pub(super) async fn open_data_dir(config: &Config, tls: &NodeTls) -> Result<Data
         )
     };
     let applicant = Applicant::new(config, tls);
-    if !config.cluster.join.is_empty() && !DataDir::has_identity(path) {
+    let is_empty = Contents::read(path) == Contents::Nothing;
+    if !config.cluster.join.is_empty() && !DataDir::has_identity(path) && is_empty {
         let _lock = DataDir::lock(path)?;
         let identity = applicant
             .until_admitted(None, None)
@@ -37,6 +44,8 @@ pub(super) async fn open_data_dir(config: &Config, tls: &NodeTls) -> Result<Data
     }
     let opened = open().and_then(|data| super::Assigned::read(path).map(|_| data));
     let loss = match opened {
+        // It may be the only copy of another node's data.
+        Err(error) if error.is_misplaced() && !is_empty => return Err(error.into()),
         Err(error) if error.is_loss() && config.node.rejoin == Rejoin::Auto => error,
         opened => return Ok(opened?),
     };
@@ -57,8 +66,8 @@ async fn replace_lost_identity(
     let former = FormerMember {
         id: config.node.id,
         founding_id: founding_id(config),
-        incarnation: 0,
         reason: loss.to_string(),
+        ..FormerMember::default()
     };
     let deadline = Instant::now() + limits::REJOIN_AFTER_DAMAGE_MAX;
     match applicant.until_admitted(Some(former), Some(deadline)).await {
@@ -74,8 +83,8 @@ async fn replace_lost_identity(
 pub(super) enum Answer {
     /// The node has this identity from now on.
     Admitted(Box<Identity>),
-    /// The cluster knows the node with its present data.
-    NotNeeded,
+    /// The cluster knows the node with its present data, and has these members.
+    NotNeeded(Roster),
     /// It may work later.
     NotYet(String),
     /// It does not work until an operator changes something.
@@ -114,7 +123,7 @@ impl<'a> Applicant<'a> {
         loop {
             let why = match self.ask(former.clone()).await {
                 Answer::Admitted(identity) => return Ok(*identity),
-                Answer::NotNeeded => "the cluster gave no member id".to_owned(),
+                Answer::NotNeeded(_) => "the cluster gave no member id".to_owned(),
                 Answer::NotYet(why) => why,
                 Answer::Refused(why) => return Err(why),
             };
@@ -129,8 +138,35 @@ impl<'a> Applicant<'a> {
         }
     }
 
+    /// The peer URLs that a contact knows for the other members. It never gets the node a new id.
+    pub(super) async fn find_peers(&self, identity: &Identity) -> Vec<String> {
+        let former = FormerMember {
+            id: identity.node_id,
+            founding_id: identity.founding_id,
+            incarnation: identity.incarnation,
+            ..FormerMember::default()
+        };
+        let Answer::NotNeeded(roster) = self.send(Some(former), true).await else {
+            return Vec::new();
+        };
+        let peers = roster.nodes().filter(|it| it.id != identity.node_id);
+        peers.map(|member| member.peer_url.clone()).collect()
+    }
+
     /// Asks all contacts once.
-    pub(super) async fn ask(&self, former: Option<FormerMember>) -> Answer {
+    pub(super) async fn ask(&self, mut former: Option<FormerMember>) -> Answer {
+        let node = &self.config.node;
+        match (&mut former, Contents::read(&node.data_dir)) {
+            (None, _) | (_, Contents::Nothing) => {}
+            (Some(former), Contents::OfCluster(id)) => former.cluster_id = id,
+            (Some(former), Contents::OfIncarnation(owner)) => former.log_incarnation = owner,
+            (Some(_), Contents::Unknown) => return Answer::Refused(UNKNOWN_DATA.to_owned()),
+        }
+        self.send(former, node.rejoin == Rejoin::Never).await
+    }
+
+    async fn send(&self, former: Option<FormerMember>, only_as_new: bool) -> Answer {
+        let cluster_of_data = former.as_ref().map_or(0, |former| former.cluster_id);
         let (node, cluster_name) = (&self.config.node, &self.config.cluster.name);
         let member = Member {
             name: node.name.clone(),
@@ -144,14 +180,14 @@ impl<'a> Applicant<'a> {
             cluster_name: cluster_name.clone(),
             member: Some(member),
             former,
-            only_as_new: node.rejoin == Rejoin::Never,
+            only_as_new,
         };
         let contacts = self.contacts.iter();
         let mut asked: FuturesUnordered<_> = contacts
             .map(|contact| contact.join(request.clone(), self.tls))
             .collect();
         let mut failures = Vec::new();
-        let mut is_member = false;
+        let mut known_members = None;
         while let Some(answer) = asked.next().await {
             let answer = match answer {
                 Ok(answer) => answer,
@@ -161,13 +197,21 @@ impl<'a> Applicant<'a> {
                 }
             };
             let roster = answer.roster.unwrap_or_default();
-            match Identity::admitted(cluster_name, answer.founding_id, answer.member_id, roster) {
+            // An older program admits a node without looking at its data.
+            if cluster_of_data != 0 && !roster.continues(cluster_of_data) {
+                let (found, own) = (cluster_of_data, roster.cluster_id);
+                let why = RuleError::OtherCluster { found, own }.to_string();
+                failures.push(NoAdmission::Refused(why));
+                continue;
+            }
+            let (founding_id, id) = (answer.founding_id, answer.member_id);
+            match Identity::admitted(cluster_name, founding_id, id, roster.clone()) {
                 Some(identity) => return Answer::Admitted(Box::new(identity)),
-                None => is_member = true,
+                None => known_members = Some(roster),
             }
         }
-        if is_member {
-            return Answer::NotNeeded;
+        if let Some(roster) = known_members {
+            return Answer::NotNeeded(roster);
         }
         match failures.into_iter().min() {
             Some(NoAdmission::Refused(why)) => Answer::Refused(why),

@@ -259,7 +259,7 @@ impl Inner {
         let serves = id == SYSTEM_GROUP || voters.contains(&config.node.id);
         self.context.keyspaces.add(group, serves);
         // The answer of a peer may have come while the group started.
-        if self.context.stays_out.read().is_some() {
+        if self.gate.is_closed() {
             self.stop_groups().await;
         }
         Ok(())

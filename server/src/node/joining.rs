@@ -3,7 +3,7 @@
 //! The node describes its data to its peers before it votes or acknowledges anything. It stays out if a peer's record
 //! shows that it has lost data.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use futures_util::FutureExt;
 use holdfast_consensus::raft::{GroupId, NodeId, Reach, reach_of};
@@ -18,6 +18,9 @@ use tokio::{task::JoinSet, time::MissedTickBehavior};
 use super::{Inner, error::RunError, founding, groups::Opened, lifecycle::Handle, refusals};
 use crate::limits;
 
+const CLAIMED: &str = "its data directory is empty, but other nodes count it as a member of their cluster. To found a \
+     new cluster instead, stop those nodes and start this one again, or choose another cluster.name";
+
 impl Inner {
     /// Takes the node into its cluster.
     pub(super) async fn join(self: Arc<Self>) {
@@ -29,10 +32,14 @@ impl Inner {
     /// A new founder introduces itself before it makes anything. Any other one opens what it has, tells
     /// it to its peers, and runs its groups meanwhile; they vote once the gate is open.
     async fn try_join(self: Arc<Self>) -> Result<(), RunError> {
-        if self.context.registry.members.cluster_id() == 0 {
+        let is_founder = self.context.registry.members.cluster_id() == 0;
+        if is_founder {
             self.found().await?;
         }
         let opened = self.open()?;
+        // A founder has already listened for other clusters.
+        let started = self.context.started;
+        self.share_history(if is_founder { started } else { Instant::now() });
         let memory = self.memory(&opened)?;
         // Aborted with this task. None waits for the groups: one of those may wait for its state as long
         // as no peer has it.
@@ -117,7 +124,7 @@ impl Inner {
     ) -> Introduction<'a> {
         Introduction {
             transport: &self.transport,
-            data: &self.context.data,
+            recognition: &self.context.gossip.recognition,
             zone: &self.context.config.node.zone,
             memory,
             memory_now,
@@ -133,31 +140,35 @@ impl Inner {
         ))
     }
 
-    /// Meets all other founders, and agrees with them on the first roster.
+    /// Meets all other founders, and agrees with them on the first roster. A living cluster that claims one of them
+    /// prevents that.
     async fn found(&self) -> Result<(), RunError> {
         let context = &self.context;
-        if self.transport.peer_ids().is_empty() {
-            let mut claims = context.gossip.claim.subscribe();
-            let claim = claims.wait_for(Option::is_some);
-            if tokio::time::timeout(limits::LONE_FOUNDER_WAIT, claim)
-                .await
-                .is_ok()
-            {
-                let why = "its data directory is empty, but other nodes count it as a member of their cluster";
-                return Err(RunError::StaysOut(why.to_owned()));
-            }
-        }
         let identity = context.data.identity();
         let nothing = Memory {
             incarnation: identity.incarnation,
             sessions: identity.sessions.clone(),
             ..Memory::default()
         };
-        let answers = self
-            .introduction(&nothing, &|| nothing.clone())
-            .before_anything()
-            .await?;
-        let answers = answers.map_err(|lost| self.objection(&lost))?;
+        let memory_now = || nothing.clone();
+        let introduction = self.introduction(&nothing, &memory_now);
+        let meet = || async {
+            let answers = introduction.before_anything().await?;
+            answers.map_err(|lost| self.objection(&lost))
+        };
+        // The wait begins when the founders can be reached. One that is claimed meanwhile does not answer again.
+        let meet_twice = async {
+            meet().await?;
+            tokio::time::sleep(limits::FOUNDERS_WAIT).await;
+            meet().await
+        };
+        let mut claims = context.gossip.claim.subscribe();
+        let claimed = claims.wait_for(Option::is_some).map(drop);
+        let answers = tokio::select! {
+            biased;
+            () = claimed => return Err(RunError::StaysOut(CLAIMED.to_owned())),
+            answers = meet_twice => answers?,
+        };
         let roster = founding::first_roster(&context.config, &identity, &answers);
         if roster.has_feature(features::MEMBERS) {
             tokio::task::block_in_place(|| context.data.set_roster(&roster))?;
@@ -203,15 +214,11 @@ impl Inner {
             return false;
         }
         let confirming = roster.nodes().filter(|member| confirms(member.id)).count();
-        // Spares that are down must not keep the voters from working.
         let system = registry.system();
-        let has_voters = system
-            .as_ref()
-            .is_some_and(|system| system.raft().voters().is_quorum(confirms));
         // A new id has promised nothing, and learns the voters only once it takes part.
         let is_new = !roster.founders.contains(&me)
             && system.is_some_and(|system| system.status().voters.is_empty());
-        2 * confirming > roster.nodes().count() || has_voters || (is_new && confirming > 1)
+        self.context.gossip.recognition.is_quorum(vouching) || (is_new && confirming > 1)
     }
 
     /// How far the memory goes that was found.

@@ -4,6 +4,7 @@
 
 use std::{sync::atomic::Ordering, time::Instant};
 
+use futures_util::future::join_all;
 use holdfast_config::Config;
 use holdfast_consensus::raft::NodeId;
 use holdfast_detector::PeerList;
@@ -11,7 +12,10 @@ use holdfast_keyspace::{members::features, membership::MembershipError};
 use holdfast_proto::v1::{Member, Roster};
 use holdfast_transport::client::PeerAddress;
 
-use super::{Inner, admission::configured_peer_urls};
+use super::{
+    Inner,
+    admission::{Applicant, configured_peer_urls},
+};
 use crate::limits;
 
 /// Where this node reaches a member. A route to the first id of a node also leads to its later ids.
@@ -47,7 +51,9 @@ impl Inner {
     /// Works until it is dropped.
     pub(super) async fn follow_members(&self, detector: PeerList) {
         tokio::join!(
-            self.connect_to_members(detector),
+            self.connect_to_members(),
+            self.watch_for_conflicts(detector),
+            self.stay_out_if_duplicate(),
             self.store_rosters(),
             self.context.gossip.run(),
             self.find_moved_peers(),
@@ -56,7 +62,7 @@ impl Inner {
         );
     }
 
-    async fn connect_to_members(&self, detector: PeerList) {
+    async fn connect_to_members(&self) {
         let config = &self.context.config;
         let mut rosters = self.context.registry.members.subscribe();
         loop {
@@ -64,7 +70,6 @@ impl Inner {
             if let Err(error) = self.transport.set_peers(connected_peers(config, &roster)) {
                 tracing::error!(%error, "the peer URL of a member is not usable");
             }
-            detector.set(watched_peers(config, &roster));
             self.versions.allow(features::state_version(&roster));
             if roster.node(config.node.id).is_none() {
                 self.stay_out_as_removed().await;
@@ -94,17 +99,30 @@ impl Inner {
         }
     }
 
-    /// If all nodes have new addresses, only their configurations know them.
+    /// Looks for the cluster while no serving member is at a known address.
+    ///
+    /// If all nodes have new addresses, only their configurations know them. If all members have changed, only the
+    /// messages of the new ones tell.
     async fn find_moved_peers(&self) {
-        let config = &self.context.config;
-        while !self.gate.is_open() && self.loss.borrow().is_none() {
-            let known = connected_peers(config, &self.context.registry.members.now());
-            let unknown = configured_peer_urls(config)
-                .filter(|url| known.iter().all(|peer| peer.url != *url));
-            let asked =
-                unknown.map(|url| async move { self.context.gossip.exchange_at(&url).await });
-            futures_util::future::join_all(asked).await;
+        let (config, gossip) = (&self.context.config, &self.context.gossip);
+        let recognition = &gossip.recognition;
+        loop {
             tokio::time::sleep(limits::JOIN_RETRY_INTERVAL).await;
+            if recognition.cluster_serves() || self.context.registry.members.cluster_id() == 0 {
+                continue;
+            }
+            if recognition.has_listened() || self.gate.is_closed() {
+                let newer = recognition.contacts.newer_rosters();
+                join_all(newer.iter().map(|url| gossip.exchange_at(url))).await;
+            }
+            let mut urls: Vec<String> = configured_peer_urls(config).collect();
+            if !config.cluster.join.is_empty() {
+                let applicant = Applicant::new(config, &self.context.tls);
+                urls.extend(applicant.find_peers(&self.context.data.identity()).await);
+            }
+            let known = connected_peers(config, &self.context.registry.members.now());
+            urls.retain(|url| known.iter().all(|peer| peer.url != *url));
+            join_all(urls.iter().map(|url| gossip.look_for_member_at(url))).await;
         }
     }
 

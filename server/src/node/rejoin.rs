@@ -6,13 +6,15 @@
 //! ```
 //!
 //! The old id never votes again. The new id has promised nothing, and placement replaces the old id with it. A node
-//! that no peer admits may have an empty or foreign directory, or may only be early. The cluster can tell which.
+//! that no peer admits may have an empty directory, or may only be early. The cluster can tell which. A node with data
+//! asks only after it has found that a serving cluster has the same history.
 
 use holdfast_config::Rejoin;
 use holdfast_host::Cause;
+use holdfast_identity::Contents;
 use holdfast_keyspace::members::features;
 use holdfast_proto::v1::FormerMember;
-use holdfast_transport::rosters::Contact;
+use holdfast_transport::{applying::Contact, rosters::PERSON_MUST_DECIDE};
 
 use super::{
     Inner, NodeFailure,
@@ -73,7 +75,7 @@ impl Inner {
     }
 
     /// From now on the node neither votes nor acknowledges anything. The first reason is the one that it reports.
-    async fn stay_out(&self, loss: &str, why: String) {
+    pub(super) async fn stay_out(&self, loss: &str, why: String) {
         self.gate.close();
         self.stall_monitor.stay_out();
         if self.loss.borrow().is_none() {
@@ -92,19 +94,23 @@ impl Inner {
         }
         holdfast_planted::planted!(WipedVoterVotes => return);
         let mut applicant = Applicant::new(&context.config, &context.tls);
-        let (mut losses, mut claims) = (self.loss.subscribe(), context.gossip.claim.subscribe());
+        let mut losses = self.loss.subscribe();
         let (mut pause, mut reported) = (limits::GOSSIP_INTERVAL, String::new());
         loop {
             let _ = tokio::time::timeout(pause, losses.changed()).await;
             if self.gate.is_open() {
-                // The senders live in `self`.
-                tokio::select! {
-                    _ = losses.wait_for(Option::is_some) => {}
-                    _ = claims.wait_for(Option::is_some) => {}
-                }
+                // The sender lives in `self`.
+                let _ = losses.wait_for(Option::is_some).await;
+            }
+            let recognition = &context.gossip.recognition;
+            if recognition.duplicate_of.borrow().is_some() {
+                return;
             }
             let loss = losses.borrow_and_update().clone();
-            let claim = claims.borrow().clone();
+            if loss.is_none() && context.registry.members.cluster_id() != 0 {
+                continue;
+            }
+            let claim = context.gossip.claim.borrow().clone();
             let roster = claim.map_or_else(|| context.registry.members.now(), Into::into);
             for peer in connected_peers(&context.config, &roster) {
                 let contact = Contact::Peer(peer.url);
@@ -121,14 +127,18 @@ impl Inner {
                 } else {
                     identity.incarnation
                 },
-                reason: loss.clone().unwrap_or_else(|| {
-                    "its data directory is empty or of another cluster".to_owned()
-                }),
+                reason: (loss.clone()).unwrap_or_else(|| "its data directory is empty".to_owned()),
+                process_id: recognition.own.process_id,
+                ..FormerMember::default()
+            };
+            let answer = match self.why_data_must_stay() {
+                Some(why) => Answer::NotYet(why),
+                None => applicant.ask(Some(former)).await,
             };
             let why;
-            (pause, why) = match applicant.ask(Some(former)).await {
+            (pause, why) = match answer {
                 Answer::Admitted(next) => return self.restart_as(*next).await,
-                Answer::NotNeeded => (limits::JOIN_REFUSED_INTERVAL, None),
+                Answer::NotNeeded(_) => (limits::JOIN_REFUSED_INTERVAL, None),
                 Answer::NotYet(why) => (limits::JOIN_RETRY_INTERVAL, Some(why)),
                 Answer::Refused(why) => (limits::JOIN_REFUSED_INTERVAL, Some(why)),
             };
@@ -137,6 +147,20 @@ impl Inner {
                 reported = why;
             }
         }
+    }
+
+    /// Why it is not proven that the cluster holds everything in this node's directory.
+    fn why_data_must_stay(&self) -> Option<String> {
+        let gossip = &self.context.gossip;
+        let is_empty = Contents::read(self.context.data.path()) == Contents::Nothing;
+        // An operator has accepted the loss of what a recovered cluster lacks.
+        if is_empty || *gossip.is_superseded.borrow() {
+            return None;
+        }
+        gossip.recognition.rival().or_else(|| {
+            let is_serving = gossip.recognition.cluster_serves();
+            (!is_serving).then(|| format!("no member of its cluster serves. {PERSON_MUST_DECIDE}"))
+        })
     }
 
     /// Adds to the reason for staying out why there is no new id yet.

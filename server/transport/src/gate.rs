@@ -62,6 +62,11 @@ impl Gate {
         *self.open.borrow()
     }
 
+    /// Whether the node takes no part until it restarts.
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
+    }
+
     /// Waits until the node takes part.
     pub async fn opened(&self) {
         // The sender lives in `self`.

@@ -17,6 +17,11 @@
 //! acknowledgements, whose data the node must still have, from later ones. There is one exception: a member whose own
 //! directory was replaced has forgotten the session that it confirmed. So a node that takes part reports its current
 //! data, which includes everything that it has acknowledged in this session.
+//!
+//! Only a recognized member can confirm. The objection of an old copy or an empty node does not count either: it may
+//! have met another copy of this node.
+
+mod answer;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,17 +34,23 @@ use holdfast_consensus::{
     group::MemberVersions,
     raft::{NodeId, Reach, TransportError},
 };
-use holdfast_identity::{Contradiction, DataDir, IdentityError, Memory, Recorded, Session};
+use holdfast_identity::{Contradiction, IdentityError, Memory, Recorded, Session};
 use holdfast_proto::peer;
 use holdfast_wal::DroppedGroups;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Gate, GrpcTransport};
+pub(crate) use self::answer::answer;
+use super::{
+    Gate, GrpcTransport,
+    recognition::{Recognition, Relation},
+};
 use crate::limits;
 
 /// Time between two attempts to reach a member.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
+/// Time between two checks whether a node that enough members have confirmed may take part.
+const CHECK_RIVALS_EVERY: Duration = Duration::from_millis(20);
 /// Time between two questions to a member that stays out itself.
 const ASK_AGAIN_EVERY: Duration = Duration::from_secs(1);
 /// Time between two lines in the log about members that do not answer.
@@ -58,8 +69,8 @@ pub struct LostMemory {
 pub struct Introduction<'a> {
     /// The way to the members.
     pub transport: &'a GrpcTransport,
-    /// Its directory.
-    pub data: &'a DataDir,
+    /// Describes it, and judges the nodes that answer.
+    pub recognition: &'a Recognition,
     /// Its zone.
     pub zone: &'a str,
     /// What it knew when it began.
@@ -118,7 +129,7 @@ impl Introduction<'_> {
     }
 
     fn asking<'a>(&'a self, gate: &'a Gate) -> Asking<'a> {
-        let identity = self.data.identity();
+        let identity = self.recognition.data.identity();
         Asking {
             introduction: self,
             gate,
@@ -134,6 +145,7 @@ impl Introduction<'_> {
                 takes_part: false,
                 dropped: dropped_to_wire(&self.memory.dropped),
                 version: holdfast_mvcc::VERSION,
+                presence: None,
             },
             progress: watch::Sender::default(),
             refusals: Mutex::default(),
@@ -171,6 +183,9 @@ impl Asking<'_> {
             _ = progress.wait_for(|p| peers.iter().all(|id| p.tried.contains(id))) => {}
             () = tokio::time::sleep_until(begun + limits::HELLO_GRACE) => {}
         }
+        while !self.introduction.recognition.may_take_part() {
+            tokio::time::sleep(CHECK_RIVALS_EVERY).await;
+        }
         self.gate.open();
     }
 
@@ -205,7 +220,7 @@ impl Asking<'_> {
     ) -> Result<Result<peer::HelloResponse, LostMemory>, IdentityError> {
         let Introduction {
             transport,
-            data,
+            recognition,
             memory,
             memory_now,
             versions,
@@ -228,6 +243,7 @@ impl Asking<'_> {
                     takes_part,
                     reaches: reaches_to_wire(&told.reaches),
                     dropped: dropped_to_wire(&told.dropped),
+                    presence: Some(recognition.presence(Some(recognition.history(None)))),
                     ..self.request.clone()
                 },
             );
@@ -236,20 +252,32 @@ impl Asking<'_> {
                 progress.tried.insert(member);
             });
             let pause = match answer {
+                Ok(Ok(answer)) if !answer.duplicate_of.is_empty() => {
+                    let original = Some(answer.duplicate_of);
+                    recognition.duplicate_of.send_replace(original);
+                    return std::future::pending().await;
+                }
                 Ok(Ok(answer)) => {
+                    let relation = self.judge(&answer)?;
                     // Looked at after the answer, so nothing was promised since.
                     match known().contradicts(&recorded(&answer)) {
-                        Some(why) if !holdfast_planted::trusts_any_memory() => {
+                        Some(why) if is_objection(&why, relation) => {
                             return Ok(Err(LostMemory { by: member, why }));
                         }
                         _ => {}
                     }
-                    data.record_peer(answer.node_id, answer.incarnation)?;
-                    versions.heard(answer.node_id, answer.version);
-                    if !answer.stays_out {
-                        return Ok(Ok(answer));
+                    let is_founding = recognition.registry.members.cluster_id() == 0;
+                    if relation == Relation::Member || is_founding {
+                        versions.heard(answer.node_id, answer.version);
+                        if !answer.stays_out {
+                            return Ok(Ok(answer));
+                        }
                     }
-                    ASK_AGAIN_EVERY
+                    if relation == Relation::Unknown && !answer.stays_out {
+                        ATTEMPT_EVERY
+                    } else {
+                        ASK_AGAIN_EVERY
+                    }
                 }
                 // A member that has just joined is unknown to some peers for a moment.
                 Ok(Err(TransportError::Refused { why, .. }))
@@ -274,6 +302,16 @@ impl Asking<'_> {
         }
     }
 
+    /// Judges the node that has answered, and records the incarnation of a member that is new to this node.
+    fn judge(&self, answer: &peer::HelloResponse) -> Result<Relation, IdentityError> {
+        let (recognition, presence) = (self.introduction.recognition, answer.presence.as_ref());
+        if presence.is_some_and(|presence| recognition.is_of_other_cluster(presence)) {
+            return Ok(Relation::OtherCluster);
+        }
+        (recognition.data).record_peer(answer.node_id, answer.incarnation)?;
+        Ok(recognition.judge(answer.node_id, answer.incarnation, presence))
+    }
+
     /// Logs the members that have not answered, again and again.
     async fn remind(&self) -> Infallible {
         loop {
@@ -293,6 +331,17 @@ impl Asking<'_> {
                  them, or look whether their peer addresses can be reached"
             );
         }
+    }
+}
+
+/// Whether a contradiction counts that a node with this relation has on record.
+fn is_objection(why: &Contradiction, relation: Relation) -> bool {
+    match relation {
+        _ if holdfast_planted::trusts_any_memory() => false,
+        Relation::Member | Relation::Unknown => true,
+        Relation::OtherCluster | Relation::OldCopy => false,
+        // Another history may have given this node's id to another directory.
+        Relation::OtherHistory => !matches!(why, Contradiction::Incarnation { .. }),
     }
 }
 

@@ -12,8 +12,10 @@
 //! Every call names its sender and its receiver. A message is refused unread if it is from another cluster, for
 //! another node, or from a node that has lost data. Until a node knows that its own data is complete, its [`Gate`] is
 //! closed: it neither votes nor acknowledges. With TLS, the sender must be the holder of the certificate ([`trust`]).
+//! [`recognition`] tells members from copies and from other clusters with the same settings.
 
 mod activity;
+pub mod applying;
 mod backoff;
 mod batches;
 mod carried;
@@ -31,6 +33,7 @@ mod link;
 mod placement;
 mod port;
 pub mod reachability;
+pub mod recognition;
 pub mod rosters;
 pub mod server;
 mod signature;

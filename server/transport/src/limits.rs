@@ -53,10 +53,19 @@ pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 64 * PEER_STREAM_WINDOW_BYTES;
 pub const HELLO_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Longest time that a node whose memory enough members know waits for the others to object.
 pub const HELLO_GRACE: Duration = Duration::from_millis(500);
+/// Longest wait for the process at a member's address, while another one introduces itself as that member. At the bound
+/// the address counts as silent, unless it has answered recently.
+pub const CALL_BACK_MAX: Duration = Duration::from_secs(1);
+/// How long an answer at a member's address counts. It outlasts one interval and one unanswered exchange of rosters.
+pub const ANSWER_REMEMBERED_FOR: Duration = Duration::from_secs(4);
+/// How long a node that is not a recognized member counts as present after its last message.
+pub const STRANGER_REMEMBERED_FOR: Duration = Duration::from_secs(2);
+/// How many such nodes are remembered. At the bound, further ones are ignored.
+pub const STRANGERS_REMEMBERED_MAX: usize = 64;
 
 /// Interval between two exchanges of rosters with a peer.
 pub const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while the peer does not answer.
+/// The same while the peer is not recognized, or the cluster does not serve.
 pub const GOSSIP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest time that a node takes to answer a request to join. At the bound: the other node asks again.
 pub const JOIN_ANSWER_MAX: Duration = Duration::from_secs(2);

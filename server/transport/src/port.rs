@@ -26,7 +26,7 @@ use tonic::{
 };
 use tower::Service;
 
-use super::{Forwarded, PeerServer, rosters::Gossip};
+use super::{Forwarded, PeerServer};
 use crate::limits;
 
 /// The services of the peer port, before it listens.
@@ -37,8 +37,8 @@ pub struct PeerPort {
 
 impl PeerPort {
     /// A port with the services between nodes alone.
-    pub fn new(server: PeerServer, gossip: Arc<Gossip>) -> Self {
-        let server = Arc::new(server);
+    pub fn new(server: PeerServer) -> Self {
+        let (gossip, server) = (server.gossip.clone(), Arc::new(server));
         let service = PeerGrpc::from_arc(server.clone())
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX as usize)
             // Answers to forwarded writes may be larger. Everything else is bounded where it is made.

@@ -1,10 +1,10 @@
-//! Spreads the roster between nodes, and carries the requests of nodes that need a member id.
+//! Spreads the roster between nodes, and finds out who runs at the members' addresses.
 //!
-//! Every second, and after each change, a node exchanges [`RosterNews`] with each peer. The sender need not be a known
-//! member. So a node that was away learns of new members, and a removed node learns that it was removed.
+//! Every second, and after each change, a node exchanges [`RosterNews`] with each peer. So a node that was away learns of
+//! new members, and a removed node learns that it was removed. The sender need not be a known member, but a roster or an
+//! address is taken only from a node that [`Recognition`] has accepted.
 
 use std::{
-    error::Error as _,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -18,37 +18,39 @@ use holdfast_keyspace::{
     members::{Members, features},
     membership::{Membership, MembershipError},
 };
-use holdfast_net::{listener::Admission, tls::NodeTls};
+use holdfast_net::listener::Admission;
 use holdfast_proto::{
-    peer::{RosterNews, rosters_client::RostersClient, rosters_server::Rosters},
-    v1::{JoinRequest, JoinResponse, Roster, membership_client::MembershipClient},
+    peer::{Presence, RosterNews, rosters_client::RostersClient, rosters_server::Rosters},
+    v1::{JoinRequest, JoinResponse, Roster},
 };
-use holdfast_tls::Dialer;
 use tokio::sync::watch;
-use tonic::{
-    Code, Request, Response, Status,
-    transport::{Channel, Endpoint},
-};
+use tonic::{Request, Response, Status};
 
-use super::{GrpcTransport, Sender, client::within, trust::to_any_node};
+use super::{
+    GrpcTransport, Sender,
+    applying::connect,
+    client::within,
+    recognition::{Answer, Recognition, Relation},
+    trust::to_any_node,
+};
 use crate::limits;
 
 /// Both sides of the exchange of rosters.
 pub struct Gossip {
     /// This node.
     pub sender: Sender,
+    /// Tells members from strangers.
+    pub recognition: Arc<Recognition>,
     /// The founding ids of this cluster from before each recovery.
     pub former_founding_ids: Vec<u64>,
     /// Set once a peer says that the cluster of this node was recovered without it.
     pub is_superseded: watch::Sender<bool>,
-    /// The peer URL of this start.
-    pub peer_url: String,
-    /// Set once the record of the members has that URL. From then on the record counts.
+    /// Set once the record of the members has the peer URL of this start. From then on the record counts.
     pub is_url_recorded: AtomicBool,
-    /// The roster of a cluster that counts this node as a member, while this node believes that it is alone.
+    /// The roster of a cluster that counts this node as a member, while this node has no cluster.
     ///
-    /// A node that founded its cluster alone has no peers in its configuration. After a loss of its disk, only their
-    /// messages keep it from founding a second cluster.
+    /// Founders know only each other. After a loss of their disks, only the messages of the other members keep them from
+    /// founding a second cluster.
     pub claim: watch::Sender<Option<Roster>>,
     /// The connections to peers.
     pub transport: Arc<GrpcTransport>,
@@ -73,12 +75,15 @@ impl Gossip {
         loop {
             changes.borrow_and_update();
             let news = self.exchange_with(peer, version).await.ok();
-            let pause = news
-                .as_ref()
-                .map_or(limits::GOSSIP_RETRY_INTERVAL, |_| limits::GOSSIP_INTERVAL);
-            version = news
-                .filter(|news| self.is_member(news))
-                .map_or(0, |news| news.version);
+            let answer = self.recognition.contacts.answer(peer);
+            let is_member = answer.is_some_and(|it| it.relation == Relation::Member);
+            let news = news.filter(|_| is_member);
+            let pause = if news.is_some() && self.recognition.cluster_serves() {
+                limits::GOSSIP_INTERVAL
+            } else {
+                limits::GOSSIP_RETRY_INTERVAL
+            };
+            version = news.map_or(0, |news| news.version);
             let _ = tokio::time::timeout(pause, changes.changed()).await;
         }
     }
@@ -89,17 +94,28 @@ impl Gossip {
         peer: NodeId,
         version: u64,
     ) -> Result<RosterNews, TransportError> {
+        let recognition = &self.recognition;
         let mut client = RostersClient::new(self.transport.peer(peer)?.calls.clone());
-        let news = within(
-            peer,
-            limits::PEER_PROBE_MAX,
-            client.exchange(self.news(version)),
-        )
-        .await?;
+        let known = recognition.contacts.answer(peer);
+        let known = known.filter(|known| known.relation != Relation::Unknown);
+        // Histories are large, and the verdict on a process never changes.
+        let history = known.is_none().then(|| recognition.history(None));
+        let news = self.news(version, recognition.presence(history));
+        // Until the peer has accepted this process, it may still know the one before the restart.
+        let is_accepted = recognition.gate.lets(peer);
+        let news = within(peer, limits::PEER_PROBE_MAX, client.exchange(news)).await;
+        let news = news.inspect_err(|_| recognition.contacts.set_answer(peer, None))?;
+        let answer = self.judge_answer(&news, known);
         // With TLS, the certificate is that of `peer`, which must not speak for another member.
         if news.node_id == peer || news.is_superseded || !self.transport.trust.tls.is_required() {
-            self.learn(&news);
+            self.learn(&news, &answer);
         }
+        if is_accepted && answer.relation == Relation::Member && !news.duplicate_of.is_empty() {
+            let original = Some(news.duplicate_of.clone());
+            recognition.duplicate_of.send_replace(original);
+        }
+        let answer = Some(answer).filter(|_| !news.is_superseded);
+        recognition.contacts.set_answer(peer, answer);
         if news.node_id != peer {
             let why = format!("node {} answers at its address", news.node_id);
             return Err(TransportError::Refused { to: peer, why });
@@ -107,20 +123,53 @@ impl Gossip {
         Ok(news)
     }
 
-    /// Exchanges news with whatever node has this peer URL. It finds peers that have moved at the same time.
-    pub async fn exchange_at(&self, url: &str) {
-        if let Ok(channel) = connect(url, &to_any_node(&self.transport.trust.tls, url))
-            && let Ok(news) = RostersClient::new(channel).exchange(self.news(0)).await
-        {
-            self.learn(news.get_ref());
+    /// Exchanges news with whatever node has this peer URL. Returns its news if it is a member.
+    pub async fn exchange_at(&self, url: &str) -> Option<RosterNews> {
+        let channel = connect(url, &to_any_node(&self.transport.trust.tls, url)).ok()?;
+        let history = self.recognition.history(None);
+        let news = self.news(0, self.recognition.presence(Some(history)));
+        let news = RostersClient::new(channel).exchange(news).await;
+        let news = news.ok()?.into_inner();
+        let answer = self.judge_answer(&news, None);
+        self.learn(&news, &answer);
+        (answer.relation == Relation::Member).then_some(news)
+    }
+
+    /// Looks for a member that has moved to this peer URL at the same time as this node.
+    pub async fn look_for_member_at(&self, url: &str) {
+        let Some(news) = self.exchange_at(url).await else {
+            return;
+        };
+        let member = news.node_id;
+        // The outcome is recorded in the contacts.
+        let _ = self.exchange_with(member, u64::MAX).await;
+        if !self.answers_at_its_address(member) {
+            self.take_address(member, news.incarnation, &news.new_peer_url);
         }
+    }
+
+    fn answers_at_its_address(&self, member: NodeId) -> bool {
+        let answer = self.recognition.contacts.answer(member);
+        answer.is_some_and(|answer| answer.is_from(member))
+    }
+
+    /// Uses the new address of a member that was recognized, and does not answer at its old one.
+    pub(crate) fn take_address(&self, member: NodeId, incarnation: u64, peer_url: &str) {
+        if self.is_on_record(member, incarnation) {
+            self.members().has_moved(member, peer_url);
+        }
+    }
+
+    fn is_on_record(&self, member: NodeId, incarnation: u64) -> bool {
+        let roster = self.members().now();
+        (roster.node(member)).is_some_and(|member| member.incarnation == incarnation)
     }
 
     fn members(&self) -> &Members {
         &self.membership.registry.members
     }
 
-    fn news(&self, their_version: u64) -> RosterNews {
+    fn news(&self, their_version: u64, presence: Presence) -> RosterNews {
         let roster = self.members().now();
         let is_url_new = !self.is_url_recorded.load(Ordering::Relaxed);
         RosterNews {
@@ -128,42 +177,205 @@ impl Gossip {
             node_id: self.sender.node_id,
             incarnation: self.sender.incarnation,
             new_peer_url: if is_url_new {
-                self.peer_url.clone()
+                presence.peer_url.clone()
             } else {
                 String::new()
             },
             version: roster.version,
             roster: (roster.version > their_version).then(|| (*roster).clone()),
             features: features::known(),
-            is_superseded: false,
+            presence: Some(presence),
+            ..RosterNews::default()
         }
     }
 
-    /// Whether the sender is a member, with the data directory that is on record.
-    fn is_member(&self, news: &RosterNews) -> bool {
-        let roster = self.members().now();
-        roster
-            .node(news.node_id)
-            .is_some_and(|member| member.incarnation == news.incarnation)
+    /// Judges the sender of an answer. `known` is the last answer from the same address.
+    fn judge_answer(&self, news: &RosterNews, known: Option<Answer>) -> Answer {
+        let presence = match &news.presence {
+            Some(presence) => without_history(presence),
+            // An older program does not say how it is.
+            None => Presence {
+                peer_url: self.recorded_url(news.node_id),
+                may_take_part: true,
+                takes_part: true,
+                serves: true,
+                ..Presence::default()
+            },
+        };
+        let ids = |it: &Presence| (it.process_id, it.cluster_id);
+        let known =
+            known.filter(|it| presence.process_id != 0 && ids(&it.presence) == ids(&presence));
+        let relation = match known {
+            Some(known) => known.relation,
+            None if news.is_superseded => Relation::Unknown,
+            None => self.judge(news),
+        };
+        Answer {
+            node: news.node_id,
+            presence,
+            relation,
+        }
     }
 
-    fn learn(&self, news: &RosterNews) {
+    fn judge(&self, news: &RosterNews) -> Relation {
+        (self.recognition).judge(news.node_id, news.incarnation, news.presence.as_ref())
+    }
+
+    fn recorded_url(&self, member: NodeId) -> String {
+        let roster = self.members().now();
+        let url = roster.member(member).map(|member| member.peer_url.clone());
+        url.unwrap_or_default()
+    }
+
+    /// Acts on the answer of a node that this one has dialed.
+    fn learn(&self, news: &RosterNews, answer: &Answer) {
+        let (recognition, presence) = (&self.recognition, &answer.presence);
         if news.is_superseded {
             self.is_superseded.send_replace(true);
         }
+        match answer.relation {
+            Relation::Member => self.adopt(news),
+            Relation::Unknown => {}
+            // The address of a dead member may have gone to an unrelated cluster.
+            Relation::OtherCluster if presence.cluster_name != recognition.own.cluster_name => {}
+            _ => self.note_stranger(presence),
+        }
+    }
+
+    fn adopt(&self, news: &RosterNews) {
         if let Some(roster) = &news.roster {
             self.members().adopt(roster);
-            let own = self.members().now();
-            let names_this_node = roster
-                .nodes()
-                .any(|member| member.peer_url == self.peer_url);
-            if roster.cluster_id != own.cluster_id && own.members.len() == 1 && names_this_node {
-                self.claim.send_replace(Some(roster.clone()));
+        }
+    }
+
+    fn note_stranger(&self, presence: &Presence) {
+        let roster = self.members().now();
+        // The nodes that a recovery gave up are told to stay out.
+        if !roster.former_cluster_ids.contains(&presence.cluster_id) {
+            self.recognition.contacts.note_stranger(presence);
+        }
+    }
+
+    /// Notices that another cluster counts this node's address among its members.
+    fn check_claim(&self, news: &RosterNews) {
+        holdfast_planted::planted!(WipedVoterVotes => return);
+        let own = &self.recognition.own;
+        let has_same_name = match &news.presence {
+            Some(presence) => presence.cluster_name == own.cluster_name,
+            None => news.founding_id == self.sender.cluster_id,
+        };
+        let claim = news.roster.as_ref().filter(|roster| {
+            let member = roster.nodes().find(|member| member.is_at(&own.peer_url));
+            member.is_some_and(|member| ![0, self.sender.incarnation].contains(&member.incarnation))
+        });
+        let Some(roster) = claim.filter(|_| has_same_name) else {
+            return;
+        };
+        match (self.members().cluster_id(), &news.presence) {
+            (0, _) => drop(self.claim.send_replace(Some(roster.clone()))),
+            (own_id, Some(presence)) if own_id != roster.cluster_id => {
+                self.note_stranger(&without_history(presence));
+            }
+            _ => {}
+        }
+    }
+
+    /// Acts on the request of a node that uses this cluster's founding id.
+    fn hear(&self, news: &RosterNews) {
+        let (contacts, sender) = (&self.recognition.contacts, news.node_id);
+        let Some(presence) = news.presence.as_ref().map(without_history) else {
+            return self.hear_older_program(news);
+        };
+        if contacts.is_introduced(sender, presence.process_id) && !presence.stays_out {
+            self.take_address(sender, news.incarnation, &news.new_peer_url);
+        }
+        if contacts.refresh(sender, &presence) {
+            return self.adopt(news);
+        }
+        let own = self.members().now();
+        match self.judge(news) {
+            Relation::OtherCluster => {}
+            Relation::OldCopy | Relation::OtherHistory => self.note_stranger(&presence),
+            Relation::Member | Relation::Unknown => {
+                let is_newer = presence.cluster_id == own.cluster_id && news.version > own.version;
+                if is_newer && presence.has_quorum {
+                    contacts.note_newer_roster(&presence.peer_url);
+                }
             }
         }
-        if self.is_member(news) && holdfast_config::url_problem(&news.new_peer_url).is_none() {
-            self.members().has_moved(news.node_id, &news.new_peer_url);
+    }
+
+    /// An older program sends nothing by which a copy could be told from its original.
+    fn hear_older_program(&self, news: &RosterNews) {
+        let is_on_record = self.is_on_record(news.node_id, news.incarnation);
+        if is_on_record || !self.recognition.cluster_serves() {
+            self.adopt(news);
         }
+        let is_introduced = self.recognition.contacts.is_introduced(news.node_id, 0);
+        if is_introduced && !self.answers_at_its_address(news.node_id) {
+            self.take_address(news.node_id, news.incarnation, &news.new_peer_url);
+        }
+    }
+
+    /// Whether the sender is of the cluster that this one was recovered from.
+    fn supersedes(&self, news: &RosterNews) -> bool {
+        let former = &self.members().now().former_cluster_ids;
+        let cluster_id = news.presence.as_ref().map_or(0, |it| it.cluster_id);
+        // Older programs neither send nor record cluster ids.
+        let may_be_former = cluster_id == 0 || former.is_empty() || former.contains(&cluster_id);
+        news.founding_id != self.sender.cluster_id
+            && self.former_founding_ids.contains(&news.founding_id)
+            && may_be_former
+    }
+
+    /// The peer URL of a process that takes part as the sender's member, if the sender is another one.
+    fn duplicate_of(&self, news: &RosterNews) -> Option<String> {
+        let process_id = news.presence.as_ref()?.process_id;
+        let other = self.recognition.contacts.answer(news.node_id)?;
+        let is_duplicate = other.is_from(news.node_id)
+            && other.presence.takes_part
+            && ![0, process_id].contains(&other.presence.process_id);
+        is_duplicate.then_some(other.presence.peer_url)
+    }
+
+    /// Answers a request to join. `Unavailable` tells the node to ask again soon.
+    pub async fn answer_join(&self, request: &JoinRequest) -> Result<JoinResponse, Status> {
+        let process_id = request.former.as_ref().map_or(0, |it| it.process_id);
+        let contacts = &self.recognition.contacts;
+        let answers_for = |member| process_id == 0 || contacts.answers_for(process_id, member);
+        let deadline = Instant::now() + limits::JOIN_ANSWER_MAX;
+        let joined = self.membership.join(request, &answers_for, deadline).await;
+        let mut response = joined.map_err(refusal)?;
+        // A node that looks for its peers needs the present address of this one, which may not be on record yet.
+        if let Some(roster) = response.roster.as_mut().filter(|_| response.member_id == 0) {
+            let own = roster.members.iter_mut();
+            let own = own.filter(|member| member.id == self.sender.node_id);
+            own.for_each(|member| member.peer_url.clone_from(&self.recognition.own.peer_url));
+        }
+        Ok(response)
+    }
+}
+
+/// What a node is told while its cluster has no quorum.
+pub const PERSON_MUST_DECIDE: &str = "If a majority of the nodes has lost its data, a person must decide: put their \
+     data directories back, or accept a possible loss of writes with `holdfast recover`";
+
+fn refusal(error: MembershipError) -> Status {
+    match error {
+        MembershipError::Registry(_) | MembershipError::Leaderless(_) => {
+            Status::unavailable(format!("{error}. {PERSON_MUST_DECIDE}"))
+        }
+        MembershipError::Paused(_)
+        | MembershipError::StillUp(_)
+        | MembershipError::NotAtAddress(_) => Status::unavailable(error.to_string()),
+        _ => Status::failed_precondition(error.to_string()),
+    }
+}
+
+fn without_history(presence: &Presence) -> Presence {
+    Presence {
+        history: None,
+        ..presence.clone()
     }
 }
 
@@ -171,29 +383,39 @@ impl Gossip {
 impl Rosters for Gossip {
     async fn exchange(&self, request: Request<RosterNews>) -> Result<Response<RosterNews>, Status> {
         let news = request.get_ref();
-        if news.founding_id != self.sender.cluster_id
-            && self.former_founding_ids.contains(&news.founding_id)
-        {
+        if self.supersedes(news) {
             return Ok(Response::new(RosterNews {
                 is_superseded: true,
                 ..RosterNews::default()
             }));
         }
-        if news.founding_id != self.sender.cluster_id {
-            return Err(Status::failed_precondition(
-                "etcdserver: cluster ID mismatch",
-            ));
-        }
         let (trust, registry) = (&self.transport.trust, &self.membership.registry);
+        let is_node = trust.check_is_node(&request, registry).is_ok();
+        if is_node {
+            self.check_claim(news);
+        }
+        if news.founding_id != self.sender.cluster_id {
+            // An older program would take any answer for that of its own cluster.
+            if !is_node || news.presence.is_none() {
+                let mismatch = "etcdserver: cluster ID mismatch";
+                return Err(Status::failed_precondition(mismatch));
+            }
+            let presence = self.recognition.presence(None);
+            return Ok(Response::new(self.news(u64::MAX, presence)));
+        }
         if trust.believes_news(&request, registry)? {
-            self.learn(news);
+            self.hear(news);
         }
         if let Some(admission) = request.extensions().get::<Admission>()
             && self.members().now().node(news.node_id).is_some()
         {
             admission.settle();
         }
-        Ok(Response::new(self.news(news.version)))
+        let presence = self.recognition.answer_to(news.presence.as_ref());
+        Ok(Response::new(RosterNews {
+            duplicate_of: self.duplicate_of(news).unwrap_or_default(),
+            ..self.news(news.version, presence)
+        }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
@@ -203,118 +425,6 @@ impl Rosters for Gossip {
         trust
             .check_right_to_join(&request, &self.membership)
             .await?;
-        answer_join(&self.membership, request.get_ref())
-            .await
-            .map(Response::new)
+        self.answer_join(request.get_ref()).await.map(Response::new)
     }
-}
-
-/// Answers a request to join. `Unavailable` tells the node to ask again soon.
-pub async fn answer_join(
-    membership: &Membership,
-    request: &JoinRequest,
-) -> Result<JoinResponse, Status> {
-    let joined = membership
-        .join(request, Instant::now() + limits::JOIN_ANSWER_MAX)
-        .await;
-    joined.map_err(|error| match error {
-        MembershipError::Registry(_) | MembershipError::Leaderless(_) => Status::unavailable(format!(
-            "{error}. If a majority of the nodes has lost its data, a person must decide: put their data directories \
-             back, or accept a possible loss of writes with `holdfast recover`"
-        )),
-        MembershipError::Paused(_) | MembershipError::StillUp(_) => Status::unavailable(error.to_string()),
-        _ => Status::failed_precondition(error.to_string()),
-    })
-}
-
-/// A node that is asked for a member id.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Contact {
-    /// The URL of its client port.
-    Client(String),
-    /// The URL of its peer port.
-    Peer(String),
-}
-
-/// Why a contact gave no member id. The earlier variants tell an operator more.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum NoAdmission {
-    /// It does not work until an operator changes something.
-    Refused(String),
-    /// It may work later.
-    NotYet(String),
-    /// The contact did not answer.
-    Unreachable(String),
-}
-
-impl Contact {
-    /// Asks the node, and asks again at its peer port if it says so.
-    pub async fn join(
-        &self,
-        request: JoinRequest,
-        tls: &NodeTls,
-    ) -> Result<JoinResponse, NoAdmission> {
-        let answer = self.ask(request.clone(), tls).await?;
-        if answer.ask_at.is_empty() {
-            return Ok(answer);
-        }
-        if tls.peers.credentials.is_none() && answer.ask_at.starts_with("https://") {
-            let why = "its nodes use TLS, so this node needs --peer-cert-file";
-            return Err(NoAdmission::Refused(why.to_owned()));
-        }
-        Self::Peer(answer.ask_at).ask(request, tls).await
-    }
-
-    fn dialer(&self, tls: &NodeTls) -> Dialer {
-        match self {
-            Self::Peer(url) => to_any_node(&tls.peers, url),
-            Self::Client(url) => {
-                // All nodes have alike files, so the CAs of this node's clients are the best guess.
-                let ports = [&tls.clients, &tls.peers].into_iter();
-                let ports = ports.filter_map(|port| port.credentials.clone());
-                match ports.min_by_key(|it| it.files().ca.is_none()) {
-                    Some(credentials) if url.starts_with("https://") => Dialer::ToHost(credentials),
-                    _ => Dialer::Plain,
-                }
-            }
-        }
-    }
-
-    async fn ask(&self, request: JoinRequest, tls: &NodeTls) -> Result<JoinResponse, NoAdmission> {
-        let (Self::Client(url) | Self::Peer(url)) = self;
-        let dialer = self.dialer(tls);
-        if url.starts_with("https://") && !dialer.is_secure() {
-            let why =
-                format!("{url} has TLS, so this node needs a certificate; see docs/security.md");
-            return Err(NoAdmission::Refused(why));
-        }
-        let answer = match (self, connect(url, &dialer)) {
-            (Self::Client(_), Ok(channel)) => MembershipClient::new(channel).join(request).await,
-            (Self::Peer(_), Ok(channel)) => RostersClient::new(channel).join(request).await,
-            (_, Err(status)) => Err(status),
-        };
-        answer.map(Response::into_inner).map_err(|status| {
-            let causes = std::iter::successors(status.source(), |cause| (*cause).source());
-            let cause = causes.last().map(ToString::to_string);
-            let why = format!("{url}: {}", cause.as_deref().unwrap_or(status.message()));
-            match status.code() {
-                // Only a status that this node made has a source.
-                _ if cause.is_some() => NoAdmission::Unreachable(why),
-                Code::FailedPrecondition => NoAdmission::Refused(why),
-                Code::Unimplemented => NoAdmission::Refused(format!(
-                    "{url} does not admit nodes: it is not a client URL of Holdfast, or that node runs an older version"
-                )),
-                _ => NoAdmission::NotYet(why),
-            }
-        })
-    }
-}
-
-/// A connection for one request.
-fn connect(url: &str, dialer: &Dialer) -> Result<Channel, Status> {
-    let endpoint = Endpoint::from_shared(url.to_owned());
-    let endpoint = endpoint.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let timeout = limits::JOIN_ANSWER_MAX + limits::PEER_PROBE_MAX;
-    let endpoint = endpoint.connect_timeout(limits::PEER_CONNECT_MAX);
-    Ok(dialer.channel(&endpoint.timeout(timeout)))
 }

@@ -7,7 +7,7 @@ use holdfast_consensus::{
     group::{Failover, Group, MemberVersions},
     raft::{AckedStates, GroupId, MessageError, NodeId, Reach},
 };
-use holdfast_identity::{DataDir, Memory, Sessions};
+use holdfast_identity::DataDir;
 use holdfast_keyspace::{
     Keyspaces,
     placement::{self, local_view::LocalView},
@@ -26,9 +26,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{
     batches::{Replies, answer_forward, answer_heartbeat, forwarded_bytes, serve_batches},
     gate::{Gate, UNSURE},
-    hello::{dropped_from_wire, reaches_from_wire, reaches_to_wire},
-    leader_poll,
+    hello, leader_poll,
     reachability::Heard,
+    rosters::Gossip,
     trust::Trust,
     until_error,
 };
@@ -36,6 +36,7 @@ use crate::limits;
 
 /// Serves the messages of peers.
 pub struct PeerServer {
+    pub(super) gossip: Arc<Gossip>,
     data: Arc<DataDir>,
     keyspaces: Arc<Keyspaces>,
     here: Arc<LocalView>,
@@ -57,10 +58,10 @@ pub struct Participation {
 }
 
 impl PeerServer {
-    /// A server for the node that owns `data`, open to the members that `trust` knows.
+    /// A server for the node that runs `gossip`, open to the members that `trust` knows.
     /// It tells `heard` who has spoken.
     pub fn new(
-        data: Arc<DataDir>,
+        gossip: Arc<Gossip>,
         here: Arc<LocalView>,
         versions: Arc<MemberVersions>,
         trust: Trust,
@@ -69,7 +70,8 @@ impl PeerServer {
         participation: Participation,
     ) -> Self {
         Self {
-            data,
+            data: gossip.recognition.data.clone(),
+            gossip,
             keyspaces: here.keyspaces().clone(),
             here,
             versions,
@@ -143,7 +145,7 @@ impl PeerServer {
             .get(metadata::INCARNATION)
             .and_then(|value| value.to_str().ok())
             .and_then(|value| value.parse::<u64>().ok());
-        match (self.data.known_peer(from), theirs) {
+        match (self.data.expected_incarnation(from), theirs) {
             (Some(known), Some(theirs)) if known != theirs => Err(Status::failed_precondition(
                 format!("node {from} has lost its data and must stay out"),
             )),
@@ -201,53 +203,8 @@ impl Peer for PeerServer {
         request: Request<peer::HelloRequest>,
     ) -> Result<Response<peer::HelloResponse>, Status> {
         let from = self.check(&request)?;
-        let request = request.into_inner();
-        if request.node_id != from {
-            return Err(Status::invalid_argument(
-                "the introduction names another node",
-            ));
-        }
-        let sessions = Sessions::told(request.session, request.session_nonces)
-            .ok_or_else(|| Status::invalid_argument("the sessions do not fit together"))?;
-        let memory = Memory {
-            incarnation: request.incarnation,
-            sessions,
-            reaches: reaches_from_wire(&request.reaches),
-            dropped: dropped_from_wire(&request.dropped),
-        };
-        let (data, takes_part) = (self.data.clone(), request.takes_part);
-        let (memory, met) = tokio::task::spawn_blocking(move || {
-            let met = data.meet_peer(from, &memory, takes_part);
-            (memory, met)
-        })
-        .await
-        .map_err(|e| Status::internal(e.to_string()))?;
-        let recorded = met.map_err(|e| Status::internal(e.to_string()))?;
-        if let Some(why) = memory.contradicts(&recorded)
-            && !holdfast_planted::trusts_any_memory()
-        {
-            tracing::warn!(
-                node = from,
-                "a node came back without its memory and is told to stay out: this node knows it \
-                 with {why}"
-            );
-        }
-        if recorded.incarnation == request.incarnation {
-            self.versions.heard(from, request.version);
-        }
-        let me = self.data.identity();
-        Ok(Response::new(peer::HelloResponse {
-            node_id: me.node_id,
-            incarnation: me.incarnation,
-            recorded_incarnation: recorded.incarnation,
-            fresh: !me.took_part,
-            version: holdfast_mvcc::VERSION,
-            recorded_session: recorded.session.map_or(0, |session| session.number),
-            recorded_session_nonce: recorded.session.map_or(0, |session| session.nonce),
-            promised: reaches_to_wire(&recorded.promised),
-            stays_out: self.participation.stays_out.read().is_some(),
-            cluster_id: Some(self.trust.members.cluster_id()),
-        }))
+        let answer = hello::answer(&self.gossip, &self.versions, from, request.into_inner());
+        answer.await.map(Response::new)
     }
 
     async fn vote(

@@ -16,6 +16,10 @@ pub trait PeerTrust: fmt::Debug + Send + Sync {
     fn dialer(&self, peer: NodeId, url: &str) -> Dialer;
     /// Whether a certificate of a trusted CA is that of this peer.
     fn is_of(&self, certificate: &Certificate, peer: NodeId) -> bool;
+    /// Whether this session may speak for the peer. A copy of a running node must not.
+    fn may_speak_for(&self, _session: u64, _peer: NodeId) -> bool {
+        true
+    }
 }
 
 /// Like a read of the socket.

@@ -39,6 +39,7 @@ mod locks;
 mod log_lines;
 mod lost_memory;
 mod members;
+mod mistakes;
 mod old_copies;
 mod old_directories;
 mod placement;

@@ -7,11 +7,12 @@
 //! ```
 //!
 //! - An id is given once. A node that has lost data gets a new one, so it has promised nothing under it.
+//! - A directory with data gives way only to its own cluster, and only at its member's address.
 //! - Members that are not departing have different names and different peer URLs.
 
 use holdfast_config::{name_problem, url_problem};
 use holdfast_consensus::raft::NodeId;
-use holdfast_proto::v1::{JoinRequest, Member, MemberState, Roster};
+use holdfast_proto::v1::{FormerMember, JoinRequest, Member, MemberState, Roster};
 
 use crate::limits;
 
@@ -44,6 +45,36 @@ pub enum RuleError {
          place. To add it again, start it with --join and an empty data directory"
     )]
     NoFormerMember(String),
+    /// The node asks for the place of a member that has another address. It may be a copy.
+    #[error(
+        "member {id} has the peer URL {url}, so this node may be a copy of it. Stop this node. If it is meant to \
+         replace the member, start it with --join, --name {name} and an empty data directory"
+    )]
+    Elsewhere {
+        /// The member.
+        id: NodeId,
+        /// Its name.
+        name: String,
+        /// Its peer URL.
+        url: String,
+    },
+    /// The node's directory holds data of another cluster.
+    #[error(
+        "the data directory holds data of cluster {found:016x}, and this is cluster {own:016x}. Put the right data \
+         directory back; if it is lost, start with an empty one"
+    )]
+    OtherCluster {
+        /// The cluster of the directory.
+        found: u64,
+        /// The cluster of the roster.
+        own: u64,
+    },
+    /// The node's directory holds a log that its member did not write.
+    #[error(
+        "the data directory holds a log that member {0} did not write. Put the right data directory back; if it is \
+         lost, start with an empty one"
+    )]
+    OtherLog(NodeId),
     /// The node was a member, and is set not to join again.
     #[error(
         "this node was member {0}, and its data directory is empty; put the data back, or start with --rejoin auto"
@@ -97,14 +128,16 @@ pub fn admit(
     if former.is_some_and(|former| with_incarnation(former.incarnation).is_some()) {
         return Ok(Admission::NotNeeded);
     }
-    let at_same_url = staying(roster).find(|member| has_same_port(member, &node));
+    let at_same_url = staying(roster).find(|member| member.is_at(&node.peer_url));
     let predecessor = match former {
-        // A name is no proof here: a replaced machine that wakes up has the name of its successor.
+        // Neither a name nor an id is proof here: a copy or a replaced machine has them too.
         Some(former) => {
-            let is_former =
-                |member: &&Member| former.founding_id == founding_id && member.id == former.id;
-            let found = staying(roster).find(is_former).or(at_same_url);
-            Some(found.ok_or_else(|| RuleError::NoFormerMember(node.peer_url.clone()))?)
+            let found = at_same_url.ok_or_else(|| no_place(roster, former, founding_id, &node))?;
+            check_may_give_way(roster, former, found)?;
+            if request.only_as_new {
+                return Err(RuleError::WouldReplace(found.id));
+            }
+            Some(found)
         }
         None => staying(roster)
             .find(|member| !node.name.is_empty() && member.name == node.name)
@@ -142,6 +175,37 @@ pub fn admit(
     };
     roster.has_changed = true;
     Ok(admission)
+}
+
+/// Why no member has the peer URL of a node that asks for its former place.
+fn no_place(roster: &Roster, former: &FormerMember, founding_id: u64, node: &Member) -> RuleError {
+    let is_former = |member: &&Member| former.founding_id == founding_id && member.id == former.id;
+    match staying(roster).find(is_former) {
+        Some(member) => RuleError::Elsewhere {
+            id: member.id,
+            name: member.name.clone(),
+            url: member.peer_url.clone(),
+        },
+        None => RuleError::NoFormerMember(node.peer_url.clone()),
+    }
+}
+
+/// Refuses to have data set aside that this cluster does not hold.
+fn check_may_give_way(
+    roster: &Roster,
+    former: &FormerMember,
+    member: &Member,
+) -> Result<(), RuleError> {
+    if former.cluster_id != 0 && !roster.continues(former.cluster_id) {
+        return Err(RuleError::OtherCluster {
+            found: former.cluster_id,
+            own: roster.cluster_id,
+        });
+    }
+    if former.log_incarnation != 0 && former.log_incarnation != member.incarnation {
+        return Err(RuleError::OtherLog(member.id));
+    }
+    Ok(())
 }
 
 /// Reserves an id for the node that will join with this peer URL.
@@ -239,14 +303,9 @@ fn append(roster: &mut Roster) -> Result<NodeId, RuleError> {
 }
 
 /// Refuses a name or a peer URL that a member other than `except` has.
-/// Whether two peer URLs differ at most in their scheme, which changes when a node gets a certificate.
-fn has_same_port(one: &Member, other: &Member) -> bool {
-    one.peer_url.rsplit("://").next() == other.peer_url.rsplit("://").next()
-}
-
 fn check_unique(roster: &Roster, except: NodeId, member: &Member) -> Result<(), RuleError> {
     for other in staying(roster).filter(|other| other.id != except) {
-        if has_same_port(other, member) {
+        if other.is_at(&member.peer_url) {
             return Err(RuleError::Taken {
                 what: "peer URL",
                 id: other.id,

@@ -29,6 +29,9 @@ pub enum MembershipError {
     /// The member that the node would replace works.
     #[error("member {0} has the same peer URL, and is running")]
     StillUp(NodeId),
+    /// The node has the settings of a member, and may be a copy on another machine.
+    #[error("this node does not answer at the peer URL of member {0}; if it is a copy, stop it")]
+    NotAtAddress(NodeId),
     /// A keyspace does not work without the member.
     #[error("keyspace {0:?} has no leader")]
     Leaderless(String),

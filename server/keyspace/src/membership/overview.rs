@@ -110,6 +110,18 @@ impl Overview {
         found.map(|(keyspace, _)| keyspace.name.as_str())
     }
 
+    /// A keyspace in which the other voters that are up are no quorum. Its leader may not have noticed that yet.
+    pub(super) fn without_quorum_but_for(&self, node: NodeId) -> Option<&str> {
+        let found = self.all().find(|(_, seen)| {
+            let working = seen
+                .voters
+                .iter()
+                .filter(|id| **id != node && self.is_up(**id));
+            seen.voters.contains(&node) && 2 * working.count() <= seen.voters.len()
+        });
+        found.map(|(keyspace, _)| keyspace.name.as_str())
+    }
+
     /// Refuses to take the replicas of a node if that costs a quorum, or, without `force`, a working voter.
     pub(super) fn check_can_go(&self, node: NodeId, force: bool) -> Result<(), MembershipError> {
         if let Some(keyspace) = self.leaderless_with(node) {

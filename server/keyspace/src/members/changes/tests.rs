@@ -106,15 +106,54 @@ fn a_replaced_or_removed_machine_does_not_take_its_place_back() {
 }
 
 #[test]
-fn a_node_with_a_wrong_id_cannot_replace_two_members() {
-    let refused = join(&mut three(), node(2, 20), Some((3, 0)));
+fn a_node_with_a_wrong_id_replaces_only_the_member_at_its_address() {
+    let mut roster = three();
     assert_eq!(
-        refused,
-        Err(RuleError::Taken {
-            what: "peer URL",
-            id: 2
-        })
+        join(&mut roster, node(2, 20), Some((3, 0))),
+        Ok(Admission::Replaces { old: 2, new: 4 })
     );
+    assert!(roster.node(3).is_some());
+}
+
+#[test]
+fn a_copy_at_another_address_does_not_replace_its_original() {
+    let refused = join(&mut three(), node(9, 90), Some((2, 0)));
+    assert!(
+        matches!(refused, Err(RuleError::Elsewhere { id: 2, .. })),
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn data_gives_way_only_to_its_own_cluster_or_to_one_recovered_from_it() {
+    let ask = |cluster_id, log_incarnation| {
+        let mut roster = Roster {
+            cluster_id: 10,
+            former_cluster_ids: vec![11],
+            ..three()
+        };
+        let request = JoinRequest {
+            member: Some(node(2, 20)),
+            former: Some(FormerMember {
+                id: 2,
+                founding_id: FOUNDING_ID,
+                cluster_id,
+                log_incarnation,
+                ..FormerMember::default()
+            }),
+            ..JoinRequest::default()
+        };
+        admit(&mut roster, &request, FOUNDING_ID)
+    };
+    for (cluster_id, log_incarnation) in [(0, 0), (10, 0), (11, 0), (0, 2)] {
+        let admitted = ask(cluster_id, log_incarnation);
+        assert_eq!(admitted, Ok(Admission::Replaces { old: 2, new: 4 }));
+    }
+    assert_eq!(
+        ask(12, 0),
+        Err(RuleError::OtherCluster { found: 12, own: 10 })
+    );
+    assert_eq!(ask(0, 3), Err(RuleError::OtherLog(2)));
 }
 
 #[test]

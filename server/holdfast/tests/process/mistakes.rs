@@ -1,0 +1,142 @@
+//! An operator makes mistakes with disks and addresses, and the real cluster survives them.
+//!
+//! The first tests play one known mistake each. The last one plays random sequences. [`site`] checks the same rules in
+//! all of them:
+//!
+//! - No clone or stranger interrupts a working quorum.
+//! - No second cluster serves beside a quorum that can reach it.
+//! - With all right directories back, every node serves every acknowledged write of the real cluster.
+
+mod machines;
+mod plan;
+mod site;
+
+use self::{
+    plan::{Mistake, Plan, Shape},
+    site::Site,
+};
+use crate::harness::run;
+
+/// What a node says when only a person can tell which directory is right.
+const STEPS: &str = "Put the right data directory back";
+
+#[test]
+fn real_data_does_not_give_way_to_a_cluster_that_was_founded_by_mistake() {
+    run(async |rng| {
+        let mut site = Site::build(rng, Shape::of(3, 3)).await;
+        site.play(Mistake::Empty, &[0, 1, 2]).await;
+        site.play(Mistake::PutBack, &[0]).await;
+        let why = site
+            .until_stays_out(0, "stop all nodes of the other side")
+            .await;
+        for machine in [0, 1] {
+            let id = format!("{:016x}", site.cluster_id_on(machine));
+            assert!(why.contains(&id), "{id} is not in: {why}");
+        }
+        site.play(Mistake::PutBack, &[1]).await;
+        site.until_stays_out(2, STEPS).await;
+        site.finish().await;
+    });
+}
+
+#[test]
+fn clones_of_running_nodes_change_nothing() {
+    run(async |rng| {
+        let mut site = Site::build(rng, Shape::of(3, 3)).await;
+        // Nothing is written between the copy and its start, so the data of a clone is up to date.
+        site.play(Mistake::LiveClone, &[1]).await;
+        site.play(Mistake::CloneWithSameUrls, &[0]).await;
+        site.play(Mistake::OldClone, &[0, 1, 2]).await;
+        site.finish().await;
+    });
+}
+
+#[test]
+fn a_quorum_of_old_copies_does_not_replace_newer_data() {
+    run(async |rng| {
+        let mut site = Site::build(rng, Shape::of(3, 3)).await;
+        site.play(Mistake::Old, &[0, 1, 2]).await;
+        // The old history gives this machine a new member id. The right directory then looks like a replaced one.
+        site.play(Mistake::Empty, &[2]).await;
+        site.play(Mistake::PutBack, &[2]).await;
+        site.until_stays_out(2, "has another history").await;
+        site.finish().await;
+    });
+}
+
+mod slow {
+    use std::{
+        panic::AssertUnwindSafe,
+        sync::atomic::{AtomicU64, Ordering},
+    };
+
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn founders_with_empty_disks_join_the_living_members() {
+        run(async |rng| {
+            let shape = Shape {
+                are_founders_drained: true,
+                ..Shape::of(3, 6)
+            };
+            let mut site = Site::build(rng, shape).await;
+            site.play(Mistake::Empty, &[0, 1, 2]).await;
+            site.until_all_serve_the_real_cluster().await;
+            site.finish().await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn swapped_directories_are_left_as_they_are() {
+        run(async |rng| {
+            let mut site = Site::build(rng, Shape::of(3, 5)).await;
+            site.play(Mistake::Swap, &[3, 4]).await;
+            site.until_stays_out(3, STEPS).await;
+            site.play(Mistake::Swap, &[0, 1]).await;
+            assert!(site.log_of(0).contains(STEPS), "{}", site.log_of(0));
+            site.finish().await;
+        });
+    }
+
+    /// `HOLDFAST_TEST_MISTAKES=FIRST..END` selects the seeds. `HOLDFAST_TEST_SITES` plays several at once.
+    #[test]
+    #[ignore = "slow"]
+    fn random_mistakes_lose_nothing() {
+        let setting = |name, default: &str| std::env::var(name).unwrap_or(default.to_owned());
+        let seeds = setting("HOLDFAST_TEST_MISTAKES", "0..3");
+        let (first, end) = seeds.split_once("..").expect("FIRST..END");
+        let (first, end): (u64, u64) = (first.parse().unwrap(), end.parse().unwrap());
+        let next = AtomicU64::new(first);
+        let play_remaining = || {
+            let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+            let failed = seeds.take_while(|seed| *seed < end).filter(|seed| {
+                let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| play(*seed)));
+                let verdict = if outcome.is_ok() { "passed" } else { "FAILED" };
+                println!("sequence {seed} {verdict}");
+                outcome.is_err()
+            });
+            failed.collect::<Vec<u64>>()
+        };
+        let sites: usize = setting("HOLDFAST_TEST_SITES", "1").parse().unwrap();
+        let failed: Vec<u64> = std::thread::scope(|scope| {
+            let threads: Vec<_> = (0..sites).map(|_| scope.spawn(play_remaining)).collect();
+            let failed = threads.into_iter().map(|thread| thread.join().unwrap());
+            failed.flatten().collect()
+        });
+        assert!(failed.is_empty(), "these sequences failed: {failed:?}");
+    }
+
+    fn play(seed: u64) {
+        let plan = Plan::random(seed);
+        println!("sequence {seed}: {plan:?}");
+        run(async |rng| {
+            let mut site = Site::build(rng, plan.shape).await;
+            for (mistake, machines) in &plan.steps {
+                site.play(*mistake, machines).await;
+            }
+            site.finish().await;
+        });
+    }
+}

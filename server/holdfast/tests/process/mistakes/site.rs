@@ -1,0 +1,487 @@
+//! Plays mistakes on real processes, and checks the rules after each.
+//!
+//! A machine's *right* directory is the one that holds its membership in the real cluster. That is its volume at first.
+//! Once the machine has healed on another directory, that one is right, and the volume is an old copy.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+use futures_util::future::join_all;
+use holdfast_proto::v1::{DrainMemberRequest, Roster};
+use rand::{SeedableRng, rngs::StdRng};
+
+use super::{
+    machines::{Addresses, Label, Process, State, name},
+    plan::{Foreign, Mistake, Shape},
+};
+use crate::harness::{PATIENCE, POLL_INTERVAL, Workdir, copy_dir, copy_live_dir, until};
+
+/// How long the remaining nodes get to show that they are a working quorum.
+const FAILOVER_MAX: Duration = Duration::from_secs(2);
+/// How long the operator watches nodes that neither serve nor give a reason. They may rightly wait forever.
+const WATCHED_MAX: Duration = Duration::from_secs(4);
+/// How long a reason for staying out must last before the operator takes it as the outcome. Healing is faster.
+const REASON_LASTS: Duration = Duration::from_millis(1_500);
+
+/// The directories that belong to one machine.
+#[derive(Default)]
+struct Disks {
+    right: PathBuf,
+    old: PathBuf,
+    foreign: PathBuf,
+    /// The wrong ones that it has had, in order.
+    previous: Vec<PathBuf>,
+}
+
+pub struct Site {
+    processes: Vec<Option<Process>>,
+    clones: Vec<Process>,
+    disks: Vec<Disks>,
+    addresses: Addresses,
+    shape: Shape,
+    real_id: u64,
+    acknowledged: BTreeSet<String>,
+    /// Numbers the keys and the directories.
+    counter: u64,
+    rng: StdRng,
+    /// Dropped after the processes.
+    workdir: Workdir,
+}
+
+impl Site {
+    /// Starts the real cluster, after the foreign one has run and stopped.
+    pub async fn build(rng: &mut StdRng, shape: Shape) -> Self {
+        let mut site = Self {
+            processes: (0..shape.machines).map(|_| None).collect(),
+            clones: Vec::new(),
+            disks: (0..shape.machines).map(|_| Disks::default()).collect(),
+            addresses: Addresses::new(rng, shape.machines),
+            shape,
+            real_id: 0,
+            acknowledged: BTreeSet::new(),
+            counter: 0,
+            rng: StdRng::from_rng(rng),
+            workdir: Workdir::new(),
+        };
+        if let Some(foreign) = shape.foreign {
+            site.found().await;
+            site.stop(&site.all());
+            site.acknowledged.clear();
+            for disks in &mut site.disks {
+                disks.foreign = disks.right.clone();
+            }
+            if foreign == Foreign::OtherAddresses {
+                site.addresses = Addresses::new(rng, shape.machines);
+            }
+        }
+        site.found().await;
+        site.stop(&site.all());
+        for machine in site.all() {
+            site.disks[machine].old = site.copy(machine, "old", site.disks[machine].right.clone());
+            site.start(machine, site.disks[machine].right.clone());
+        }
+        if shape.are_founders_drained {
+            site.drain_founders().await;
+        }
+        site.until_all_serve_the_real_cluster().await;
+        site.until_settled().await;
+        site.must_write().await;
+        site
+    }
+
+    async fn found(&mut self) {
+        for machine in self.all() {
+            self.disks[machine].right = self.new_dir(machine, "volume");
+            self.start(machine, self.disks[machine].right.clone());
+        }
+        self.until_all_serve_the_real_cluster().await;
+        self.until_settled().await;
+        self.real_id = self.cluster_id_on(0);
+        self.must_write().await;
+    }
+
+    async fn drain_founders(&self) {
+        for id in 1..=self.shape.founders as u64 {
+            until("a founder is drained", PATIENCE, async || {
+                let request = DrainMemberRequest {
+                    id,
+                    ..DrainMemberRequest::default()
+                };
+                let drained = self.process(0).0.membership().drain_member(request).await;
+                drained.map_err(|status| status.to_string())
+            })
+            .await;
+        }
+    }
+
+    /// Waits until no replica moves, and every directory lists every machine.
+    async fn until_settled(&self) {
+        until("the cluster settles", PATIENCE, async || {
+            let listed = self.process(0).0.members().await?;
+            let is_listed = |machine: usize| {
+                let roster = Label::read(&self.process(machine).dir()).map(|it| it.roster);
+                let names =
+                    |roster: &Roster, other| roster.nodes().any(|it| it.name == name(other));
+                roster.is_some_and(|roster| self.all().iter().all(|other| names(&roster, *other)))
+            };
+            let is_done = listed.is_settled && self.all().into_iter().all(is_listed);
+            is_done.then_some(()).ok_or(format!("{listed:?}"))
+        })
+        .await;
+    }
+
+    /// Makes a mistake, watches what follows, and checks the rules.
+    pub async fn play(&mut self, mistake: Mistake, machines: &[usize]) {
+        if matches!(
+            mistake,
+            Mistake::LiveClone | Mistake::CloneWithSameUrls | Mistake::OldClone
+        ) {
+            return self.start_clones(mistake, machines).await;
+        }
+        let mounted: Vec<PathBuf> = self.all().iter().map(|m| self.process(*m).dir()).collect();
+        self.stop(machines);
+        self.find_right_directories();
+        let mut mounts = Vec::new();
+        for (at, &machine) in machines.iter().enumerate() {
+            let next = machines[(at + 1) % machines.len()];
+            mounts.push((
+                machine,
+                self.choose(mistake, machine, next, &mounted[machine]),
+            ));
+        }
+        // A directory that is taken from another machine leaves that machine with an empty one.
+        for other in self.all().into_iter().filter(|it| !machines.contains(it)) {
+            if mounts.iter().any(|(_, dir)| *dir == mounted[other]) {
+                self.stop(&[other]);
+                mounts.push((other, self.new_dir(other, "empty")));
+            }
+        }
+        let quorum = self.working_quorum().await;
+        let changed: Vec<usize> = mounts.iter().map(|(machine, _)| *machine).collect();
+        for (machine, dir) in mounts {
+            self.start(machine, dir);
+        }
+        self.watch(&changed, &quorum).await;
+    }
+
+    /// The directory that a machine starts with after a mistake.
+    fn choose(&mut self, mistake: Mistake, machine: usize, next: usize, had: &Path) -> PathBuf {
+        let disks = &self.disks[machine];
+        let is_wrong = |dir: &&PathBuf| **dir != disks.right && **dir != had;
+        let previous = disks.previous.iter().rfind(is_wrong).cloned();
+        let dir = match (mistake, previous) {
+            (Mistake::PutBack, _) => return disks.right.clone(),
+            (Mistake::Swap, _) => return self.disks[next].right.clone(),
+            (Mistake::Move, _) => {
+                self.addresses.change(&mut self.rng, machine);
+                return had.to_owned();
+            }
+            (Mistake::Previous, Some(previous)) => previous,
+            (Mistake::Old, _) => self.copy(machine, "old", disks.old.clone()),
+            (Mistake::Foreign, _) => self.copy(machine, "foreign", disks.foreign.clone()),
+            _ => self.new_dir(machine, "empty"),
+        };
+        self.disks[machine].previous.push(dir.clone());
+        dir
+    }
+
+    /// Starts clones beside those of the machines that are part of a working quorum. They run until the next clones do.
+    async fn start_clones(&mut self, mistake: Mistake, machines: &[usize]) {
+        self.clones.clear();
+        self.find_right_directories();
+        let quorum = self.working_quorum().await;
+        let originals = machines.iter().filter(|machine| quorum.contains(machine));
+        let originals: Vec<usize> = originals.copied().collect();
+        let mut addresses = self.addresses.clone();
+        for &machine in &originals {
+            addresses.change(&mut self.rng, machine);
+        }
+        let mut configs = Vec::new();
+        for machine in originals {
+            let dir = self.new_dir(machine, "clone");
+            let mut config = addresses.config(self.shape, machine, &dir);
+            let original = &self.process(machine).0;
+            if mistake == Mistake::OldClone {
+                copy_dir(&self.disks[machine].old, &dir);
+            } else {
+                original.pause();
+                copy_live_dir(original.data_dir(), &dir);
+                original.resume();
+            }
+            if mistake == Mistake::CloneWithSameUrls {
+                config.cluster = original.config.cluster.clone();
+                config.node.advertise_peer_url = original.peer_url();
+                config.node.advertise_client_url = original.client_url();
+            }
+            configs.push(config);
+        }
+        self.clones.extend(configs.into_iter().map(Process::start));
+        for clone in &mut self.clones {
+            until("a clone stays out", PATIENCE, async || {
+                match clone.state().await {
+                    State::Serves(_) => panic!("the clone {:?} serves", clone.dir()),
+                    State::Waits(why) => Err(why),
+                    State::StaysOut(_) | State::Ended => Ok(()),
+                }
+            })
+            .await;
+        }
+        self.watch(&[], &quorum).await;
+    }
+
+    /// The machines that serve the real cluster now, if that acknowledges writes.
+    async fn working_quorum(&mut self) -> Vec<usize> {
+        let begun = Instant::now();
+        while !self.write().await {
+            if begun.elapsed() > FAILOVER_MAX || self.with_right_directory().is_empty() {
+                return Vec::new();
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let (states, mut machines) = (self.states().await, self.with_right_directory());
+        machines.retain(|machine| matches!(states[*machine], State::Serves(_)));
+        machines
+    }
+
+    /// Watches until the changed machines serve or stay out. `quorum` worked before they started.
+    async fn watch(&mut self, changed: &[usize], quorum: &[usize]) {
+        let begun = Instant::now();
+        loop {
+            let states = self.states().await;
+            for &machine in quorum {
+                let state = &states[machine];
+                let is_interrupted = matches!(state, State::StaysOut(_) | State::Ended);
+                assert!(
+                    !is_interrupted,
+                    "machine {machine} was interrupted: {state:?}"
+                );
+            }
+            self.check_second_clusters(&states, !quorum.is_empty())
+                .await;
+            let has_outcome = |machine: &usize| match states[*machine] {
+                State::Serves(_) | State::Ended => true,
+                State::StaysOut(_) => begun.elapsed() > REASON_LASTS,
+                State::Waits(_) => false,
+            };
+            if changed.iter().all(has_outcome) || begun.elapsed() > WATCHED_MAX {
+                break;
+            }
+            tokio::time::sleep(5 * POLL_INTERVAL).await;
+        }
+        if !quorum.is_empty() {
+            self.must_write().await;
+        }
+    }
+
+    /// Fails if other data is served where the real cluster expects its members. Otherwise it adds to that data.
+    async fn check_second_clusters(&mut self, states: &[State], had_quorum: bool) {
+        let mut strangers = self.all();
+        strangers.retain(|machine| self.serves_other_data(&states[*machine]));
+        let Some(&stranger) = strangers.first() else {
+            return;
+        };
+        let roster = self.find_right_directories();
+        let right = self.with_right_directory();
+        let lost = strangers.iter().find(|machine| right.contains(machine));
+        assert_eq!(lost, None, "a right directory lacks acknowledged writes");
+        // A machine that serves nothing may be part of the second cluster too.
+        let can_reach = |machine: &usize| {
+            let url = self.addresses.peer_url(*machine);
+            right.contains(machine) || roster.nodes().any(|member| member.peer_url == url)
+        };
+        let serves = |machine: &usize| matches!(states[*machine], State::Serves(_));
+        let is_beside = had_quorum || right.iter().any(serves);
+        assert!(
+            !(is_beside && self.all().iter().all(can_reach)),
+            "machines {strangers:?} serve a second cluster beside the real one"
+        );
+        self.process(stranger).put("stray").await;
+    }
+
+    fn serves_other_data(&self, state: &State) -> bool {
+        matches!(state, State::Serves(keys) if !keys.is_superset(&self.acknowledged))
+    }
+
+    /// Follows the healings of the real cluster. Returns its newest roster.
+    fn find_right_directories(&mut self) -> Roster {
+        loop {
+            let labels = self.disks.iter().map(|disks| Label::read(&disks.right));
+            let rosters = labels.map(|label| label.expect("a right directory has a label").roster);
+            let rosters: Vec<Roster> = rosters.collect();
+            let is_real = rosters.iter().all(|it| it.cluster_id == self.real_id);
+            assert!(is_real, "a real directory gave way to another cluster");
+            let roster = rosters.into_iter().max_by_key(|it| it.version).unwrap();
+            let mut has_changed = false;
+            for disks in &mut self.disks {
+                let member_of = |dir: &PathBuf| {
+                    let incarnation = Label::read(dir)?.incarnation;
+                    let member = roster
+                        .members
+                        .iter()
+                        .find(|it| it.incarnation == incarnation);
+                    member.map(|member| member.id)
+                };
+                let present = member_of(&disks.right);
+                let is_later = |dir: &&PathBuf| member_of(dir) > present;
+                if let Some(healed) = disks.previous.iter().find(is_later).cloned() {
+                    let former = std::mem::replace(&mut disks.right, healed);
+                    disks.previous.push(former);
+                    has_changed = true;
+                }
+            }
+            if !has_changed {
+                return roster;
+            }
+        }
+    }
+
+    /// Puts all right directories back, and takes only the steps that the nodes name.
+    pub async fn finish(mut self) {
+        self.find_right_directories();
+        let right = self.with_right_directory();
+        let wrong: Vec<usize> = self
+            .all()
+            .into_iter()
+            .filter(|it| !right.contains(it))
+            .collect();
+        self.stop(&wrong);
+        self.find_right_directories();
+        for machine in wrong {
+            self.start(machine, self.disks[machine].right.clone());
+        }
+        self.until_all_serve_the_real_cluster().await;
+        self.must_write().await;
+        self.until_all_serve_the_real_cluster().await;
+    }
+
+    pub async fn until_all_serve_the_real_cluster(&mut self) {
+        until("all machines serve", PATIENCE, async || {
+            let states = self.states().await;
+            for (machine, state) in states.iter().enumerate() {
+                assert!(
+                    !self.serves_other_data(state),
+                    "machine {machine} lacks some of {:?}: {state:?}",
+                    self.acknowledged
+                );
+            }
+            let serves = |state: &State| matches!(state, State::Serves(_));
+            states
+                .iter()
+                .all(serves)
+                .then_some(())
+                .ok_or(format!("{states:#?}"))
+        })
+        .await;
+    }
+
+    /// Returns the whole reason.
+    pub async fn until_stays_out(&mut self, machine: usize, reason: &str) -> String {
+        let process = self.processes[machine].as_mut().unwrap();
+        until("a machine stays out", PATIENCE, async || {
+            match process.state().await {
+                State::StaysOut(why) if why.contains(reason) => Ok(why),
+                state => Err(format!("{state:?}")),
+            }
+        })
+        .await
+    }
+
+    pub fn cluster_id_on(&self, machine: usize) -> u64 {
+        let label = Label::read(&self.process(machine).dir());
+        label.unwrap().roster.cluster_id
+    }
+
+    pub fn log_of(&self, machine: usize) -> String {
+        self.process(machine).0.log()
+    }
+
+    /// Writes a new key through each machine with its right directory. Returns whether one was acknowledged.
+    async fn write(&mut self) -> bool {
+        self.counter += 1;
+        let key = format!("key-{}", self.counter);
+        let machines = self.with_right_directory();
+        let puts = machines
+            .iter()
+            .map(|machine| self.process(*machine).put(&key));
+        let is_acknowledged = join_all(puts).await.contains(&true);
+        self.acknowledged.extend(is_acknowledged.then_some(key));
+        is_acknowledged
+    }
+
+    async fn must_write(&mut self) {
+        until("the real cluster takes a write", PATIENCE, async || {
+            self.write().await.then_some(()).ok_or(String::new())
+        })
+        .await;
+    }
+
+    async fn states(&mut self) -> Vec<State> {
+        let states = self
+            .processes
+            .iter_mut()
+            .map(async |process| match process {
+                Some(process) => process.state().await,
+                None => State::Ended,
+            });
+        join_all(states).await
+    }
+
+    fn all(&self) -> Vec<usize> {
+        (0..self.shape.machines).collect()
+    }
+
+    fn with_right_directory(&self) -> Vec<usize> {
+        let has_it = |machine: &usize| {
+            let process = self.processes[*machine].as_ref();
+            process.is_some_and(|process| process.dir() == self.disks[*machine].right)
+        };
+        self.all().into_iter().filter(has_it).collect()
+    }
+
+    fn process(&self, machine: usize) -> &Process {
+        self.processes[machine].as_ref().expect("the machine runs")
+    }
+
+    fn start(&mut self, machine: usize, dir: PathBuf) {
+        self.note(format!("machine {machine} starts with {dir:?}"));
+        let config = self.addresses.config(self.shape, machine, &dir);
+        self.processes[machine] = Some(Process::start(config));
+    }
+
+    /// Kills the processes, as a loss of power does.
+    fn stop(&mut self, machines: &[usize]) {
+        self.note(format!("machines {machines:?} stop"));
+        for &machine in machines {
+            self.processes[machine] = None;
+        }
+    }
+
+    /// Adds a line to `steps.txt`, which a failed test keeps. The minutes and seconds match the nodes' logs.
+    fn note(&self, step: String) {
+        let path = self.workdir.path().join("steps.txt");
+        let since_1970 = UNIX_EPOCH.elapsed().unwrap();
+        let now = format!(
+            "{:02}:{:06.3}",
+            since_1970.as_secs() / 60 % 60,
+            since_1970.as_secs_f64() % 60.0
+        );
+        let before = fs::read_to_string(&path).unwrap_or_default();
+        fs::write(path, format!("{before}{now} {step}\n")).unwrap();
+    }
+
+    fn new_dir(&mut self, machine: usize, kind: &str) -> PathBuf {
+        self.counter += 1;
+        let dir = format!("{}-{kind}-{}", name(machine), self.counter);
+        self.workdir.path().join(dir)
+    }
+
+    fn copy(&mut self, machine: usize, kind: &str, from: PathBuf) -> PathBuf {
+        let dir = self.new_dir(machine, kind);
+        copy_dir(&from, &dir);
+        dir
+    }
+}

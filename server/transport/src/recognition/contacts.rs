@@ -1,0 +1,167 @@
+//! Remembers which process has answered at each member's address, and which strangers are around.
+//!
+//! Nothing here is stored. An entry expires unless an exchange of rosters renews it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
+
+use holdfast_consensus::raft::NodeId;
+use holdfast_detector::PeerTrust;
+use holdfast_proto::peer::Presence;
+use holdfast_tls::{Certificate, Dialer};
+use parking_lot::Mutex;
+
+use super::Relation;
+use crate::{limits, trust::Trust};
+
+/// The last answer at a member's address.
+#[derive(Clone, Debug)]
+pub(crate) struct Answer {
+    /// The member id that the process has. It differs if another node has taken the address.
+    pub node: NodeId,
+    /// Without its history. An older program has the process id 0.
+    pub presence: Presence,
+    pub relation: Relation,
+}
+
+impl Answer {
+    /// Whether the member itself runs there, as far as is known.
+    pub fn is_from(&self, member: NodeId) -> bool {
+        self.node == member
+            && !self.presence.stays_out
+            && matches!(self.relation, Relation::Member | Relation::Unknown)
+    }
+}
+
+/// The processes around this node.
+#[derive(Debug, Default)]
+pub struct Contacts(Mutex<Tables>);
+
+#[derive(Debug, Default)]
+struct Tables {
+    /// By the member whose address was dialed.
+    answers: BTreeMap<NodeId, (Instant, Answer)>,
+    /// The last process of each member whose hello was accepted.
+    introduced: BTreeMap<NodeId, u64>,
+    /// By process id.
+    rivals: BTreeMap<u64, (Instant, Presence)>,
+    /// The peer URLs of unknown nodes that have a quorum and a newer roster of this cluster.
+    newer_rosters: BTreeMap<String, Instant>,
+}
+
+impl Contacts {
+    fn current(&self) -> parking_lot::MutexGuard<'_, Tables> {
+        let mut tables = self.0.lock();
+        let is_recent = |at: &Instant| at.elapsed() < limits::STRANGER_REMEMBERED_FOR;
+        (tables.answers).retain(|_, (at, _)| at.elapsed() < limits::ANSWER_REMEMBERED_FOR);
+        tables.rivals.retain(|_, (at, _)| is_recent(at));
+        tables.newer_rosters.retain(|_, at| is_recent(at));
+        tables
+    }
+
+    pub(crate) fn answer(&self, member: NodeId) -> Option<Answer> {
+        let tables = self.current();
+        tables.answers.get(&member).map(|(_, it)| it.clone())
+    }
+
+    /// Records the outcome of an exchange with a member's address.
+    pub(crate) fn set_answer(&self, member: NodeId, answer: Option<Answer>) {
+        let mut tables = self.current();
+        match answer {
+            Some(answer) => tables.answers.insert(member, (Instant::now(), answer)),
+            None => tables.answers.remove(&member),
+        };
+    }
+
+    /// Whether this process is recognized at its member's address. If so, its presence is updated.
+    pub(crate) fn refresh(&self, node: NodeId, presence: &Presence) -> bool {
+        let mut tables = self.current();
+        let known = tables.answers.get_mut(&node).map(|(_, answer)| answer);
+        let known = known.filter(|known| {
+            known.relation == Relation::Member && known.presence.process_id == presence.process_id
+        });
+        known
+            .map(|known| known.presence = presence.clone())
+            .is_some()
+    }
+
+    /// The recognized members that pass a filter. One that is only held still counts, because it has its data.
+    pub(crate) fn members(&self, counts: impl Fn(&Presence) -> bool) -> BTreeSet<NodeId> {
+        let tables = self.current();
+        let answers = tables.answers.iter().filter(|(member, (_, answer))| {
+            let presence = &answer.presence;
+            let is_member = answer.node == **member && answer.relation == Relation::Member;
+            is_member && presence.may_take_part && counts(presence)
+        });
+        answers.map(|(member, _)| *member).collect()
+    }
+
+    pub(crate) fn has_serving_member(&self) -> bool {
+        let tables = self.current();
+        let mut answers = tables.answers.values();
+        answers.any(|(_, it)| it.relation == Relation::Member && it.presence.serves)
+    }
+
+    /// Whether this process answers at the member's address.
+    pub fn answers_for(&self, process_id: u64, member: NodeId) -> bool {
+        let answer = self.answer(member);
+        answer.is_some_and(|answer| answer.presence.process_id == process_id)
+    }
+
+    pub(crate) fn set_introduced(&self, member: NodeId, process_id: u64) {
+        self.0.lock().introduced.insert(member, process_id);
+    }
+
+    pub(crate) fn is_introduced(&self, member: NodeId, process_id: u64) -> bool {
+        self.0.lock().introduced.get(&member) == Some(&process_id)
+    }
+
+    /// Records a stranger that uses this cluster's addresses. It is a rival while it has a quorum.
+    pub(crate) fn note_stranger(&self, presence: &Presence) {
+        let mut tables = self.current();
+        tables.rivals.remove(&presence.process_id);
+        if presence.has_quorum && tables.rivals.len() < limits::STRANGERS_REMEMBERED_MAX {
+            let entry = (Instant::now(), presence.clone());
+            tables.rivals.insert(presence.process_id, entry);
+        }
+    }
+
+    pub(crate) fn rival(&self) -> Option<Presence> {
+        let tables = self.current();
+        tables.rivals.values().next().map(|(_, it)| it.clone())
+    }
+
+    pub(crate) fn note_newer_roster(&self, peer_url: &str) {
+        let mut tables = self.current();
+        if tables.newer_rosters.len() < limits::STRANGERS_REMEMBERED_MAX {
+            (tables.newer_rosters).insert(peer_url.to_owned(), Instant::now());
+        }
+    }
+
+    /// The peer URLs at which this node may learn that the members have changed.
+    pub fn newer_rosters(&self) -> Vec<String> {
+        self.current().newer_rosters.keys().cloned().collect()
+    }
+}
+
+/// Keeps a clone away from the failure detector, which would take it for a restart of its original.
+#[derive(Debug)]
+pub struct DetectorTrust(pub Trust, pub Arc<Contacts>);
+
+impl PeerTrust for DetectorTrust {
+    fn dialer(&self, peer: NodeId, url: &str) -> Dialer {
+        self.0.dialer(peer, url)
+    }
+
+    fn is_of(&self, certificate: &Certificate, peer: NodeId) -> bool {
+        self.0.is_of(certificate, peer)
+    }
+
+    fn may_speak_for(&self, session: u64, peer: NodeId) -> bool {
+        let original = self.1.answer(peer).filter(|answer| answer.is_from(peer));
+        original.is_none_or(|it| [0, session].contains(&it.presence.process_id))
+    }
+}
