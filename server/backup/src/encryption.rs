@@ -1,7 +1,13 @@
 //! Encryption of backups, in the format of [age](https://age-encryption.org).
 //!
 //! Whoever writes a backup needs only public keys, so a node cannot read its own archive. A whole file or object is one
-//! message of age. The keys are its post-quantum kind, because a stolen backup can be kept for years.
+//! message of age. New keys are its post-quantum kind, because a stolen backup can be kept for years. The classic keys of
+//! `age-keygen` work too.
+
+#![allow(
+    deprecated,
+    reason = "age discourages classic keys, but operators have them"
+)]
 
 use std::{
     io::{self, Write},
@@ -9,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use age::{DecryptError, pq, secrecy::ExposeSecret, stream::StreamWriter};
+use age::{DecryptError, pq, secrecy::ExposeSecret, stream::StreamWriter, x25519};
 use bytes::Bytes;
 use futures_util::{
     AsyncReadExt, Stream, StreamExt, TryStreamExt,
@@ -23,11 +29,17 @@ pub(crate) const MAGIC: &[u8] = b"age-encryption.org/";
 
 /// The public keys for which a backup is encrypted. Without any, it is not encrypted.
 #[derive(Clone, Default)]
-pub struct Recipients(Vec<pq::Recipient>);
+pub struct Recipients {
+    // At most one of the two has keys. age refuses a mix, because the classic key would weaken the other.
+    post_quantum: Vec<pq::Recipient>,
+    classic: Vec<x25519::Recipient>,
+}
 
 /// The private keys with which backups are read. With any, a backup that is not encrypted is still read.
 #[derive(Clone, Default)]
-pub struct Identities(Arc<[pq::Identity]>);
+pub struct Identities(Arc<[Identity]>);
+
+type Identity = Box<dyn age::Identity + Send + Sync>;
 
 /// Encrypts a stream, piece by piece. Without recipients, it passes the pieces on.
 pub struct Sealer(Option<(StreamWriter<Output>, std::sync::mpsc::Receiver<Vec<u8>>)>);
@@ -47,29 +59,54 @@ impl Write for Output {
 }
 
 impl Recipients {
-    /// Reads keys of the form `age1pq1…`.
+    /// Reads keys of the form `age1pq1…` or `age1…`.
     pub fn parse(keys: &[String]) -> Result<Self, Error> {
-        // The message does not repeat the text, which may be a private key.
-        let wrong = |_| {
-            Error::Key(
-                "a key to encrypt backups must be a post-quantum public key of age (age1pq1…); `holdfastctl snapshot keygen` makes one".into(),
-            )
-        };
-        let keys = keys.iter().map(|key| key.trim().parse().map_err(wrong));
-        keys.collect::<Result<_, _>>().map(Self)
+        let mut all = Self::default();
+        for key in keys.iter().map(|key| key.trim()) {
+            if let Ok(key) = key.parse() {
+                all.post_quantum.push(key);
+            } else if let Ok(key) = key.parse() {
+                all.classic.push(key);
+            } else {
+                // The message does not repeat the text, which may be a private key.
+                return Err(Error::Key(
+                    "a key to encrypt backups must be a public key of age (age1…); `holdfastctl snapshot keygen` makes one".into(),
+                ));
+            }
+        }
+        if !all.post_quantum.is_empty() && !all.classic.is_empty() {
+            return Err(Error::Key(
+                "the keys to encrypt backups must all be post-quantum (age1pq1…) or all be classic; age does not mix them".into(),
+            ));
+        }
+        Ok(all)
     }
 
     /// Adds a key that exists only in this process, so that the writer can check its file.
     pub fn add_own_key(&mut self) -> Identities {
-        let own = (!self.0.is_empty()).then(pq::Identity::generate);
-        self.0.extend(own.iter().map(pq::Identity::to_public));
-        Identities(own.into_iter().collect())
+        let own: Identity = if !self.post_quantum.is_empty() {
+            let own = pq::Identity::generate();
+            self.post_quantum.push(own.to_public());
+            Box::new(own)
+        } else if !self.classic.is_empty() {
+            let own = x25519::Identity::generate();
+            self.classic.push(own.to_public());
+            Box::new(own)
+        } else {
+            return Identities::default();
+        };
+        Identities(Arc::new([own]))
     }
 
     /// Begins one file or object.
     pub fn sealer(&self) -> Sealer {
-        let recipients = self.0.iter().map(|key| key as &dyn age::Recipient);
-        Sealer((!self.0.is_empty()).then(|| {
+        let post_quantum = self
+            .post_quantum
+            .iter()
+            .map(|key| key as &dyn age::Recipient);
+        let classic = self.classic.iter().map(|key| key as &dyn age::Recipient);
+        let mut recipients = post_quantum.chain(classic).peekable();
+        Sealer(recipients.peek().is_some().then(|| {
             let (sender, written) = std::sync::mpsc::channel();
             let encryptor =
                 age::Encryptor::with_recipients(recipients).expect("the keys are of one kind");
@@ -125,14 +162,20 @@ impl Identities {
         let read = opened.and_then(|mut file| io::Read::read_to_string(&mut file, &mut text));
         read.map_err(|error| refused(&error))?;
         Self::parse(&text).ok_or_else(|| {
-            refused(&"it must hold private keys of age (AGE-SECRET-KEY-PQ-1…), one in each line")
+            refused(&"it must hold private keys of age (AGE-SECRET-KEY-…), one in each line")
         })
     }
 
     fn parse(text: &str) -> Option<Self> {
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
         let keys = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let keys: Arc<[_]> = keys.map(|line| line.parse().ok()).collect::<Option<_>>()?;
+        let parse = |line: &str| -> Option<Identity> {
+            match line.parse::<pq::Identity>() {
+                Ok(key) => Some(Box::new(key)),
+                Err(_) => Some(Box::new(line.parse::<x25519::Identity>().ok()?)),
+            }
+        };
+        let keys: Arc<[_]> = keys.map(parse).collect::<Option<_>>()?;
         (!keys.is_empty()).then_some(Self(keys))
     }
 
@@ -154,7 +197,7 @@ impl Identities {
             }
             let reader = input.map_err(io::Error::other).into_async_read();
             let decryptor = age::Decryptor::new_async_buffered(reader).await;
-            let keys = keys.iter().map(|key| key as &dyn age::Identity);
+            let keys = keys.iter().map(|key| key.as_ref() as &dyn age::Identity);
             let reader = decryptor
                 .and_then(|it| it.decrypt_async(keys))
                 .map_err(not_opened)?;
@@ -234,6 +277,37 @@ mod tests {
         ));
         assert!(opened(&first, &bytes[..bytes.len() - 1]).is_err());
         assert!(opened(&first, &sealed(&[], &plain)).unwrap() == plain);
+    }
+
+    /// `age-keygen` 1.1.1 wrote this file.
+    const CLASSIC: &str = include_str!("../testdata/age-keygen.key");
+
+    fn classic_public() -> String {
+        let mut words = CLASSIC.split_whitespace();
+        words.find(|it| it.starts_with("age1")).unwrap().to_owned()
+    }
+
+    #[test]
+    fn a_key_of_age_keygen_works_also_in_a_file_with_other_keys() {
+        let (file, public) = generate_key();
+        let both = Identities::parse(&format!("{file}{CLASSIC}")).unwrap();
+        for public in [public, classic_public()] {
+            let mut recipients = Recipients::parse(&[public]).unwrap();
+            let own = recipients.add_own_key();
+            let mut sealer = recipients.sealer();
+            let bytes = [sealer.seal("plain".into()), sealer.finish()].concat();
+            assert_eq!(opened(&both, &bytes).unwrap(), b"plain");
+            assert_eq!(opened(&own, &bytes).unwrap(), b"plain");
+            assert!(matches!(opened(&key().0, &bytes), Err(Error::WrongKey)));
+        }
+    }
+
+    #[test]
+    fn mixed_kinds_and_private_keys_are_refused_as_recipients() {
+        let refusal = |keys: &[String]| Recipients::parse(keys).err().unwrap().to_string();
+        assert!(refusal(&[key().1, classic_public()]).contains("does not mix"));
+        let private = CLASSIC.lines().last().unwrap().to_owned();
+        assert!(!refusal(&[private]).contains("SECRET"));
     }
 
     #[test]

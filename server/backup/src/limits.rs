@@ -29,5 +29,14 @@ pub const HISTORY_OVERLAP_MS_MAX: u64 = 10_000;
 pub const STORE_RETRIES_MAX: usize = 3;
 /// Time after which a request to S3 is not repeated any more.
 pub const STORE_RETRY_TIME_MAX: Duration = Duration::from_secs(15);
+/// Time for a request to S3 that moves little data. At the bound: the request fails.
+pub const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
+/// Bytes that such a request moves. Beyond: it is a transfer.
+pub const REQUEST_BYTES_MAX: u64 = MIB as u64 / 4;
+/// Time for a transfer to or from S3. It is enough for all parts of an upload, or all reads of a restore, to share a link
+/// of 2 Mbit/s. At the bound: the request fails.
+pub const TRANSFER_TIME_MAX: Duration = Duration::from_secs(300);
+/// Objects in one bulk delete. S3 accepts no more. At the bound: the next request follows.
+pub const DELETES_MAX: usize = 1000;
 /// Size of a file with private keys. At the bound: the rest is not read.
 pub const KEY_FILE_BYTES_MAX: u64 = 1 << 20;

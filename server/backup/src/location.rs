@@ -8,13 +8,19 @@
 //! Credentials come from `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Without them, the S3 library would ask the
 //! metadata service of the machine. That is allowed only with `credentials=role`.
 
+mod s3;
+
 use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt, path::PathBuf, str::FromStr, sync::Arc};
 
 use object_store::{
-    ObjectStore, RetryConfig, aws::AmazonS3Builder, local::LocalFileSystem, path::Path,
+    ObjectStore,
+    aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum},
+    local::LocalFileSystem,
+    path::Path,
     prefix::PrefixStore,
 };
 
+use self::s3::S3Store;
 use crate::{Error, limits};
 
 /// Where an archive is.
@@ -34,6 +40,7 @@ struct Bucket {
     endpoint: Option<String>,
     region: Option<String>,
     uses_role: bool,
+    omits_checksum: bool,
 }
 
 fn refused(why: impl Into<String>) -> Error {
@@ -83,10 +90,7 @@ impl Location {
                 ))
             }
             Place::S3(bucket) => {
-                // This fails only if a provider is already installed.
-                #[allow(deprecated, reason = "the other provider needs a much longer build")]
-                let _ = rustls::crypto::ring::default_provider().install_default();
-                let store = bucket.builder(environment)?.build()?;
+                let store = S3Store::new(bucket.builder(environment)?, limits::REQUEST_TIME_MAX)?;
                 Ok(Arc::new(PrefixStore::new(store, bucket.prefix.clone())))
             }
         }
@@ -111,9 +115,10 @@ impl Bucket {
                 Some(("endpoint", url)) => bucket.endpoint = Some(url.to_owned()),
                 Some(("region", region)) => bucket.region = Some(region.to_owned()),
                 Some(("credentials", "role")) => bucket.uses_role = true,
+                Some(("checksum", "off")) => bucket.omits_checksum = true,
                 _ => {
                     return Err(refused(
-                        "the options after ? are endpoint=URL, region=NAME and credentials=role",
+                        "the options after ? are endpoint=URL, region=NAME, credentials=role and checksum=off",
                     ));
                 }
             }
@@ -151,6 +156,15 @@ impl Bucket {
             }
             builder = builder.with_endpoint(url).with_allow_http(is_plain);
         }
+        if let Some(url) = &self.endpoint {
+            // The library prefers this key, and has read it from `AWS_ENDPOINT_URL_S3` for a role.
+            builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, url);
+        }
+        // A bucket with Object Lock refuses uploads without a checksum.
+        let algorithm = builder.get_config_value(&AmazonS3ConfigKey::Checksum);
+        if algorithm.is_none() && !self.omits_checksum {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
         if let Some(region) = self.region.clone().or_else(|| variable("AWS_REGION")) {
             if region.is_empty()
                 || !region
@@ -161,13 +175,7 @@ impl Bucket {
             }
             builder = builder.with_region(region);
         }
-        Ok(builder
-            .with_bucket_name(&self.name)
-            .with_retry(RetryConfig {
-                max_retries: limits::STORE_RETRIES_MAX,
-                retry_timeout: limits::STORE_RETRY_TIME_MAX,
-                ..RetryConfig::default()
-            }))
+        Ok(builder.with_bucket_name(&self.name))
     }
 }
 

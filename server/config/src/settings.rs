@@ -407,7 +407,7 @@ const OPERATION: &[Setting] = &[
         "backup-encrypt-to",
         Kind::Keys,
         Some("no encryption"),
-        "Public keys of age (age1pq1...) for which backups are encrypted. The cluster uses the keys that most nodes have, also after they drop them. The word none ends the encryption. May be repeated",
+        "Public keys of age (age1...) for which backups are encrypted. The cluster uses the keys that most nodes have, also after they drop them. The word none ends the encryption. May be repeated",
     ),
     setting(
         "console",

@@ -27,8 +27,9 @@ pub const BACKUP_UPLOADS_MAX: usize = 16;
 pub const BACKUP_CHANGE_OBJECTS_MAX: usize = 20_000;
 /// A new base is written when the changes are larger than the last base and than this.
 pub const BACKUP_CHANGE_BYTES_MIN: u64 = 256 << 20;
-/// Longest wait for one step of an upload. At the bound: the upload fails.
-pub const BACKUP_STALL_MAX: Duration = Duration::from_secs(120);
+/// Longest wait for one step of an upload. The last step sends up to 30 MiB, which takes 126 s at 2 Mbit/s. At the bound:
+/// the upload fails.
+pub const BACKUP_STALL_MAX: Duration = holdfast_backup::limits::TRANSFER_TIME_MAX;
 /// Pause after a failure.
 pub const BACKUP_RETRY_AFTER: Duration = Duration::from_secs(2);
 /// Pause after a failed base while an earlier base exists.
