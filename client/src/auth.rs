@@ -7,6 +7,7 @@ use bytes::Bytes;
 use holdfast_proto::{
     authpb::{Permission, UserAddOptions},
     etcdserverpb::{self as pb, AuthStatusResponse, KeyspacePermission},
+    v1::{BackupAccounts, BackupAccountsRequest},
 };
 
 use crate::{
@@ -39,6 +40,11 @@ impl Client {
     /// Whether authentication is on.
     pub async fn auth_status(&self) -> Result<AuthStatusResponse> {
         self.run(pb::AuthStatusRequest {}).await
+    }
+
+    /// All users and roles, with the hashes of the passwords. It needs the role `root`. etcd does not support it.
+    pub async fn accounts(&self) -> Result<BackupAccounts> {
+        self.run(BackupAccountsRequest {}).await
     }
 
     /// A token for requests that do not go through this library.

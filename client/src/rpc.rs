@@ -176,6 +176,7 @@ rpc!(WarningsRequest => WarningsResponse, AdminClient.warnings, |_| Class::Read)
 // An id that nobody uses gives way by itself.
 rpc!(RegisterRequest => RegisterResponse, SessionsClient.register, |_| Class::Read);
 rpc!(TransferLeaderRequest => TransferLeaderResponse, AdminClient.transfer_leader, |_| Class::Once);
+rpc!(v1::BackupAccountsRequest => v1::BackupAccounts, BackupsClient.accounts, |_| Class::Read);
 rpc!(BeginRestoreRequest => BeginRestoreResponse, BackupsClient.begin_restore, |begin| if begin.check_only { Class::Read } else { Class::Once });
 rpc!(v1::RestoreRequest => v1::RestoreResponse, BackupsClient.restore, |restore| if restore.begin.as_ref().is_some_and(|it| it.check_only) { Class::Read } else { Class::Once });
 // A repeat finds the revision raised.

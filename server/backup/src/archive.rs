@@ -13,6 +13,7 @@
 //!   Their objects may overlap, and a reader skips what it has seen.
 //! - Pruning deletes only what lies before a complete base. A wrong wall clock cannot make it delete more.
 
+pub mod catalog;
 mod choice;
 mod deletion;
 mod receipts;

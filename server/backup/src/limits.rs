@@ -38,5 +38,9 @@ pub const REQUEST_BYTES_MAX: u64 = MIB as u64 / 4;
 pub const TRANSFER_TIME_MAX: Duration = Duration::from_secs(300);
 /// Objects in one bulk delete. S3 accepts no more. At the bound: the next request follows.
 pub const DELETES_MAX: usize = 1000;
+/// Catalogs of one cluster in an archive. At the bound: the oldest are deleted.
+pub const CATALOGS_MAX: usize = 10_000;
+/// Catalogs that stay whatever their age, so that a wrong clock cannot delete the recent ones.
+pub const CATALOGS_MIN: usize = 16;
 /// Size of a file with private keys. At the bound: the rest is not read.
 pub const KEY_FILE_BYTES_MAX: u64 = 1 << 20;

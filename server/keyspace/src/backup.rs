@@ -7,12 +7,14 @@
 //!                        ├─ writer ─┬─ export ──▶ base ─────┐     │
 //!                        │          └─ changes ─▶ changes ──┴─▶ archive
 //!                        └─ verify ◀──────────────────────────────┘
+//!   leader of `system` ─── catalog: users and settings ─▶ archive
 //!   client ─── restore ──▶ registry, then the log of a new group
 //! ```
 //!
 //! Backups only read the applied state, on threads that may block. Consensus never waits for them.
 
 mod archiver;
+mod catalog;
 mod changes;
 mod digests;
 mod export;
@@ -53,6 +55,7 @@ use tokio::{
 
 pub use holdfast_backup::encryption::Recipients;
 
+pub use self::catalog::accounts_of;
 pub use self::restore::{Begun, RestoreError};
 use self::{
     archiver::Archiver,
@@ -107,6 +110,8 @@ pub struct Backups {
     /// For listings and sets of changes. A directory that hangs must not take all threads of the node.
     turns: Semaphore,
     failures: AtomicU64,
+    /// Why this node, as the leader of `system`, cannot back up users and settings.
+    catalog_warning: Mutex<Option<String>>,
 }
 
 /// How far the archive has one keyspace.
@@ -189,6 +194,7 @@ impl Backups {
             check_turn: Default::default(),
             turns: Semaphore::new(limits::BACKUP_UPLOADS_MAX),
             failures: AtomicU64::new(0),
+            catalog_warning: Mutex::default(),
         }))
     }
 
@@ -260,7 +266,9 @@ impl Backups {
 
     /// What an operator should change on this node.
     pub fn warnings(&self) -> Vec<String> {
-        self.targets.warnings()
+        let mut warnings = self.targets.warnings();
+        warnings.extend(self.catalog_warning.lock().clone());
+        warnings
     }
 
     /// The id of the first history of a keyspace, and the cluster's secret for digests.
@@ -305,6 +313,7 @@ impl Backups {
         Box::pin(async move {
             tokio::select! {
                 _ = self.targets.run(node) => {}
+                _ = catalog::run(&self, node) => {}
                 () = self.run_archivers(node) => {}
             }
         })

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Instant};
 use futures_util::{StreamExt, TryStreamExt};
 use holdfast_keyspace::{
     ChangeError,
-    backup::{BackupError, Begun, RestoreError},
+    backup::{BackupError, Begun, RestoreError, accounts_of},
 };
 use holdfast_proto::{
     etcdserverpb::{SnapshotRequest, SnapshotResponse},
@@ -18,6 +18,7 @@ use holdfast_proto::{
 use tonic::{Request, Response, Status, codegen::BoxStream};
 
 use super::{
+    access::Caller,
     context::{self, ServiceContext},
     keyspaces::{self, KeyspacesService},
     status, version,
@@ -77,6 +78,21 @@ pub(super) async fn snapshot(
 
 #[tonic::async_trait]
 impl Backups for BackupsService {
+    async fn accounts(
+        &self,
+        request: Request<holdfast_proto::v1::BackupAccountsRequest>,
+    ) -> Result<Response<holdfast_proto::v1::BackupAccounts>, Status> {
+        let policies = &self.0.access.policies;
+        let deadline = context::deadline(request.metadata());
+        policies.catch_up(deadline).await?;
+        // The gate used a copy that may be old. The caller must be root in the version whose hashes it gets.
+        let (policy, caller) = (policies.known(), Caller::of(request.extensions()));
+        policy
+            .check_root(&caller.identity)
+            .map_err(status::refused)?;
+        Ok(Response::new(accounts_of(policy.record())))
+    }
+
     async fn begin_restore(
         &self,
         request: Request<BeginRestoreRequest>,

@@ -175,6 +175,7 @@ impl<'a> Mirror<'a> {
         };
         let keyspace = global.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
         let target = connect(source, keyspace, global, args).await?;
+        super::restore::accounts::warn_if_mirror_opens(source, &target, global).await;
         let origin = format!(
             "cluster {:x}, keyspace {keyspace}, prefix '{}' to '{}'",
             source.cluster_id().unwrap_or_default(),

@@ -2,6 +2,7 @@
 
 pub(super) mod accounts;
 mod begin;
+mod catalog;
 pub(super) mod load;
 pub(super) mod progress;
 mod undelete;
@@ -18,7 +19,11 @@ use holdfast_backup::{
 use holdfast_client::{Client, DEFAULT_KEYSPACE, ErrorKind};
 use serde_json::{Value, json};
 
-use self::load::{Archived, Options};
+use self::{
+    accounts::UserFlags,
+    catalog::Search,
+    load::{Archived, Options},
+};
 use crate::{
     args::Global,
     exit::{Code, Failure},
@@ -39,22 +44,24 @@ pub struct RestoreArgs {
     /// A revision, a time such as 2026-03-01T12:00:00Z, or an age such as 15m [default: the newest]
     #[arg(long, value_parser = point, value_name = "TIME|REVISION")]
     at: Option<At>,
-    /// Restore every keyspace in the archive, also those that were dropped
+    /// Restore every keyspace in the archive, also those that were dropped, and the users
     #[arg(long, conflicts_with = "name")]
     all: bool,
     /// Use this history from --list. The part before its first - selects all histories of a cluster
     #[arg(long, value_name = "ID")]
     history: Option<String>,
     /// Only put back the keys under this prefix that one deletion after --at removed; later writes stay
-    #[arg(long, value_name = "PREFIX", requires = "at", conflicts_with_all = ["all", "list", "name", "replace"])]
+    #[arg(long, value_name = "PREFIX", requires = "at", conflicts_with_all = ["all", "list", "name", "replace", "UserFlags"])]
     undelete: Option<OsString>,
     /// Only show which revisions and times can be restored
-    #[arg(long, conflicts_with_all = ["at", "history", "name", "replace"])]
+    #[arg(long, conflicts_with_all = ["at", "history", "name", "replace", "UserFlags"])]
     list: bool,
     #[command(flatten)]
     keys: Keys,
     #[command(flatten)]
     options: Options,
+    #[command(flatten)]
+    users: UserFlags,
 }
 
 #[derive(Debug, ClapArgs)]
@@ -87,11 +94,17 @@ fn point(text: &str) -> Result<At, String> {
     }
 }
 
-pub async fn run(global: &Global, args: RestoreArgs, screen: &mut Screen) -> Result<Code, Failure> {
+pub async fn run(
+    global: &Global,
+    mut args: RestoreArgs,
+    screen: &mut Screen,
+) -> Result<Code, Failure> {
+    // The histories of all keyspaces tell whose users are meant.
+    args.all |= args.users.users_only;
     let at = args.at.unwrap_or(At::Latest);
     if args.all && matches!(at, At::Revision(_)) {
         return Err(Failure::usage(
-            "each keyspace has its own revisions; give a time with --all",
+            "each keyspace has its own revisions; give a time with --all or --users-only",
         ));
     }
     let from = match &args.from {
@@ -139,9 +152,10 @@ pub async fn run(global: &Global, args: RestoreArgs, screen: &mut Screen) -> Res
         return undelete::run(&client, history, &prefix, at, screen).await;
     }
     check_one_cluster(chosen.iter().map(|(_, history)| history), own_cluster).map_err(failed)?;
-    let mut plans = Vec::new();
-    for (name, history) in &chosen {
+    let (mut plans, mut checked) = (Vec::new(), Vec::new());
+    for (name, history) in chosen.iter().filter(|_| !args.users.users_only) {
         let (source, contents) = load::check_point(history, at).await.map_err(failed)?;
+        checked.extend_from_slice(&contents);
         let mut plan = load::plan(source, contents, None, &args.options)?;
         let target = args.options.name.as_deref().unwrap_or(name);
         let clusters = [Some(history.cluster()), own_cluster];
@@ -153,10 +167,35 @@ pub async fn run(global: &Global, args: RestoreArgs, screen: &mut Screen) -> Res
         });
         plans.push(plan);
     }
-    if plans.is_empty() {
+    let may_continue = args.all && at == At::Latest && !args.options.replace;
+    let search = Search {
+        restored: chosen.iter().map(|(_, it)| it.cluster()).collect(),
+        history: args.history.as_deref(),
+        own_cluster,
+        origins: catalog::origins(&client, may_continue).await?,
+        time_ms: match at {
+            At::Latest => u64::MAX,
+            At::Time(time_ms) => time_ms,
+            At::Revision(_) => checked.first().map_or(0, |it| it.header.time_ms),
+        },
+    };
+    let found = search
+        .find(&archive, args.all, args.users)
+        .await
+        .map_err(failed)?;
+    if chosen.is_empty() && found.is_none() {
         return Err(failed(Error::Missing("there is no backup".into())));
     }
-    load::run(&client, &plans, &args.options, screen).await
+    catalog::restore(
+        &client,
+        found,
+        plans,
+        &checked,
+        &args.options,
+        args.users,
+        screen,
+    )
+    .await
 }
 
 /// How the cluster's histories are named. An older node cannot tell.

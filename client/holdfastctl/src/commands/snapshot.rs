@@ -12,14 +12,15 @@ use clap::Subcommand;
 use holdfast_backup::{
     Contents, Source,
     encryption::{self, Identities, Recipients},
-    format::{Decoder, Encoder},
+    format::{Decoder, Encoder, Part},
     time,
 };
-use holdfast_client::{Bytes, Client};
+use holdfast_client::{Bytes, Client, DEFAULT_KEYSPACE};
 use serde_json::{Value, json};
 
 use super::restore::{
-    Keys, accounts,
+    Keys,
+    accounts::{self, Import, Saved, UserFlags},
     load::{self, Options},
     progress::Progress,
 };
@@ -49,7 +50,7 @@ pub enum SnapshotCommand {
     Save {
         /// The file to write
         file: PathBuf,
-        /// Save all keyspaces; each is consistent by itself
+        /// Save all keyspaces, each consistent by itself, and the users with the hashes of their passwords
         #[arg(long)]
         all: bool,
         /// Encrypt the file for this public key of age. May be repeated
@@ -81,9 +82,8 @@ pub enum SnapshotCommand {
         /// Accept a database that was copied from etcd's data directory
         #[arg(long)]
         skip_hash_check: bool,
-        /// Also take over the users and roles of a snapshot of etcd, and switch authentication on if it was on
-        #[arg(long)]
-        users: bool,
+        #[command(flatten)]
+        users: UserFlags,
         #[command(flatten)]
         keys: Keys,
         #[command(flatten)]
@@ -132,32 +132,29 @@ pub async fn run(
             options,
         } => {
             let (source, contents) = open(&file, skip_hash_check, keys.read()?).await?;
-            let accounts = source
-                .accounts()
-                .filter(|it| !it.users.is_empty() || !it.roles.is_empty())
-                .cloned();
-            match (&accounts, users) {
-                (None, true) => {
-                    return Err(Failure::usage(
-                        "--users needs a snapshot of etcd that has users or roles",
-                    ));
-                }
-                (Some(_), false) => warn(
+            let chosen = global.keyspace.as_deref();
+            let name = options.name.as_deref().or(chosen);
+            let saved = match source.accounts() {
+                Some(of_etcd) => Saved::of_etcd(of_etcd, name.unwrap_or(DEFAULT_KEYSPACE)),
+                None => Saved::of_headers(&contents, name.is_none()),
+            };
+            if source.is_of_etcd()
+                && saved.accounts.is_some()
+                && !users.are_required()
+                && !users.no_users
+            {
+                warn(
                     "warning: the users and roles of this snapshot are left out; pass --users to take them over",
-                ),
-                _ => {}
+                );
             }
-            let plan = load::plan(source, contents, global.keyspace.as_deref(), &options)?;
+            let plan = load::plan(source, contents, chosen, &options)?;
             let client = global.client().connect().await?;
-            let (accounts, keyspace) = (
-                accounts.filter(|_| users),
-                plan.names().next().map(str::to_owned),
-            );
-            let code = load::run(&client, &[plan], &options, screen).await?;
-            if let (Some(accounts), Some(keyspace)) = (accounts, keyspace) {
-                accounts::import(&client.keyspace(&keyspace)?, &accounts).await?;
+            let import = Import::plan(&client, saved, users).await?;
+            let mut code = Code::Ok;
+            if !users.users_only {
+                code = load::run(&client, &[plan], &options, screen).await?;
             }
-            Ok(code)
+            import.finish(&client, code, screen).await
         }
     }
 }
@@ -248,6 +245,7 @@ async fn copy_all(
     write: &mut impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut encoder = Encoder::default();
+    let mut accounts = accounts::for_snapshot(client).await?;
     for keyspace in client.keyspaces().await? {
         if keyspace.is_staged {
             continue;
@@ -258,7 +256,10 @@ async fn copy_all(
         let mut decoder = Decoder::default();
         while let Some(bytes) = stream.message().await? {
             decoder.push(&bytes);
-            while let Some(part) = decoder.next_part().map_err(broken)? {
+            while let Some(mut part) = decoder.next_part().map_err(broken)? {
+                if let Part::Keyspace(header) = &mut part {
+                    header.accounts = accounts.take();
+                }
                 write(&encoder.encode(part))?;
             }
         }

@@ -55,6 +55,7 @@ async fn write(history: &History, after: i64, through: i64) {
             settings: None,
             revision: through,
             time_ms,
+            ..Default::default()
         }));
         parts.extend(keys_at(through).chunks(2).map(|keys| {
             let (keys, leases) = (keys.to_vec(), Vec::new());

@@ -18,3 +18,4 @@ mod needs_s3;
 mod restores;
 mod speed;
 mod tool;
+mod users;

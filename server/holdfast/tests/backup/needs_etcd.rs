@@ -85,6 +85,10 @@ fn a_snapshot_of_etcd_is_restored_with_equal_keys_revisions_versions_and_leases(
             "user add ann:secret",
             "role add shop",
             "role grant-permission shop readwrite last",
+            // etcd keeps both permissions for the prefix, because another one has the same key.
+            "role grant-permission shop read app",
+            "role grant-permission shop read app --prefix",
+            "role grant-permission shop write app --prefix",
             "user grant-role ann shop",
             "auth enable",
             "--user root:secret snapshot save users.db",
@@ -109,8 +113,14 @@ fn a_snapshot_of_etcd_is_restored_with_equal_keys_revisions_versions_and_leases(
             .connect(1, |it| it.user("ann", "secret").keyspace("shop"))
             .await;
         shop.put("last", "mine").await.unwrap();
+        shop.put("app1", "mine").await.unwrap();
+        shop.get("app1").await.unwrap();
         for refused in [shop.get("key").await, client.get("last").await] {
             assert!(matches!(refused.unwrap_err().kind(), ErrorKind::Denied(_)));
         }
+        let line = "--user root:secret snapshot restore users.db --users-only";
+        try_ctl(&cluster, line).await.unwrap();
+        let ann = cluster.connect(1, |it| it.user("ann", "secret")).await;
+        assert_eq!(ann.get("app1").await.unwrap().kvs, []);
     });
 }

@@ -29,8 +29,8 @@ static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
     program
 });
 
-/// Runs the tool in the cluster's directory. Returns its JSON, or its exit code and message.
-pub async fn try_ctl(cluster: &Cluster, line: &str) -> Result<Value, String> {
+/// Runs the tool in the cluster's directory.
+async fn output_of(cluster: &Cluster, line: &str) -> std::process::Output {
     let endpoints: Vec<_> = cluster.nodes.iter().map(|it| it.client_url()).collect();
     let mut command = Command::new(&*PROGRAM);
     command
@@ -41,7 +41,20 @@ pub async fn try_ctl(cluster: &Cluster, line: &str) -> Result<Value, String> {
         .envs(S3_KEYS)
         .env("HOLDFAST_ENDPOINTS", endpoints.join(","))
         .kill_on_drop(true);
-    let output = command.output().await.unwrap();
+    command.output().await.unwrap()
+}
+
+/// The standard error of a command that must succeed.
+pub async fn warnings(cluster: &Cluster, line: &str) -> String {
+    let output = output_of(cluster, line).await;
+    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{line}: {said}");
+    said
+}
+
+/// Runs the tool. Returns its JSON, or its exit code and message.
+pub async fn try_ctl(cluster: &Cluster, line: &str) -> Result<Value, String> {
+    let output = output_of(cluster, line).await;
     if output.status.success() {
         return Ok(serde_json::from_slice(&output.stdout).unwrap());
     }

@@ -71,6 +71,7 @@ impl Export {
             let keyspace = contents.keyspaces.get(group.keyspace())?;
             keyspace.settings.clone()
         });
+        let was_protected = Some(registry.is_protected());
         let group = group.clone();
         blocking(move || {
             let pinned = Pinned::now(&group);
@@ -79,6 +80,8 @@ impl Export {
                 settings,
                 revision: pinned.revision(),
                 time_ms: time::now_ms(),
+                was_protected,
+                ..Default::default()
             };
             let mut leases = Vec::new();
             for lease in mvcc::leases(&pinned.view()?) {

@@ -17,6 +17,7 @@ use super::{
     ChangeError, ReadError, Registry,
     records::{put, unchanged},
 };
+use crate::members::features;
 
 const POLICY: &str = "auth/policy";
 
@@ -42,6 +43,14 @@ impl Registry {
             why: error.to_string(),
         })?;
         Ok(Some((record, kv.mod_revision)))
+    }
+
+    /// Whether authentication is on. If this node cannot read that, it tells whether the cluster has ever used it.
+    pub(crate) fn is_protected(&self) -> bool {
+        match self.system().map(|system| Self::policy_after(&system, 0)) {
+            Some(Ok(Some((record, _)))) => record.is_enabled,
+            _ => self.members.now().has_feature(features::AUTH),
+        }
     }
 
     /// Writes the record unless it was written after `read_at`. Returns whether it did.

@@ -86,6 +86,7 @@ const METHODS: &[Method] = &[
     ("/holdfast.v1.Admin/DebugDropGroups", Root, Admin),
     ("/holdfast.v1.Admin/DebugStopGroups", Root, Admin),
     ("/holdfast.v1.Admin/DebugStartGroups", Root, Admin),
+    ("/holdfast.v1.Backups/Accounts", Root, Admin),
     ("/holdfast.v1.Backups/BeginRestore", Root, Admin),
     ("/holdfast.v1.Backups/Restore", Root, Admin),
     ("/holdfast.v1.Backups/RaiseRevision", Root, Admin),

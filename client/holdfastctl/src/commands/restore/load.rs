@@ -20,7 +20,8 @@ use holdfast_backup::{
 use holdfast_client::{
     BoxFuture, Client, ErrorKind,
     proto::v1::{
-        BackupRecords, BeginRestoreRequest, BeginRestoreResponse, LoadRequest, RestoreRequest,
+        BackupRecords, BeginRestoreRequest, BeginRestoreResponse, KeyspaceSettings, LoadRequest,
+        RestoreRequest,
     },
 };
 use prost::Message;
@@ -35,7 +36,7 @@ use crate::{
 /// Requests in flight. A few keep the log busy; more would only delay other keyspaces.
 const LOADS_RUNNING_MAX: usize = 4;
 /// The time for one request with its retries. It outlasts an election.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, ClapArgs)]
 pub struct Options {
@@ -44,7 +45,7 @@ pub struct Options {
     pub name: Option<String>,
     /// Replace the present data of the keyspace, once the backup is loaded
     #[arg(long)]
-    replace: bool,
+    pub replace: bool,
     /// Let holders renew the restored leases [default: keep-alives fail, and the leases run out]
     #[arg(long)]
     keep_leases: bool,
@@ -53,7 +54,7 @@ pub struct Options {
     revision_bump: Option<i64>,
     /// Ignore the keyspace's settings in the backup, such as its home zone
     #[arg(long)]
-    default_settings: bool,
+    pub default_settings: bool,
 }
 
 /// What is restored from one source.
@@ -63,6 +64,8 @@ pub struct Plan {
     keyspaces: HashMap<String, (String, Contents)>,
     /// Only for a state of an archive.
     pub archived: Option<Archived>,
+    /// They replace the settings in the source, which can be older.
+    pub settings: Option<KeyspaceSettings>,
 }
 
 /// What an archive tells about a restore besides its state.
@@ -130,6 +133,7 @@ pub fn plan(
         keyspaces: keyspaces.collect(),
         source,
         archived: None,
+        settings: None,
     })
 }
 
@@ -137,9 +141,8 @@ impl Plan {
     fn request(&self, contents: &Contents, options: &Options, check_only: bool) -> RestoreRequest {
         let header = &contents.header;
         let begin = BeginRestoreRequest {
-            settings: header
-                .settings
-                .clone()
+            settings: (self.settings.clone())
+                .or_else(|| header.settings.clone())
                 .filter(|_| !options.default_settings),
             backup_revision: header.revision,
             revision_bump: options.revision_bump.unwrap_or(0),

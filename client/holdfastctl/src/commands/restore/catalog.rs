@@ -1,0 +1,255 @@
+//! Finds the users and the settings that belong to a restore from an archive.
+
+use std::collections::BTreeSet;
+
+use holdfast_backup::{
+    Contents, Error,
+    archive::{
+        Archive,
+        catalog::{Catalog, cluster_of},
+    },
+};
+use holdfast_client::{
+    Client, DEFAULT_KEYSPACE, ErrorKind,
+    proto::v1::{BeginRestoreRequest, KeyspaceSettings, LoadRequest},
+};
+
+use super::{
+    accounts::{self, Import, Saved, UserFlags},
+    load::{self, Options, Plan},
+};
+use crate::{
+    exit::{Code, Failure, warn},
+    output::Screen,
+};
+
+/// What tells whose catalog a restore needs.
+pub struct Search<'a> {
+    /// The clusters of the histories that are restored.
+    pub restored: BTreeSet<&'a str>,
+    /// `--history`.
+    pub history: Option<&'a str>,
+    /// The cluster that is restored into.
+    pub own_cluster: Option<&'a str>,
+    /// See [`origins`].
+    pub origins: Vec<String>,
+    /// The time that is restored.
+    pub time_ms: u64,
+}
+
+/// The catalog of a restore.
+pub struct Found {
+    catalog: Catalog,
+    /// The restore covers all keyspaces.
+    is_whole: bool,
+    /// The keyspaces to restore of which the archive has only the settings.
+    unwritten: Vec<String>,
+}
+
+/// From where the keyspaces were restored, if the command may continue a restore that has not brought the users yet.
+pub async fn origins(client: &Client, may_continue: bool) -> Result<Vec<String>, Failure> {
+    if !may_continue || accounts::has_own_users(client).await? {
+        return Ok(Vec::new());
+    }
+    let keyspaces = client.keyspaces().await?.into_iter();
+    Ok(keyspaces.map(|it| it.restored_from).collect())
+}
+
+impl Search<'_> {
+    /// `None` if the cluster had written no catalog by then, or if it is unreadable and the restore needs no users.
+    pub async fn find(
+        &self,
+        archive: &Archive,
+        is_whole: bool,
+        flags: UserFlags,
+    ) -> Result<Option<Found>, Error> {
+        let needs_users = flags.are_required() || is_whole && !flags.no_users;
+        let (cluster, catalog) = match self.read(archive).await {
+            Ok(Some(read)) => read,
+            Ok(None) => return Ok(None),
+            Err(error @ Error::Object { .. }) if needs_users => {
+                return Err(Error::Missing(format!(
+                    "{error}; --no-users restores the keys alone, and --users-only with --at restores earlier users"
+                )));
+            }
+            Err(error @ Error::Object { .. }) => {
+                warn(format_args!(
+                    "warning: {error}; the settings of the base are used"
+                ));
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        let mut unwritten = Vec::new();
+        for (name, settings) in catalog.keyspaces.iter().filter(|_| is_whole) {
+            let histories = archive.histories(name).await?;
+            let is_written = histories.iter().any(|it| it.cluster() == cluster);
+            if !is_written && !is_initial(name, settings) {
+                unwritten.push(name.clone());
+            }
+        }
+        Ok(Some(Found {
+            catalog,
+            is_whole,
+            unwritten,
+        }))
+    }
+
+    /// The one catalog that can be meant, with its cluster.
+    async fn read(&self, archive: &Archive) -> Result<Option<(String, Catalog)>, Error> {
+        let mut found = Vec::new();
+        for cluster in self.clusters(archive.clusters_with_catalogs().await?) {
+            let catalogs = archive.catalogs(&cluster);
+            if let Some(version) = catalogs.version_at(self.time_ms).await? {
+                found.push((cluster, catalogs.read(&version).await?));
+            }
+        }
+        if self.restored.is_empty() {
+            found.retain(|(_, catalog)| !is_unused(catalog));
+        }
+        if found.len() > 1 {
+            let clusters: Vec<_> = found.iter().map(|(cluster, _)| cluster).collect();
+            return Err(Error::Ambiguous(format!(
+                "the clusters {clusters:?} have users or settings here; choose one with --history"
+            )));
+        }
+        Ok(found.pop())
+    }
+
+    /// Those of `all` that can be meant.
+    fn clusters(&self, mut all: Vec<String>) -> Vec<String> {
+        let is_other = |cluster: &str| Some(cluster) != self.own_cluster;
+        let is_origin =
+            |it: &str| is_other(it) && self.origins.iter().any(|from| from.contains(it));
+        let other = self.restored.iter().copied().find(|it| is_other(it));
+        if let Some(cluster) = self.history.map(cluster_of).or(other) {
+            all.retain(|it| it == cluster);
+        } else if all.iter().any(|it| is_origin(it)) {
+            // An earlier restore has brought the keys, which now have their own histories. It may have left the users out.
+            all.retain(|it| is_origin(it));
+        } else if !self.restored.is_empty() {
+            all.retain(|it| !is_other(it));
+        }
+        all
+    }
+}
+
+fn is_initial(name: &str, settings: &KeyspaceSettings) -> bool {
+    name == DEFAULT_KEYSPACE && *settings == KeyspaceSettings::default()
+}
+
+/// Whether it is that of a new cluster.
+fn is_unused(catalog: &Catalog) -> bool {
+    let mut keyspaces = catalog.keyspaces.iter();
+    catalog.accounts == Default::default() && keyspaces.all(|(name, it)| is_initial(name, it))
+}
+
+/// Restores the keyspaces with the settings of the catalog, and then its users. `checked` has one entry for each plan.
+pub async fn restore(
+    client: &Client,
+    found: Option<Found>,
+    mut plans: Vec<Plan>,
+    checked: &[Contents],
+    options: &Options,
+    flags: UserFlags,
+    screen: &mut Screen,
+) -> Result<Code, Failure> {
+    let (saved, settings, unwritten) = match found {
+        Some(it) => {
+            let saved = Saved::of(it.catalog.accounts, it.is_whole);
+            (saved, it.catalog.keyspaces, it.unwritten)
+        }
+        None => (
+            Saved::of_headers(checked, false),
+            Default::default(),
+            Vec::new(),
+        ),
+    };
+    let import = Import::plan(client, saved, flags).await?;
+    if flags.users_only {
+        return import.finish(client, Code::Ok, screen).await;
+    }
+    for (plan, contents) in plans.iter_mut().zip(checked) {
+        plan.settings = settings.get(&contents.header.name).cloned();
+    }
+    let mut code = load::run(client, &plans, options, screen).await?;
+    if code == Code::Ok {
+        let client = client.with_timeout(load::REQUEST_TIMEOUT);
+        for name in &unwritten {
+            let settings = settings.get(name).filter(|_| !options.default_settings);
+            let added = add_unwritten(&client, name, settings.cloned().unwrap_or_default());
+            if let Err(failure) = added.await {
+                warn(format_args!("{name:?}: {failure}"));
+                warn("the restore is unfinished; run it again");
+                code = Code::EffectUnknown;
+                break;
+            }
+        }
+    }
+    import.finish(client, code, screen).await
+}
+
+/// Creates a keyspace without keys, unless it exists and has data or settings.
+///
+/// It is restored, not created, because a restore also works where a new keyspace would be refused.
+async fn add_unwritten(
+    client: &Client,
+    name: &str,
+    settings: KeyspaceSettings,
+) -> Result<(), Failure> {
+    if let Ok((present, _)) = client.describe_keyspace(name).await {
+        let own = present.settings.unwrap_or_default();
+        if present.restored_revision == 0 && (own == settings || own != Default::default()) {
+            return Ok(());
+        }
+    }
+    let client = client.keyspace(name)?;
+    let begin = BeginRestoreRequest {
+        settings: Some(settings),
+        backup_revision: 1,
+        ..Default::default()
+    };
+    let begun = match client.begin_restore(begin).await {
+        Err(error) if matches!(error.kind(), ErrorKind::Refused { code, .. } if *code == tonic::Code::AlreadyExists) =>
+        {
+            return Ok(());
+        }
+        begun => begun?,
+    };
+    let finish = LoadRequest {
+        group_id: begun.group_id,
+        finish: true,
+        ..Default::default()
+    };
+    client.load(finish).await?;
+    warn(format_args!(
+        "{name:?} was restored without keys: the backup has only its settings"
+    ));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_users_come_from_the_cluster_whose_keys_are_restored() {
+        let clusters = |restored: &[&str], history: Option<&str>, restored_from: &str| {
+            let search = Search {
+                restored: restored.iter().copied().collect(),
+                history,
+                own_cluster: Some("own"),
+                origins: vec![restored_from.into()],
+                time_ms: u64::MAX,
+            };
+            search.clusters(["lost", "own", "third"].map(String::from).to_vec())
+        };
+        assert_eq!(clusters(&["lost", "own"], None, ""), ["lost"]);
+        assert_eq!(clusters(&["own"], None, ""), ["own"]);
+        assert_eq!(clusters(&["own"], None, "history lost-2"), ["lost"]);
+        assert_eq!(clusters(&["own"], None, "history own-2"), ["own"]);
+        assert_eq!(clusters(&[], Some("third-2"), ""), ["third"]);
+        assert_eq!(clusters(&[], None, "").len(), 3);
+        assert!(clusters(&["older"], None, "").is_empty());
+    }
+}

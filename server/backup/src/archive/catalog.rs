@@ -1,0 +1,279 @@
+//! The catalogs of an archive. A catalog has the users, the roles and the keyspaces of a cluster, but no keys.
+//!
+//! ```text
+//!   system/CLUSTER/catalogs/NUMBER-TIME      a snapshot without records
+//! ```
+//!
+//! A cluster writes a whole catalog after each change. Its number is one above the highest in the archive. So the last
+//! one written is the newest, also after a clock or the disks of the cluster went back.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_proto::v1::{BackupAccounts, BackupHeader, KeyspaceSettings};
+use object_store::{ObjectMeta, ObjectStoreExt, path::Path};
+
+use super::Archive;
+use crate::{
+    Error,
+    encryption::Recipients,
+    format::{self, Encoder, Part},
+    limits,
+};
+
+/// The folder of all catalogs. No keyspace can have this name.
+const FOLDER: &str = "system";
+
+/// All that operators have entered into a cluster, except its keys and members.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Catalog {
+    /// Users, roles, and whether authentication is on.
+    pub accounts: BackupAccounts,
+    /// The settings of each keyspace, by name.
+    pub keyspaces: BTreeMap<String, KeyspaceSettings>,
+}
+
+/// One catalog in the archive.
+#[derive(Clone, Debug)]
+pub struct Version {
+    /// It rises with each catalog of a cluster.
+    pub number: u64,
+    /// When it was written, by the clock of its node, in milliseconds since 1970.
+    pub time_ms: u64,
+    meta: ObjectMeta,
+}
+
+/// The catalogs of one cluster.
+pub struct Catalogs {
+    archive: Archive,
+    path: Path,
+}
+
+/// The cluster that has written a history.
+pub fn cluster_of(history: &str) -> &str {
+    history
+        .split_once('-')
+        .map_or(history, |(cluster, _)| cluster)
+}
+
+fn name(number: u64, time_ms: u64) -> String {
+    format!("{number:020}-{time_ms}")
+}
+
+impl Version {
+    /// `None` for a file that no node wrote.
+    fn of(meta: ObjectMeta) -> Option<Self> {
+        let filename = meta.location.filename()?;
+        let (number, time_ms) = filename.split_once('-')?;
+        let (number, time_ms) = (number.parse().ok()?, time_ms.parse().ok()?);
+        let is_ours = name(number, time_ms) == filename && number < u64::MAX;
+        is_ours.then_some(Self {
+            number,
+            time_ms,
+            meta,
+        })
+    }
+
+    /// The time from this catalog to a later one: the shorter of what the nodes and the store say.
+    fn time_until(&self, later: &Self) -> Duration {
+        let by_nodes = Duration::from_millis(later.time_ms.saturating_sub(self.time_ms));
+        let by_store = later.meta.last_modified - self.meta.last_modified;
+        by_nodes.min(by_store.to_std().unwrap_or_default())
+    }
+}
+
+impl Archive {
+    /// The catalogs of a cluster. There may be none.
+    pub fn catalogs(&self, cluster: &str) -> Catalogs {
+        Catalogs {
+            archive: self.clone(),
+            path: Path::from_iter([FOLDER, cluster, "catalogs"]),
+        }
+    }
+
+    /// The clusters that have written catalogs.
+    pub async fn clusters_with_catalogs(&self) -> Result<Vec<String>, Error> {
+        self.folders(Some(&Path::from(FOLDER))).await
+    }
+}
+
+impl Catalogs {
+    /// The catalogs with this number or a higher one, oldest first.
+    pub async fn versions_from(&self, number: u64) -> Result<Vec<Version>, Error> {
+        let offset = self.path.clone().join(format!("{number:020}"));
+        let mut listing = (self.archive.store).list_with_offset(Some(&self.path), &offset);
+        let mut versions = Vec::new();
+        while let Some(meta) = listing.try_next().await? {
+            versions.extend(Version::of(meta));
+        }
+        versions.sort_by_key(|version| (version.number, version.time_ms));
+        Ok(versions)
+    }
+
+    /// The newest catalog that was written by this time.
+    pub async fn version_at(&self, time_ms: u64) -> Result<Option<Version>, Error> {
+        let mut versions = self.versions_from(0).await?.into_iter();
+        Ok(versions.rfind(|version| version.time_ms <= time_ms))
+    }
+
+    /// Adds a catalog.
+    pub async fn write(
+        &self,
+        number: u64,
+        time_ms: u64,
+        catalog: &Catalog,
+        recipients: &Recipients,
+    ) -> Result<(), Error> {
+        let (mut encoder, mut sealer) = (Encoder::default(), recipients.sealer());
+        let first = BackupHeader {
+            name: FOLDER.to_owned(),
+            accounts: Some(catalog.accounts.clone()),
+            ..Default::default()
+        };
+        let mut pieces = vec![sealer.seal(encoder.encode(Part::Keyspace(first)))];
+        for (name, settings) in &catalog.keyspaces {
+            let header = BackupHeader {
+                name: name.clone(),
+                settings: Some(settings.clone()),
+                ..Default::default()
+            };
+            pieces.push(sealer.seal(encoder.encode(Part::Keyspace(header))));
+        }
+        pieces.push(sealer.seal(encoder.finish()));
+        pieces.push(sealer.finish());
+        let path = self.path.clone().join(name(number, time_ms));
+        let payload = pieces.concat().into();
+        self.archive.store.put(&path, payload).await?;
+        Ok(())
+    }
+
+    /// Reads and checks a catalog.
+    pub async fn read(&self, version: &Version) -> Result<Catalog, Error> {
+        let ObjectMeta { location, size, .. } = &version.meta;
+        let read = async {
+            if !(1..=limits::FRAME_BYTES_MAX as u64).contains(size) {
+                return Err(Error::damaged(format!("it has {size} bytes")));
+            }
+            let bytes = self.archive.store.get_range(location, 0..*size).await?;
+            let mut parts = format::decode(self.archive.identities.open(stream::iter([Ok(bytes)])));
+            let (mut accounts, mut keyspaces) = (None, BTreeMap::new());
+            while let Some(part) = parts.try_next().await? {
+                match part {
+                    Part::Keyspace(header) if header.name == FOLDER => accounts = header.accounts,
+                    Part::Keyspace(header) => {
+                        keyspaces.insert(header.name, header.settings.unwrap_or_default());
+                    }
+                    _ => return Err(Error::damaged("it is not a catalog")),
+                }
+            }
+            let accounts = accounts.ok_or_else(|| Error::damaged("it is not a catalog"))?;
+            Ok(Catalog {
+                accounts,
+                keyspaces,
+            })
+        };
+        read.await.map_err(|error| Error::Object {
+            name: location.to_string(),
+            error: Box::new(error),
+        })
+    }
+
+    /// Deletes the catalogs that were replaced more than `period` before the newest one was written.
+    pub async fn prune(&self, period: Duration) -> Result<(), Error> {
+        let versions = self.versions_from(0).await?;
+        let old = versions.iter().take(expired(&versions, period));
+        let paths: Vec<_> = old.map(|it| Ok(it.meta.location.clone())).collect();
+        let mut deleted = (self.archive.store).delete_stream(stream::iter(paths).boxed());
+        while let Some(result) = deleted.next().await {
+            match result {
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// How many of the oldest catalogs are no longer needed.
+fn expired(versions: &[Version], period: Duration) -> usize {
+    let Some(newest) = versions.last() else {
+        return 0;
+    };
+    let successors = versions[1..].iter();
+    let replaced = successors.take_while(|next| next.time_until(newest) >= period);
+    replaced.count().clamp(
+        versions.len().saturating_sub(limits::CATALOGS_MAX),
+        versions.len().saturating_sub(limits::CATALOGS_MIN),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, time::SystemTime};
+
+    use tempfile::TempDir;
+
+    use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn catalog(number: u64) -> Catalog {
+        let settings = KeyspaceSettings {
+            bytes_max: number,
+            ..Default::default()
+        };
+        let mut catalog = Catalog::default();
+        catalog.accounts.is_enabled = true;
+        catalog.keyspaces.insert("orders".into(), settings);
+        catalog
+    }
+
+    /// Writes catalog N at the time `times_ms[N]`.
+    async fn written(times_ms: impl IntoIterator<Item = u64>) -> (TempDir, Catalogs) {
+        let dir = TempDir::new().unwrap();
+        let location = dir.path().to_str().unwrap().parse().unwrap();
+        let catalogs = Archive::open(&location, true).await.unwrap().catalogs("c");
+        for (number, time_ms) in (0..).zip(times_ms) {
+            let (catalog, plain) = (catalog(number), Recipients::default());
+            let written = catalogs.write(number, time_ms, &catalog, &plain).await;
+            written.unwrap();
+        }
+        (dir, catalogs)
+    }
+
+    #[tokio::test]
+    async fn the_last_catalog_written_is_the_newest_although_the_clock_went_back() {
+        let (dir, catalogs) = written([100, 900, 300]).await;
+        for (time_ms, number) in [(100, 0), (299, 0), (300, 2), (u64::MAX, 2)] {
+            let version = catalogs.version_at(time_ms).await.unwrap().unwrap();
+            assert_eq!(catalogs.read(&version).await.unwrap(), catalog(number));
+        }
+        assert!(catalogs.version_at(99).await.unwrap().is_none());
+
+        let newest = catalogs.versions_from(2).await.unwrap().remove(0);
+        let path = dir.path().join(newest.meta.location.as_ref());
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[20] ^= 1;
+        fs::write(path, bytes).unwrap();
+        let refusal = catalogs.read(&newest).await.unwrap_err().to_string();
+        assert!(refusal.contains("-300: it is damaged"), "{refusal}");
+    }
+
+    #[tokio::test]
+    async fn a_catalog_is_pruned_only_if_both_clocks_call_it_old() {
+        let (dir, catalogs) = written((0..30).map(|hour| hour * HOUR_MS)).await;
+        let oldest_after = async |hours| {
+            let period = Duration::from_millis(hours * HOUR_MS);
+            catalogs.prune(period).await.unwrap();
+            catalogs.versions_from(0).await.unwrap()[0].number
+        };
+        assert_eq!(oldest_after(24).await, 0);
+        for version in catalogs.versions_from(0).await.unwrap() {
+            let file = fs::File::open(dir.path().join(version.meta.location.as_ref()));
+            let time = SystemTime::UNIX_EPOCH + Duration::from_millis(version.time_ms);
+            file.unwrap().set_modified(time).unwrap();
+        }
+        assert_eq!(oldest_after(24).await, 5);
+        assert_eq!(oldest_after(1).await, 30 - limits::CATALOGS_MIN as u64);
+    }
+}
