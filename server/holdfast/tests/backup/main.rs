@@ -15,6 +15,7 @@ mod files;
 mod health;
 mod needs_etcd;
 mod needs_s3;
+mod old_formats;
 mod restores;
 mod speed;
 mod tool;

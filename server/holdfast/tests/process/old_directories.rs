@@ -120,3 +120,8 @@ fn a_directory_of_format_4_opens_whole() {
 fn a_directory_of_format_5_opens_whole() {
     opens_whole("format-5", &["default", "orders"]);
 }
+
+#[test]
+fn a_directory_of_d88dfa2_opens_whole() {
+    opens_whole("d88dfa2", &["default", "orders"]);
+}
