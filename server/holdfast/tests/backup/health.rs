@@ -92,6 +92,41 @@ fn an_archive_that_vanishes_gets_a_new_base() {
     });
 }
 
+/// Otherwise a change of leader right after a base would leave revisions that cannot be restored.
+#[test]
+fn a_base_appears_only_after_the_changes_that_lead_to_it() {
+    run(async |rng| {
+        let archive = Workdir::new();
+        let settings = |config: &mut Config| {
+            to(&archive)(config);
+            config.backup.interval_ms = 1_000;
+        };
+        let cluster = Cluster::start_of(rng, 1, settings).await;
+        back_up(&cluster, "a").await;
+        let history = back_up(&cluster, "b").await;
+        // The name of an unfinished upload has a `#`.
+        let revisions = |folder| -> Vec<i64> {
+            let paths = objects(archive.path(), &history, folder);
+            let names = paths.iter().filter_map(|it| it.file_name()?.to_str());
+            let names = names.filter(|name| !name.contains('#'));
+            names
+                .map(|it| it.split('-').next().unwrap().parse().unwrap())
+                .collect()
+        };
+        let client = cluster.client(1).await;
+        let wanted = revisions("bases").len() + 3;
+        until("three more bases", PATIENCE, async || {
+            put(&client, "a", "value").await;
+            let (bases, changes) = (revisions("bases"), revisions("changes"));
+            assert!(bases.last() <= changes.last(), "{bases:?}, {changes:?}");
+            (bases.len() >= wanted)
+                .then_some(())
+                .ok_or(format!("{bases:?}"))
+        })
+        .await;
+    });
+}
+
 #[test]
 fn a_damaged_object_is_found_and_mended_without_the_private_key() {
     run(async |rng| {

@@ -28,6 +28,7 @@ use super::{
     target::{Opened, Target},
     unless_stalled,
 };
+use crate::limits;
 
 const WRITER: &str = "writer";
 
@@ -240,6 +241,10 @@ impl Writer {
             let digest = Digest::new(&self.secret, digest);
             let digests = digests::after_events(end, digest, [base.through], pace).await?;
             expected = digests.into_values().next();
+            // A new leader continues from the newest base. It would never write the changes that are missing before it.
+            while self.written.lock().end < base.through {
+                tokio::time::sleep(limits::BACKUP_TICK).await;
+            }
         }
         let pinned = export.pinned().later(base.through)?;
         let export = export.adding_to(digest.clone());
