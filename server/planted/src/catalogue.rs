@@ -11,6 +11,8 @@ pub enum Bug {
     AckBeforeFsync,
     ApplySkippedOnRestart,
     AuthorityFallsBack,
+    BackupLosesDelete,
+    BackupSkipsRevision,
     CompareOnStaleState,
     DeposedLeaderReads,
     DuplicateOnForwardTimeout,
@@ -61,10 +63,12 @@ pub struct UnknownBug(String);
 
 impl Bug {
     /// All of them, by name.
-    const ALL: [Bug; 39] = [
+    const ALL: [Bug; 41] = [
         Bug::AckBeforeFsync,
         Bug::ApplySkippedOnRestart,
         Bug::AuthorityFallsBack,
+        Bug::BackupLosesDelete,
+        Bug::BackupSkipsRevision,
         Bug::CompareOnStaleState,
         Bug::DeposedLeaderReads,
         Bug::DuplicateOnForwardTimeout,
@@ -109,6 +113,8 @@ impl Bug {
             Bug::AckBeforeFsync => "ack-before-fsync",
             Bug::ApplySkippedOnRestart => "apply-skipped-on-restart",
             Bug::AuthorityFallsBack => "authority-falls-back",
+            Bug::BackupLosesDelete => "backup-loses-delete",
+            Bug::BackupSkipsRevision => "backup-skips-revision",
             Bug::CompareOnStaleState => "compare-on-stale-state",
             Bug::DeposedLeaderReads => "deposed-leader-reads",
             Bug::DuplicateOnForwardTimeout => "duplicate-on-forward-timeout",
@@ -157,6 +163,12 @@ impl Bug {
             }
             Bug::AuthorityFallsBack => {
                 "a host that names a keyspace which does not run on this node reaches `default`"
+            }
+            Bug::BackupLosesDelete => {
+                "a set of changes lacks the deletes that follow another event of their revision"
+            }
+            Bug::BackupSkipsRevision => {
+                "a new leader continues the backup one revision after the end of the archive"
             }
             Bug::CompareOnStaleState => {
                 "comparisons of a transaction are decided on local state, before replication"

@@ -57,6 +57,16 @@ pub(super) const BUGS: &[Bug] = &[
         "keyspaces-by-host",
     ),
     bug(
+        "backup-loses-delete",
+        "a set of changes lacks the deletes that follow another event of their revision",
+        "backup-kill-leader",
+    ),
+    bug(
+        "backup-skips-revision",
+        "a new leader continues the backup one revision after the end of the archive",
+        "backup-kill-leader",
+    ),
+    bug(
         "compare-on-stale-state",
         "the comparisons of a transaction are decided on local state, before replication",
         "bank-compact",
@@ -281,6 +291,7 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         "bank-compact" => (Bank, "compact", &[][..], quick),
         "stale-pause" => (Stale, "pause-one", &[][..], usual),
         "watch-kill-leader" => (Watch, "kill-leader", &[][..], usual),
+        "backup-kill-leader" => (Watch, "kill-leader", &[][..], usual),
         "lease-kill-leader" => (Lease, "kill-leader", &[][..], slow),
         "lock-kill-leader" => (Lock, "kill-leader", &[][..], usual),
         "keyspaces-by-host" => (Register, "kill-one", &[][..], usual),
@@ -298,7 +309,11 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         "keyspaces-zone-kill+slow" => (3, 3, 9),
         _ => (3, 0, 10),
     };
+    let backup = name.starts_with("backup-");
     Ok(Scenario {
+        backup,
+        // No later write hides a lost delete of a leased key.
+        beside: backup.then_some(Lease).into_iter().collect(),
         nodes,
         zones: Some(3),
         keyspaces,

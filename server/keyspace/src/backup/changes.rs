@@ -81,6 +81,7 @@ impl Changes {
             self.reached = change.revision.main;
             let mut event = change.event(&view, true)?;
             self.digest.apply(&event);
+            holdfast_planted::planted!(BackupLosesDelete => if change.revision.sub > 0 && event.r#type != 0 { continue });
             lease_ids.extend(event.kv.iter().map(|kv| kv.lease).filter(|id| *id != 0));
             bytes += event.encoded_len();
             event.prev_kv = None;

@@ -106,6 +106,7 @@ pub(super) async fn resume(writer: &mut Writer, held: Option<Pinned>) -> Result<
     (written.base, written.changes) = (Some(base), changes);
     (written.end, written.digest) = (end, digest);
     written.pinned = pinned.filter(|_| is_continuous);
+    holdfast_planted::planted!(BackupSkipsRevision => if let Some(next) = pin(end + 1)? { (written.end, written.pinned) = (end + 1, Some(next)) });
     Ok(Start::Continue(newest.time_ms))
 }
 
