@@ -32,6 +32,7 @@ const HOLDFAST_FILES: &[&str] = &[
     "holdfast/roster.proto",
     "holdfast/sessions.proto",
     "holdfast/snapshot.proto",
+    "holdfast/tokens.proto",
 ];
 
 const SERDE: &str = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]";

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use holdfast_proto::{
     authpb::{Permission, UserAddOptions},
     etcdserverpb::{self as pb, AuthStatusResponse, KeyspacePermission},
-    v1::{BackupAccounts, BackupAccountsRequest},
+    v1::{BackupAccounts, BackupAccountsRequest, RotateSecretRequest},
 };
 
 use crate::{
@@ -45,6 +45,12 @@ impl Client {
     /// All users and roles, with the hashes of the passwords. It needs the role `root`. etcd does not support it.
     pub async fn accounts(&self) -> Result<BackupAccounts> {
         self.run(BackupAccountsRequest {}).await
+    }
+
+    /// Replaces the secret that signs tokens. All tokens end, and clients with a password sign in again. etcd does not
+    /// have this call.
+    pub async fn auth_rotate_secret(&self) -> Result<()> {
+        self.run(RotateSecretRequest {}).await.map(drop)
     }
 
     /// A token for requests that do not go through this library.

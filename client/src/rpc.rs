@@ -29,7 +29,7 @@ use holdfast_proto::{
         admin_client::AdminClient, backups_client::BackupsClient,
         keyspaces_client::KeyspacesClient, membership_client::MembershipClient,
         monitor_client::MonitorClient, placement_client::PlacementClient,
-        sessions_client::SessionsClient,
+        sessions_client::SessionsClient, tokens_client::TokensClient,
     },
 };
 use tonic::{Request, Response, Status};
@@ -125,6 +125,7 @@ rpc!(etcd::MemberUpdateRequest => etcd::MemberUpdateResponse, ClusterClient.memb
 rpc!(etcd::MemberPromoteRequest => etcd::MemberPromoteResponse, ClusterClient.member_promote, |_| Class::Once);
 rpc!(etcd::AuthEnableRequest => etcd::AuthEnableResponse, AuthClient.auth_enable, |_| Class::Idempotent);
 rpc!(etcd::AuthDisableRequest => etcd::AuthDisableResponse, AuthClient.auth_disable, |_| Class::Idempotent);
+rpc!(v1::RotateSecretRequest => v1::RotateSecretResponse, TokensClient.rotate_secret, |_| Class::Idempotent);
 rpc!(etcd::AuthStatusRequest => etcd::AuthStatusResponse, AuthClient.auth_status, |_| Class::Read);
 rpc!(etcd::AuthenticateRequest => etcd::AuthenticateResponse, AuthClient.authenticate, |_| Class::Read);
 rpc!(etcd::AuthUserAddRequest => etcd::AuthUserAddResponse, AuthClient.user_add, |_| Class::Once);

@@ -13,6 +13,7 @@ mod admin;
 mod auth;
 mod authority_fixup;
 mod backup;
+mod bodies;
 mod client_port;
 mod cluster;
 mod connections;

@@ -47,6 +47,22 @@ pub const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 2 * 256 * (CLIENT_STREAM_WINDOW_
 /// Bytes of the metadata of one request, counted as HTTP/2 counts them. At the bound: refused.
 pub const METADATA_BYTES_MAX: usize = 16 * KIB as usize;
 
+/// Bytes of metadata on the wire, on a connection that was opened while authentication is on. Any caller can make
+/// the node hold them. Beyond: the stream or the connection ends.
+pub const METADATA_WIRE_WITH_USERS_BYTES_MAX: u32 = 2 * METADATA_BYTES_MAX as u32;
+/// Bytes of the whole body of a request or stream whose caller has no valid user while authentication is on. At the
+/// bound: refused.
+pub const UNVERIFIED_BODY_BYTES_MAX: usize = 8 * KIB as usize;
+/// Bytes of one read from the connection of such a caller. Larger reads would make hyper's buffer grow. At the bound:
+/// cut.
+pub const UNVERIFIED_READ_BYTES_MAX: usize = 8 * KIB as usize;
+/// Bytes that such a connection passes on while the gate decides about one of its requests. At the bound: wait.
+pub const UNVERIFIED_AHEAD_BYTES_MAX: usize = 16 * KIB as usize;
+/// Reads and requests of such callers that go on in one round of the event loop. At the bound: wait.
+pub const UNVERIFIED_TURNS_MAX: usize = 4;
+/// Time in which no byte of a large gRPC message arrives. At the bound: refused with `DeadlineExceeded`.
+pub const BODY_STALL_MAX: Duration = Duration::from_secs(30);
+
 /// How much before its deadline a request is answered, at most; of short times a twentieth. At the
 /// bound: what is not done is given up.
 pub const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(10);
@@ -66,6 +82,8 @@ pub const HAND_OVER_REQUEST_MAX: Duration = Duration::from_secs(5);
 pub const HTTP_IDLE_MAX: Duration = Duration::from_secs(120);
 /// Bytes of the head of an HTTP/1 request, and of a connection's buffers. At the bound: refused with 431.
 pub const HTTP_HEAD_BYTES_MAX: usize = 64 * KIB as usize;
+/// Bytes of an HTTP/2 body that are discarded after its request was answered. At the bound: the stream is reset.
+pub const HTTP2_DRAIN_BYTES_MAX: usize = 16 * KIB as usize;
 
 // ---- reads --------------------------------------------------------------------------------------
 

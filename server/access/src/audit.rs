@@ -4,6 +4,9 @@
 //!   Entry ─ rules ─▶ line ─▶ bounded queue ─▶ thread ─▶ file or standard output
 //! ```
 //!
+//! A request can be refused before its keys are read. The rules then assume that it had any keys, so that they miss no
+//! refusal.
+//!
 //! An entry has no field for a value, a password or a token. A request never waits for the log: lines that do not fit
 //! into the queue are dropped, and the log says how many.
 
@@ -40,6 +43,12 @@ pub struct Entry {
     /// For each rule with a prefix, by its place: whether a key has matched, and whether one has not.
     #[serde(skip)]
     matches: Vec<(bool, bool)>,
+    /// Whether it is a write if one of its keys is written, as a transaction is.
+    #[serde(skip)]
+    pub may_write: bool,
+    /// Whether it has failed before any of its keys was noted.
+    #[serde(skip)]
+    keys_unknown: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -72,6 +81,8 @@ impl Entry {
             keys: Vec::new(),
             more_keys: None,
             matches: Vec::new(),
+            may_write: false,
+            keys_unknown: false,
         }
     }
 }
@@ -120,12 +131,20 @@ impl AuditLog {
         }))
     }
 
+    /// Whether the lines or the rules depend on the keys of a request.
+    pub fn needs_keys(&self) -> bool {
+        self.shows_keys || self.rules.iter().any(|rule| rule.prefix.is_some())
+    }
+
     /// Adds a use of keys to an entry. The rules see it even if the line does not show it.
     pub fn note(&self, entry: &mut Entry, used: Use<'_>) {
         if used.mode == Mode::Write && entry.kind == AuditKind::Read {
             entry.kind = AuditKind::Write;
         }
-        entry.matches.resize(self.rules.len(), (false, false));
+        // One place at least, so that `matches` tells whether a key was noted.
+        entry
+            .matches
+            .resize(self.rules.len().max(1), (false, false));
         for (rule, (any_inside, any_outside)) in self.rules.iter().zip(&mut entry.matches) {
             let Some(prefix) = &rule.prefix else { continue };
             *any_inside |= used.overlaps_prefix(prefix.as_bytes());
@@ -151,7 +170,8 @@ impl AuditLog {
     /// The first rule that matches decides. One key is enough to log a request, but all keys must match to skip it.
     fn selects(&self, entry: &Entry) -> bool {
         let matches = |(at, rule): &(usize, &AuditRule)| {
-            let (any_inside, any_outside) = entry.matches.get(*at).copied().unwrap_or_default();
+            let without_keys = (entry.keys_unknown, entry.keys_unknown);
+            let (any_inside, any_outside) = entry.matches.get(*at).copied().unwrap_or(without_keys);
             (rule.kinds.is_empty() || rule.kinds.contains(&entry.kind))
                 && (rule.user.is_none() || rule.user.as_deref() == entry.user.as_deref())
                 && (rule.keyspace.as_ref()).is_none_or(|keyspace| *keyspace == entry.keyspace)
@@ -163,9 +183,23 @@ impl AuditLog {
 
     /// Writes an entry if the rules select it. `result` is the name of its gRPC status.
     pub fn record(&self, entry: &Entry, result: &str) {
-        if !self.selects(entry) {
-            return;
+        let can_have_keys = matches!(entry.kind, AuditKind::Read | AuditKind::Write);
+        if result != "OK" && can_have_keys && entry.matches.is_empty() {
+            let as_write = entry.may_write.then_some(AuditKind::Write);
+            let mut guesses = as_write.into_iter().chain([entry.kind]).map(|kind| Entry {
+                kind,
+                keys_unknown: true,
+                ..entry.clone()
+            });
+            if let Some(selected) = guesses.find(|guess| self.selects(guess)) {
+                self.write(&selected, result);
+            }
+        } else if self.selects(entry) {
+            self.write(entry, result);
         }
+    }
+
+    fn write(&self, entry: &Entry, result: &str) {
         let line = Line {
             time: now(),
             node: self.node,

@@ -13,10 +13,11 @@ use crate::{ROOT, Refusal, limits};
 
 /// One change of the policy.
 #[derive(Clone, Debug)]
-#[allow(missing_docs, reason = "each is a call of etcd's Auth service")]
+#[allow(missing_docs, reason = "each is named like its call")]
 pub enum Change {
     Enable,
     Disable,
+    RotateSecret,
     AddUser {
         user: String,
         password_hash: String,
@@ -59,6 +60,16 @@ fn refuse_if(condition: bool, refusal: Refusal) -> Result<(), Refusal> {
     if condition { Err(refusal) } else { Ok(()) }
 }
 
+fn new_secret() -> Bytes {
+    Bytes::copy_from_slice(&rand::random::<[u8; 32]>())
+}
+
+fn end_tokens_before(record: &mut PolicyRecord, revision: u64) {
+    for user in record.users.values_mut() {
+        user.tokens_from = revision;
+    }
+}
+
 fn user_mut<'a>(record: &'a mut PolicyRecord, name: &str) -> Result<&'a mut UserRecord, Refusal> {
     record.users.get_mut(name).ok_or(Refusal::UserNotFound)
 }
@@ -79,7 +90,7 @@ impl Change {
     /// Changes a record. After a refusal, the record must not be stored.
     pub fn apply(&self, record: &mut PolicyRecord) -> Result<(), Refusal> {
         if record.secret.is_empty() {
-            record.secret = Bytes::copy_from_slice(&rand::random::<[u8; 32]>());
+            record.secret = new_secret();
         }
         let (next, is_enabled) = (record.revision + 1, record.is_enabled);
         match self {
@@ -95,10 +106,12 @@ impl Change {
             Self::Disable if !is_enabled => return Ok(()),
             Self::Disable => {
                 record.is_enabled = false;
-                record
-                    .users
-                    .values_mut()
-                    .for_each(|user| user.tokens_from = next);
+                end_tokens_before(record, next);
+            }
+            Self::RotateSecret => {
+                record.secret = new_secret();
+                // This also ends open streams, and tokens that the operator's key has signed.
+                end_tokens_before(record, next);
             }
             Self::AddUser {
                 user,
@@ -210,6 +223,7 @@ impl fmt::Display for Change {
         match self {
             Self::Enable => write!(f, "enable authentication"),
             Self::Disable => write!(f, "disable authentication"),
+            Self::RotateSecret => write!(f, "rotate the secret of tokens"),
             Self::AddUser { user, .. } => write!(f, "add user {user}"),
             Self::DeleteUser { user } => write!(f, "delete user {user}"),
             Self::SetPassword { user, .. } => write!(f, "change the password of user {user}"),

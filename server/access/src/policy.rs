@@ -253,6 +253,7 @@ pub(crate) mod tests {
                 },
             ],
             &[Change::Disable, Change::Enable],
+            &[Change::RotateSecret],
         ] {
             assert_eq!(after(changes), Some(Refusal::InvalidToken), "{changes:?}");
         }

@@ -14,6 +14,7 @@ use std::{
     time::SystemTime,
 };
 
+use bytes::Bytes;
 use holdfast_config::{AuthConfig, JwtOptions, TokenKind};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use quick_cache::sync::Cache;
@@ -49,6 +50,8 @@ struct Keys {
 struct Verified {
     identity: Identity,
     expires_at: AtomicU64,
+    /// The secret of the cluster at that time. After a rotation, the token is verified again.
+    secret: Bytes,
 }
 
 /// Issues and verifies the tokens of one node.
@@ -97,9 +100,11 @@ impl Tokens {
 
     /// Whom a token stands for.
     pub fn identify(&self, policy: &Policy, token: &[u8], now: SystemTime) -> Identity {
-        let verified = self.verified.get(token).or_else(|| {
+        let secret = &policy.record().secret;
+        let remembered = self.verified.get(token).filter(|it| it.secret == *secret);
+        let verified = remembered.or_else(|| {
             // Anybody could sign with an empty secret.
-            let has_secret = !policy.record().secret.is_empty();
+            let has_secret = !secret.is_empty();
             let claims = self.with_keys(policy, |keys| keys.verify(token));
             let claims = claims.filter(|_| has_secret)?;
             let verified = Arc::new(Verified {
@@ -108,6 +113,8 @@ impl Tokens {
                     signed_in_at: Some(claims.revision),
                 },
                 expires_at: claims.exp.into(),
+                // Copied, because the secret shares the memory of its whole record.
+                secret: Bytes::copy_from_slice(secret),
             });
             self.verified.insert(token.to_vec(), verified.clone());
             Some(verified)
@@ -203,7 +210,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::policy::tests::enabled;
+    use crate::{Change, policy::tests::enabled};
 
     fn at(seconds: u64) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
@@ -233,6 +240,23 @@ mod tests {
                 .unwrap()
                 .identify(&enabled(), token.as_bytes(), at(0));
         assert_eq!(of_other_cluster, Identity::Invalid);
+    }
+
+    #[test]
+    fn a_rotation_ends_a_remembered_token_that_was_forged_for_a_later_revision() {
+        let (before, tokens) = (enabled(), load("simple").unwrap());
+        let mut record = before.record().clone();
+        record.revision += 1;
+        let forged = tokens.issue(&Policy::new(record), "ann", at(0)).unwrap();
+        let identify = |policy, token: &str| tokens.identify(policy, token.as_bytes(), at(0));
+        assert!(identify(&before, &forged).user().is_some());
+
+        let mut record = before.record().clone();
+        Change::RotateSecret.apply(&mut record).unwrap();
+        let after = Policy::new(record);
+        assert_eq!(identify(&after, &forged), Identity::Invalid);
+        let new = tokens.issue(&after, "ann", at(0)).unwrap();
+        assert!(after.grants(&identify(&after, &new)).is_ok());
     }
 
     #[test]

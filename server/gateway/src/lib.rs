@@ -1,13 +1,15 @@
 //! etcd's JSON gateway.
 //!
 //! ```text
-//!   POST /v3/… ─▶ routes ─▶ requests: JSON to gRPC frames ─▶ the node's own gRPC entry, in process
-//!   client     ◀─ responses: gRPC frames to JSON ◀──────────────┘
+//!   POST /v3/… ─▶ routes ─▶ the node's gRPC entry checks the headers ─▶ requests: JSON to gRPC frames ─▶ service
+//!   client     ◀─ responses: gRPC frames to JSON ◀──────────────────────────────────────────────────────────┘
 //! ```
 //!
 //! The descriptors drive the translation, so this crate knows no message. Keyspaces, forwarding, deadlines and
-//! limits are handled behind the gRPC entry, as for any client.
+//! limits are handled behind the gRPC entry, as for any client. No body is read before the entry has admitted its
+//! caller.
 
+mod budget;
 pub mod limits;
 mod reply;
 mod requests;
@@ -32,7 +34,9 @@ use tokio::sync::mpsc;
 use tonic::{Status, body::Body};
 
 pub use self::{
+    budget::{Budget, Share},
     reply::{JSON, TEXT, whole},
+    requests::Bounds,
     responses::error,
     routes::only_reports,
 };
@@ -43,23 +47,48 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 /// Holdfast's own metadata needs no other prefix in a request.
 const OWN_PREFIX: &str = "holdfast-";
 
-/// The gRPC entry of the node.
-pub type Grpc = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+/// The gRPC entry of the node. The body of the request is still JSON. The entry converts it if it admits the caller.
+pub type Grpc =
+    Box<dyn Fn(Request<Body>, Conversion) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// Translates between JSON and gRPC.
 pub struct Gateway {
     routes: HashMap<&'static str, (Uri, MethodDescriptor)>,
     grpc: Grpc,
-    message_bytes_max: usize,
+    bounds: Bounds,
+}
+
+/// Turns the JSON body of one request into gRPC frames.
+pub struct Conversion {
+    method: MethodDescriptor,
+    bounds: Bounds,
+    /// Tells the response why a request was refused.
+    report: mpsc::Sender<Status>,
+}
+
+impl Conversion {
+    /// Waits for the first request. The caller keeps the share until the call is answered.
+    pub async fn frames(self, json: Body) -> Result<(Body, Option<Share>), Status> {
+        let mut requests = Requests::new(json, self.method.input(), self.bounds);
+        let converted = if self.method.is_client_streaming() {
+            let first = requests.next().await;
+            let all = |first| frames(first, requests, self.report.clone());
+            first.map(|first| (first.map_or_else(Body::empty, all), None))
+        } else {
+            let only = requests.only().await;
+            only.map(|(frame, share)| (Body::new(Full::new(frame)), Some(share)))
+        };
+        converted.inspect_err(|refusal| drop(self.report.try_send(refusal.clone())))
+    }
 }
 
 impl Gateway {
-    /// A gateway that calls `grpc` with messages of up to `message_bytes_max`.
-    pub fn new(descriptors: &DescriptorPool, message_bytes_max: usize, grpc: Grpc) -> Self {
+    /// A gateway that calls `grpc` with requests within `bounds`.
+    pub fn new(descriptors: &DescriptorPool, bounds: Bounds, grpc: Grpc) -> Self {
         Self {
             routes: routes::resolve(descriptors),
             grpc,
-            message_bytes_max,
+            bounds,
         }
     }
 
@@ -74,28 +103,20 @@ impl Gateway {
             Method::OPTIONS => return whole(StatusCode::OK, TEXT, Bytes::new()),
             _ => return responses::error(&Status::unimplemented("Method Not Allowed")),
         }
-        let mut requests = Requests::new(
-            body,
-            method.input(),
-            self.message_bytes_max,
-            limits::JSON_ARRIVAL_MAX,
-        );
-        let first = if method.is_client_streaming() {
-            requests.next().await
-        } else {
-            requests.only().await.map(Some)
+        let (report, mut bad_request) = mpsc::channel(1);
+        let conversion = Conversion {
+            method: method.clone(),
+            bounds: self.bounds.clone(),
+            report,
         };
-        let first = match first {
-            Ok(first) => first,
-            Err(refusal) => return responses::error(&refusal),
-        };
-        let (report, bad_request) = mpsc::channel(1);
-        let frames = match first {
-            Some(first) if method.is_client_streaming() => frames(first, requests, report),
-            Some(only) => Body::new(Full::new(only)),
-            None => Body::empty(),
-        };
-        let (answer, body) = (self.grpc)(call(uri, &head, frames)).await.into_parts();
+        let answer = (self.grpc)(call(uri, &head, body), conversion).await;
+        let (answer, body) = answer.into_parts();
+        // A bad first request gets a plain error, also from a method that returns a stream.
+        if Status::from_header_map(&answer.headers).is_some()
+            && let Ok(refusal) = bad_request.try_recv()
+        {
+            return responses::error(&refusal);
+        }
         let messages = Messages::new(&answer.headers, body);
         let mut response = if method.is_server_streaming() {
             responses::streamed(messages, method.output(), bad_request).await
@@ -125,8 +146,8 @@ fn frames(first: Bytes, rest: Requests, report: mpsc::Sender<Status>) -> Body {
 }
 
 /// The gRPC call for an HTTP request.
-fn call(uri: &Uri, head: &Parts, frames: Body) -> Request<Body> {
-    let mut call = Request::new(frames);
+fn call(uri: &Uri, head: &Parts, json: Body) -> Request<Body> {
+    let mut call = Request::new(json);
     *call.method_mut() = Method::POST;
     *call.version_mut() = Version::HTTP_2;
     *call.uri_mut() = uri.clone();

@@ -1,53 +1,76 @@
 //! Turns the JSON objects of an HTTP body into gRPC frames.
 //!
-//! Each object is bounded in size and in the time that it takes to arrive. Unknown fields and unknown names of enum
-//! values are ignored, as in etcd.
+//! Each object is bounded in size, in elements and in the time that it takes to arrive. A large one needs a share of
+//! the [`Budget`], and is parsed off the event loop. Unknown fields and unknown names of enum values are ignored, as in
+//! etcd.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::framing::{PREFIX_BYTES, framed};
 use http_body::Body as _;
 use http_body_util::BodyExt;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
-use tokio::time::timeout;
+use tokio::{sync::Semaphore, time::timeout};
 use tonic::{Status, body::Body};
 
-use crate::limits;
+use crate::{
+    budget::{Budget, Share},
+    limits,
+};
+
+/// What bounds the JSON requests of a node.
+#[derive(Clone)]
+pub struct Bounds {
+    message_bytes_max: usize,
+    elements_max: usize,
+    pub(super) arrival_max: Duration,
+    budget: Budget,
+    parsers: Arc<Semaphore>,
+}
+
+impl Bounds {
+    /// For gRPC messages of up to `message_bytes_max`, and transactions of up to `txn_ops_max`.
+    pub fn new(message_bytes_max: usize, txn_ops_max: usize, budget: Budget) -> Self {
+        let of_transaction = txn_ops_max * limits::JSON_ELEMENTS_PER_OPERATION;
+        Self {
+            message_bytes_max,
+            elements_max: of_transaction.max(limits::JSON_ELEMENTS_DEFAULT),
+            arrival_max: limits::JSON_ARRIVAL_MAX,
+            budget,
+            parsers: Arc::new(Semaphore::new(limits::JSON_PARSERS_MAX)),
+        }
+    }
+}
 
 /// The requests in one HTTP body.
 pub(super) struct Requests {
     body: Body,
     ended: bool,
     descriptor: MessageDescriptor,
-    message_bytes_max: usize,
-    arrival_max: Duration,
+    bounds: Bounds,
     /// What has arrived and is not converted yet.
     buffer: BytesMut,
+    share: Share,
 }
 
 impl Requests {
-    pub(super) fn new(
-        body: Body,
-        descriptor: MessageDescriptor,
-        message_bytes_max: usize,
-        arrival_max: Duration,
-    ) -> Self {
+    pub(super) fn new(body: Body, descriptor: MessageDescriptor, bounds: Bounds) -> Self {
         Self {
             body,
             ended: false,
             descriptor,
-            message_bytes_max,
-            arrival_max,
+            share: bounds.budget.share(),
+            bounds,
             buffer: BytesMut::new(),
         }
     }
 
-    /// The request of a method that takes one. An empty body is an empty request.
-    pub(super) async fn only(&mut self) -> Result<Bytes, Status> {
+    /// The request of a method that takes one, with its share of the budget. An empty body is an empty request.
+    pub(super) async fn only(mut self) -> Result<(Bytes, Share), Status> {
         let announced = self.body.size_hint().lower();
         self.check_size(usize::try_from(announced).unwrap_or(usize::MAX))?;
-        let limit = self.arrival_max;
+        let limit = self.bounds.arrival_max;
         let whole = async {
             while self.read().await? {
                 self.check_size(self.buffer.len())?;
@@ -55,11 +78,10 @@ impl Requests {
             Ok::<_, Status>(())
         };
         timeout(limit, whole).await.map_err(|_| too_slow(limit))??;
-        let json = std::mem::take(&mut self.buffer);
-        match json.trim_ascii() {
-            [] => self.convert(b"{}"),
-            json => self.convert(json),
-        }
+        let json = std::mem::take(&mut self.buffer).freeze();
+        let frame = self.convert(json).await?;
+        self.share.resize(frame.len())?;
+        Ok((frame, self.share))
     }
 
     /// The next request of a stream. A stream may pause for any time between two requests.
@@ -67,11 +89,12 @@ impl Requests {
         while self.buffer.trim_ascii_start().is_empty() {
             // An idle stream keeps no large buffer.
             self.buffer = BytesMut::new();
+            self.share.resize(0)?;
             if !self.read().await? {
                 return Ok(None);
             }
         }
-        let limit = self.arrival_max;
+        let limit = self.bounds.arrival_max;
         let object = async {
             let mut scanner = Scanner::default();
             loop {
@@ -86,8 +109,8 @@ impl Requests {
         };
         let end = timeout(limit, object).await;
         let end = end.map_err(|_| too_slow(limit))??;
-        let json = self.buffer.split_to(end);
-        self.convert(&json).map(Some)
+        let json = self.buffer.split_to(end).freeze();
+        self.convert(json).await.map(Some)
     }
 
     /// Appends the next frame to the buffer. Returns false at the end of the body.
@@ -98,9 +121,14 @@ impl Requests {
         let frame = self.body.frame().await;
         self.ended = !matches!(frame, Some(Ok(_)));
         let frame = frame.transpose().map_err(|error| {
+            // A status without a source is the node's own refusal of the body.
+            if std::error::Error::source(&error).is_none() {
+                return error;
+            }
             Status::invalid_argument(format!("holdfast: bad HTTP body: {}", error.message()))
         })?;
         if let Some(data) = frame.as_ref().and_then(|frame| frame.data_ref()) {
+            self.share.resize(self.buffer.len() + data.len())?;
             self.buffer.extend_from_slice(data);
         }
         Ok(!self.ended)
@@ -109,15 +137,46 @@ impl Requests {
     fn check_size(&self, json_bytes: usize) -> Result<(), Status> {
         check_size(
             json_bytes,
-            limits::JSON_EXPANSION_MAX * self.message_bytes_max,
+            limits::JSON_EXPANSION_MAX * self.bounds.message_bytes_max,
         )
     }
 
-    fn convert(&self, json: &[u8]) -> Result<Bytes, Status> {
-        let frame = to_frame(&self.descriptor, json)?;
-        check_size(frame.len() - PREFIX_BYTES, self.message_bytes_max)?;
+    async fn convert(&mut self, json: Bytes) -> Result<Bytes, Status> {
+        let (descriptor, elements_max) = (self.descriptor.clone(), self.bounds.elements_max);
+        let is_small = json.len() <= limits::BODY_SMALL_BYTES_MAX;
+        let parse = move || match json.trim_ascii() {
+            [] => to_frame(&descriptor, b"{}"),
+            json => check_elements(json, elements_max).and_then(|()| to_frame(&descriptor, json)),
+        };
+        let frame = if is_small {
+            parse()?
+        } else {
+            let turn = self.bounds.parsers.clone().acquire_owned().await;
+            // The turn lasts as long as the work, even if the client gives up.
+            let parsed = tokio::task::spawn_blocking(move || (parse(), turn).0).await;
+            parsed
+                .map_err(|error| Status::internal(format!("holdfast: parsing failed: {error}")))??
+        };
+        check_size(frame.len() - PREFIX_BYTES, self.bounds.message_bytes_max)?;
         Ok(frame)
     }
+}
+
+/// Bounds the memory that the parser needs for the first object.
+fn check_elements(json: &[u8], max: usize) -> Result<(), Status> {
+    // Each element takes a byte.
+    if json.len() <= max {
+        return Ok(());
+    }
+    let mut scanner = Scanner::default();
+    scanner.find_end(json);
+    if scanner.elements > max {
+        return Err(Status::invalid_argument(format!(
+            "holdfast: bad JSON request: it has {} elements, and the limit is {max}",
+            scanner.elements
+        )));
+    }
+    Ok(())
 }
 
 /// Gives the status that etcd's gateway passes on from its gRPC server.
@@ -165,6 +224,8 @@ pub(super) struct Scanner {
     depth: usize,
     in_string: bool,
     escaped: bool,
+    /// The objects, lists and commas so far.
+    elements: usize,
 }
 
 impl Scanner {
@@ -177,9 +238,13 @@ impl Scanner {
                 b'\\' if self.in_string => self.escaped = true,
                 b'"' if self.depth > 0 => self.in_string = !self.in_string,
                 _ if self.in_string || byte.is_ascii_whitespace() => {}
-                b'{' => self.depth += 1,
+                b'{' => {
+                    self.depth += 1;
+                    self.elements += 1;
+                }
                 b'}' if self.depth > 1 => self.depth -= 1,
                 _ if *byte == b'}' || self.depth == 0 => return Some(self.seen),
+                b'[' | b',' => self.elements += 1,
                 _ => {}
             }
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use holdfast_proto::{
     FILE_DESCRIPTOR_SET,
     etcdserverpb::{RangeResponse, ResponseHeader},
@@ -33,7 +34,7 @@ fn open_body(pieces: &[&'static str]) -> Body {
 
 /// A gateway whose every call returns these bytes, in small pieces, and then this status.
 fn scripted(frames: Bytes, status: Status) -> Gateway {
-    let grpc = move |_| {
+    let grpc = move |_, _| {
         let mut trailers = HeaderMap::new();
         status.add_header(&mut trailers).unwrap();
         let data = frames.chunks(1000).map(Bytes::copy_from_slice);
@@ -42,7 +43,17 @@ fn scripted(frames: Bytes, status: Status) -> Gateway {
         let response = Response::new(Body::new(StreamBody::new(stream::iter(all))));
         Box::pin(std::future::ready(response)) as BoxFuture<'static, _>
     };
-    Gateway::new(&pool(), 1 << 20, Box::new(grpc))
+    Gateway::new(&pool(), bounds(1 << 20), Box::new(grpc))
+}
+
+/// For messages of 1 MiB, with a budget of so many bytes.
+fn bounds(budget_bytes: usize) -> Bounds {
+    Bounds::new(1 << 20, 128, Budget::new(budget_bytes))
+}
+
+fn transactions(body: Body, bounds: &Bounds) -> Requests {
+    let descriptor = pool().get_message_by_name("etcdserverpb.TxnRequest");
+    Requests::new(body, descriptor.unwrap(), bounds.clone())
 }
 
 fn post(body: &'static str) -> Request<Body> {
@@ -116,8 +127,9 @@ async fn a_stream_of_requests_is_split_anywhere_and_each_request_is_bounded() {
     let pool = pool();
     let descriptor = pool.get_message_by_name("etcdserverpb.LeaseKeepAliveRequest");
     let requests = |pieces| {
-        let limit = Duration::from_millis(50);
-        Requests::new(open_body(pieces), descriptor.clone().unwrap(), 20, limit)
+        let mut bounds = Bounds::new(20, 128, Budget::new(0));
+        bounds.arrival_max = Duration::from_millis(50);
+        Requests::new(open_body(pieces), descriptor.clone().unwrap(), bounds)
     };
     let mut stream = requests(&[
         "\n{\"I",
@@ -138,9 +150,67 @@ async fn a_stream_of_requests_is_split_anywhere_and_each_request_is_bounded() {
     );
     let long = &["{\"x\":\"", "0123456789012345678901234567890123456789"];
     assert_eq!(code(requests(long).next().await), Code::ResourceExhausted);
-    let only = async |pieces| requests(pieces).only().await.unwrap_err().code();
+    let only = async |pieces| requests(pieces).only().await.err().unwrap().code();
     assert_eq!(only(long).await, Code::ResourceExhausted);
     assert_eq!(only(&["{"]).await, Code::DeadlineExceeded);
+}
+
+#[tokio::test]
+async fn a_refusal_of_the_entry_does_not_wait_for_the_body() {
+    let gateway = scripted(Bytes::new(), Status::permission_denied("no"));
+    let request = Request::post("/").body(open_body(&["{"])).unwrap();
+    assert_eq!(gateway.answer("kv/txn", request).await.status(), 403);
+}
+
+#[tokio::test]
+async fn large_bodies_share_the_budget_whether_finished_or_not() {
+    let large = format!(r#"{{"compare":[{{"key":"{}"}}]}}"#, "A".repeat(100_000));
+    let (large, bounds) = (&*large.leak(), bounds(100_000));
+    let only = |json| transactions(post(json).into_body(), &bounds).only();
+    let assert_full = async || {
+        let refusal = only(large).await.err().unwrap();
+        assert_eq!(refusal.message(), "etcdserver: too many requests");
+        assert!(only("{}").await.is_ok(), "a small body is free");
+    };
+    let mut unfinished = Box::pin(transactions(open_body(&[large]), &bounds).only());
+    assert!((&mut unfinished).now_or_never().is_none());
+    assert_full().await;
+    drop(unfinished);
+
+    let finished = only(large).await.unwrap();
+    assert_full().await;
+    drop(finished);
+
+    let mut stream = transactions(open_body(&[large]), &bounds);
+    stream.next().await.unwrap();
+    assert!(stream.next().now_or_never().is_none());
+    assert!(only(large).await.is_ok(), "an idle stream has no share");
+}
+
+#[tokio::test]
+async fn too_many_elements_are_refused_and_text_has_none() {
+    let only = |json: String| transactions(post(json.leak()).into_body(), &bounds(1 << 20)).only();
+    let list = "{},".repeat(limits::JSON_ELEMENTS_DEFAULT / 2);
+    assert!(only(format!(r#"{{"unknown":"{list}"}}"#)).await.is_ok());
+    let refusal = only(format!(r#"{{"compare":[{list}{{}}]}}"#)).await;
+    let refusal = refusal.err().unwrap();
+    assert!(refusal.message().contains("elements"), "{refusal}");
+}
+
+#[test]
+fn a_large_request_is_parsed_off_the_event_loop() {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().max_blocking_threads(1).build();
+    runtime.unwrap().block_on(async {
+        let (release, held) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || held.recv());
+        let large = format!("{{{}}}", " ".repeat(limits::BODY_SMALL_BYTES_MAX));
+        let body = post(large.leak()).into_body();
+        let mut parsed = Box::pin(transactions(body, &bounds(1 << 20)).only());
+        assert!((&mut parsed).now_or_never().is_none());
+        drop(release);
+        assert!(parsed.await.is_ok());
+    });
 }
 
 #[test]

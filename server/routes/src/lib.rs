@@ -23,6 +23,7 @@ use holdfast_proto::{
         monitor_server::{Monitor, MonitorServer},
         placement_server::{Placement, PlacementServer},
         sessions_server::{Sessions, SessionsServer},
+        tokens_server::{Tokens, TokensServer},
     },
     v3electionpb::election_server::{Election, ElectionServer},
     v3lockpb::lock_server::{Lock, LockServer},
@@ -73,5 +74,6 @@ routes! {
     monitor: MonitorServer<dyn Monitor<WatchPeersStream = BoxStream<PeersResponse>>>,
     placement: PlacementServer<dyn Placement>,
     sessions: SessionsServer<dyn Sessions>,
+    tokens: TokensServer<dyn Tokens>,
     watch: WatchServer<dyn Watch>,
 }

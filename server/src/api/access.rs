@@ -5,26 +5,34 @@
 //!                   └──────────────── audit line ◀── status ────────┘
 //! ```
 //!
-//! The gate lies before the fast path and behind the JSON gateway. A request without a [`Caller`] counts as anonymous,
-//! so a path that missed the gate would be refused.
+//! The gate sees only the headers. It lies before the fast path, and before the JSON gateway reads a body. A request
+//! without a [`Caller`] counts as anonymous, so a path that missed the gate would be refused.
 
+mod audited;
 mod caller;
+mod excuses;
 mod gate;
 mod methods;
 mod permit;
 mod policies;
+mod valve;
 
 use std::{io, sync::Arc};
 
 use holdfast_access::{KeyError, Passwords, Quotas, Tokens, audit::AuditLog};
 use holdfast_config::Config;
+use holdfast_gateway::Budget;
 use holdfast_keyspace::Registry;
+use tokio::sync::Semaphore;
 
 use self::policies::Policies;
 pub(super) use self::{
     caller::{Caller, Origin},
+    excuses::Excuses,
     gate::{AnsweredByPeer, Port},
+    valve::Throttled,
 };
+use crate::limits;
 
 /// Why the settings for tokens or for the audit log cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -42,10 +50,14 @@ pub struct Access {
     /// Its copy of users, roles and permissions.
     pub policies: Policies,
     /// Its audit log, if it has one.
-    pub audit: Option<AuditLog>,
+    pub audit: Option<Arc<AuditLog>>,
     pub(super) tokens: Tokens,
     pub(super) passwords: Passwords,
     pub(super) quotas: Quotas,
+    /// The memory for the bodies of requests.
+    pub(super) bodies: Budget,
+    /// The turns of connections without a valid user.
+    pub(super) turns: Arc<Semaphore>,
 }
 
 impl Access {
@@ -53,10 +65,12 @@ impl Access {
     pub fn new(config: &Config, registry: Arc<Registry>) -> Result<Self, AccessError> {
         Ok(Self {
             policies: Policies::new(registry, config.auth.staleness_max_ms),
-            audit: AuditLog::open(&config.audit, config.node.id)?,
+            audit: AuditLog::open(&config.audit, config.node.id)?.map(Arc::new),
             tokens: Tokens::load(&config.auth)?,
             passwords: Passwords::new(config.auth.bcrypt_cost),
             quotas: Quotas::new(config.clients.clone()),
+            bodies: Budget::new(limits::BODY_MEMORY_BYTES_MAX),
+            turns: Arc::new(Semaphore::new(limits::UNVERIFIED_TURNS_MAX)),
         })
     }
 }

@@ -1,4 +1,5 @@
-//! etcd's Auth service: users, roles, permissions and tokens. The gate has checked who may call each method.
+//! etcd's Auth service and Holdfast's Tokens service: users, roles, permissions and tokens. The gate has checked who may
+//! call each method.
 
 use std::{
     sync::Arc,
@@ -7,7 +8,10 @@ use std::{
 
 use holdfast_access::{Change, Identity, Policy, Refusal};
 use holdfast_keyspace::{members::features, membership::MembershipError};
-use holdfast_proto::etcdserverpb::{self as pb, ResponseHeader, auth_server::Auth};
+use holdfast_proto::{
+    etcdserverpb::{self as pb, ResponseHeader, auth_server::Auth},
+    v1::{RotateSecretRequest, RotateSecretResponse, tokens_server::Tokens},
+};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -110,6 +114,17 @@ fn check_reader(
         return Ok(());
     }
     policy.check_root(identity).map_err(status::refused)
+}
+
+#[tonic::async_trait]
+impl Tokens for AuthService {
+    async fn rotate_secret(
+        &self,
+        request: Request<RotateSecretRequest>,
+    ) -> Answer<RotateSecretResponse> {
+        self.change(&request, Change::RotateSecret).await?;
+        Ok(Response::new(RotateSecretResponse {}))
+    }
 }
 
 #[tonic::async_trait]

@@ -1,14 +1,16 @@
 //! Sends each request on the client port to gRPC or to HTTP, and counts the gRPC calls.
 //!
 //! ```text
-//!   request ─ gRPC? ─┬─ yes ───────────────────────────┬─▶ count ─▶ access/gate.rs ─▶ fast_path.rs
+//!   request ─ gRPC? ─┬─ yes ───────────────────────────┬─▶ count ─▶ access/gate.rs ─▶ body ─▶ fast_path.rs
 //!                    └─ no ─▶ http_api.rs ─▶ gateway ──┘
 //! ```
+//!
+//! Only the body of an admitted request is read, within the bounds of `bodies.rs`. JSON is converted at that step.
 
 use std::{convert::Infallible, pin::pin, sync::Arc};
 
 use futures_util::FutureExt;
-use holdfast_gateway::Gateway;
+use holdfast_gateway::{Bounds, Conversion, Gateway};
 use holdfast_proto::FILE_DESCRIPTOR_SET;
 use http::{Request, Response, header::USER_AGENT};
 use hyper::body::Incoming;
@@ -17,7 +19,8 @@ use tonic::body::Body;
 use tower::Service;
 
 use super::{
-    access::{Origin, Port},
+    access::{Caller, Origin, Port},
+    bodies,
     context::ServiceContext,
     fast_path::{Answer, FastPath},
     http_api::{self, HttpApi},
@@ -26,6 +29,7 @@ use super::{
         exporter::Exporter,
     },
     protocol::Served,
+    status,
 };
 
 /// Everything that is served on the client port.
@@ -48,13 +52,14 @@ where
     async fn guarded(
         &self,
         origin: &Origin,
-        call: Option<Call>,
+        mut call: Option<Call>,
         mut request: Request<Body>,
+        json: Option<Conversion>,
     ) -> Response<Answer> {
-        let serve = |request| async {
-            let Ok(response) = self.fast_path.answer(request).await;
-            response
-        };
+        if let Some(call) = &mut call {
+            request.extensions_mut().insert(call.excuses());
+        }
+        let serve = |request| self.admitted(request, json);
         let keyspace = self.context.named_by(&mut request);
         let access = &self.context.access;
         let answer = pin!(access.guard(Port::Clients(origin), &keyspace, request, serve));
@@ -63,6 +68,24 @@ where
             None => answer.await,
         };
         counted(call, response)
+    }
+
+    /// Reads the body of a request that has passed the gate, and answers it.
+    async fn admitted(&self, request: Request<Body>, json: Option<Conversion>) -> Response<Answer> {
+        let (head, mut body) = request.into_parts();
+        let caller = Caller::of(&head.extensions);
+        if let Some(why) = caller.unverified {
+            body = bodies::small(body, status::too_large_without_user(why));
+        }
+        let (body, _share) = match json {
+            None => (body, None),
+            Some(json) => match caller.excuses.during(json.frames(body).boxed()).await {
+                Ok(converted) => converted,
+                Err(refusal) => return refusal.into_http().map(Answer::Library),
+            },
+        };
+        let Ok(response) = self.fast_path.answer(Request::from_parts(head, body)).await;
+        response
     }
 }
 
@@ -96,18 +119,21 @@ where
             calls,
         });
         let entry = grpc.clone();
-        let entry = move |mut request: Request<Body>| {
+        let entry = move |mut request: Request<Body>, json: Conversion| {
             let grpc = entry.clone();
             let response = async move {
                 let origin = request.extensions().get::<Arc<Origin>>().cloned();
                 let origin = origin.expect("`answer` has put it there");
                 let call = grpc.calls.start(&grpc.context, &origin, &mut request);
-                grpc.guarded(&origin, call, request).await.map(Body::new)
+                let answer = grpc.guarded(&origin, call, request, Some(json));
+                answer.await.map(Body::new)
             };
             response.boxed()
         };
+        let (txn_ops_max, budget) = (context.config.limits.txn_ops_max, &context.access.bodies);
+        let bounds = Bounds::new(message_bytes_max, txn_ops_max, budget.clone());
         let http = HttpApi {
-            gateway: Gateway::new(&descriptors, message_bytes_max, Box::new(entry)),
+            gateway: Gateway::new(&descriptors, bounds, Box::new(entry)),
             exporter: Exporter::new(context.clone()),
             context,
         };
@@ -131,8 +157,10 @@ where
         let call = self.grpc.calls.start(context, &origin, &mut request);
         let is_traced = call.as_ref().is_some_and(|call| call.span().is_some());
         if is_traced || !context.access.is_open_to(Port::Clients(&origin)) {
-            return Ok(Box::pin(self.grpc.guarded(&origin, call, request.map(Body::new))).await);
+            let request = request.map(Body::new);
+            return Ok(Box::pin(self.grpc.guarded(&origin, call, request, None)).await);
         }
+        origin.valve.open();
         let Ok(response) = self.grpc.fast_path.answer(request).await;
         Ok(counted(call, response))
     }

@@ -32,9 +32,11 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Tasks {
 }
 
 /// Serves connections until `stopped`, and then what is under way on them. Each comes with its service.
+/// `needs_users` tells whether authentication is on.
 pub(super) async fn serve<I, S, F, B>(
     incoming: impl Stream<Item = io::Result<(I, S)>>,
     stopped: impl Future<Output = ()>,
+    needs_users: impl Fn() -> bool,
 ) where
     I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     S: Fn(Request<Incoming>) -> F + Clone + Send + 'static,
@@ -54,7 +56,6 @@ pub(super) async fn serve<I, S, F, B>(
         .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
         .initial_stream_window_size(limits::CLIENT_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES)
-        .max_header_list_size(limits::METADATA_WIRE_BYTES_MAX)
         .max_pending_accept_reset_streams(Some(limits::STREAMS_GIVEN_UP_MAX))
         // No client of gRPC reads it.
         .auto_date_header(false);
@@ -75,6 +76,11 @@ pub(super) async fn serve<I, S, F, B>(
                     None => break,
                 },
             };
+            http.http2().max_header_list_size(if needs_users() {
+                limits::METADATA_WIRE_WITH_USERS_BYTES_MAX
+            } else {
+                limits::METADATA_WIRE_BYTES_MAX
+            });
             let service = hyper::service::service_fn(service);
             let served = http.serve_connection(TokioIo::new(connection), service);
             let served = connections.watch(served.into_owned());
@@ -124,7 +130,7 @@ mod tests {
             }
         };
         let incoming = stream::iter([Ok((server, service))]).chain(stream::pending());
-        tokio::spawn(serve(incoming, pending()));
+        tokio::spawn(serve(incoming, pending(), || false));
 
         let mut sent = [PREFACE, &frame(SETTINGS, 0, &[])].concat();
         for id in (0..streams).map(|n| 2 * n + 1) {

@@ -140,7 +140,7 @@ impl ServiceContext {
             warnings.push(warning.to_owned());
         }
         warnings.extend(self.backups.warnings());
-        let dropped = self.access.audit.as_ref().map_or(0, AuditLog::dropped);
+        let dropped = self.access.audit.as_deref().map_or(0, AuditLog::dropped);
         warnings.extend((dropped > 0).then(|| format!("the audit log has lost {dropped} lines")));
         warnings.extend(
             build::COMMIT

@@ -36,6 +36,7 @@ use tonic::{Status, body::Body, codegen::StdError};
 use tower::Service;
 
 use super::{
+    bodies,
     context::{self, ServiceContext},
     deadline,
     elsewhere::Elsewhere,
@@ -155,7 +156,10 @@ where
     where
         B: http_body::Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
-        let request = match self.runs_here(&request) {
+        // Every message that is larger than one frame comes this way.
+        let (request, _share) =
+            bodies::metered(request.map(Body::new), &self.context.access.bodies);
+        let mut request = match self.runs_here(&request) {
             true => request,
             // Boxed because it is rare and large, and every request would carry room for it.
             false => match Box::pin(self.elsewhere(request, deadline)).await {
@@ -163,7 +167,6 @@ where
                 Err(answer) => return Ok(answer),
             },
         };
-        let mut request = request.map(Body::new);
         if let Some(elsewhere) = self.context.around_degraded(&request) {
             let diverted = self
                 .context

@@ -171,11 +171,15 @@ impl ServiceContext {
             .await
         {
             Ok(frame) => Ok(frame.to_bytes()),
-            // It is too large, or broke off: then nobody hears of it.
-            Err(_) => Err(status::invalid(mvcc::validate::Invalid::TooLarge {
-                bytes: message_max,
-                max: self.request_bytes_max(),
-            })),
+            Err(error) => Err(match error.downcast::<Status>() {
+                // The memory for bodies is used up.
+                Ok(refusal) if refusal.code() == Code::ResourceExhausted => *refusal,
+                // It is too large, or broke off: then nobody hears of it.
+                _ => status::invalid(mvcc::validate::Invalid::TooLarge {
+                    bytes: message_max,
+                    max: self.request_bytes_max(),
+                }),
+            }),
         }
     }
 

@@ -44,7 +44,8 @@ pub(super) struct HttpApi {
 
 impl HttpApi {
     pub(super) async fn answer(&self, request: Request<Body>) -> Response<Body> {
-        let request = request.map(|body| Body::new(drain::Drained(body)));
+        let version = request.version();
+        let request = request.map(|body| Body::new(drain::Drained(body, version)));
         let path = request.uri().path();
         let route = path.strip_prefix("/v3/");
         if let Some(route) = route.or_else(|| path.strip_prefix("/v3beta/")) {

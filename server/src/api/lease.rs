@@ -23,7 +23,7 @@ use holdfast_proto::{
 use tonic::{Request, Response, Status, Streaming, codegen::BoxStream};
 
 use super::{
-    access::Caller,
+    access::{Access, Caller},
     context::{self, ServiceContext},
     kv::{KvService, mismatch},
     reads::{self, Held, WalkError, Walked},
@@ -88,6 +88,23 @@ impl LeaseService {
             .await
     }
 
+    /// Succeeds if the caller may delete the keys that a lease has now. Tells them to the audit log.
+    async fn permit_revocation(&self, request: &Request<LeaseRevokeRequest>) -> Result<(), Status> {
+        let (access, caller) = (&self.context.access, Caller::of(request.extensions()));
+        let lease = Some(vec![request.get_ref().id]);
+        if !access.audits_keys(caller) {
+            return self.permit(request, Mode::Write, lease).await;
+        }
+        let group = self.context.group(request).await?;
+        let confirmed = group.linearizable(context::deadline(request.metadata()));
+        confirmed.await.map_err(|e| status::group(&e))?;
+        let (keys, _held) = Access::keys_of_leases(&group, lease, &self.context.reads).await?;
+        access.audit_keys(caller, Mode::Write, &keys);
+        access
+            .permit_each(caller, group.keyspace(), Mode::Write, &keys)
+            .await
+    }
+
     /// Whether all members of the request's keyspace know leases. If not, the reason.
     async fn has_leases<T: Sync>(
         &self,
@@ -136,7 +153,7 @@ impl Lease for LeaseService {
         }
         let id = request.get_ref().id;
         Caller::of(request.extensions()).is_about(format_args!("lease {id:x}"));
-        self.permit(&request, Mode::Write, Some(vec![id])).await?;
+        self.permit_revocation(&request).await?;
         match self.kv.write(request, Op::LeaseRevoke).await? {
             (Outcome::LeaseRevoke(mut answer), term) => {
                 self.context.complete(&mut answer.header, term);
@@ -192,8 +209,9 @@ impl Lease for LeaseService {
         });
         let ((revision, keys), held) = read.await?;
         let shown = keys.as_deref().unwrap_or_default();
-        self.context
-            .access
+        let access = &self.context.access;
+        access.audit_keys(caller, Mode::Read, shown);
+        access
             .permit_each(caller, &keyspace, Mode::Read, shown)
             .await?;
         let mut answer = answer(revision, keys);

@@ -7,7 +7,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_access::Identity;
 use holdfast_net::{
     ServeError, Serving, bind,
@@ -23,7 +23,7 @@ use holdfast_proto::{
     metadata::TRACEPARENT,
     v1::{
         admin_server, backups_server, keyspaces_server, membership_server, monitor_server,
-        placement_server, sessions_server,
+        placement_server, sessions_server, tokens_server,
     },
     v3electionpb::election_server,
     v3lockpb::lock_server,
@@ -43,7 +43,7 @@ use tonic_reflection::pb::v1::server_reflection_server;
 use tower::{Service, ServiceExt, util::MapResponse};
 
 use super::{
-    access::{Origin, Port},
+    access::{Caller, Origin, Port, Throttled},
     admin::AdminService,
     auth::AuthService,
     authority_fixup::AuthorityStream,
@@ -88,6 +88,7 @@ const CLIENT_SERVICES: Served = &[
     monitor_server::SERVICE_NAME,
     placement_server::SERVICE_NAME,
     sessions_server::SERVICE_NAME,
+    tokens_server::SERVICE_NAME,
     health_server::SERVICE_NAME,
     server_reflection_server::SERVICE_NAME,
 ];
@@ -153,6 +154,7 @@ fn client_routes(kv: Arc<KvService>, context: &Arc<ServiceContext>) -> Routes {
         ))
         .add_service(routes::maintenance(Arc::new(maintenance), default_max))
         .add_service(routes::auth(Arc::new(AuthService(shared())), default_max))
+        .add_service(routes::tokens(Arc::new(AuthService(shared())), default_max))
         .add_service(routes::admin(
             Arc::new(AdminService::new(shared())),
             default_max,
@@ -183,6 +185,16 @@ fn client_routes(kv: Arc<KvService>, context: &Arc<ServiceContext>) -> Routes {
         ))
 }
 
+/// The routes for a caller without a valid user. Its messages are small, also when they are unpacked.
+fn unverified_routes(context: &Arc<ServiceContext>) -> Routes {
+    let (shared, bytes_max) = (|| context.clone(), limits::UNVERIFIED_BODY_BYTES_MAX);
+    let watch = routes::watch(Arc::new(WatchService::new(shared())), bytes_max);
+    let membership = routes::membership(Arc::new(MembershipService(shared())), bytes_max);
+    Routes::new(routes::auth(Arc::new(AuthService(shared())), bytes_max))
+        .add_service(with_own_body(watch))
+        .add_service(membership)
+}
+
 /// Serves clients on the address that the configuration names, over so many connections.
 pub async fn serve_clients(
     context: Arc<ServiceContext>,
@@ -205,12 +217,25 @@ pub async fn serve_clients(
     let reporting = crate::task::spawn(health::report(reporter, context.clone()));
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
-        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        .build_v1()?;
+    let complete = |routes: Routes, bytes_max| {
+        let health = compressed!(health_service.clone()).max_decoding_message_size(bytes_max);
+        let reflection = compressed!(reflection.clone()).max_decoding_message_size(bytes_max);
+        routes.add_service(health).add_service(reflection).prepare()
+    };
     let kv = Arc::new(KvService::new(context.clone(), context.reads.clone()));
-    let routes = client_routes(kv.clone(), &context)
-        .add_service(compressed!(health_service))
-        .add_service(compressed!(reflection.build_v1()?))
-        .prepare();
+    let all = complete(client_routes(kv.clone(), &context), DEFAULT_MESSAGE_BYTES);
+    let few = complete(
+        unverified_routes(&context),
+        limits::UNVERIFIED_BODY_BYTES_MAX,
+    );
+    let both = Arc::new((all, few));
+    let routes = tower::service_fn(move |request: Request<Body>| {
+        let is_verified = Caller::of(request.extensions()).unverified.is_none();
+        let routes = if is_verified { &both.0 } else { &both.1 };
+        routes.clone().oneshot(request).boxed()
+    });
     let library = MapResponse::new(routes, reads::paced);
     let library = Protocol::new(library, CLIENT_SERVICES);
     let fast_path = FastPath::new(context.clone(), kv, library, message_max);
@@ -220,17 +245,21 @@ pub async fn serve_clients(
         CLIENT_SERVICES,
         message_max,
     ));
+    let shared = context.clone();
+    let needs_users = move || shared.access.policies.may_be_enabled();
     let incoming = incoming.map(move |connection| {
         let (connection, port) = (connection?, port.clone());
         let origin = origin(&context, &connection)?;
         let traffic = context.metrics.traffic.clone();
         let socket = ClientSocket::new(connection, traffic, limits::CLIENT_WRITE_STALL_MAX);
+        let (valve, turns) = (origin.valve.clone(), context.access.turns.clone());
+        let socket = Throttled::new(socket, valve, turns);
         let answer = move |request| port.clone().answer(origin.clone(), request);
         Ok((Gathering::new(AuthorityStream::new(socket)), answer))
     });
     Ok(run("clients", |stopped| {
         Box::pin(async move {
-            connections::serve(incoming, stopped).await;
+            connections::serve(incoming, stopped, needs_users).await;
             reporting.abort();
             Ok(())
         })

@@ -248,6 +248,17 @@ pub(super) fn exceeded(exceeded: &Exceeded) -> Status {
     })
 }
 
+/// A caller without a valid user has sent more than it may. If it has a token, a new one helps.
+pub(super) fn too_large_without_user(why: Refusal) -> Status {
+    if why == Refusal::InvalidToken {
+        return refused(why);
+    }
+    not_appended(Status::resource_exhausted(format!(
+        "holdfast: a request without a user has at most {} bytes",
+        crate::limits::UNVERIFIED_BODY_BYTES_MAX
+    )))
+}
+
 /// A client id that was given to another user, or before authentication was on. The client registers again.
 pub(super) fn foreign_client_id() -> Status {
     answered(&Error {

@@ -74,6 +74,12 @@ const _: () = {
 
     assert!(METADATA_BYTES_MAX < METADATA_WIRE_BYTES_MAX as usize);
 
+    // A caller without a user takes nothing of the memory for bodies, and the largest request fits into it.
+    assert!(UNVERIFIED_BODY_BYTES_MAX <= BODY_SMALL_BYTES_MAX);
+    assert!(JSON_EXPANSION_MAX as u64 * request <= BODY_MEMORY_BYTES_MAX as u64 / 2);
+
+    assert!(UNVERIFIED_READ_BYTES_MAX <= UNVERIFIED_AHEAD_BYTES_MAX);
+
     // Those that are on their way out have descriptors, at both ports.
     assert!(2 * EVICTIONS_MAX as u64 <= DESCRIPTORS_RESERVED / 2);
     assert!(CLIENT_CONNECTIONS_MIN < CLIENT_CONNECTIONS_FEW);

@@ -20,6 +20,7 @@ const AUTH_EXAMPLES: &str = "Examples:
   holdfastctl user add root:secret
   holdfastctl auth enable
   holdfastctl --user root:secret auth status
+  holdfastctl --user root:secret auth rotate-secret
   holdfastctl --user root:secret auth disable
   holdfastctl user delete root";
 
@@ -32,7 +33,7 @@ const USER_EXAMPLES: &str = "Examples:
 
 #[derive(Debug, Subcommand)]
 pub enum AccessCommand {
-    /// Switch authentication on or off
+    /// Switch authentication on or off, or end all tokens
     #[command(subcommand, after_help = AUTH_EXAMPLES)]
     Auth(AuthCommand),
     /// Add users and give them roles
@@ -51,6 +52,8 @@ pub enum AuthCommand {
     Disable,
     /// Show whether authentication is on
     Status,
+    /// Replace the secret that signs tokens. All tokens end, and clients sign in again
+    RotateSecret,
 }
 
 #[derive(Debug, Subcommand)]
@@ -174,6 +177,10 @@ async fn auth(client: &Client, command: AuthCommand, screen: &mut Screen) -> Res
         AuthCommand::Disable => {
             client.auth_disable().await?;
             done(screen, "Authentication Disabled".to_owned())
+        }
+        AuthCommand::RotateSecret => {
+            client.auth_rotate_secret().await?;
+            done(screen, "Secret rotated. All tokens have ended".to_owned())
         }
         AuthCommand::Status => {
             let status = client.auth_status().await?;

@@ -83,6 +83,37 @@ fn the_first_rule_that_matches_decides() {
 }
 
 #[test]
+fn a_request_that_was_refused_before_its_keys_were_read_can_have_had_any() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("audit");
+    let rules = [
+        "skip prefix=tmp/",
+        "log keyspace=a prefix=secret/",
+        "skip kind=read",
+    ];
+    let log = open(&file, &rules);
+    for (user, keyspace, may_write, result) in [
+        ("refused read", "a", false, "PermissionDenied"),
+        ("refused read elsewhere", "b", false, "PermissionDenied"),
+        ("refused transaction", "b", true, "PermissionDenied"),
+        ("empty transaction", "a", true, "OK"),
+    ] {
+        let mut entry = entry(&log, user, keyspace, &[]);
+        entry.may_write = may_write;
+        log.record(&entry, result);
+    }
+    log.flush();
+    let summary = |line: &Value| json!([line["user"], line["kind"]]);
+    assert_eq!(
+        lines(&file).iter().map(summary).collect::<Vec<_>>(),
+        [
+            json!(["refused read", "read"]),
+            json!(["refused transaction", "write"])
+        ]
+    );
+}
+
+#[test]
 fn files_are_rotated_between_lines() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(&dir.path().join("audit"), &[]);

@@ -1,8 +1,10 @@
 //! Clusters with users: what each caller is answered, through every node and every way in.
 
 mod audit;
+mod floods;
 mod limits;
 mod methods;
+mod tokens;
 
 use std::time::Duration;
 

@@ -7,12 +7,14 @@ use std::{
 };
 
 use holdfast_access::{
-    Client, Exceeded, Held, Identity, Quotas, Resource,
+    Client, Exceeded, Held, Identity, Quotas, Refusal, Resource,
     audit::{self, Entry},
 };
 use holdfast_monitor::clients::{Clients, Listed};
-use http::Extensions;
+use http::{Extensions, HeaderValue};
 use parking_lot::Mutex;
+
+use super::{excuses::Excuses, valve::Valve};
 
 /// One connection of a client.
 pub(in crate::api) struct Origin {
@@ -23,6 +25,8 @@ pub(in crate::api) struct Origin {
     held: Mutex<Vec<Held>>,
     /// What operators see of it.
     pub listed: Listed,
+    /// How fast it is read.
+    pub valve: Arc<Valve>,
 }
 
 impl Origin {
@@ -39,6 +43,7 @@ impl Origin {
             listed: clients.open(address),
             identity,
             held: Mutex::default(),
+            valve: Arc::default(),
         };
         origin.count_for(Client::Address(origin.address.ip()), quotas)?;
         Ok(Arc::new(origin))
@@ -60,7 +65,12 @@ pub(in crate::api) struct Caller {
     /// Whose limits apply. A forwarded request has none, because it was counted where it arrived.
     pub(super) clients: Vec<Client>,
     /// Its line in the audit log, which the service completes.
-    pub(super) entry: Option<Mutex<Entry>>,
+    pub(super) entry: Option<Arc<Mutex<Entry>>>,
+    /// The token that proved its identity. A stream can outlive it.
+    pub(super) token: Option<HeaderValue>,
+    /// Why it has no valid user, if its method admits it without one while authentication is on.
+    pub unverified: Option<Refusal>,
+    pub excuses: Arc<Excuses>,
 }
 
 impl Caller {

@@ -1,28 +1,34 @@
 //! The first step of every gRPC call on both ports: identity, limits, the right to the method, and the audit line.
+//!
+//! It decides by the headers alone. The body of a refused request is never parsed or kept.
 
 use std::{
     sync::Arc,
     time::{Instant, SystemTime},
 };
 
+use bytes::Bytes;
 use holdfast_access::{
     Client, Identity, Policy, Refusal,
-    audit::{self, AuditLog, Entry},
+    audit::{self, Entry},
 };
 use holdfast_keyspace::DEFAULT;
 use holdfast_proto::metadata::{CALLER, CALLER_ADDRESS, TOKEN};
 use http::{HeaderMap, HeaderValue, Request, Response, header::AUTHORIZATION, request::Parts};
-use parking_lot::Mutex;
-use tonic::{Code, Status, body::Body};
+use tonic::{Status, body::Body};
 
 use super::{
-    Access, Caller, Origin,
+    Access, Caller, Excuses, Origin,
+    audited::Audited,
     methods::{self, Method, Who},
+    valve,
 };
 use crate::api::status;
 
 /// Clients ask this to learn whether a node hangs, so it never waits for a limit.
 const PROBE: &str = "/holdfast.v1.Admin/Nodes";
+/// Only its body tells whether it writes.
+const TXN: &str = "/etcdserverpb.KV/Txn";
 
 /// Where a request has arrived.
 #[derive(Clone, Copy)]
@@ -36,19 +42,8 @@ pub(in crate::api) enum Port<'a> {
 #[derive(Clone, Copy)]
 pub(in crate::api) struct AnsweredByPeer;
 
-/// Writes the audit line of a request when it is dropped, also if the client has gone.
-struct Audited<'a> {
-    log: Option<&'a AuditLog>,
-    caller: Arc<Caller>,
-    result: Code,
-}
-
-impl Drop for Audited<'_> {
-    fn drop(&mut self) {
-        if let (Some(log), Some(entry)) = (self.log, &self.caller.entry) {
-            log.record(&entry.lock(), status::code_name(self.result));
-        }
-    }
+fn token_in(headers: &HeaderMap) -> Option<&HeaderValue> {
+    headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION))
 }
 
 impl Access {
@@ -73,7 +68,7 @@ impl Access {
     ) -> Response<A>
     where
         F: Future<Output = Response<A>>,
-        A: From<Body>,
+        A: From<Body> + http_body::Body<Data = Bytes, Error = Status> + Send + 'static,
     {
         let refuse = |status: Status| status.into_http::<Body>().map(A::from);
         let Some(method) = methods::find(request.uri().path()) else {
@@ -83,28 +78,112 @@ impl Access {
             return serve(request).await;
         };
         let (mut head, body) = request.into_parts();
-        let (identity, admitted) = self.admit(port, method.1, keyspace, &head.headers).await;
-        let mut audited = Audited {
-            log: self.audit.as_ref(),
-            caller: Arc::new(self.caller(port, method, keyspace, identity, &head.headers)),
-            result: Code::Cancelled,
+        let excuses = head.extensions.get::<Arc<Excuses>>();
+        let excuses = excuses.cloned().unwrap_or_default();
+        let audited = self.audited(port, method, keyspace, &head.headers);
+        let note = |identity: &Identity| {
+            let reaches = self
+                .policies
+                .known()
+                .check(identity, |it| it.reaches(keyspace));
+            excuses.set_outsider(reaches.is_err());
+            if let Some(audited) = &audited {
+                audited.entry.lock().user = identity.user().cloned();
+            }
         };
+        // The client may give up during any wait below, so the local policy gives a first answer.
+        let claimed = self.identify(port, &self.policies.known(), &head.headers);
+        note(&claimed);
+        let closed = match port {
+            Port::Clients(origin) if self.unverified(&claimed).is_some() => {
+                Some(origin.valve.close())
+            }
+            Port::Clients(origin) => {
+                origin.valve.open();
+                None
+            }
+            Port::Peers => None,
+        };
+        let (identity, admitted) = self.admit(port, method.1, keyspace, &head.headers).await;
+        note(&identity);
+        let is_open = matches!(method.1, Who::Anyone | Who::Watcher);
+        let has_token = matches!(
+            identity,
+            Identity::User {
+                signed_in_at: Some(_),
+                ..
+            }
+        );
+        let caller = Arc::new(Caller {
+            clients: self.clients(port, &identity),
+            entry: audited.as_ref().map(|it| it.entry.clone()),
+            token: match port {
+                Port::Clients(_) if has_token => token_in(&head.headers).cloned(),
+                _ => None,
+            },
+            unverified: is_open.then(|| self.unverified(&identity)).flatten(),
+            excuses,
+            identity,
+        });
         // Refused requests count too, so that guessing is as slow as working.
-        let limited = self.limit(port, method, &audited.caller).await;
+        let limited = self.limit(port, method, &caller).await;
+        if closed.is_some() {
+            // One read can hold hundreds of requests.
+            valve::take_turn(&self.turns).await;
+        }
         let response = match limited.and(admitted) {
             Ok(()) => {
-                self.attach(port, &audited.caller, &mut head);
+                drop(closed);
+                self.attach(port, &caller, &mut head);
                 serve(Request::from_parts(head, body)).await
             }
-            Err(refusal) => refuse(refusal),
+            Err(refusal) => {
+                // In this order, so that no more of the body is buffered.
+                drop(body);
+                drop(closed);
+                refuse(refusal)
+            }
         };
-        audited.result = status::code_in(response.headers()).unwrap_or(Code::Ok);
-        // Each watch of a stream has its own line.
-        let is_watching = method.1 == Who::Watcher && audited.result == Code::Ok;
-        if is_watching || response.extensions().get::<AnsweredByPeer>().is_some() {
-            audited.log = None;
+        let Some(mut audited) = audited else {
+            return response;
+        };
+        if response.extensions().get::<AnsweredByPeer>().is_some() {
+            audited.only_if_it_fails();
+            return response;
         }
-        response
+        if let Some(result) = status::code_in(response.headers()) {
+            audited.record(result);
+            return response;
+        }
+        if method.1 == Who::Watcher {
+            // Each watch of a stream has its own line.
+            audited.only_if_it_fails();
+        }
+        response.map(|body| A::from(audited.follow(Body::new(body))))
+    }
+
+    /// Why the local policy knows no valid user for a caller. `None` also while authentication is off.
+    fn unverified(&self, identity: &Identity) -> Option<Refusal> {
+        let policy = self.policies.known();
+        if !policy.is_enabled() {
+            return self.policies.may_be_enabled().then_some(Refusal::UserEmpty);
+        }
+        policy.grants(identity).err()
+    }
+
+    /// Fails if the token with which a stream was opened has ended since. It counts as a use of the token.
+    pub(in crate::api) fn check_token(&self, caller: &Caller) -> Result<(), Refusal> {
+        let Some(token) = &caller.token else {
+            return Ok(());
+        };
+        let policy = self.policies.known();
+        policy.grants(&self.holder_of(&policy, token)).map(drop)
+    }
+
+    fn holder_of(&self, policy: &Policy, token: &HeaderValue) -> Identity {
+        let token = token.as_bytes();
+        let token = token.strip_prefix(b"Bearer ").unwrap_or(token);
+        self.tokens.identify(policy, token, SystemTime::now())
     }
 
     /// As in etcd, a token counts before a certificate.
@@ -115,15 +194,8 @@ impl Access {
                 policy.verify_caller(it.as_bytes())
             });
         };
-        let token = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
-        match token
-            .filter(|_| policy.is_enabled())
-            .map(HeaderValue::as_bytes)
-        {
-            Some(token) => {
-                let token = token.strip_prefix(b"Bearer ").unwrap_or(token);
-                self.tokens.identify(policy, token, SystemTime::now())
-            }
+        match token_in(headers).filter(|_| policy.is_enabled()) {
+            Some(token) => self.holder_of(policy, token),
             None => origin.identity.clone(),
         }
     }
@@ -166,32 +238,33 @@ impl Access {
         }
     }
 
-    fn caller(
+    /// The audit line of a request, still without its user.
+    fn audited(
         &self,
         port: Port<'_>,
         (path, _, kind): Method,
         keyspace: &str,
-        identity: Identity,
         headers: &HeaderMap,
-    ) -> Caller {
-        let from = self.audit.as_ref().and_then(|_| match port {
-            Port::Clients(origin) => Some(origin.address.to_string()),
+    ) -> Option<Audited> {
+        let log = self.audit.clone()?;
+        let from = match port {
+            Port::Clients(origin) => origin.address.to_string(),
             // A node that asks for itself names no client.
-            Port::Peers => headers
-                .get(CALLER_ADDRESS)
-                .map(|it| audit::text(it.as_bytes())),
-        });
-        let entry = from.map(|from| {
-            let method = path.rsplit('.').next().unwrap_or(path);
-            let mut entry = Entry::new(kind, method, keyspace, from);
-            entry.user = identity.user().cloned();
-            Mutex::new(entry)
-        });
+            Port::Peers => audit::text(headers.get(CALLER_ADDRESS)?.as_bytes()),
+        };
+        let method = path.rsplit('.').next().unwrap_or(path);
+        let mut entry = Entry::new(kind, method, keyspace, from);
+        entry.may_write = path == TXN;
+        Some(Audited::new(log, entry))
+    }
+
+    /// Whose limits apply to a request.
+    fn clients(&self, port: Port<'_>, identity: &Identity) -> Vec<Client> {
         let mut clients = Vec::new();
         if let (Port::Clients(origin), true) = (port, self.quotas.are_set()) {
             clients.push(Client::Address(origin.address.ip()));
             // A revoked token must not use up the limits of its user.
-            let is_valid = self.policies.known().grants(&identity).is_ok();
+            let is_valid = self.policies.known().grants(identity).is_ok();
             clients.extend(
                 identity
                     .user()
@@ -200,11 +273,7 @@ impl Access {
                     .map(Client::User),
             );
         }
-        Caller {
-            identity,
-            clients,
-            entry,
-        }
+        clients
     }
 
     async fn limit(&self, port: Port<'_>, method: Method, caller: &Caller) -> Result<(), Status> {
@@ -216,7 +285,7 @@ impl Access {
             let delay = delay.and_then(|()| self.quotas.pace(client.clone(), Instant::now()));
             let delay = delay.map_err(|exceeded| status::exceeded(&exceeded))?;
             if !delay.is_zero() {
-                tokio::time::sleep(delay).await;
+                caller.excuses.during(tokio::time::sleep(delay)).await;
             }
         }
         Ok(())

@@ -121,6 +121,7 @@ const METHODS: &[Method] = &[
     ("/holdfast.v1.Placement/Overview", Observer, Status),
     ("/holdfast.v1.Placement/Explain", Observer, Status),
     ("/holdfast.v1.Placement/WhatIf", Observer, Status),
+    ("/holdfast.v1.Tokens/RotateSecret", Root, Auth),
     ("/grpc.health.v1.Health/Check", Anyone, Status),
     ("/grpc.health.v1.Health/Watch", Anyone, Status),
     (

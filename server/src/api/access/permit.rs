@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_access::{Grants, Mode, Refusal, Use, UsesKeys};
+use holdfast_access::{Grants, Mode, Policy, Refusal, Use, UsesKeys};
 use holdfast_consensus::group::Group;
 use holdfast_mvcc::{self as mvcc, StateError};
 use tonic::{Code, Status};
 
 use super::{Access, Caller};
 use crate::api::{
-    reads::{self, LargeReads},
+    reads::{self, Held, LargeReads},
     status,
 };
 
@@ -54,9 +54,11 @@ impl Access {
             request.uses(&mut |used| are_allowed &= grants.allows(keyspace, used));
             are_allowed
         };
-        self.policies
-            .decide(|policy| policy.check(&caller.identity, allows_all))
-            .await
+        let ask = |policy: &Policy| policy.check(&caller.identity, allows_all);
+        if ask(&self.policies.known()).is_ok() {
+            return Ok(());
+        }
+        caller.excuses.during(self.policies.decide(ask)).await
     }
 
     /// Succeeds if the caller may use each of these keys.
@@ -100,6 +102,17 @@ impl Access {
         {
             return Ok(());
         }
+        let (keys, _held) = Self::keys_of_leases(group, leases, reads).await?;
+        self.permit_each(caller, group.keyspace(), mode, &keys)
+            .await
+    }
+
+    /// The keys that these leases have in the local replica. `None` means all leases.
+    pub(in crate::api) async fn keys_of_leases(
+        group: &Arc<Group>,
+        leases: Option<Vec<i64>>,
+        reads: &LargeReads,
+    ) -> Result<(Vec<Bytes>, Held), Status> {
         let replica = group.clone();
         let read = reads.run(move |reading| {
             let (published, view, _pin) = replica.read_pinned();
@@ -114,10 +127,23 @@ impl Access {
             }
             Ok::<_, StateError<_>>(keys)
         });
-        let (keys, _held) = read.await?;
-        let keys = keys.map_err(|error| reads::refused(&error.into()))?;
-        self.permit_each(caller, group.keyspace(), mode, &keys)
-            .await
+        let (keys, held) = read.await?;
+        Ok((keys.map_err(|error| reads::refused(&error.into()))?, held))
+    }
+
+    /// Whether the audit log needs the keys of a caller's request.
+    pub(in crate::api) fn audits_keys(&self, caller: &Caller) -> bool {
+        caller.entry.is_some() && self.audit.as_ref().is_some_and(|log| log.needs_keys())
+    }
+
+    /// Adds keys to the audit line of a request that does not name them itself.
+    pub(in crate::api) fn audit_keys(&self, caller: &Caller, mode: Mode, keys: &[Bytes]) {
+        if let (Some(log), Some(entry)) = (&self.audit, &caller.entry) {
+            let entry = &mut entry.lock();
+            for key in keys {
+                log.note(entry, Use::new(mode, key, b""));
+            }
+        }
     }
 
     /// Writes the audit line of one watch of a stream.

@@ -2,7 +2,7 @@
 //!
 //! HTTP/1 can reuse a connection only after the whole body was read. Patroni sends a body with `GET /version`, and
 //! its next request on the same connection. Also, closing a socket with unread bytes resets it, so a client that is
-//! still sending would never see its refusal.
+//! still sending would never see its refusal. HTTP/2 can reset one stream, so only a short rest is read there.
 
 use std::{
     pin::Pin,
@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use http::Version;
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt;
 use tokio::runtime::Handle;
@@ -18,7 +19,7 @@ use tonic::{Status, body::Body};
 use crate::limits;
 
 /// A body whose rest is discarded in the background when it is dropped.
-pub(super) struct Drained(pub(super) Body);
+pub(super) struct Drained(pub(super) Body, pub(super) Version);
 
 impl http_body::Body for Drained {
     type Data = Bytes;
@@ -50,7 +51,16 @@ impl Drop for Drained {
             && let Ok(runtime) = Handle::try_current()
         {
             let mut body = std::mem::take(&mut self.0);
-            let rest = async move { while let Some(Ok(_)) = body.frame().await {} };
+            let can_reset = self.1 == Version::HTTP_2;
+            let rest = async move {
+                let mut bytes = 0;
+                while let Some(Ok(frame)) = body.frame().await {
+                    bytes += frame.data_ref().map_or(0, Bytes::len);
+                    if can_reset && bytes > limits::HTTP2_DRAIN_BYTES_MAX {
+                        break;
+                    }
+                }
+            };
             // After this time the body is dropped, which closes the connection.
             runtime.spawn(async { tokio::time::timeout(limits::JSON_ARRIVAL_MAX, rest).await });
         }

@@ -147,6 +147,8 @@ impl Keyspace {
 
     /// Answers a batch. Repeats it while the keyspace is unavailable, for as long as any request waits.
     async fn renew(&self, ids: Vec<i64>) -> Result<Answers, Status> {
+        let has_token = self.context.access.check_token(&self.caller);
+        has_token.map_err(status::refused)?;
         let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
         loop {
             let answers = self.renew_once(&ids, deadline).await;

@@ -25,7 +25,7 @@ use super::{
     usage::{Role, Usage},
 };
 use crate::api::{
-    access::Origin,
+    access::{Excuses, Origin},
     context::ServiceContext,
     fast_path::Answer,
     protocol::Served,
@@ -135,6 +135,11 @@ impl Call {
     /// Its span, if it is traced.
     pub(in crate::api) fn span(&self) -> Option<&Span> {
         self.usage.span.as_deref()
+    }
+
+    /// Where the gate notes what does not count for the objectives of the keyspace.
+    pub(in crate::api) fn excuses(&mut self) -> Arc<Excuses> {
+        self.usage.excuses.get_or_insert_default().clone()
     }
 
     /// Ends the call now if its status is known, and otherwise with the body of the response.

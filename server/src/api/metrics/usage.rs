@@ -12,7 +12,7 @@ use http::{Request, header::USER_AGENT};
 use tonic::Code;
 
 use crate::api::{
-    access::Origin,
+    access::{Excuses, Origin},
     context::{Authority, ServiceContext},
     status,
 };
@@ -45,6 +45,8 @@ pub(super) struct Usage {
     /// Boxed because they are rare, and every call would carry room for them.
     pub(super) span: Option<Box<Span>>,
     _stream: Option<Box<OpenStream>>,
+    /// Only a call that passes the gate has any.
+    pub(super) excuses: Option<Arc<Excuses>>,
 }
 
 impl Usage {
@@ -83,7 +85,7 @@ impl Usage {
         Self {
             meter: Some((meter, role)),
             span,
-            _stream: None,
+            ..Self::default()
         }
     }
 
@@ -91,13 +93,18 @@ impl Usage {
         let Some((meter, role)) = &self.meter else {
             return;
         };
+        let counted = self
+            .excuses
+            .as_ref()
+            .map_or(Some(took), |it| it.counted(took));
         let outcome = match code {
+            _ if counted.is_none() => Outcome::Refused,
             Code::Ok => Outcome::Answered,
             Code::Cancelled | Code::DeadlineExceeded => Outcome::Abandoned,
             Code::Unavailable | Code::Internal | Code::Unknown | Code::DataLoss => Outcome::Failed,
             _ => Outcome::Refused,
         };
-        meter.count(*role == Role::Write, outcome, took);
+        meter.count(*role == Role::Write, outcome, counted.unwrap_or(took));
         if let Some(span) = self.span.as_ref().filter(|_| code != Code::Ok) {
             span.fail(status::code_name(code));
         }

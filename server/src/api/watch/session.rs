@@ -3,6 +3,7 @@
 //! - A watch gets no event before its `created` response or after its `canceled` response.
 //! - The revision in the header of an event response is never ahead of the events that the watch has got.
 //! - A watch ends when its permission does. Events are checked after they were read, and before they are sent.
+//! - As in etcd, a new watch needs a token that has not expired. A running watch does not.
 //! - The session works only when the connection has room, so a slow client makes no queue grow.
 
 use std::{
@@ -104,7 +105,12 @@ impl Session {
         requests: Streaming<WatchRequest>,
         output: mpsc::Sender<Vec<Outgoing>>,
     ) -> Status {
-        let mut requests = requests.ready_chunks(bounds::WATCH_REQUESTS_AT_ONCE_MAX);
+        // A caller without a user gets no memory for batches.
+        let at_once = match self.target.caller.unverified {
+            None => bounds::WATCH_REQUESTS_AT_ONCE_MAX,
+            Some(_) => 1,
+        };
+        let mut requests = requests.ready_chunks(at_once);
         let mut watches = BTreeMap::new();
         loop {
             let opened = Instant::now();
@@ -207,6 +213,7 @@ impl Session {
             Some((*id, checked.err()?))
         });
         for (id, refusal) in forbidden.collect::<Vec<_>>() {
+            self.audit_ended(id, refusal);
             self.forget(id);
             source.remove(id);
             let mut ended = self.response(source, id, 0);
@@ -214,6 +221,17 @@ impl Session {
             self.responses.push(ended.into());
         }
         self.checked = policy;
+    }
+
+    fn audit_ended(&self, id: i64, refusal: Refusal) {
+        let range = &self.watches[&id].range;
+        let watch = WatchCreateRequest {
+            key: range.key.clone(),
+            range_end: range.end.clone(),
+            ..Default::default()
+        };
+        let (access, result) = (&self.target.context.access, status::refused(refusal).code());
+        access.audit_watch(&self.target.caller, &watch, result);
     }
 
     async fn answer(
@@ -270,6 +288,7 @@ impl Session {
         let permitted = access
             .permit_keys(&caller, &self.target.keyspace, request)
             .await;
+        let permitted = access.check_token(&caller).and(permitted);
         let (result, created) = match permitted.map(|()| caller.hold_watch(&access.quotas)) {
             Err(refusal) => (status::refused(refusal).code(), Err(cancel_reason(refusal))),
             Ok(Err(exceeded)) => (

@@ -4,7 +4,10 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::*;
+use super::{
+    tokens::{CREATE, Stream},
+    *,
+};
 
 #[test]
 fn each_request_has_one_line_with_its_user_and_keys_and_no_value() {
@@ -65,6 +68,99 @@ fn each_request_has_one_line_with_its_user_and_keys_and_no_value() {
                 && has("keyspace orders", "OK")
                 && has("grant role ann to user ann", "OK");
             (of_ann == expected && has_others).then_some(()).ok_or(text)
+        })
+        .await;
+    });
+}
+
+#[test]
+fn refusals_ends_of_streams_and_the_keys_of_a_revoked_lease_have_their_lines() {
+    run(async |rng| {
+        let (cluster, root) = start(rng, 1, |config| {
+            config.audit.to = config.node.data_dir.with_extension("audit");
+            config.audit.keys = true;
+            let rules = ["log prefix=a/", "log prefix=b/", "skip"];
+            config.audit.rules = rules.map(str::to_owned).into();
+        })
+        .await;
+        let (own, foreign) = (root.lease_grant(600).await, root.lease_grant(600).await);
+        let (own, foreign) = (own.unwrap().id, foreign.unwrap().id);
+        root.put("a/1", "v").lease(own).await.unwrap();
+        root.put("b/1", "v").lease(foreign).await.unwrap();
+        let ann = through(&cluster, 1, "ann").await;
+        let token = root.authenticate("ann", PASSWORD).await.unwrap();
+        let (wire, beside) = (
+            Wire::connect(cluster.node(1)).await,
+            [(TOKEN, &*token), (KEYSPACE, "other")],
+        );
+        for path in [RANGE, "/etcdserverpb.KV/Txn"] {
+            wire.ask(path, &(), &beside).await.unwrap_err();
+        }
+        assert_denied(ann.lease_keep_alive_once(foreign).await);
+        let renew = |id: i64| json!({"ID": id}).to_string();
+        let (mut leases, _) =
+            Stream::open(&cluster, "/v3/lease/keepalive", &token, &renew(own)).await;
+        assert!(leases.ask(&renew(foreign)).await.contains("denied"));
+        assert_denied(ann.lease_revoke(foreign).await);
+        ann.lease_revoke(own).await.unwrap();
+        root.lease_revoke(foreign).await.unwrap();
+        let _watches = Stream::open(&cluster, "/v3/watch", &token, CREATE).await;
+        root.user_revoke_role("ann", "ann").await.unwrap();
+
+        let key = |access: &str, key: &str| json!([{"access": access, "key": key}]);
+        let denied = "PermissionDenied";
+        let mut expected = vec![
+            json!(["root", "KV/Put", "write", key("write", "a/1"), "OK"]),
+            json!(["root", "KV/Put", "write", key("write", "b/1"), "OK"]),
+            json!(["ann", "KV/Range", "read", null, denied]),
+            json!(["ann", "KV/Txn", "write", null, denied]),
+            json!(["ann", "Lease/LeaseKeepAlive", "write", null, denied]),
+            json!(["ann", "Lease/LeaseKeepAlive", "write", null, denied]),
+            json!([
+                "ann",
+                "Lease/LeaseRevoke",
+                "write",
+                key("write", "b/1"),
+                denied
+            ]),
+            json!([
+                "ann",
+                "Lease/LeaseRevoke",
+                "write",
+                key("write", "a/1"),
+                "OK"
+            ]),
+            json!([
+                "root",
+                "Lease/LeaseRevoke",
+                "write",
+                key("write", "b/1"),
+                "OK"
+            ]),
+            json!(["ann", "Watch/Watch", "read", key("read", "a/"), "OK"]),
+            json!(["ann", "Watch/Watch", "read", key("read", "a/"), denied]),
+        ];
+        expected.sort_by_key(Value::to_string);
+        until("the lines are written", PATIENCE, async || {
+            let text = fs::read_to_string(&cluster.node(1).config.audit.to).unwrap();
+            let lines = text
+                .lines()
+                .filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            let summary = |it: Value| {
+                json!([
+                    it["user"],
+                    it["method"],
+                    it["kind"],
+                    it["keys"],
+                    it["result"]
+                ])
+            };
+            let mut lines: Vec<_> = lines
+                .filter(|it| it["user"].is_string())
+                .map(summary)
+                .collect();
+            lines.sort_by_key(Value::to_string);
+            (lines == expected).then_some(()).ok_or(text)
         })
         .await;
     });

@@ -96,3 +96,43 @@ fn connections_count_for_their_user_and_their_address() {
             .await;
     });
 }
+
+#[test]
+fn waiting_for_an_own_limit_spends_no_error_budget() {
+    const REQUESTS: usize = 10;
+    run(async |rng| {
+        let (cluster, root) = start(rng, 1, |config| {
+            config.clients.user_requests_per_second_max = 5;
+        })
+        .await;
+        root.user_add("eve", Password::Text(PASSWORD))
+            .await
+            .unwrap();
+        let wire = Wire::connect(cluster.node(1)).await;
+        // `ann` has a role in the keyspace, and `eve` has none. Both give up while they wait for their turn.
+        for user in ["ann", "eve"] {
+            let token = root.authenticate(user, PASSWORD).await.unwrap();
+            let (read, beside) = (get("a/1"), [(TOKEN, &*token)]);
+            let patience = Duration::from_millis(500);
+            let ask = |_| tokio::time::timeout(patience, wire.ask(RANGE, &read, &beside));
+            let answers = join_all((0..REQUESTS).map(ask)).await;
+            assert!(answers.iter().any(Result::is_err));
+        }
+        let mut http = Http::connect(cluster.node(1)).await;
+        let failed = until("all requests are counted", PATIENCE, async || {
+            let (_, text) = http.get("/metrics").await;
+            let sum = |label: &str| -> usize {
+                let lines = text.lines().filter(|line| {
+                    line.starts_with("holdfast_keyspace_requests_total") && line.contains(label)
+                });
+                lines
+                    .map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap())
+                    .sum()
+            };
+            let failed = (sum("default") == 2 * REQUESTS).then(|| sum("failed"));
+            failed.ok_or(text)
+        })
+        .await;
+        assert_eq!(failed, 0);
+    });
+}
