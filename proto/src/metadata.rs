@@ -5,7 +5,7 @@
 //! ```text
 //!   client ──▶ node   KEYSPACE  CLIENT_ID  REQUEST_SEQ  RETRY  HAS_LEADER  TIMEOUT  MAX_STALENESS  TOKEN  TRACEPARENT
 //!   client ◀── node   OUTCOME  STALENESS_MS
-//!   node   ──▶ node   CLUSTER_ID  NODE_ID  INCARNATION  TO_NODE  CALLER  CALLER_ADDRESS
+//!   node   ──▶ node   CLUSTER_ID  NODE_ID  INCARNATION  PROCESS_ID  TO_NODE  CALLER  CALLER_ADDRESS
 //! ```
 
 /// Name of the keyspace that a request is for; without it `default`.
@@ -136,6 +136,8 @@ pub const CLUSTER_ID: &str = "holdfast-cluster-id";
 pub const NODE_ID: &str = "holdfast-node-id";
 /// Incarnation of the sender's data directory.
 pub const INCARNATION: &str = "holdfast-incarnation";
+/// Random id of the sending process. It tells a node from a copy of it.
+pub const PROCESS_ID: &str = "holdfast-process-id";
 /// Node that it is meant for.
 pub const TO_NODE: &str = "holdfast-to-node";
 /// Beside a forwarded request: who sent it, signed with the secret of the cluster.

@@ -161,7 +161,7 @@ pub const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// The same after a refusal that only an operator can end.
 pub const JOIN_REFUSED_INTERVAL: Duration = Duration::from_secs(3);
-/// How long a node with damaged or foreign files asks for a new member id. At the bound: it exits.
+/// How long a node with damaged files asks for a new member id. At the bound: it exits.
 pub const REJOIN_AFTER_DAMAGE_MAX: Duration = Duration::from_secs(10);
 
 /// Age of the commit of this program. At the bound: a warning, because it lacks the fixes of its libraries.

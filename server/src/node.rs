@@ -157,6 +157,7 @@ impl Node {
             cluster_id: identity.founding_id,
             node_id: identity.node_id,
             incarnation: identity.incarnation,
+            process_id: rand::random_range(1..=u64::MAX),
         };
         let queue_max = config.limits.forward_queue_requests_max;
         let trust = Trust::new(&tls, members.clone());
@@ -179,12 +180,13 @@ impl Node {
             keyspaces.clone(),
             members.clone(),
         ));
-        let recognition = conflicts::recognition(&config, &data, &registry, &keyspaces, &gate);
+        let recognition =
+            conflicts::recognition(&config, sender, &data, &registry, &keyspaces, &gate);
         let detector_trust = DetectorTrust(trust.clone(), recognition.contacts.clone());
         let watched = Watched {
             cluster_id: identity.founding_id,
             me: identity.node_id,
-            session: recognition.own.process_id,
+            session: sender.process_id,
             peers: members::watched_peers(&config, &roster),
             trust: Some(Arc::new(detector_trust)),
         };

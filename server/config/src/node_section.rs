@@ -64,7 +64,7 @@ impl Default for NodeConfig {
     }
 }
 
-/// What a node does when its data directory is empty, old, foreign or damaged.
+/// What a node does when its data directory is empty, old or damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Rejoin {

@@ -44,7 +44,7 @@ const IDENTITY: &[Setting] = &[
         "rejoin",
         Kind::Choice(&["auto", "never"]),
         None,
-        "What to do if the data directory is empty, old, foreign or damaged: auto gets a new member id and copies the data from other nodes; never stays out of the cluster",
+        "What to do if the data directory is empty, old or damaged: auto gets a new member id and copies the data from other nodes; never stays out of the cluster",
     ),
     setting(
         "node",

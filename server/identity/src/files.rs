@@ -44,7 +44,8 @@ pub enum IdentityError {
     },
     /// It belongs to another node.
     #[error(
-        "data directory {path} belongs to node {found}, but node.id is {expected}; set node.id to {found}, or choose another node.data_dir. Nothing was changed. Put the right data directory back; if it is lost, start with an empty one"
+        "data directory {path} belongs to node {found}, but node.id is {expected}; nothing was changed. Put the right \
+         data directory back; if it is lost, choose another node.data_dir. If the directory is right, set node.id to {found}"
     )]
     OtherNode {
         /// The directory.
@@ -56,7 +57,9 @@ pub enum IdentityError {
     },
     /// It belongs to another cluster.
     #[error(
-        "data directory {path} belongs to cluster {found:?}, but cluster.name is {expected:?}; set cluster.name to {found:?}, or choose another node.data_dir. Nothing was changed. Put the right data directory back; if it is lost, start with an empty one"
+        "data directory {path} belongs to cluster {found:?}, but cluster.name is {expected:?}; nothing was changed. Put \
+         the right data directory back; if it is lost, choose another node.data_dir. If the directory is right, set \
+         cluster.name to {found:?}"
     )]
     OtherCluster {
         /// The directory.

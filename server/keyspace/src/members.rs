@@ -73,12 +73,9 @@ impl Members {
     }
 
     /// Uses a member's new address until the next version. The record cannot change while no quorum can connect.
-    ///
-    /// The address of another member is not taken: two nodes may have each other's data directory.
     pub fn has_moved(&self, id: NodeId, peer_url: &str) {
         self.0.send_if_modified(|known| {
-            let is_taken = known.nodes().any(|it| it.id != id && it.is_at(peer_url));
-            if is_taken || holdfast_config::url_problem(peer_url).is_some() {
+            if holdfast_config::url_problem(peer_url).is_some() {
                 return false;
             }
             let is_stale = |member: &Member| member.id == id && member.peer_url != peer_url;

@@ -14,7 +14,7 @@ use holdfast_detector::PeerList;
 use holdfast_identity::DataDir;
 use holdfast_keyspace::{Keyspaces, Registry};
 use holdfast_proto::peer::Presence;
-use holdfast_transport::{Gate, recognition::Recognition};
+use holdfast_transport::{Gate, Sender, recognition::Recognition};
 
 use super::{Inner, members::watched_peers};
 use crate::limits;
@@ -22,6 +22,7 @@ use crate::limits;
 /// The recognition of a node that has met no peer yet.
 pub(super) fn recognition(
     config: &Config,
+    sender: Sender,
     data: &Arc<DataDir>,
     registry: &Arc<Registry>,
     keyspaces: &Arc<Keyspaces>,
@@ -32,10 +33,11 @@ pub(super) fn recognition(
         registry: registry.clone(),
         keyspaces: keyspaces.clone(),
         name: config.node.name.clone(),
+        has_configured_id: config.cluster.join.is_empty(),
         gate: gate.clone(),
         own: Presence {
             cluster_name: config.cluster.name.clone(),
-            process_id: rand::random_range(1..=u64::MAX),
+            process_id: sender.process_id,
             peer_url: config.node.advertise_peer_url.clone(),
             ..Presence::default()
         },

@@ -108,6 +108,8 @@ impl Inner {
         let recognition = &gossip.recognition;
         loop {
             tokio::time::sleep(limits::JOIN_RETRY_INTERVAL).await;
+            let moves = recognition.contacts.take_moves();
+            join_all(moves.iter().map(|url| gossip.look_for_member_at(url))).await;
             if recognition.cluster_serves() || self.context.registry.members.cluster_id() == 0 {
                 continue;
             }
@@ -151,7 +153,8 @@ impl Inner {
                 Ok(()) => break,
                 Err(MembershipError::Rule(error)) => {
                     tracing::warn!(%error, "the name and addresses of this node were not recorded");
-                    break;
+                    // The node keeps telling its peers where it is.
+                    return;
                 }
                 Err(_) => tokio::time::sleep(limits::JOIN_RETRY_INTERVAL).await,
             }

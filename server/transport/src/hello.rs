@@ -18,8 +18,8 @@
 //! directory was replaced has forgotten the session that it confirmed. So a node that takes part reports its current
 //! data, which includes everything that it has acknowledged in this session.
 //!
-//! Only a recognized member can confirm. The objection of an old copy or an empty node does not count either: it may
-//! have met another copy of this node.
+//! Only a recognized member can confirm. The objection of a stranger does not count either: it may have met another
+//! copy of this node.
 
 mod answer;
 
@@ -259,9 +259,10 @@ impl Asking<'_> {
                 }
                 Ok(Ok(answer)) => {
                     let relation = self.judge(&answer)?;
+                    let may_object = matches!(relation, Relation::Member | Relation::Unknown);
                     // Looked at after the answer, so nothing was promised since.
                     match known().contradicts(&recorded(&answer)) {
-                        Some(why) if is_objection(&why, relation) => {
+                        Some(why) if may_object && !holdfast_planted::trusts_any_memory() => {
                             return Ok(Err(LostMemory { by: member, why }));
                         }
                         _ => {}
@@ -331,17 +332,6 @@ impl Asking<'_> {
                  them, or look whether their peer addresses can be reached"
             );
         }
-    }
-}
-
-/// Whether a contradiction counts that a node with this relation has on record.
-fn is_objection(why: &Contradiction, relation: Relation) -> bool {
-    match relation {
-        _ if holdfast_planted::trusts_any_memory() => false,
-        Relation::Member | Relation::Unknown => true,
-        Relation::OtherCluster | Relation::OldCopy => false,
-        // Another history may have given this node's id to another directory.
-        Relation::OtherHistory => !matches!(why, Contradiction::Incarnation { .. }),
     }
 }
 

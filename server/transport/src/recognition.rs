@@ -62,6 +62,8 @@ pub struct Recognition {
     pub keyspaces: Arc<Keyspaces>,
     /// The node's name in its settings. It may be empty.
     pub name: String,
+    /// The settings name the node's id, so the directory of another member would not have opened.
+    pub has_configured_id: bool,
     /// Open while the node takes part.
     pub gate: Arc<Gate>,
     /// The parts of its presence that never change.
@@ -234,12 +236,14 @@ impl Recognition {
         let own = roster
             .node(me)
             .filter(|own| !own.is_at(&self.own.peer_url))?;
+        if self.has_configured_id || own.name == self.name {
+            return None;
+        }
         let mut others = roster.nodes().filter(|other| other.id != me);
         let other = others.find(|it| it.is_at(&self.own.peer_url) || it.name == self.name)?;
         Some(format!(
-            "its data directory is that of {}, but its name or peer URL is that of {}. Nothing was changed. Put the \
-             right data directory back. If the settings are right, remove the other member or start it with its new \
-             settings",
+            "its data directory is that of {0}, but its name or peer URL is that of {1}. Nothing was changed. Put the \
+             right data directory back. If {0} has really moved to this address, start it with --name {0}",
             own.name, other.name
         ))
     }

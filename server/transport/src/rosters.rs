@@ -114,6 +114,9 @@ impl Gossip {
             let original = Some(news.duplicate_of.clone());
             recognition.duplicate_of.send_replace(original);
         }
+        if news.node_id != peer && answer.relation == Relation::Member {
+            self.note_if_moved(news.node_id, &answer.presence);
+        }
         let answer = Some(answer).filter(|_| !news.is_superseded);
         recognition.contacts.set_answer(peer, answer);
         if news.node_id != peer {
@@ -141,10 +144,24 @@ impl Gossip {
             return;
         };
         let member = news.node_id;
+        if member == self.sender.node_id {
+            return;
+        }
         // The outcome is recorded in the contacts.
         let _ = self.exchange_with(member, u64::MAX).await;
+        let peer_url = match news.presence {
+            Some(presence) if presence.may_take_part => presence.peer_url,
+            Some(_) => return,
+            None => news.new_peer_url,
+        };
         if !self.answers_at_its_address(member) {
-            self.take_address(member, news.incarnation, &news.new_peer_url);
+            self.take_address(member, news.incarnation, &peer_url);
+        }
+    }
+
+    fn note_if_moved(&self, member: NodeId, presence: &Presence) {
+        if presence.may_take_part && presence.peer_url != self.recorded_url(member) {
+            (self.recognition.contacts).note_move(member, &presence.peer_url);
         }
     }
 
@@ -202,12 +219,15 @@ impl Gossip {
                 ..Presence::default()
             },
         };
+        let history = news.presence.as_ref().and_then(|it| it.history.as_ref());
         let ids = |it: &Presence| (it.process_id, it.cluster_id);
         let known =
             known.filter(|it| presence.process_id != 0 && ids(&it.presence) == ids(&presence));
         let relation = match known {
             Some(known) => known.relation,
             None if news.is_superseded => Relation::Unknown,
+            // The sessions in a partial history may be from before this start.
+            None if history.is_some_and(|history| history.is_partial) => Relation::Unknown,
             None => self.judge(news),
         };
         Answer {
@@ -291,6 +311,10 @@ impl Gossip {
         }
         if contacts.refresh(sender, &presence) {
             return self.adopt(news);
+        }
+        // This node may have taken the address of a clone while it could not reach the original.
+        if presence.serves && contacts.knows_other_process(sender, presence.process_id) {
+            self.note_if_moved(sender, &presence);
         }
         let own = self.members().now();
         match self.judge(news) {

@@ -92,11 +92,7 @@ impl PeerServer {
     fn check<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let (founding_id, me) = self.data.ids();
         let field = |name: &'static str| -> Result<u64, Status> {
-            request
-                .metadata()
-                .get(name)
-                .and_then(|value| value.to_str().ok())
-                .and_then(|value| value.parse().ok())
+            number(request, name)
                 .ok_or_else(|| Status::invalid_argument(format!("metadata {name} is missing")))
         };
         let cluster = field(metadata::CLUSTER_ID)?;
@@ -140,15 +136,24 @@ impl PeerServer {
     pub(super) fn check_memory<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let from = self.check(request)?;
         holdfast_planted::planted!(WipedVoterVotes => return Ok(from));
-        let theirs = request
-            .metadata()
-            .get(metadata::INCARNATION)
-            .and_then(|value| value.to_str().ok())
-            .and_then(|value| value.parse::<u64>().ok());
+        let theirs = number(request, metadata::INCARNATION);
         match (self.data.expected_incarnation(from), theirs) {
             (Some(known), Some(theirs)) if known != theirs => Err(Status::failed_precondition(
                 format!("node {from} has lost its data and must stay out"),
             )),
+            _ => Ok(from),
+        }
+    }
+
+    /// Like [`Self::check_memory`], for votes and entries. A copy that has run in another network sends those without
+    /// an introduction.
+    fn check_process<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
+        let from = self.check_memory(request)?;
+        let contacts = &self.gossip.recognition.contacts;
+        match number(request, metadata::PROCESS_ID) {
+            Some(process_id) if contacts.knows_other_process(from, process_id) => Err(
+                Status::unavailable(format!("another process is known as node {from}")),
+            ),
             _ => Ok(from),
         }
     }
@@ -166,6 +171,10 @@ impl PeerServer {
             .by_id(id)
             .ok_or_else(|| Status::unavailable(format!("group {id} does not run on this node")))
     }
+}
+
+fn number<T>(request: &Request<T>, key: &'static str) -> Option<u64> {
+    request.metadata().get(key)?.to_str().ok()?.parse().ok()
 }
 
 /// What a leader says of its own log, kept by the follower.
@@ -211,7 +220,7 @@ impl Peer for PeerServer {
         &self,
         request: Request<peer::VoteRequest>,
     ) -> Result<Response<peer::VoteResponse>, Status> {
-        let from = self.check_memory(&request)?;
+        let from = self.check_process(&request)?;
         let request = request.into_inner();
         let group = self.voting_group(from, request.group_id)?;
         let answer = group.raft().handle_vote(request).await.map_err(status)?;
@@ -222,7 +231,7 @@ impl Peer for PeerServer {
         &self,
         request: Request<peer::SurveyMessage>,
     ) -> Result<Response<peer::SurveyMessage>, Status> {
-        let from = self.check_memory(&request)?;
+        let from = self.check_process(&request)?;
         if self.participation.stays_out.read().is_some() {
             return Ok(Response::new(peer::SurveyMessage {
                 stays_out: true,
@@ -241,7 +250,7 @@ impl Peer for PeerServer {
         &self,
         request: Request<Streaming<peer::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        let from = self.check_memory(&request)?;
+        let from = self.check_process(&request)?;
         let mut requests = request.into_inner();
         let Some(first) = requests.message().await? else {
             return Err(Status::invalid_argument("an empty append stream"));
@@ -264,10 +273,18 @@ impl Peer for PeerServer {
         request: Request<Streaming<peer::HeartbeatBatch>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         let from = self.check_memory(&request)?;
+        // A node that has not introduced itself yet sends an empty stream, to see whether this one answers.
+        let process_id = number(&request, metadata::PROCESS_ID);
+        let contacts = self.gossip.recognition.contacts.clone();
+        let is_known = move |_: &peer::HeartbeatBatch| {
+            let is_copy = process_id.is_some_and(|id| contacts.knows_other_process(from, id));
+            std::future::ready(!is_copy)
+        };
         let keyspaces = self.keyspaces.clone();
         let gate = self.participation.gate.clone();
         let promises = self.data.promises().clone();
-        let requests = until_error(request.into_inner()).map(|batch| batch.heartbeats);
+        let batches = until_error(request.into_inner()).take_while(is_known);
+        let requests = batches.map(|batch| batch.heartbeats);
         let replies = serve_batches(
             requests,
             move |heartbeat| {
@@ -291,7 +308,7 @@ impl Peer for PeerServer {
         &self,
         request: Request<Streaming<peer::SnapshotChunk>>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let from = self.check_memory(&request)?;
+        let from = self.check_process(&request)?;
         let mut chunks = request.into_inner();
         let header = chunks
             .message()
@@ -343,7 +360,7 @@ impl Peer for PeerServer {
         &self,
         request: Request<peer::TransferLeaderRequest>,
     ) -> Result<Response<peer::TransferLeaderResponse>, Status> {
-        let from = self.check_memory(&request)?;
+        let from = self.check_process(&request)?;
         let request = request.into_inner();
         let group = self.voting_group(from, request.group_id)?;
         let refused = group.raft().handle_transfer_leader(request).await;

@@ -20,6 +20,8 @@ pub struct Sender {
     pub node_id: NodeId,
     /// Incarnation of its data directory.
     pub incarnation: u64,
+    /// Random id of this start. It is never 0.
+    pub process_id: u64,
 }
 
 /// Calls of clients to one peer, each signed.
@@ -28,7 +30,7 @@ pub(crate) type Calls = InterceptedService<Channel, Signature>;
 /// Signs every call with who sends it and whom it is for.
 #[derive(Clone)]
 pub struct Signature {
-    fields: [(&'static str, MetadataValue<Ascii>); 4],
+    fields: [(&'static str, MetadataValue<Ascii>); 5],
 }
 
 impl Signature {
@@ -38,6 +40,7 @@ impl Signature {
                 (metadata::CLUSTER_ID, sender.cluster_id.into()),
                 (metadata::NODE_ID, sender.node_id.into()),
                 (metadata::INCARNATION, sender.incarnation.into()),
+                (metadata::PROCESS_ID, sender.process_id.into()),
                 (metadata::TO_NODE, to.into()),
             ],
         }

@@ -200,6 +200,7 @@ async fn transport() -> GrpcTransport {
         cluster_id: 1,
         node_id: 1,
         incarnation: 1,
+        process_id: 1,
     };
     let peers = [PeerAddress { id: TO, url }];
     let gate = Arc::new(Gate::open_to([TO]));

@@ -181,6 +181,11 @@ fn messages_of_strangers_and_for_others_are_refused() {
             told.recorded_incarnation, right.incarnation,
             "the first stays on record"
         );
+        // A copy of node 2 has the right ids, and is another process.
+        let mut vote = right.sign(VoteRequest::default());
+        vote.metadata_mut().insert("holdfast-process-id", 1.into());
+        let refusal = within(PATIENCE, peer.vote(vote)).await.unwrap_err();
+        assert!(refusal.message().contains("another process"), "{refusal}");
         let now = cluster.node(1).groups().await.unwrap().groups[1].term;
         assert!(now < term + 1_000, "a refused vote moves no term");
         cluster.verify(&history).await;

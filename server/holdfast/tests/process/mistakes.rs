@@ -89,6 +89,32 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn real_directories_return_one_by_one_after_all_were_rolled_back() {
+        run(async |rng| {
+            let mut site = Site::build(rng, Shape::of(3, 3)).await;
+            site.play(Mistake::RollBack, &[0, 1, 2]).await;
+            site.play(Mistake::PutBack, &[0]).await;
+            site.until_stays_out(0, "has another history").await;
+            site.play(Mistake::PutBack, &[1]).await;
+            site.finish().await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn nodes_may_take_each_others_addresses() {
+        run(async |rng| {
+            let mut site = Site::build(rng, Shape::of(3, 3)).await;
+            for machines in [&[0, 1][..], &[0, 1, 2]] {
+                site.play(Mistake::ExchangeAddresses, machines).await;
+                site.until_all_serve_the_real_cluster().await;
+            }
+            site.finish().await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn swapped_directories_are_left_as_they_are() {
         run(async |rng| {
             let mut site = Site::build(rng, Shape::of(3, 5)).await;

@@ -71,8 +71,8 @@ pub enum RuleError {
     },
     /// The node's directory holds a log that its member did not write.
     #[error(
-        "the data directory holds a log that member {0} did not write. Put the right data directory back; if it is \
-         lost, start with an empty one"
+        "the data directory holds a log that member {0} did not write. Put the right data directory back. If it is \
+         lost, or if log/ is a disk that has returned after the node healed, start with an empty directory and log/"
     )]
     OtherLog(NodeId),
     /// The node was a member, and is set not to join again.

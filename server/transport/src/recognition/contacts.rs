@@ -46,6 +46,8 @@ struct Tables {
     answers: BTreeMap<NodeId, (Instant, Answer)>,
     /// The last process of each member whose hello was accepted.
     introduced: BTreeMap<NodeId, u64>,
+    /// Addresses that are not checked yet.
+    moves: BTreeMap<NodeId, String>,
     /// By process id.
     rivals: BTreeMap<u64, (Instant, Presence)>,
     /// The peer URLs of unknown nodes that have a quorum and a newer roster of this cluster.
@@ -117,6 +119,32 @@ impl Contacts {
 
     pub(crate) fn is_introduced(&self, member: NodeId, process_id: u64) -> bool {
         self.0.lock().introduced.get(&member) == Some(&process_id)
+    }
+
+    /// Whether a process is unknown here, while another one is known to run as its member.
+    pub(crate) fn knows_other_process(&self, member: NodeId, process_id: u64) -> bool {
+        let tables = self.current();
+        let answer = tables.answers.get(&member).map(|(_, answer)| answer);
+        let answering = answer.filter(|it| it.node == member && it.relation == Relation::Member);
+        let known = [
+            answering.map(|it| it.presence.process_id),
+            tables.introduced.get(&member).copied(),
+        ];
+        known.iter().any(Option::is_some) && !known.contains(&Some(process_id))
+    }
+
+    /// Records a peer URL at which a member seems to run instead of its known one.
+    pub(crate) fn note_move(&self, member: NodeId, peer_url: &str) {
+        let mut tables = self.0.lock();
+        if tables.moves.len() < limits::STRANGERS_REMEMBERED_MAX {
+            tables.moves.insert(member, peer_url.to_owned());
+        }
+    }
+
+    /// Removes and returns those URLs.
+    pub fn take_moves(&self) -> Vec<String> {
+        let moves = std::mem::take(&mut self.0.lock().moves);
+        moves.into_values().collect()
     }
 
     /// Records a stranger that uses this cluster's addresses. It is a rival while it has a quorum.

@@ -33,6 +33,12 @@ impl Addresses {
         self.0[machine] = free_ports(rng, 2);
     }
 
+    pub fn rotate(&mut self, machines: &[usize]) {
+        for pair in machines.windows(2) {
+            self.0.swap(pair[0], pair[1]);
+        }
+    }
+
     fn client_url(&self, machine: usize) -> String {
         format!("http://127.0.0.1:{}", self.0[machine][0])
     }

@@ -13,6 +13,8 @@ pub enum Mistake {
     Empty,
     /// They get copies of their directories from before the cluster's last restart.
     Old,
+    /// All machines get snapshots that were taken while they ran, before the last write.
+    RollBack,
     /// They get the directories of another cluster with the same name.
     Foreign,
     /// They get the wrong directories that they had last, with all that has happened to those.
@@ -21,6 +23,8 @@ pub enum Mistake {
     Swap,
     /// They get new addresses, and keep the directories that they have.
     Move,
+    /// Each gets the addresses of the next one, and keeps its directory.
+    ExchangeAddresses,
     /// They get their right directories.
     PutBack,
     /// Copies of the running nodes start at new addresses.

@@ -142,6 +142,16 @@ impl Site {
         ) {
             return self.start_clones(mistake, machines).await;
         }
+        if mistake == Mistake::ExchangeAddresses {
+            self.addresses.rotate(machines);
+        }
+        if mistake == Mistake::RollBack {
+            for machine in self.all() {
+                self.disks[machine].old = self.snapshot(machine, "snapshot");
+            }
+            self.must_write().await;
+            self.must_write().await;
+        }
         let mounted: Vec<PathBuf> = self.all().iter().map(|m| self.process(*m).dir()).collect();
         self.stop(machines);
         self.find_right_directories();
@@ -174,14 +184,14 @@ impl Site {
         let is_wrong = |dir: &&PathBuf| **dir != disks.right && **dir != had;
         let previous = disks.previous.iter().rfind(is_wrong).cloned();
         let dir = match (mistake, previous) {
-            (Mistake::PutBack, _) => return disks.right.clone(),
+            (Mistake::PutBack | Mistake::ExchangeAddresses, _) => return disks.right.clone(),
             (Mistake::Swap, _) => return self.disks[next].right.clone(),
             (Mistake::Move, _) => {
                 self.addresses.change(&mut self.rng, machine);
                 return had.to_owned();
             }
             (Mistake::Previous, Some(previous)) => previous,
-            (Mistake::Old, _) => self.copy(machine, "old", disks.old.clone()),
+            (Mistake::Old | Mistake::RollBack, _) => self.copy(machine, "old", disks.old.clone()),
             (Mistake::Foreign, _) => self.copy(machine, "foreign", disks.foreign.clone()),
             _ => self.new_dir(machine, "empty"),
         };
@@ -202,16 +212,13 @@ impl Site {
         }
         let mut configs = Vec::new();
         for machine in originals {
-            let dir = self.new_dir(machine, "clone");
+            let dir = if mistake == Mistake::OldClone {
+                self.copy(machine, "clone", self.disks[machine].old.clone())
+            } else {
+                self.snapshot(machine, "clone")
+            };
             let mut config = addresses.config(self.shape, machine, &dir);
             let original = &self.process(machine).0;
-            if mistake == Mistake::OldClone {
-                copy_dir(&self.disks[machine].old, &dir);
-            } else {
-                original.pause();
-                copy_live_dir(original.data_dir(), &dir);
-                original.resume();
-            }
             if mistake == Mistake::CloneWithSameUrls {
                 config.cluster = original.config.cluster.clone();
                 config.node.advertise_peer_url = original.peer_url();
@@ -477,6 +484,16 @@ impl Site {
         self.counter += 1;
         let dir = format!("{}-{kind}-{}", name(machine), self.counter);
         self.workdir.path().join(dir)
+    }
+
+    /// Copies the directory of a running machine at one moment, as a snapshot of its disk does.
+    fn snapshot(&mut self, machine: usize, kind: &str) -> PathBuf {
+        let dir = self.new_dir(machine, kind);
+        let original = &self.process(machine).0;
+        original.pause();
+        copy_live_dir(original.data_dir(), &dir);
+        original.resume();
+        dir
     }
 
     fn copy(&mut self, machine: usize, kind: &str, from: PathBuf) -> PathBuf {
