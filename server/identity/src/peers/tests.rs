@@ -1,0 +1,182 @@
+//! Records of peers across restarts, copies and dropped groups.
+
+use super::*;
+
+fn at(term: u64, index: u64) -> Reach {
+    Reach { term, index }
+}
+
+fn memory(sessions: Sessions, reach: Reach) -> Memory {
+    Memory {
+        incarnation: 9,
+        sessions,
+        reaches: vec![(2, reach)],
+        dropped: DroppedGroups::default(),
+    }
+}
+
+/// Every message of a peer looks at what is on record, on a thread that serves others too.
+#[test]
+fn nobody_waits_for_the_disk_to_look_at_what_is_known() {
+    use std::{ffi::CString, io::Read as _, sync::mpsc, time::Duration};
+
+    let dir = tempfile::tempdir().unwrap();
+    let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
+    let sessions = Sessions::default().next(1);
+    data.meet_peer(2, &memory(sessions, at(0, 0)), true)
+        .unwrap();
+    data.promises().keep(2, 2, at(3, 10));
+    // What opens a pipe to write to it waits until somebody reads.
+    let pipe = dir.path().join(format!("{PEERS}.new"));
+    let name = CString::new(pipe.to_str().unwrap()).unwrap();
+    // SAFETY: `name` is a string of C that outlives the call.
+    assert_eq!(unsafe { libc::mkfifo(name.as_ptr(), 0o600) }, 0);
+    std::thread::scope(|scope| {
+        let saving = scope.spawn(|| data.save_promises());
+        let deadline = std::time::Instant::now() + Duration::from_secs(10);
+        while data.changing.try_lock().is_some() {
+            assert!(std::time::Instant::now() < deadline, "nothing is saved");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let (looked, seen) = mpsc::channel();
+        let data = &data;
+        scope.spawn(move || {
+            let known = (data.known_peer(2), data.identity().node_id);
+            looked
+                .send((known, data.record_peer(2, 9).unwrap()))
+                .unwrap();
+        });
+        let seen = seen.recv_timeout(Duration::from_secs(10));
+        // Before anything is asserted: the pipe holds up the end of the test too.
+        let mut rest = String::new();
+        std::fs::File::open(&pipe)
+            .unwrap()
+            .read_to_string(&mut rest)
+            .unwrap();
+        // A pipe cannot be synced.
+        assert!(saving.join().unwrap().is_err());
+        assert_eq!(seen.unwrap(), ((Some(9), 1), 9));
+        assert!(rest.contains("promised"), "{rest}");
+    });
+}
+
+#[test]
+fn a_peer_is_remembered_across_restarts_with_session_and_promises() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
+    let first = Sessions::default().next(1);
+    data.meet_peer(2, &memory(first.clone(), at(0, 0)), true)
+        .unwrap();
+    data.promises().keep(2, 2, at(3, 10));
+    data.save_promises().unwrap();
+    drop(data);
+
+    let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
+    // The session that was met ran on, and then there was another.
+    let second = first.next(2);
+    let whole = memory(second.clone(), at(3, 12));
+    let met = data.meet_peer(2, &whole, true).unwrap();
+    assert_eq!(
+        (met.session, &met.promised),
+        (first.current(), &vec![(2, at(3, 10))])
+    );
+    assert_eq!(whole.contradicts(&met), None);
+
+    // A copy of the first session, and one of the second that was taken while it ran.
+    let old = memory(first.next(3), at(3, 12));
+    let met = data.meet_peer(2, &old, true).unwrap();
+    assert_eq!(
+        old.contradicts(&met),
+        Some(Contradiction::Session {
+            recorded: 2,
+            own: 2
+        })
+    );
+    let cut = memory(second.next(4), at(3, 9));
+    let met = data.meet_peer(2, &cut, true).unwrap();
+    assert!(
+        matches!(
+            cut.contradicts(&met),
+            Some(Contradiction::Promise { group: 2, .. })
+        ),
+        "{met:?}"
+    );
+    // Neither took the place of the real one, nor does one that asks and is refused by others.
+    data.meet_peer(2, &memory(second.next(6), at(4, 1)), false)
+        .unwrap();
+    let real = memory(second.next(5), at(4, 1));
+    let met = data.meet_peer(2, &real, true).unwrap();
+    assert_eq!(
+        (met.session, real.contradicts(&met)),
+        (second.current(), None)
+    );
+}
+
+/// The answer to an introduction may be lost, or the member may restart before it is asked.
+#[test]
+fn what_is_promised_in_a_session_does_not_speak_against_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
+    let sessions = Sessions::default().next(1);
+    let told = memory(sessions.clone(), at(1, 5));
+    data.promises().keep(2, 2, at(1, 5));
+    assert_eq!(
+        told.contradicts(&data.meet_peer(2, &told, false).unwrap()),
+        None
+    );
+    data.promises().keep(2, 2, at(2, 50));
+    assert_eq!(
+        told.contradicts(&data.meet_peer(2, &told, true).unwrap()),
+        None
+    );
+    data.save_promises().unwrap();
+    drop(data);
+    let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
+    assert_eq!(
+        told.contradicts(&data.meet_peer(2, &told, true).unwrap()),
+        None
+    );
+    // The next session must know of it.
+    let next = memory(sessions.next(2), at(1, 5));
+    assert!(
+        next.contradicts(&data.meet_peer(2, &next, false).unwrap())
+            .is_some()
+    );
+}
+
+/// On one node a group may be gone while the others still know what was promised in it.
+#[test]
+fn a_dropped_group_needs_no_memory_and_a_forgotten_one_asks_for_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
+    data.promises().keep(2, 2, at(3, 10));
+    data.promises().keep(2, 5, at(3, 10));
+    let sessions = Sessions::default().next(1);
+    let mut told = memory(sessions.clone(), at(3, 10));
+    let met = data.meet_peer(2, &told, true).unwrap();
+    assert!(matches!(
+        told.contradicts(&met),
+        Some(Contradiction::Promise { group: 5, .. })
+    ));
+    told.dropped.insert(5);
+    assert_eq!(told.contradicts(&met), None);
+
+    data.forget_groups(&[5]).unwrap();
+    drop(data);
+    let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
+    let next = memory(sessions.next(2), at(3, 10));
+    let met = data.meet_peer(2, &next, true).unwrap();
+    assert_eq!(met.promised, [(2, at(3, 10))]);
+}
+
+#[test]
+fn records_of_versions_before_sessions_are_read() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(DataDir::open(dir.path(), "c", 7, 1).unwrap());
+    std::fs::write(dir.path().join(PEERS), r#"{"2": 9}"#).unwrap();
+    let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
+    assert_eq!(data.known_peer(2), Some(9));
+    let told = memory(Sessions::default(), at(1, 1));
+    let met = data.meet_peer(2, &told, true).unwrap();
+    assert_eq!((told.contradicts(&met), met.session), (None, None));
+}
