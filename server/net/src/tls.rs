@@ -197,11 +197,26 @@ impl NodeTls {
 
     fn reload(&self) {
         // The peer port is first, because the client port may need its new CAs.
-        let peers = reload_port("peers", &self.peers, |it| check_for_peers(it, it));
-        let clients = reload_port("clients", &self.clients, |it| self.check_for_clients(it));
+        let is_listed: Check<'_> = &|it| self.check_listed(it);
+        let for_peers: Check<'_> = &|it| check_for_peers(it, it);
+        let for_clients: Check<'_> = &|it| self.check_for_clients(it);
+        let peers = reload_port("peers", &self.peers, [for_peers, is_listed]);
+        let clients = reload_port("clients", &self.clients, [for_clients, is_listed]);
         let mut problems: Vec<_> = peers.into_iter().chain(clients).collect();
         problems.extend(self.problems_in_use());
         *self.file_problems.lock() = problems;
+    }
+
+    /// Checks that the certificate of a port is on the list of allowed peers, if its file is that of the peer port.
+    fn check_listed(&self, holder: &Credentials) -> Result<(), FileError> {
+        let peers = self.peers.credentials.as_deref();
+        if peers.is_none_or(|it| it.files().cert != holder.files().cert) {
+            return Ok(());
+        }
+        check_own_certificate(holder, |own| {
+            let checked = self.peers.allowed.check(own);
+            checked.map_err(|why| format!("nodes with the same settings refuse this node: {why}"))
+        })
     }
 
     /// Checks the files of the client port. Its certificate need not be from a CA that this node knows.
@@ -223,13 +238,9 @@ impl NodeTls {
 
     fn problems_in_use(&self) -> Vec<String> {
         let mut problems = Vec::from_iter(self.check().err().map(|error| error.to_string()));
-        let peers = self.peers.credentials.as_ref();
-        if let Some(own) = peers.and_then(|it| it.certificate())
-            && let Err(why) = self.peers.allowed.check(&own)
-        {
-            problems.push(format!(
-                "nodes with the same settings refuse this node: {why}"
-            ));
+        let peers = self.peers.credentials.as_deref();
+        if let Some(Err(error)) = peers.map(|it| self.check_listed(it)) {
+            problems.push(error.to_string());
         }
         if self.shared_ca_with_clients && !trusts_own_certificate(&self.clients) {
             let problem = "the CAs in --trusted-ca-file no longer accept --cert-file, so clients that trust only them \
@@ -240,14 +251,13 @@ impl NodeTls {
     }
 }
 
-/// Takes the changed files of a port if they pass `check`, or if the files in use do not pass it either.
-fn reload_port(
-    name: &str,
-    port: &PortTls,
-    check: impl Fn(&Credentials) -> Result<(), FileError>,
-) -> Option<String> {
+type Check<'a> = &'a dyn Fn(&Credentials) -> Result<(), FileError>;
+
+/// Takes the changed files of a port if they pass each check that the files in use pass.
+fn reload_port(name: &str, port: &PortTls, checks: [Check<'_>; 2]) -> Option<String> {
     let used = port.credentials.as_deref()?;
-    match used.reload_if(|new| check(used).map_or(Ok(()), |()| check(new))) {
+    let mut passed = checks.iter().filter(|check| check(used).is_ok());
+    match used.reload_if(|new| passed.try_for_each(|check| check(new))) {
         Ok(true) => tracing::info!(server = name, "new TLS files are in use"),
         Ok(false) => {}
         Err(error) => return Some(format!("the former TLS files stay in use: {error}")),

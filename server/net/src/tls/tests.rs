@@ -70,6 +70,36 @@ fn a_renewal_that_peers_would_refuse_is_not_taken_and_fails_the_check() {
 }
 
 #[test]
+fn a_renewal_that_leaves_the_list_of_allowed_peers_is_not_taken() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let (ca, other) = (Ca::new(dir, "ca"), Ca::new(dir, "other"));
+    ca.issue("node", "first", Usage::Both, &[]);
+    ca.issue("server", "server", Usage::Server, &[]);
+    let allowing = |for_clients, names: &[&str]| {
+        let names = names.iter().map(|name| (*name).to_owned()).collect();
+        load(dir, for_clients, |tls| tls.peer_cert_allowed_cn = names)
+    };
+    let shared = allowing("node", &["first", "third"]);
+    let separate = allowing("server", &["first", "server"]);
+    // A list may name only the other nodes.
+    let unlisted = allowing("node", &["another"]);
+
+    ca.issue("node", "second", Usage::Both, &[]);
+    ca.issue("server", "renamed", Usage::Server, &[]);
+    assert_eq!(reloaded(&shared), ["first", "first"]);
+    assert_warns(&shared, r#""second" is not in --peer-cert-allowed-cn"#);
+    assert_eq!(reloaded(&separate), ["renamed", "first"]);
+    assert_eq!(reloaded(&unlisted), ["second", "second"]);
+
+    other.issue("node", "third", Usage::Both, &[]);
+    assert_eq!(reloaded(&unlisted), ["second", "second"]);
+    ca.issue("node", "third", Usage::Both, &[]);
+    assert_eq!(reloaded(&shared), ["third", "third"]);
+    assert_eq!(shared.warnings(), Vec::<String>::new());
+}
+
+#[test]
 fn a_node_whose_ca_file_has_only_the_cas_of_others_can_renew() {
     let dir = tempfile::tempdir().unwrap();
     let (_, own) = (Ca::new(dir.path(), "ca"), Ca::new(dir.path(), "own"));
