@@ -223,7 +223,9 @@ impl NodeTls {
     fn check_for_clients(&self, clients: &Credentials) -> Result<(), FileError> {
         let peers = self.peers.credentials.as_deref();
         if let Some(peers) = peers.filter(|it| it.files().cert == clients.files().cert) {
-            return check_for_peers(clients, peers);
+            // The peer port may have just refused the new CA file. A port with the same files must refuse it too.
+            let has_same_cas = peers.files().ca == clients.files().ca;
+            return check_for_peers(clients, if has_same_cas { clients } else { peers });
         }
         check_own_certificate(clients, |own| {
             if !own.is_valid_at(SystemTime::now()) {

@@ -100,6 +100,30 @@ fn a_renewal_that_leaves_the_list_of_allowed_peers_is_not_taken() {
 }
 
 #[test]
+fn ports_with_the_same_files_both_keep_a_ca_that_is_removed_too_early() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let (ca, new) = (Ca::new(dir, "ca"), Ca::new(dir, "new"));
+    ca.issue("node", "first", Usage::Both, &[]);
+    let tls = load(dir, "node", |_| {});
+    let of_old_ca = certificate(&tls.peers);
+    let trust_old_ca = || {
+        let ports = tls.credentials();
+        Vec::from_iter(ports.map(|it| it.trusts_client(&of_old_ca, it)))
+    };
+
+    fs::copy(dir.join("new.pem"), dir.join("ca.pem")).unwrap();
+    tls.reload();
+    assert_eq!(trust_old_ca(), [true, true]);
+    assert_warns(&tls, "the former TLS files stay in use");
+
+    new.issue("node", "second", Usage::Both, &[]);
+    assert_eq!(reloaded(&tls), ["second", "second"]);
+    assert_eq!(trust_old_ca(), [false, false]);
+    assert_eq!(tls.warnings(), Vec::<String>::new());
+}
+
+#[test]
 fn a_node_whose_ca_file_has_only_the_cas_of_others_can_renew() {
     let dir = tempfile::tempdir().unwrap();
     let (_, own) = (Ca::new(dir.path(), "ca"), Ca::new(dir.path(), "own"));
