@@ -16,6 +16,7 @@
 pub mod catalog;
 mod choice;
 mod deletion;
+mod notes;
 mod receipts;
 mod replay;
 
@@ -28,10 +29,11 @@ use tokio::io::AsyncWriteExt;
 
 use self::receipts::Stored;
 pub use self::{
-    choice::Wanted,
+    choice::{At, Wanted},
     deletion::Deletion,
+    notes::Verified,
     receipts::{Receipt, Receipts},
-    replay::{At, Point},
+    replay::Point,
 };
 use crate::{
     Error, Location,
@@ -281,6 +283,7 @@ impl History {
         if first_kept == 0 {
             return Ok(());
         }
+        self.note_beginning(bases[0].time_ms).await?;
         // The changes go first. If this is interrupted, the old bases make the next call go on.
         let mut changes = self.changes_after(0).await?;
         changes.retain(|object| object.through <= bases[first_kept].through);

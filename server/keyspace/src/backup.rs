@@ -264,6 +264,11 @@ impl Backups {
         Some(self.targets.current()?.location().to_owned())
     }
 
+    /// Whether this node leads `system` and cannot back up users and settings.
+    pub fn is_catalog_failing(&self) -> bool {
+        self.catalog_warning.lock().is_some()
+    }
+
     /// What an operator should change on this node.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.targets.warnings();

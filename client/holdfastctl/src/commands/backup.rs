@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use futures_util::TryStreamExt;
 use holdfast_backup::{
     Error, Location, Source,
-    archive::{Archive, At},
+    archive::{Archive, At, catalog::Catalog},
     format::Part,
 };
 use holdfast_client::{
@@ -51,7 +51,7 @@ pub struct VerifyArgs {
     /// A directory, or s3://BUCKET/PREFIX [default: backup.to of the cluster]
     #[arg(long, value_name = "LOCATION")]
     from: Option<String>,
-    /// Verify every keyspace of the cluster
+    /// Verify every keyspace of the cluster, and its users and settings
     #[arg(long)]
     all: bool,
     #[command(flatten)]
@@ -138,6 +138,9 @@ pub async fn run(
             Err(Stop::Failure(failure)) => return Err(failure),
         }
     }
+    if args.all {
+        reports.extend(verify_catalog(client, &archive).await?);
+    }
     show(&reports, screen)?;
     let is_good = reports.iter().all(|it| it.problem.is_none());
     Ok(if is_good { Code::Ok } else { Code::AtRisk })
@@ -156,6 +159,51 @@ async fn until_archived(client: &Client, reports: &mut [Report]) -> Result<(), F
         let is_ready = |it: &Report| it.is_empty() || it.state.revision >= it.revision_expected();
         if reports.iter().all(is_ready) || begun.elapsed() >= CATCH_UP_MAX {
             return Ok(());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Compares the users and the settings in the archive with those of the cluster. `None` if the node is too old.
+async fn verify_catalog(client: &Client, archive: &Archive) -> Result<Option<Report>, Failure> {
+    let catalogs = match client.archive_id().await {
+        Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => return Ok(None),
+        cluster => archive.catalogs(&cluster?),
+    };
+    let begun = Instant::now();
+    loop {
+        let keyspaces = client
+            .keyspaces()
+            .await?
+            .into_iter()
+            .filter(|it| !it.is_staged);
+        let live = Catalog {
+            keyspaces: keyspaces
+                .map(|it| (it.name, it.settings.unwrap_or_default()))
+                .collect(),
+            accounts: client.accounts().await?,
+        };
+        let saved = async {
+            match catalogs.version_at(u64::MAX).await? {
+                Some(version) => catalogs.read(&version).await.map(Some),
+                None => Ok(None),
+            }
+        };
+        let (problem, may_pass) = match saved.await {
+            Ok(Some(saved)) if saved == live => (None, false),
+            Ok(Some(_)) => (
+                Some("its users or settings differ from the live ones".into()),
+                true,
+            ),
+            Ok(None) => (Some("its users and settings are missing".into()), true),
+            Err(error) => (Some(error.to_string()), false),
+        };
+        if !may_pass || begun.elapsed() >= CATCH_UP_MAX {
+            return Ok(Some(Report {
+                keyspace: "system".into(),
+                problem,
+                ..Default::default()
+            }));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

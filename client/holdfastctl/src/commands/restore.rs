@@ -3,6 +3,7 @@
 pub(super) mod accounts;
 mod begin;
 mod catalog;
+mod histories;
 pub(super) mod load;
 pub(super) mod progress;
 mod undelete;
@@ -12,16 +13,17 @@ use std::{ffi::OsString, io, path::PathBuf};
 use clap::Args as ClapArgs;
 use holdfast_backup::{
     Error, Location,
-    archive::{self, Archive, At, History, Wanted},
+    archive::{self, Archive, At, History},
     encryption::Identities,
     time,
 };
-use holdfast_client::{Client, DEFAULT_KEYSPACE, ErrorKind};
+use holdfast_client::DEFAULT_KEYSPACE;
 use serde_json::{Value, json};
 
 use self::{
     accounts::UserFlags,
     catalog::Search,
+    histories::Own,
     load::{Archived, Options},
 };
 use crate::{
@@ -47,9 +49,10 @@ pub struct RestoreArgs {
     /// Restore every keyspace in the archive, also those that were dropped, and the users
     #[arg(long, conflicts_with = "name")]
     all: bool,
-    /// Use this history from --list. The part before its first - selects all histories of a cluster
+    /// Use this history from --list. The part before its first - selects all histories of a cluster. With --all,
+    /// repeat it for each keyspace that needs a choice
     #[arg(long, value_name = "ID")]
-    history: Option<String>,
+    history: Vec<String>,
     /// Only put back the keys under this prefix that one deletion after --at removed; later writes stay
     #[arg(long, value_name = "PREFIX", requires = "at", conflicts_with_all = ["all", "list", "name", "replace", "UserFlags"])]
     undelete: Option<OsString>,
@@ -107,6 +110,9 @@ pub async fn run(
             "each keyspace has its own revisions; give a time with --all or --users-only",
         ));
     }
+    if !args.all && args.history.len() > 1 {
+        return Err(Failure::usage("only --all takes several --history"));
+    }
     let from = match &args.from {
         Some(from) => Some(from.clone()),
         None => global.client().connect().await?.backup_location().await?,
@@ -130,28 +136,16 @@ pub async fn run(
         return show(&periods(&archive, &names).await.map_err(failed)?, screen);
     }
     let client = global.client().connect().await?;
-    let own_cluster = own_cluster(&client).await?;
-    let own_cluster = own_cluster.as_deref();
-    let mut chosen = Vec::new();
-    for keyspace in &names {
-        let wanted = Wanted {
-            keyspace,
-            history: args.history.as_deref(),
-            at,
-            own_cluster,
-        };
-        match archive.choose(wanted).await {
-            Err(Error::Missing(_)) if args.all => crate::exit::warn(format_args!(
-                "{keyspace:?} has no backup from that time; skipped"
-            )),
-            history => chosen.push((keyspace, history.map_err(failed)?)),
-        }
-    }
-    if let (Some(prefix), [(_, history)]) = (&args.undelete, &chosen[..]) {
+    let own = Own::ask(&client).await?;
+    let own_cluster = own.cluster.as_deref();
+    if let (Some(prefix), [keyspace]) = (&args.undelete, &names[..]) {
         let prefix = screen.encoding.decode_arg(prefix)?;
-        return undelete::run(&client, history, &prefix, at, screen).await;
+        let history = own.choose_for_undelete(&archive, keyspace, args.history.first(), at);
+        let history = history.await.map_err(failed)?;
+        return undelete::run(&client, &history, &prefix, at, screen).await;
     }
-    check_one_cluster(chosen.iter().map(|(_, history)| history), own_cluster).map_err(failed)?;
+    let chosen = own.choose(&archive, &names, &args.history, at, args.all);
+    let chosen = chosen.await.map_err(failed)?;
     let (mut plans, mut checked) = (Vec::new(), Vec::new());
     for (name, history) in chosen.iter().filter(|_| !args.users.users_only) {
         let (source, contents) = load::check_point(history, at).await.map_err(failed)?;
@@ -168,11 +162,14 @@ pub async fn run(
         plans.push(plan);
     }
     let may_continue = args.all && at == At::Latest && !args.options.replace;
+    let is_living = may_continue && accounts::has_own_users(&client).await?;
+    let looks_back = may_continue && (!is_living || args.users.are_required());
     let search = Search {
         restored: chosen.iter().map(|(_, it)| it.cluster()).collect(),
-        history: args.history.as_deref(),
+        history: args.history.first().map(String::as_str),
         own_cluster,
-        origins: catalog::origins(&client, may_continue).await?,
+        origins: if looks_back { &own.origins[..] } else { &[] },
+        is_living,
         time_ms: match at {
             At::Latest => u64::MAX,
             At::Time(time_ms) => time_ms,
@@ -196,29 +193,6 @@ pub async fn run(
         screen,
     )
     .await
-}
-
-/// How the cluster's histories are named. An older node cannot tell.
-async fn own_cluster(client: &Client) -> Result<Option<String>, Failure> {
-    match client.archive_id().await {
-        Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => Ok(None),
-        id => Ok(Some(id?)),
-    }
-}
-
-/// Refuses to mix the keyspaces of two other clusters.
-fn check_one_cluster<'a>(
-    histories: impl Iterator<Item = &'a History>,
-    own: Option<&str>,
-) -> Result<(), Error> {
-    let clusters = histories.map(History::cluster);
-    let others: std::collections::BTreeSet<_> = clusters.filter(|it| Some(*it) != own).collect();
-    if others.len() <= 1 {
-        return Ok(());
-    }
-    Err(Error::Ambiguous(format!(
-        "the keyspaces are from the clusters {others:?}; choose one with --history"
-    )))
 }
 
 fn origin(history: &History, at: At) -> String {

@@ -9,6 +9,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_proto::v1::{BackupAccounts, BackupHeader, KeyspaceSettings};
 use object_store::{ObjectMeta, ObjectStoreExt, path::Path};
@@ -16,7 +17,7 @@ use object_store::{ObjectMeta, ObjectStoreExt, path::Path};
 use super::Archive;
 use crate::{
     Error,
-    encryption::Recipients,
+    encryption::{MAGIC, Recipients},
     format::{self, Encoder, Part},
     limits,
 };
@@ -95,6 +96,21 @@ impl Archive {
     pub async fn clusters_with_catalogs(&self) -> Result<Vec<String>, Error> {
         self.folders(Some(&Path::from(FOLDER))).await
     }
+
+    /// Whether the last catalog that any cluster has written here is encrypted.
+    pub async fn is_encrypted(&self) -> Result<bool, Error> {
+        let mut newest = Vec::new();
+        for cluster in self.clusters_with_catalogs().await? {
+            newest.extend(self.catalogs(&cluster).versions_from(0).await?.pop());
+        }
+        let length = MAGIC.len() as u64;
+        match newest.into_iter().max_by_key(|it| it.time_ms) {
+            Some(Version { meta, .. }) if meta.size >= length => {
+                Ok(self.store.get_range(&meta.location, 0..length).await? == MAGIC)
+            }
+            _ => Ok(false),
+        }
+    }
 }
 
 impl Catalogs {
@@ -116,14 +132,14 @@ impl Catalogs {
         Ok(versions.rfind(|version| version.time_ms <= time_ms))
     }
 
-    /// Adds a catalog.
+    /// Adds a catalog, and returns its stored bytes.
     pub async fn write(
         &self,
         number: u64,
         time_ms: u64,
         catalog: &Catalog,
         recipients: &Recipients,
-    ) -> Result<(), Error> {
+    ) -> Result<Bytes, Error> {
         let (mut encoder, mut sealer) = (Encoder::default(), recipients.sealer());
         let first = BackupHeader {
             name: FOLDER.to_owned(),
@@ -142,9 +158,20 @@ impl Catalogs {
         pieces.push(sealer.seal(encoder.finish()));
         pieces.push(sealer.finish());
         let path = self.path.clone().join(name(number, time_ms));
-        let payload = pieces.concat().into();
-        self.archive.store.put(&path, payload).await?;
-        Ok(())
+        let stored = Bytes::from(pieces.concat());
+        self.archive.store.put(&path, stored.clone().into()).await?;
+        Ok(stored)
+    }
+
+    /// Whether the newest catalog has at least this number, and exactly these stored bytes.
+    pub async fn ends_with(&self, number: u64, stored: &[u8]) -> Result<bool, Error> {
+        match self.versions_from(number).await?.pop() {
+            Some(Version { meta, .. }) if meta.size == stored.len() as u64 => {
+                let store = &self.archive.store;
+                Ok(store.get_range(&meta.location, 0..meta.size).await? == stored)
+            }
+            _ => Ok(false),
+        }
     }
 
     /// Reads and checks a catalog.
@@ -253,8 +280,11 @@ mod tests {
         let newest = catalogs.versions_from(2).await.unwrap().remove(0);
         let path = dir.path().join(newest.meta.location.as_ref());
         let mut bytes = fs::read(&path).unwrap();
+        let written = bytes.clone();
+        assert!(catalogs.ends_with(2, &written).await.unwrap());
         bytes[20] ^= 1;
         fs::write(path, bytes).unwrap();
+        assert!(!catalogs.ends_with(2, &written).await.unwrap());
         let refusal = catalogs.read(&newest).await.unwrap_err().to_string();
         assert!(refusal.contains("-300: it is damaged"), "{refusal}");
     }

@@ -4,13 +4,36 @@
 //!
 //! - The cluster that is restored into uses its own history, unless it was written to before it was restored.
 //! - Otherwise exactly one cluster must have the state.
-//! - The histories of one cluster follow each other in time. A revision must be in only one of them.
+//! - A copy of a cluster's disks has the same cluster id. So the history that the keyspace writes now comes first.
+//! - Otherwise the histories of one cluster must follow each other in time. A revision must be in only one of them.
+//! - If a history has lost the state, an earlier history does not stand in for it.
 
-use super::{Archive, At, History, Object, chain};
+use super::{Archive, History, Object, chain};
 use crate::{Error, limits, time};
 
 /// A history that begins above this revision was restored or recovered. No keyspace gets there by writes.
 const JUMPED_REVISION_MIN: i64 = 1_000_000_000_000;
+
+/// The state that a restore asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum At {
+    /// The newest that the archive has.
+    Latest,
+    /// Exactly this revision.
+    Revision(i64),
+    /// The newest that was written by this time, in milliseconds since 1970.
+    Time(u64),
+}
+
+impl At {
+    pub(super) fn includes(self, revision: i64, time_ms: u64) -> bool {
+        match self {
+            At::Latest => true,
+            At::Revision(last) => revision <= last,
+            At::Time(last) => time_ms <= last,
+        }
+    }
+}
 
 /// What a restore asks for.
 #[derive(Clone, Copy, Debug)]
@@ -23,15 +46,19 @@ pub struct Wanted<'a> {
     pub at: At,
     /// The cluster that is restored into, if it is known.
     pub own_cluster: Option<&'a str>,
+    /// The history that the keyspace writes in that cluster, if it is known.
+    pub own_history: Option<&'a str>,
 }
 
-/// A history that has a base.
+/// A history that has an object.
 struct Listed {
     history: History,
-    /// Its oldest base.
+    /// Its oldest base, or its oldest set of changes if it has no base.
     first: Object,
-    /// Its last object within the wanted state. `None` if it lacks that state.
+    /// Its last object within the wanted state. `None` if it never had that state.
     last: Option<Object>,
+    /// It had the state, but the base for it was pruned or has vanished. `last` then tells when the history began.
+    has_lost_state: bool,
 }
 
 impl Listed {
@@ -68,11 +95,30 @@ impl History {
                 changes.iter().rfind(is_within).cloned().or(Some(base))
             };
         }
-        Ok(bases.into_iter().next().map(|first| Listed {
+        let mut first = bases.into_iter().next();
+        let mut has_lost_state = false;
+        if last.is_none() && !matches!(at, At::Revision(_)) {
+            let oldest_change = self.changes_after(0).await?.into_iter().next();
+            let began = self.began_ms().await?.map(|time_ms| Object {
+                time_ms,
+                ..Object::default()
+            });
+            last = began.iter().chain(&oldest_change).find(is_within).cloned();
+            has_lost_state = last.is_some();
+            first = first.or(oldest_change);
+        }
+        Ok(first.map(|first| Listed {
             history: self,
             first,
             last,
+            has_lost_state,
         }))
+    }
+
+    /// When a leader last wrote or verified it.
+    async fn last_active_ms(&self) -> Result<u64, Error> {
+        let written_ms = self.newest_object().await?.map_or(0, |it| it.time_ms);
+        Ok(written_ms.max(self.verified().await?.time_ms))
     }
 }
 
@@ -94,8 +140,17 @@ impl Archive {
         let of_cluster = having
             .iter()
             .filter(|it| Some(it.history.cluster()) == cluster);
-        let chosen = choose_in_cluster(&of_cluster.copied().collect::<Vec<_>>(), wanted.at);
-        chosen.ok_or_else(|| ambiguous(&having, wanted))
+        let of_cluster: Vec<&Listed> = of_cluster.copied().collect();
+        match choose_in_cluster(&of_cluster, wanted).await? {
+            None => Err(ambiguous(&having, wanted)),
+            Some(chosen) if chosen.has_lost_state => Err(Error::Missing(format!(
+                "history {} of keyspace {:?} no longer has the base for that state; `holdfastctl restore --list` \
+                 shows what there is, and --history chooses an earlier history",
+                chosen.history.id(),
+                wanted.keyspace
+            ))),
+            Some(chosen) => Ok(chosen.history.clone()),
+        }
     }
 }
 
@@ -116,15 +171,28 @@ fn choose_cluster<'a>(all: &[Listed], having: &[&'a Listed], own: Option<&str>) 
     (own_having.is_some() || is_only).then_some(cluster)
 }
 
-/// The last one to begin, unless another one went on beside it or has the same revision.
-fn choose_in_cluster(having: &[&Listed], at: At) -> Option<History> {
-    let (newest, earlier) = having.split_last()?;
-    let ended_by = newest
-        .began_ms()
-        .saturating_add(limits::HISTORY_OVERLAP_MS_MAX);
-    let mut ends = earlier.iter().filter_map(|it| it.last.as_ref());
-    let is_clear = ends.all(|end| !matches!(at, At::Revision(_)) && end.time_ms <= ended_by);
-    is_clear.then(|| newest.history.clone())
+/// The one that is written now. Otherwise the last one to begin, unless another one went on beside it.
+async fn choose_in_cluster<'a>(
+    having: &[&'a Listed],
+    wanted: Wanted<'_>,
+) -> Result<Option<&'a Listed>, Error> {
+    let Some((newest, earlier)) = having.split_last() else {
+        return Ok(None);
+    };
+    if matches!(wanted.at, At::Revision(_)) {
+        return Ok(earlier.is_empty().then_some(*newest));
+    }
+    let own = (having.iter()).find(|it| Some(it.history.id()) == wanted.own_history);
+    if let Some(own) = own {
+        return Ok(Some(*own));
+    }
+    let ended_by = (newest.began_ms()).saturating_add(limits::HISTORY_OVERLAP_MS_MAX);
+    for listed in earlier {
+        if listed.history.last_active_ms().await? > ended_by {
+            return Ok(None);
+        }
+    }
+    Ok(Some(*newest))
 }
 
 pub(super) fn missing(keyspace: &str, at: At) -> Error {

@@ -22,14 +22,19 @@ pub struct Deletion {
 
 impl History {
     /// Of the revisions after `after`, the first that deleted the most keys under `prefix`. With `prefers_next`, the
-    /// revision `after + 1` wins if it deleted any.
+    /// revision `after + 1` wins if it deleted any. Otherwise a gap in the changes is an error, because it can hide
+    /// the deletion.
     pub async fn deletion(
         &self,
         prefix: &[u8],
         after: i64,
         prefers_next: bool,
     ) -> Result<Option<Deletion>, Error> {
-        let changes = chain(after, &self.changes_after(after).await?);
+        let bases = self.bases().await?;
+        let listed = self.changes_after(after).await?;
+        let changes = chain(after, &listed);
+        let end = changes.last().map_or(after, |it| it.through);
+        let has_gap = bases.iter().chain(&listed).any(|it| it.through > end);
         let history = self.clone();
         let begin = move |object: Object| {
             let parts = history.read(&object);
@@ -63,6 +68,15 @@ impl History {
                 }
             }
             seen = object.through;
+        }
+        if has_gap && !(prefers_next && counts.contains_key(&(after + 1))) {
+            let next = bases.iter().find(|it| it.through > end);
+            let later = next.map(|it| format!(", or --at {} for one after the gap", it.through));
+            return Err(Error::Missing(format!(
+                "the backup lacks the changes after revision {end}, so it cannot tell which deletion is meant; give \
+                 --at the revision just before the deletion{}",
+                later.unwrap_or_default()
+            )));
         }
         let rank = |&(revision, count): &(i64, u64)| {
             (prefers_next && revision - 1 == after, count, -revision)

@@ -3,13 +3,13 @@
 //! ```text
 //!   HISTORY/base-receipts/OBJECT_DIGEST_AGE_CHECKSUM      empty; a listing returns all that they say
 //!   HISTORY/change-receipts/OBJECT_DIGEST_AGE_CHECKSUM
-//!   HISTORY/writer, HISTORY/verified                      notes: one line each, which is overwritten
+//!   HISTORY/writer, and those of `notes.rs`               notes: one line each, which is overwritten
 //!   holdfast-archive                                      marks a directory as the shared one
 //! ```
 //!
 //! - A receipt is written before its object appears. So an object without one is of an older program.
 //! - A repeated upload can leave several receipts for one object.
-//! - A restore needs none of these.
+//! - A restore needs none of these to read a history.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -20,33 +20,12 @@ use holdfast_proto::{
     v1::{BackupHeader, BackupRecords},
 };
 
-use super::{Archive, History, Object, Wanted, chain, choice::missing};
+use super::{Archive, At, History, Object, Wanted, chain, choice::missing};
 use crate::{
     Error,
     format::{Part, Parts},
     limits,
 };
-
-/// The state that a restore asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum At {
-    /// The newest that the archive has.
-    Latest,
-    /// Exactly this revision.
-    Revision(i64),
-    /// The newest that was written by this time, in milliseconds since 1970.
-    Time(u64),
-}
-
-impl At {
-    pub(super) fn includes(self, revision: i64, time_ms: u64) -> bool {
-        match self {
-            At::Latest => true,
-            At::Revision(last) => revision <= last,
-            At::Time(last) => time_ms <= last,
-        }
-    }
-}
 
 /// One state of a keyspace: a base, and what has changed since.
 pub struct Point {
@@ -85,6 +64,7 @@ impl Archive {
             history,
             at,
             own_cluster: None,
+            own_history: None,
         };
         self.choose(wanted).await?.point(at).await
     }

@@ -93,7 +93,7 @@ fn continuous_backup_outlives_a_leader_and_the_cluster() {
     });
 }
 
-async fn metric(node: &Node, name: &str) -> Result<f64, String> {
+pub async fn metric(node: &Node, name: &str) -> Result<f64, String> {
     let socket = TcpStream::connect(node.config.node.client_addr).await;
     let (mut socket, mut text) = (socket.unwrap(), String::new());
     let request = b"GET /metrics HTTP/1.0\r\n\r\n";

@@ -176,6 +176,59 @@ fn a_snapshot_of_all_keyspaces_has_the_users_and_only_root_gets_it() {
 }
 
 #[test]
+fn a_second_run_completes_an_import_of_users_and_verify_reads_them() {
+    run(async |rng| {
+        let archive = Workdir::new();
+        let to = |config: &mut Config| config.backup.to = archive.path().display().to_string();
+        let old = start(rng, 1, to).await;
+        let client = old.client(1).await;
+        until_archived(&old, put(&client, "card/1", "number").await).await;
+        ctl(&old, "restore --as orders").await;
+        protect(&old).await;
+        let verify = format!("{ROOT} backup verify --all");
+        let history = ctl(&old, &verify).await["history"].take();
+
+        let new = start(rng, 1, to).await;
+        // The id of one history also chooses the cluster of the other keyspaces.
+        let first = format!(
+            "restore --all --no-users --history {}",
+            history.as_str().unwrap()
+        );
+        let first = try_ctl(&new, &first).await.unwrap();
+        assert_eq!(first["keyspaces"].as_array().unwrap().len(), 2);
+        // The import of the users got only this far.
+        try_ctl(&new, "user add robot --no-password").await.unwrap();
+        ctl(&new, "backup verify --all").await;
+        try_ctl(&new, "restore --all").await.unwrap();
+        assert_same(&old, &new).await;
+        ctl(&new, &verify).await;
+        refused(
+            &new,
+            &format!("{ROOT} restore --users-only"),
+            1,
+            "--history",
+        )
+        .await;
+
+        let (cluster, _) = history.as_str().unwrap().split_once('-').unwrap();
+        let catalogs = archive.path().join("system").join(cluster).join("catalogs");
+        let mut refusals = 0;
+        // The leader replaces a damaged catalog twice a minute, so it can be faster than one command.
+        for _ in 0..2 {
+            for entry in fs::read_dir(&catalogs).unwrap() {
+                fs::write(entry.unwrap().path(), "damaged").unwrap();
+            }
+            refusals += u32::from(
+                try_ctl(&old, &verify)
+                    .await
+                    .is_err_and(|it| it.starts_with("6: ")),
+            );
+        }
+        assert!(refusals > 0);
+    });
+}
+
+#[test]
 fn a_mirror_from_a_protected_cluster_to_an_open_one_warns() {
     run(async |rng| {
         let (from, to) = (start(rng, 1, |_| {}).await, start(rng, 1, |_| {}).await);

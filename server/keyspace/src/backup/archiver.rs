@@ -211,10 +211,16 @@ impl Archiver {
     async fn keep_up(&self, writer: &Writer, mut base_is_own: bool) -> Result<Infallible, Stop> {
         // It grows while new bases do not help, so that a store that damages every object is not filled with them.
         let mut mend_pause = Duration::ZERO;
+        // After a change of the keys, the newest state must not depend on the old key or stay in plain text.
+        let mut needs_base = !base_is_own && writer.has_old_keys().await?;
         loop {
             let base = writer.written.lock().base.clone().unwrap_or_default();
             let verify_at = *self.verify_at.lock();
-            let is_verification_due = verify_at <= Instant::now() || {
+            let is_verification_due = if needs_base {
+                false
+            } else if verify_at <= Instant::now() {
+                true
+            } else {
                 let due = timeout_at(verify_at.into(), self.until_due(writer, &base)).await;
                 due.ok().transpose()?.is_none()
             };
@@ -244,7 +250,7 @@ impl Archiver {
                 self.report_fault(format!("the base was not written: {error}"));
                 sleep(limits::BACKUP_BASE_RETRY_AFTER).await;
             }
-            base_is_own = true;
+            (base_is_own, needs_base) = (true, false);
         }
     }
 
@@ -267,6 +273,7 @@ impl Archiver {
 
     async fn write_base(&self, writer: &Writer, previous: Option<&Object>) -> Result<(), Stop> {
         let base = writer.write_base(previous).await?;
+        unless_stalled(writer.history.note_keys(self.target.keys())).await??;
         *self.verify_at.lock() = Instant::now();
         if !self.target.is_continuous() {
             self.progress.archived(base.through);

@@ -1,7 +1,7 @@
 //! The task that writes users, roles and the settings of keyspaces to the archive while this node leads `system`.
 //!
 //! It writes a catalog when it starts, after each change, and when the newest one in the archive is not its own. So a
-//! catalog that has vanished, or a late one of the previous leader, is replaced.
+//! catalog that has vanished or is damaged, or a late one of the previous leader, is replaced.
 
 use std::{
     convert::Infallible,
@@ -9,6 +9,7 @@ use std::{
     time::Instant,
 };
 
+use bytes::Bytes;
 use holdfast_backup::{
     archive::{
         Archive, Keep,
@@ -28,7 +29,7 @@ use tokio::time::sleep;
 
 use super::{
     BackupError, Backups,
-    target::{Opened, Target},
+    target::{NO_KEY, Opened, Target},
     unless_stalled,
 };
 use crate::{ChangeError, Registry, SYSTEM, SYSTEM_GROUP, events::Kind, limits};
@@ -108,9 +109,7 @@ impl Writer<'_> {
     async fn attempt(&mut self) -> Result<Infallible, BackupError> {
         let opened = unless_stalled(self.target.open()).await??;
         if self.target.lacks_keys() && unless_stalled(self.is_encrypted(&opened.archive)).await?? {
-            return Err(BackupError::Interrupted(
-                "the archive is encrypted, but no key is known; set backup.encrypt_to, or set it to none for plain text",
-            ));
+            return Err(NO_KEY);
         }
         let (history, _) = self.backups.first_history(SYSTEM_GROUP).await?;
         let catalogs = opened.archive.catalogs(cluster_of(&history));
@@ -120,8 +119,13 @@ impl Writer<'_> {
         }
     }
 
-    /// Whether the first keyspace with a base has an encrypted one. Nodes of an older program do not share their keys.
+    /// Whether the last catalog is encrypted, or the base of the first keyspace that has one.
+    ///
+    /// Nodes of an older program write no catalogs, and do not share their keys.
     async fn is_encrypted(&self, archive: &Archive) -> Result<bool, BackupError> {
+        if archive.is_encrypted().await? {
+            return Ok(true);
+        }
         let registry = &self.backups.registry;
         let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
         let contents = registry.read(deadline).await?;
@@ -135,11 +139,11 @@ impl Writer<'_> {
         Ok(false)
     }
 
-    /// Returns when the catalog has changed, or the newest in the archive lacks this number and time.
+    /// Returns when the catalog has changed, or the newest in the archive lacks this number and these bytes.
     async fn until_outdated(
         &mut self,
         catalogs: &Catalogs,
-        written: (u64, u64),
+        (number, stored): (u64, Bytes),
     ) -> Result<(), BackupError> {
         let mut checked = Instant::now();
         loop {
@@ -148,8 +152,7 @@ impl Writer<'_> {
                 return Ok(());
             }
             if checked.elapsed() >= limits::BACKUP_CHECK_EVERY {
-                let listed = unless_stalled(catalogs.versions_from(written.0)).await??;
-                if listed.last().map(|it| (it.number, it.time_ms)) != Some(written) {
+                if !unless_stalled(catalogs.ends_with(number, &stored)).await?? {
                     return Ok(());
                 }
                 checked = Instant::now();
@@ -174,12 +177,12 @@ impl Writer<'_> {
         Ok(true)
     }
 
-    /// Writes the present catalog, and prunes the old ones. Returns its number and its time.
+    /// Writes the present catalog, and prunes the old ones. Returns its number and its stored bytes.
     async fn write(
         &mut self,
         opened: &Opened,
         catalogs: &Catalogs,
-    ) -> Result<(u64, u64), BackupError> {
+    ) -> Result<(u64, Bytes), BackupError> {
         let backups = self.backups;
         let newest = unless_stalled(catalogs.versions_from(0)).await??.pop();
         // This read follows the listing, so the catalog is at least as new as those that were listed.
@@ -188,7 +191,7 @@ impl Writer<'_> {
         self.refresh()?;
         let (number, time_ms) = (newest.map_or(1, |it| it.number + 1), time::now_ms());
         let written = catalogs.write(number, time_ms, &self.catalog, &opened.recipients);
-        unless_stalled(written).await??;
+        let stored = unless_stalled(written).await??;
         if backups.catalog_warning.lock().take().is_some() {
             let text = "users and settings are backed up again";
             tracing::info!("{text}");
@@ -204,6 +207,6 @@ impl Writer<'_> {
             backups.failures.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(keyspace = SYSTEM, %error, "old backups were not deleted");
         }
-        Ok((number, time_ms))
+        Ok((number, stored))
     }
 }

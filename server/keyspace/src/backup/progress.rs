@@ -5,11 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_backup::time;
+use holdfast_backup::{archive::Verified, time};
 use holdfast_proto::v1::backup_times::Mark;
 use parking_lot::Mutex;
 
-use super::{Archived, verify::Verified};
+use super::Archived;
 use crate::limits;
 
 /// The progress of one keyspace.

@@ -21,6 +21,11 @@ use tokio::{sync::OnceCell, time::sleep};
 use super::{BackupError, settings};
 use crate::{ChangeError, Registry, limits};
 
+/// The refusal to write plain text into an archive that is encrypted.
+pub(super) const NO_KEY: BackupError = BackupError::Interrupted(
+    "the archive is encrypted, but no key is known; set backup.encrypt_to, or set it to none for plain text",
+);
+
 #[derive(Clone, PartialEq)]
 struct Settings {
     place: BackupPlace,
@@ -72,6 +77,11 @@ impl Target {
             return limits::BACKUP_LAG_MAX;
         }
         self.interval().saturating_add(limits::BACKUP_LAG_MAX)
+    }
+
+    /// The public keys, sorted.
+    pub fn keys(&self) -> &[String] {
+        &self.settings.encrypt_to
     }
 
     /// There is no key, and no operator has asked for plain text.

@@ -21,6 +21,7 @@ use holdfast_backup::{
 use super::{
     BackupError, digests,
     pinned::{Pinned, running},
+    target::NO_KEY,
     unless_stalled,
     writer::{Stop, Writer, differs_at},
 };
@@ -44,13 +45,16 @@ pub(super) async fn resume(writer: &mut Writer, held: Option<Pinned>) -> Result<
     let revisions = group.read().0.revisions;
     drop(group);
     let Some(newest) = listed.last().or(base.as_ref()).cloned() else {
+        // A new cluster may have restored an encrypted backup from here.
+        let archive = &writer.opened.archive;
+        if writer.target.lacks_keys() && unless_stalled(archive.is_encrypted()).await?? {
+            return Err(Stop::Failed(NO_KEY));
+        }
         return Ok(Start::WithBase(None));
     };
     // Nodes of an older program do not enter their keys into the settings of the cluster.
     if writer.target.lacks_keys() && unless_stalled(writer.history.is_encrypted(&newest)).await?? {
-        return Err(Stop::Failed(BackupError::Interrupted(
-            "the archive is encrypted, but no key is known; set backup.encrypt_to, or set it to none for plain text",
-        )));
+        return Err(Stop::Failed(NO_KEY));
     }
     let end = newest.through;
     if end > revisions.current {

@@ -8,6 +8,7 @@
 //! It decrypts nothing, so it needs no private key, and it holds no keys in memory. A node runs one at a time.
 
 use futures_util::future::join_all;
+use holdfast_backup::archive::Verified;
 
 use super::{
     BackupError, digests,
@@ -16,17 +17,6 @@ use super::{
     writer::{Stop, Writer, differs_at},
 };
 use crate::{events::Kind, limits};
-
-const VERIFIED: &str = "verified";
-
-/// The last verification of a history. The archive keeps it, so that a new leader knows it.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Verified {
-    pub revision: i64,
-    pub time_ms: u64,
-    /// The age of the history at that time.
-    pub age_ms: u64,
-}
 
 /// What a verification has found, if the history has not diverged.
 pub(super) enum Finding {
@@ -38,16 +28,7 @@ pub(super) enum Finding {
 /// The last verification; all 0 if there was none.
 pub(super) async fn last(writer: &Writer) -> Result<Verified, BackupError> {
     let _turn = unless_stalled(writer.backups.turns.acquire()).await?;
-    let note = unless_stalled(writer.history.note(VERIFIED)).await??;
-    let mut fields = note.split(' ');
-    let mut parse = || {
-        Some(Verified {
-            revision: fields.next()?.parse().ok()?,
-            time_ms: fields.next()?.parse().ok()?,
-            age_ms: fields.next()?.parse().ok()?,
-        })
-    };
-    Ok(parse().unwrap_or_default())
+    Ok(unless_stalled(writer.history.verified()).await??)
 }
 
 /// Verifies the history. `base_is_own` says that this writer has written the newest base.
@@ -94,11 +75,7 @@ pub(super) async fn run(writer: &Writer, base_is_own: bool) -> Result<Finding, S
         time_ms: holdfast_backup::time::now_ms(),
         age_ms: writer.age_ms(),
     };
-    let note = format!(
-        "{} {} {}",
-        verified.revision, verified.time_ms, verified.age_ms
-    );
-    unless_stalled(writer.history.write_note(VERIFIED, note)).await??;
+    unless_stalled(writer.history.note_verified(verified)).await??;
     Ok(Finding::Good(verified))
 }
 

@@ -144,6 +144,12 @@ impl Writer {
         }
     }
 
+    /// Whether the newest base was written for other keys than the present ones. Plain text has no keys.
+    pub async fn has_old_keys(&self) -> Result<bool, BackupError> {
+        let _turn = unless_stalled(self.backups.turns.acquire()).await?;
+        Ok(!unless_stalled(self.history.has_keys(self.target.keys())).await??)
+    }
+
     async fn claim(&self) -> Result<(), Stop> {
         let turn = unless_stalled(self.backups.turns.acquire()).await?;
         if unless_stalled(self.history.note(WRITER)).await?? == self.token {

@@ -8,7 +8,7 @@ use std::time::UNIX_EPOCH;
 use holdfast_consensus::group::Group;
 use holdfast_detector::State;
 use holdfast_host::Durations;
-use holdfast_keyspace::DEFAULT;
+use holdfast_keyspace::{DEFAULT, SYSTEM};
 use prometheus::{
     CounterVec, GaugeVec, Opts,
     core::Collector,
@@ -339,11 +339,13 @@ fn backups(families: &mut Families, context: &ServiceContext) {
             .iter()
             .map(|it| ([it.keyspace.clone()], it.revision as f64)),
     );
+    let health = archived.iter().map(|it| (&*it.keyspace, it.is_healthy()));
+    let of_users = (context.backups.is_catalog_failing()).then_some((SYSTEM, false));
     families.gauges(
         "holdfast_backup_is_healthy",
         "0 if the backup fails, cannot be restored, is behind, or was not verified in time. The leader reports it.",
         ["keyspace"],
-        (archived.iter()).map(|it| ([it.keyspace.clone()], it.is_healthy().into())),
+        (health.chain(of_users)).map(|(name, is_healthy)| ([name.to_owned()], is_healthy.into())),
     );
     families.gauges(
         "holdfast_backup_verified_timestamp_seconds",

@@ -121,9 +121,10 @@ async fn is_protected(client: &Client) -> Option<bool> {
     }
 }
 
-/// Whether a cluster has users besides `root`.
+/// Whether a cluster has authentication on, and users besides `root`.
 pub async fn has_own_users(client: &Client) -> Result<bool, Failure> {
-    Ok(client.user_list().await?.iter().any(|name| name != ROOT))
+    Ok(is_protected(client).await == Some(true)
+        && client.user_list().await?.iter().any(|name| name != ROOT))
 }
 
 /// Warns if a mirror copies protected keys to a cluster without authentication.
@@ -172,7 +173,7 @@ impl Import {
             // A living cluster must not get back a user or a right that was taken away since the backup.
             if !saved.is_whole {
                 accounts = None;
-            } else if !is_open && has_own_users(client).await? {
+            } else if has_own_users(client).await? {
                 warn(
                     "this cluster has its own users, so those of the backup are left out; pass --users to add them",
                 );

@@ -15,7 +15,7 @@ use holdfast_client::{
 };
 
 use super::{
-    accounts::{self, Import, Saved, UserFlags},
+    accounts::{Import, Saved, UserFlags},
     load::{self, Options, Plan},
 };
 use crate::{
@@ -31,8 +31,10 @@ pub struct Search<'a> {
     pub history: Option<&'a str>,
     /// The cluster that is restored into.
     pub own_cluster: Option<&'a str>,
-    /// See [`origins`].
-    pub origins: Vec<String>,
+    /// From where its keyspaces were restored, if the command may continue a restore that has not brought all users yet.
+    pub origins: &'a [String],
+    /// It has authentication on and users of its own. Then the command asks before it uses the origins.
+    pub is_living: bool,
     /// The time that is restored.
     pub time_ms: u64,
 }
@@ -44,15 +46,6 @@ pub struct Found {
     is_whole: bool,
     /// The keyspaces to restore of which the archive has only the settings.
     unwritten: Vec<String>,
-}
-
-/// From where the keyspaces were restored, if the command may continue a restore that has not brought the users yet.
-pub async fn origins(client: &Client, may_continue: bool) -> Result<Vec<String>, Failure> {
-    if !may_continue || accounts::has_own_users(client).await? {
-        return Ok(Vec::new());
-    }
-    let keyspaces = client.keyspaces().await?.into_iter();
-    Ok(keyspaces.map(|it| it.restored_from).collect())
 }
 
 impl Search<'_> {
@@ -126,7 +119,7 @@ impl Search<'_> {
             all.retain(|it| it == cluster);
         } else if all.iter().any(|it| is_origin(it)) {
             // An earlier restore has brought the keys, which now have their own histories. It may have left the users out.
-            all.retain(|it| is_origin(it));
+            all.retain(|it| is_origin(it) || self.is_living && !is_other(it));
         } else if !self.restored.is_empty() {
             all.retain(|it| !is_other(it));
         }
@@ -239,7 +232,8 @@ mod tests {
                 restored: restored.iter().copied().collect(),
                 history,
                 own_cluster: Some("own"),
-                origins: vec![restored_from.into()],
+                origins: &[restored_from.to_owned()],
+                is_living: false,
                 time_ms: u64::MAX,
             };
             search.clusters(["lost", "own", "third"].map(String::from).to_vec())

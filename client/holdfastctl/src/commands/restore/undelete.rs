@@ -45,7 +45,20 @@ pub async fn run(
     let header = client.get("\0").count_only().await?.header;
     let present = header.map_or(0, |header| header.revision);
     until_archived(history, present).await.map_err(failed)?;
-    let after = history.point(at).await.map_err(failed)?.revision();
+    let after = match history.point(at).await {
+        Err(Error::Missing(why)) => {
+            let first = history.bases().await.map_err(failed)?.into_iter().next();
+            let advice = first.map(|base| {
+                let (id, revision) = (history.id(), base.through);
+                format!(". --at {revision} searches history {id} from its start, and --history chooses another one")
+            });
+            return Err(Failure::Stopped(
+                Code::Failed,
+                why + &advice.unwrap_or_default(),
+            ));
+        }
+        point => point.map_err(failed)?.revision(),
+    };
     let deletion = history.deletion(prefix, after, matches!(at, At::Revision(_)));
     let Some(deletion) = deletion.await.map_err(failed)? else {
         return Err(Failure::Stopped(

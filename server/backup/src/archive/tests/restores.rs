@@ -25,18 +25,19 @@ async fn with_bases(bases: &[(&str, i64, u64)]) -> (TempDir, Archive) {
     (dir, archive)
 }
 
-/// The id of the chosen history; `?` if the restore asks.
+/// The id of the chosen history; `?` if the restore asks. `own` is a cluster, or the history that it writes.
 async fn chosen(archive: &Archive, own: &str, history: Option<&str>, at: At) -> String {
     let wanted = Wanted {
         keyspace: "orders",
         history,
         at,
-        own_cluster: Some(own),
+        own_cluster: own.split('-').next(),
+        own_history: Some(own),
     };
     match archive.choose(wanted).await {
         Ok(history) => history.id().to_owned(),
         Err(Error::Ambiguous(_)) => "?".to_owned(),
-        Err(error) => panic!("{error}"),
+        Err(error) => error.to_string(),
     }
 }
 
@@ -69,10 +70,13 @@ async fn a_new_cluster_that_was_written_to_does_not_take_its_own_backup() {
 
 #[tokio::test]
 async fn the_histories_of_one_cluster_follow_each_other_or_the_restore_asks() {
-    let bases = [("a-2", 5, 100), ("a-2-f", 5, 200), ("a-2", 9, 90_000)];
+    let bases = [("a-2", 5, 100), ("a-2-f", 5, 200)];
+    let (_dir, archive) = with_bases(&bases).await;
+    assert_eq!(chosen(&archive, "a", None, At::Time(250)).await, "a-2-f");
+    let bases = [bases[0], bases[1], ("a-2", 9, 90_000)];
     let (_dir, archive) = with_bases(&bases).await;
     assert_eq!(chosen(&archive, "a", None, At::Time(150)).await, "a-2");
-    assert_eq!(chosen(&archive, "a", None, At::Time(250)).await, "a-2-f");
+    assert_eq!(chosen(&archive, "a", None, At::Time(250)).await, "?");
     assert_eq!(chosen(&archive, "a", None, At::Revision(9)).await, "a-2");
     assert_eq!(chosen(&archive, "a", None, At::Revision(5)).await, "?");
     assert_eq!(chosen(&archive, "a", None, At::Latest).await, "?");
@@ -148,4 +152,49 @@ async fn a_deletion_leaves_out_the_keys_that_were_written_later() {
     assert_eq!(found(8).await, Some((12, 1, 1)));
     assert_eq!(found(16).await, None);
     assert_eq!(history.deletion(b"other", 5, false).await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_gap_in_the_changes_does_not_hide_a_deletion() {
+    let (_dir, _, history) = archive(&[(0, 5), (5, 9), (0, 14), (14, 16)]).await;
+    let refused = history.deletion(b"key-", 5, false).await.unwrap_err();
+    assert!(refused.to_string().contains("--at 14"), "{refused}");
+    for (after, revision) in [(7, 8), (14, 16)] {
+        let deletion = history.deletion(b"key-", after, true).await.unwrap();
+        assert_eq!(deletion.unwrap().revision, revision);
+    }
+}
+
+#[tokio::test]
+async fn a_copy_of_the_disks_is_not_taken_for_an_idle_original() {
+    let (_dir, archive) = with_bases(&[("a-2", 5, 100), ("a-2-c", 3, 200)]).await;
+    for at in [At::Latest, At::Time(300)] {
+        assert_eq!(chosen(&archive, "a-2", None, at).await, "a-2");
+        assert_eq!(chosen(&archive, "a-2-c", None, at).await, "a-2-c");
+    }
+    let verified = Verified {
+        time_ms: 90_000,
+        ..Verified::default()
+    };
+    let original = archive.history("orders", "a-2");
+    original.note_verified(verified).await.unwrap();
+    assert_eq!(chosen(&archive, "new", None, At::Latest).await, "?");
+}
+
+#[tokio::test]
+async fn an_earlier_history_does_not_stand_in_for_a_state_that_is_gone() {
+    let (dir, archive) = with_bases(&[("a-2", 5, 100)]).await;
+    let later = archive.history("orders", "a-3");
+    for (after, through) in [(0, 5), (5, 10), (0, 10), (10, 12)] {
+        write(&later, after, through).await;
+    }
+    later.prune(Keep::Bases(1), now(2000)).await.unwrap();
+    assert_eq!(chosen(&archive, "a", None, At::Time(499)).await, "a-2");
+    assert_eq!(chosen(&archive, "a", None, At::Time(1000)).await, "a-3");
+    fs::remove_dir_all(dir.path().join("orders/a-3/bases")).unwrap();
+    for at in [At::Time(700), At::Latest] {
+        let refused = chosen(&archive, "a", None, at).await;
+        assert!(refused.contains("no longer has the base"), "{refused}");
+        assert_eq!(chosen(&archive, "a", Some("a-2"), at).await, "a-2");
+    }
 }

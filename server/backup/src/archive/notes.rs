@@ -1,0 +1,86 @@
+//! The notes of a history about its past. Each is a file with one line.
+//!
+//! ```text
+//!   HISTORY/began        the time of the first base; written before that base is pruned
+//!   HISTORY/keys         a hash of the public keys of the newest base; empty or missing for plain text
+//!   HISTORY/verified     the last verification
+//! ```
+
+use ring::digest::{SHA256, digest};
+
+use super::History;
+use crate::Error;
+
+const BEGAN: &str = "began";
+const KEYS: &str = "keys";
+const VERIFIED: &str = "verified";
+
+/// The last verification of a history. The archive keeps it, so that a new leader knows it.
+#[derive(Clone, Copy, Default)]
+pub struct Verified {
+    /// The revision that was verified.
+    pub revision: i64,
+    /// When, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The age of the history at that time.
+    pub age_ms: u64,
+}
+
+fn hash_of(keys: &[String]) -> String {
+    if keys.is_empty() {
+        return String::new();
+    }
+    let hash = digest(&SHA256, keys.join(",").as_bytes());
+    hash.as_ref().iter().map(|it| format!("{it:02x}")).collect()
+}
+
+impl History {
+    /// The time of the first base, if that base was pruned.
+    pub(super) async fn began_ms(&self) -> Result<Option<u64>, Error> {
+        Ok(self.note(BEGAN).await?.parse().ok())
+    }
+
+    /// Keeps the time of the first base. Later calls change nothing.
+    pub(super) async fn note_beginning(&self, time_ms: u64) -> Result<(), Error> {
+        if self.began_ms().await?.is_none() {
+            self.write_note(BEGAN, time_ms.to_string()).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the newest base was written for exactly these public keys.
+    pub async fn has_keys(&self, keys: &[String]) -> Result<bool, Error> {
+        Ok(self.note(KEYS).await? == hash_of(keys))
+    }
+
+    /// Records the public keys of a base that was just written.
+    pub async fn note_keys(&self, keys: &[String]) -> Result<(), Error> {
+        if !self.has_keys(keys).await? {
+            self.write_note(KEYS, hash_of(keys)).await?;
+        }
+        Ok(())
+    }
+
+    /// The last verification; all 0 if there was none.
+    pub async fn verified(&self) -> Result<Verified, Error> {
+        let note = self.note(VERIFIED).await?;
+        let mut fields = note.split(' ');
+        let mut parse = || {
+            Some(Verified {
+                revision: fields.next()?.parse().ok()?,
+                time_ms: fields.next()?.parse().ok()?,
+                age_ms: fields.next()?.parse().ok()?,
+            })
+        };
+        Ok(parse().unwrap_or_default())
+    }
+
+    /// Records a good verification.
+    pub async fn note_verified(&self, verified: Verified) -> Result<(), Error> {
+        let note = format!(
+            "{} {} {}",
+            verified.revision, verified.time_ms, verified.age_ms
+        );
+        self.write_note(VERIFIED, note).await
+    }
+}
