@@ -43,6 +43,7 @@ pub(super) fn recognition(
         },
         contacts: Arc::default(),
         committed: Default::default(),
+        term_starts: Default::default(),
         is_held: false.into(),
         duplicate_of: Default::default(),
     })

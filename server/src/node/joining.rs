@@ -102,14 +102,18 @@ impl Inner {
         }
     }
 
-    /// Writes down what peers have promised, again and again.
+    /// Keeps the evidence against old copies: what peers have promised, and where terms have begun.
     async fn keep_promises(self: Arc<Self>) {
         let mut save = tokio::time::interval(limits::PROMISES_SAVED_EVERY);
         save.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             save.tick().await;
-            let data = self.context.data.clone();
-            let saved = tokio::task::spawn_blocking(move || data.save_promises()).await;
+            let recognition = self.context.gossip.recognition.clone();
+            let saved = tokio::task::spawn_blocking(move || {
+                recognition.remember_terms();
+                recognition.data.save_promises()
+            });
+            let saved = saved.await;
             if let Ok(Err(e)) = saved {
                 // They are a second line of defence: a node that cannot keep them goes on.
                 tracing::warn!(error = %e, "what peers have promised was not written down");

@@ -60,7 +60,9 @@ pub const CALL_BACK_MAX: Duration = Duration::from_secs(1);
 pub const ANSWER_REMEMBERED_FOR: Duration = Duration::from_secs(4);
 /// How long a node that is not a recognized member counts as present after its last message.
 pub const STRANGER_REMEMBERED_FOR: Duration = Duration::from_secs(2);
-/// How many such nodes are remembered. At the bound, further ones are ignored.
+/// Terms of a group whose first index is remembered. At the bound, the oldest is forgotten.
+pub const TERMS_REMEMBERED_MAX: usize = 64;
+/// How many nodes that are not recognized members are remembered. At the bound, further ones are ignored.
 pub const STRANGERS_REMEMBERED_MAX: usize = 64;
 
 /// Interval between two exchanges of rosters with a peer.

@@ -16,6 +16,7 @@
 //!   addresses. No rule can tell which of the two is the real one, so a person decides.
 
 mod contacts;
+mod terms;
 
 use std::{
     collections::BTreeSet,
@@ -35,6 +36,7 @@ use tokio::sync::watch;
 
 pub(crate) use self::contacts::Answer;
 pub use self::contacts::{Contacts, DetectorTrust};
+use self::terms::TermStarts;
 use super::Gate;
 use crate::limits;
 
@@ -72,6 +74,8 @@ pub struct Recognition {
     pub contacts: Arc<Contacts>,
     /// Set once the log is open, with the time from which the node listens for rivals.
     pub committed: OnceLock<(Instant, ReadCommitted)>,
+    /// Outlasts the entries of the logs.
+    pub term_starts: TermStarts,
     /// The node shows [`Self::conflict`] as its reason for staying out.
     pub is_held: AtomicBool,
     /// The peer URL at which another process takes part as this member.
@@ -108,7 +112,8 @@ impl Recognition {
             session_nonces: sessions.nonces().to_vec(),
             is_partial: logs.is_none(),
             committed: committed.collect(),
-            differs: (logs.as_ref().zip(asking)).is_some_and(|(own, theirs)| differs(own, theirs)),
+            differs: (logs.as_ref().zip(asking))
+                .is_some_and(|(own, theirs)| self.differs(own, theirs)),
         }
     }
 
@@ -116,6 +121,23 @@ impl Recognition {
     pub(crate) fn answer_to(&self, asking: Option<&Presence>) -> Presence {
         let theirs = asking.and_then(|presence| presence.history.as_ref());
         self.presence(theirs.map(|theirs| self.history(Some(theirs))))
+    }
+
+    fn differs(&self, own: &[CommittedLog], theirs: &History) -> bool {
+        theirs.committed.iter().any(|entry| {
+            let position = LogPos {
+                term: entry.term,
+                index: entry.index,
+            };
+            let found = own.binary_search_by_key(&entry.group_id, |it| it.log.id());
+            found.is_ok_and(|at| own[at].differs_from(position))
+                || self.term_starts.contradict(entry.group_id, position)
+        })
+    }
+
+    /// Notes where terms begin. Call it often enough that no purge comes first.
+    pub fn remember_terms(&self) {
+        self.term_starts.update(&self.logs().unwrap_or_default());
     }
 
     /// `None` until the node has opened its log, or has given that up.
@@ -156,7 +178,7 @@ impl Recognition {
             _ => {}
         }
         match history.zip(self.logs()) {
-            Some((theirs, own)) if theirs.differs || differs(&own, theirs) => {
+            Some((theirs, own)) if theirs.differs || self.differs(&own, theirs) => {
                 Relation::OtherHistory
             }
             Some((theirs, _)) if has_sessions && !theirs.is_partial => Relation::Member,
@@ -270,15 +292,4 @@ impl Recognition {
              back; if it is lost, start with an empty one"
         ))
     }
-}
-
-fn differs(own: &[CommittedLog], theirs: &History) -> bool {
-    theirs.committed.iter().any(|entry| {
-        let position = LogPos {
-            term: entry.term,
-            index: entry.index,
-        };
-        let found = own.binary_search_by_key(&entry.group_id, |it| it.log.id());
-        found.is_ok_and(|at| own[at].differs_from(position))
-    })
 }

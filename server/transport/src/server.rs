@@ -288,8 +288,9 @@ impl Peer for PeerServer {
         let replies = serve_batches(
             requests,
             move |heartbeat| {
-                // Nothing is kept of a group that is not here.
+                // Nothing is kept of a group that is not here, or of a leader that may have another history.
                 if let Some(request) = &heartbeat.request
+                    && gate.lets(from)
                     && keyspaces.by_id(request.group_id).is_some()
                 {
                     keep_flushed(&promises, from, request.group_id, request);

@@ -93,6 +93,7 @@ mod slow {
         run(async |rng| {
             let mut site = Site::build(rng, Shape::of(3, 3)).await;
             site.play(Mistake::RollBack, &[0, 1, 2]).await;
+            site.write_to_second_cluster(0, 20).await;
             site.play(Mistake::PutBack, &[0]).await;
             site.until_stays_out(0, "has another history").await;
             site.play(Mistake::PutBack, &[1]).await;

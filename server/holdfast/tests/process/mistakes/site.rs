@@ -230,7 +230,11 @@ impl Site {
         for clone in &mut self.clones {
             until("a clone stays out", PATIENCE, async || {
                 match clone.state().await {
-                    State::Serves(_) => panic!("the clone {:?} serves", clone.dir()),
+                    // Until it is refused, the real leader confirms its reads.
+                    State::Serves(keys) => {
+                        assert!(keys.is_superset(&self.acknowledged), "{keys:?}");
+                        Err(format!("the clone {:?} serves", clone.dir()))
+                    }
                     State::Waits(why) => Err(why),
                     State::StaysOut(_) | State::Ended => Ok(()),
                 }
@@ -395,6 +399,16 @@ impl Site {
             }
         })
         .await
+    }
+
+    pub async fn write_to_second_cluster(&self, machine: usize, writes: usize) {
+        for _ in 0..writes {
+            until("a write", PATIENCE, async || {
+                let is_acknowledged = self.process(machine).put("stray").await;
+                is_acknowledged.then_some(()).ok_or(String::new())
+            })
+            .await;
+        }
     }
 
     pub fn cluster_id_on(&self, machine: usize) -> u64 {
