@@ -1,6 +1,7 @@
 //! Reads and replaces the files of a data directory. Defines the contents of `identity.json` and the errors.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, Write},
     path::{Path, PathBuf},
@@ -11,7 +12,10 @@ use holdfast_host::Cause;
 use holdfast_proto::v1::Roster;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{checksum, session::Sessions};
+use super::{
+    checksum,
+    session::{Session, Sessions},
+};
 
 pub(super) const IDENTITY: &str = "identity.json";
 pub(super) const PEERS: &str = "peers.json";
@@ -187,6 +191,9 @@ pub struct Identity {
     /// Its starts, as far as they had a log.
     #[serde(default)]
     pub sessions: Sessions,
+    /// The last sessions of the other members when the node got its id. Each counts until the node meets that member.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub inherited_sessions: BTreeMap<NodeId, Session>,
     /// Ids of the nodes of its cluster, as of the last start before it took part. None in directories of earlier
     /// programs.
     #[serde(default)]
@@ -213,6 +220,7 @@ impl Identity {
             took_part: false,
             log_id: None,
             sessions: Sessions::default(),
+            inherited_sessions: BTreeMap::new(),
             members: Vec::new(),
             begins_anew: false,
             sets_aside: false,

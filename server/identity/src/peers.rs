@@ -245,6 +245,7 @@ impl DataDir {
         takes_part: bool,
     ) -> Result<Recorded, IdentityError> {
         let incarnation = self.record_peer(peer, memory.incarnation)?;
+        let inherited = self.identity.lock().inherited_sessions.get(&peer).copied();
         self.change_peers(|peers| {
             let record = peers
                 .entry(peer)
@@ -257,7 +258,7 @@ impl DataDir {
             let before = record.promised_before.iter();
             let recorded = Recorded {
                 incarnation,
-                session: record.session,
+                session: record.session.or(inherited),
                 promised: before.map(|p| (p.group, p.reach)).collect(),
             };
             if takes_part && memory.contradicts(&recorded).is_none() {
@@ -281,6 +282,21 @@ impl DataDir {
             .or_else(|| self.registered_incarnation(peer))
     }
 
+    /// The last session that this node knows of each member, itself included.
+    pub fn last_sessions(&self) -> BTreeMap<NodeId, Session> {
+        let identity = self.identity();
+        let mut sessions = identity.inherited_sessions;
+        sessions.extend(
+            identity
+                .sessions
+                .current()
+                .map(|own| (identity.node_id, own)),
+        );
+        let peers = self.peers.lock();
+        sessions.extend(peers.iter().filter_map(|(id, it)| Some((*id, it.session?))));
+        sessions
+    }
+
     /// Why a peer's directory is not the one that this node has met, or a continuation of it. Records nothing.
     pub fn check_peer(
         &self,
@@ -290,7 +306,7 @@ impl DataDir {
     ) -> Option<Contradiction> {
         let recorded = Recorded {
             incarnation: self.expected_incarnation(peer)?,
-            session: self.peers.lock().get(&peer).and_then(|it| it.session),
+            session: self.last_sessions().remove(&peer),
             promised: Vec::new(),
         };
         let memory = Memory {

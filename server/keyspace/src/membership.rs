@@ -68,7 +68,7 @@ impl Membership {
             member_id,
             founding_id: self.founding_id,
             roster: Some(roster),
-            ask_at: String::new(),
+            ..JoinResponse::default()
         };
         // A member that only waits for its peers gets its answer without a quorum.
         let mut known = (*self.registry.members.now()).clone();

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use holdfast_config::{Config, Rejoin};
-use holdfast_identity::{Contents, DataDir, Identity, IdentityError, replace_identity};
+use holdfast_identity::{Contents, DataDir, Identity, IdentityError, Session, replace_identity};
 use holdfast_keyspace::members::changes::RuleError;
 use holdfast_net::tls::NodeTls;
 use holdfast_proto::v1::{FormerMember, JoinRequest, Member, Roster};
@@ -206,7 +206,14 @@ impl<'a> Applicant<'a> {
             }
             let (founding_id, id) = (answer.founding_id, answer.member_id);
             match Identity::admitted(cluster_name, founding_id, id, roster.clone()) {
-                Some(identity) => return Answer::Admitted(Box::new(identity)),
+                Some(mut identity) => {
+                    let sessions = answer.sessions.iter().map(|it| {
+                        let (number, nonce) = (it.number, it.nonce);
+                        (it.member_id, Session { number, nonce })
+                    });
+                    identity.inherited_sessions = sessions.collect();
+                    return Answer::Admitted(Box::new(identity));
+                }
                 None => known_members = Some(roster),
             }
         }

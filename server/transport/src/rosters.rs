@@ -21,7 +21,7 @@ use holdfast_keyspace::{
 use holdfast_net::listener::Admission;
 use holdfast_proto::{
     peer::{Presence, RosterNews, rosters_client::RostersClient, rosters_server::Rosters},
-    v1::{JoinRequest, JoinResponse, Roster},
+    v1::{JoinRequest, JoinResponse, MemberSession, Roster},
 };
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
@@ -370,6 +370,14 @@ impl Gossip {
         let deadline = Instant::now() + limits::JOIN_ANSWER_MAX;
         let joined = self.membership.join(request, &answers_for, deadline).await;
         let mut response = joined.map_err(refusal)?;
+        let sessions = self.recognition.data.last_sessions().into_iter();
+        let sessions = sessions.filter(|(id, _)| self.members().now().node(*id).is_some());
+        let sessions = sessions.map(|(member_id, session)| MemberSession {
+            member_id,
+            number: session.number,
+            nonce: session.nonce,
+        });
+        response.sessions = sessions.collect();
         // A node that looks for its peers needs the present address of this one, which may not be on record yet.
         if let Some(roster) = response.roster.as_mut().filter(|_| response.member_id == 0) {
             let own = roster.members.iter_mut();

@@ -180,3 +180,21 @@ fn records_of_versions_before_sessions_are_read() {
     let met = data.meet_peer(2, &told, true).unwrap();
     assert_eq!((told.contradicts(&met), met.session), (None, None));
 }
+
+#[test]
+fn a_new_member_refuses_an_old_copy_of_a_peer_that_it_has_never_met() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = Sessions::default().next(1);
+    let mut identity = crate::Identity::new("c", 7, 4);
+    identity
+        .inherited_sessions
+        .insert(2, old.next(2).current().unwrap());
+    crate::replace_identity(dir.path(), identity).unwrap();
+    let data = DataDir::open(dir.path(), "c", 7, 0).unwrap();
+    for (sessions, is_refused) in [(old.next(9), true), (old.next(2).next(3), false)] {
+        let told = memory(sessions.clone(), at(1, 1));
+        let met = data.meet_peer(2, &told, true).unwrap();
+        assert_eq!(told.contradicts(&met).is_some(), is_refused);
+        assert_eq!(data.check_peer(2, 9, sessions).is_some(), is_refused);
+    }
+}

@@ -109,6 +109,7 @@ impl Site {
             until("a founder is drained", PATIENCE, async || {
                 let request = DrainMemberRequest {
                     id,
+                    force: true,
                     ..DrainMemberRequest::default()
                 };
                 let drained = self.process(0).0.membership().drain_member(request).await;
