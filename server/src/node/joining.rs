@@ -18,8 +18,8 @@ use tokio::{task::JoinSet, time::MissedTickBehavior};
 use super::{Inner, error::RunError, founding, groups::Opened, lifecycle::Handle, refusals};
 use crate::limits;
 
-const CLAIMED: &str = "its data directory is empty, but other nodes count it as a member of their cluster. To found a \
-     new cluster instead, stop those nodes and start this one again, or choose another cluster.name";
+const CLAIMED: &str = "its data directory is empty, but a running cluster knows it with another data directory. To found \
+     a new cluster instead, stop that one and start this node again, or choose another cluster.name";
 
 impl Inner {
     /// Takes the node into its cluster.
