@@ -83,8 +83,8 @@ async fn replace_lost_identity(
 pub(super) enum Answer {
     /// The node has this identity from now on.
     Admitted(Box<Identity>),
-    /// The cluster knows the node with its present data, and has these members.
-    NotNeeded(Roster),
+    /// The cluster knows the node with its present data. These are the rosters of the nodes that say so.
+    NotNeeded(Vec<Roster>),
     /// It may work later.
     NotYet(String),
     /// It does not work until an operator changes something.
@@ -138,7 +138,7 @@ impl<'a> Applicant<'a> {
         }
     }
 
-    /// The peer URLs that a contact knows for the other members. It never gets the node a new id.
+    /// The peer URLs that the contacts know for the other members. It never gets the node a new id.
     pub(super) async fn find_peers(&self, identity: &Identity) -> Vec<String> {
         let former = FormerMember {
             id: identity.node_id,
@@ -146,10 +146,11 @@ impl<'a> Applicant<'a> {
             incarnation: identity.incarnation,
             ..FormerMember::default()
         };
-        let Answer::NotNeeded(roster) = self.send(Some(former), true).await else {
+        let Answer::NotNeeded(rosters) = self.send(Some(former), true).await else {
             return Vec::new();
         };
-        let peers = roster.nodes().filter(|it| it.id != identity.node_id);
+        let members = rosters.iter().flat_map(Roster::nodes);
+        let peers = members.filter(|member| member.id != identity.node_id);
         peers.map(|member| member.peer_url.clone()).collect()
     }
 
@@ -187,7 +188,7 @@ impl<'a> Applicant<'a> {
             .map(|contact| contact.join(request.clone(), self.tls))
             .collect();
         let mut failures = Vec::new();
-        let mut known_members = None;
+        let mut rosters = Vec::new();
         while let Some(answer) = asked.next().await {
             let answer = match answer {
                 Ok(answer) => answer,
@@ -214,11 +215,11 @@ impl<'a> Applicant<'a> {
                     identity.inherited_sessions = sessions.collect();
                     return Answer::Admitted(Box::new(identity));
                 }
-                None => known_members = Some(roster),
+                None => rosters.push(roster),
             }
         }
-        if let Some(roster) = known_members {
-            return Answer::NotNeeded(roster);
+        if !rosters.is_empty() {
+            return Answer::NotNeeded(rosters);
         }
         match failures.into_iter().min() {
             Some(NoAdmission::Refused(why)) => Answer::Refused(why),

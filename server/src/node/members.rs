@@ -2,7 +2,7 @@
 //!
 //! It also puts the node's own name, zone and addresses on record, because they may change with a restart.
 
-use std::{sync::atomic::Ordering, time::Instant};
+use std::{collections::BTreeSet, sync::atomic::Ordering, time::Instant};
 
 use futures_util::future::join_all;
 use holdfast_config::Config;
@@ -99,33 +99,51 @@ impl Inner {
         }
     }
 
-    /// Looks for the cluster while no serving member is at a known address.
+    /// Looks for members that are not at their known addresses.
     ///
-    /// If all nodes have new addresses, only their configurations know them. If all members have changed, only the
+    /// If several nodes have new addresses, only their configurations know them. If all members have changed, only the
     /// messages of the new ones tell.
     async fn find_moved_peers(&self) {
-        let (config, gossip) = (&self.context.config, &self.context.gossip);
+        let (gossip, members) = (&self.context.gossip, &self.context.registry.members);
         let recognition = &gossip.recognition;
+        let (mut has_met_all, mut searched_at) = (false, Instant::now());
         loop {
             tokio::time::sleep(limits::JOIN_RETRY_INTERVAL).await;
-            let moves = recognition.contacts.take_moves();
-            join_all(moves.iter().map(|url| gossip.look_for_member_at(url))).await;
-            if recognition.cluster_serves() || self.context.registry.members.cluster_id() == 0 {
+            if members.cluster_id() == 0 {
                 continue;
             }
-            if recognition.has_listened() || self.gate.is_closed() {
+            let moves = recognition.contacts.take_moves();
+            join_all(moves.iter().map(|url| gossip.look_for_member_at(url))).await;
+            has_met_all |= self.reaches_all_members();
+            let is_serving = recognition.cluster_serves();
+            if !is_serving && (recognition.has_listened() || self.gate.is_closed()) {
                 let newer = recognition.contacts.newer_rosters();
                 join_all(newer.iter().map(|url| gossip.exchange_at(url))).await;
             }
-            let mut urls: Vec<String> = configured_peer_urls(config).collect();
-            if !config.cluster.join.is_empty() {
-                let applicant = Applicant::new(config, &self.context.tls);
-                urls.extend(applicant.find_peers(&self.context.data.identity()).await);
+            let is_due = !has_met_all && searched_at.elapsed() >= limits::JOIN_REFUSED_INTERVAL;
+            if !is_serving || is_due {
+                self.search_configured_urls().await;
+                searched_at = Instant::now();
             }
-            let known = connected_peers(config, &self.context.registry.members.now());
-            urls.retain(|url| known.iter().all(|peer| peer.url != *url));
-            join_all(urls.iter().map(|url| gossip.look_for_member_at(url))).await;
         }
+    }
+
+    fn reaches_all_members(&self) -> bool {
+        let contacts = &self.context.gossip.recognition.contacts;
+        let peers = self.transport.peer_ids();
+        peers.into_iter().all(|peer| contacts.is_answering(peer))
+    }
+
+    async fn search_configured_urls(&self) {
+        let (config, gossip) = (&self.context.config, &self.context.gossip);
+        let mut urls: BTreeSet<String> = configured_peer_urls(config).collect();
+        if !config.cluster.join.is_empty() {
+            let applicant = Applicant::new(config, &self.context.tls);
+            urls.extend(applicant.find_peers(&self.context.data.identity()).await);
+        }
+        let known = connected_peers(config, &self.context.registry.members.now());
+        urls.retain(|url| known.iter().all(|peer| peer.url != *url));
+        join_all(urls.iter().map(|url| gossip.look_for_member_at(url))).await;
     }
 
     async fn record_own_addresses(&self) {

@@ -154,7 +154,7 @@ impl Gossip {
             Some(_) => return,
             None => news.new_peer_url,
         };
-        if !self.answers_at_its_address(member) {
+        if !self.recognition.contacts.is_answering(member) {
             self.take_address(member, news.incarnation, &peer_url);
         }
     }
@@ -163,11 +163,6 @@ impl Gossip {
         if presence.may_take_part && presence.peer_url != self.recorded_url(member) {
             (self.recognition.contacts).note_move(member, &presence.peer_url);
         }
-    }
-
-    fn answers_at_its_address(&self, member: NodeId) -> bool {
-        let answer = self.recognition.contacts.answer(member);
-        answer.is_some_and(|answer| answer.is_from(member))
     }
 
     /// Uses the new address of a member that was recognized, and does not answer at its old one.
@@ -336,7 +331,7 @@ impl Gossip {
             self.adopt(news);
         }
         let is_introduced = self.recognition.contacts.is_introduced(news.node_id, 0);
-        if is_introduced && !self.answers_at_its_address(news.node_id) {
+        if is_introduced && !self.recognition.contacts.is_answering(news.node_id) {
             self.take_address(news.node_id, news.incarnation, &news.new_peer_url);
         }
     }

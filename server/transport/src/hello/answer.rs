@@ -109,7 +109,7 @@ async fn original(
     {
         return Ok(None);
     }
-    let has_answered = contacts.answer(member).is_some_and(|it| it.is_from(member));
+    let has_answered = contacts.is_answering(member);
     let asked = gossip.exchange_with(member, u64::MAX);
     let is_in_time = tokio::time::timeout(limits::CALL_BACK_MAX, asked)
         .await

@@ -107,6 +107,11 @@ impl Contacts {
         answers.any(|(_, it)| it.relation == Relation::Member && it.presence.serves)
     }
 
+    /// Whether the member answers at its known address.
+    pub fn is_answering(&self, member: NodeId) -> bool {
+        self.answer(member).is_some_and(|it| it.is_from(member))
+    }
+
     /// Whether this process answers at the member's address.
     pub fn answers_for(&self, process_id: u64, member: NodeId) -> bool {
         let answer = self.answer(member);
