@@ -39,6 +39,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("holdfastctl backup verify", "it needs a continuous backup"),
     ("holdfastctl restore", "it needs a continuous backup"),
     ("HOLDFAST_TEST_BACKUP_KEYS=", "it measures for minutes"),
+    ("HOLDFAST_TEST_MISTAKES=", "it runs for minutes"),
     ("holdfast-jepsen suite", "it runs for minutes"),
     ("holdfast-jepsen run --nemesis zone", "it runs for a minute"),
     ("holdfast-jepsen run --cluster netns", "it needs root"),
