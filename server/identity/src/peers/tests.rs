@@ -26,7 +26,7 @@ fn nobody_waits_for_the_disk_to_look_at_what_is_known() {
     data.meet_peer(2, &memory(sessions, at(0, 0)), true)
         .unwrap();
     data.promises().keep(2, 2, at(3, 10));
-    // What opens a pipe to write to it waits until somebody reads.
+    // Opening a pipe for writing blocks until it has a reader.
     let pipe = dir.path().join(format!("{PEERS}.new"));
     let name = CString::new(pipe.to_str().unwrap()).unwrap();
     // SAFETY: `name` is a string of C that outlives the call.

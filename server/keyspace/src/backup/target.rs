@@ -118,7 +118,7 @@ impl Target {
             let open = || Archive::open(&location, false);
             return self.bucket.get_or_try_init(open).await.cloned();
         }
-        // On a node that nobody has prepared, the path may be a local directory, where no restore would look.
+        // On a node without the shared mount, the path may be a local directory, where no restore would look.
         let not_shared = || {
             Error::Location(format!(
                 "this node does not see the backup directory {to} of the cluster; mount it"
