@@ -174,7 +174,7 @@ impl ServiceContext {
             Err(error) => Err(match error.downcast::<Status>() {
                 // The memory for bodies is used up.
                 Ok(refusal) if refusal.code() == Code::ResourceExhausted => *refusal,
-                // It is too large, or broke off: then nobody hears of it.
+                // The body is too large. If it broke off instead, the client is gone and gets no answer.
                 _ => status::invalid(mvcc::validate::Invalid::TooLarge {
                     bytes: message_max,
                     max: self.request_bytes_max(),
