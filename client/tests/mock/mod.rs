@@ -11,7 +11,7 @@
 mod admin;
 pub mod lease;
 mod maintenance;
-mod members;
+mod member_list;
 mod sessions;
 pub mod watches;
 

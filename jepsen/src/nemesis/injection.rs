@@ -3,8 +3,8 @@
 use rand::rngs::StdRng;
 
 use super::{
-    ActiveFaults, Fault, busy, disk, injected::Injected, membership, network, placement, process,
-    scarcity, state_loss, zones,
+    ActiveFaults, Fault, busy, disk, injected::Injected, join_and_remove, network, placement,
+    process, scarcity, state_loss, zones,
 };
 use crate::cluster::FaultError;
 
@@ -62,8 +62,8 @@ pub(super) async fn inject(
         Fault::MoveLeader => process::move_leader(active, rng).await,
         Fault::MoveHome => placement::move_home(active, rng).await,
         Fault::ChangeVoters => placement::change_voters(active, rng).await,
-        Fault::Join => membership::join(active, rng).await,
-        Fault::Remove => membership::remove(active, rng).await,
+        Fault::Join => join_and_remove::join(active, rng).await,
+        Fault::Remove => join_and_remove::remove(active, rng).await,
         Fault::BusyMachine => busy::inject(active, id).await,
     }
 }

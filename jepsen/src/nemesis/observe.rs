@@ -3,7 +3,7 @@
 //! They go past the faults of client links where the cluster allows, so that the harness sees what
 //! is there and not what it has broken.
 
-mod members;
+mod member_ids;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

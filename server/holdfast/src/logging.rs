@@ -51,12 +51,15 @@ mod repeats;
 /// Time between two looks at the lines that were withheld.
 const SUM_UP_EVERY: Duration = Duration::from_secs(1);
 
-/// Filters may name the modules of the time when the server was one crate. Such a directive also applies to these.
+/// Log filters may name a module by its former path. Such a directive also applies to the present paths.
 const MOVED_TARGETS: &[(&str, &[&str])] = &[
     (
         "holdfast_server",
         &[
+            "holdfast_api",
+            "holdfast_archiver",
             "holdfast_consensus",
+            "holdfast_controller",
             "holdfast_detector",
             "holdfast_host",
             "holdfast_identity",
@@ -67,14 +70,35 @@ const MOVED_TARGETS: &[(&str, &[&str])] = &[
             "holdfast_wal",
         ],
     ),
+    (
+        "holdfast_keyspace",
+        &["holdfast_archiver", "holdfast_controller"],
+    ),
+    ("holdfast_keyspace::backup", &["holdfast_archiver"]),
+    (
+        "holdfast_keyspace::membership",
+        &["holdfast_controller::membership"],
+    ),
+    (
+        "holdfast_keyspace::placement",
+        &["holdfast_controller::placement"],
+    ),
+    ("holdfast_server::api", &["holdfast_api"]),
     ("holdfast_server::detector", &["holdfast_detector"]),
     ("holdfast_server::group", &["holdfast_consensus::group"]),
     ("holdfast_server::identity", &["holdfast_identity"]),
-    ("holdfast_server::keyspace", &["holdfast_keyspace"]),
+    (
+        "holdfast_server::keyspace",
+        &[
+            "holdfast_archiver",
+            "holdfast_controller",
+            "holdfast_keyspace",
+        ],
+    ),
     ("holdfast_server::raft", &["holdfast_consensus::raft"]),
     (
         "holdfast_server::service",
-        &["holdfast_server::api", "holdfast_net", "holdfast_transport"],
+        &["holdfast_api", "holdfast_net", "holdfast_transport"],
     ),
     ("holdfast_server::service::peer", &["holdfast_transport"]),
     (

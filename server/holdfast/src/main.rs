@@ -104,7 +104,7 @@ fn start(given: &Given, check: bool) -> ExitCode {
         return print(config.to_toml().as_bytes());
     }
     if let Some(commit) = cli::commit() {
-        holdfast_server::build::COMMIT.get_or_init(|| commit);
+        holdfast_api::build::COMMIT.get_or_init(|| commit);
     }
     if let Err(error) = logging::init(&config.log) {
         return fail(EXIT_REFUSED, error);

@@ -1,3 +1,5 @@
+//! Each layer of the server uses only the layers below it.
+//!
 //! No crate has an import cycle between its files. There is one exception: a cycle may pass through a
 //! module that is an ancestor of every other file of that cycle.
 //!
@@ -10,6 +12,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{env, fs, slice};
+
+/// The folders of `server/`, from the lowest layer to the highest.
+const LAYERS: [&str; 7] = [
+    "base",
+    "storage",
+    "replication",
+    "control",
+    "api",
+    "node",
+    "holdfast",
+];
 
 const ITEM_KEYWORDS: &str = "const enum fn macro_rules static struct trait type";
 
@@ -233,6 +246,50 @@ fn cycles(root: &Path, read: Read) -> Vec<String> {
         edges.retain(|[from, _], _| from != file);
     }
     found
+}
+
+/// Lists the dependencies that point from a layer to a higher one. `workspace` is the text of the root manifest.
+fn upward_dependencies(workspace: &str, read: Read) -> Vec<String> {
+    let workspace: toml::Table = workspace.parse().unwrap();
+    let shared = workspace["workspace"]["dependencies"].as_table().unwrap();
+    let place = |name: &str| {
+        let path = shared.get(name)?.get("path")?.as_str()?;
+        let layer = path.strip_prefix("server/")?.split('/').next()?;
+        Some((path, LAYERS.iter().position(|it| *it == layer).unwrap()))
+    };
+    let mut found = Vec::new();
+    for (path, layer) in shared.keys().filter_map(|name| place(name)) {
+        let manifest: toml::Table = read(&Path::new(path).join("Cargo.toml")).parse().unwrap();
+        let lists = ["dependencies", "dev-dependencies", "build-dependencies"];
+        let lists = lists.iter().filter_map(|list| manifest.get(*list));
+        let used = lists.flat_map(|list| list.as_table().unwrap().keys());
+        let above = used
+            .filter_map(|name| place(name))
+            .filter(|(_, it)| *it > layer);
+        found.extend(above.map(|(used, _)| format!("{path} -> {used}")));
+    }
+    found
+}
+
+#[test]
+fn each_layer_uses_only_the_layers_below_it() {
+    let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let read = |file: &Path| fs::read_to_string(top.join(file)).unwrap();
+    let entries = fs::read_dir(top.join("server")).unwrap();
+    let entries: BTreeSet<_> = entries.map(|it| it.unwrap().file_name()).collect();
+    assert_eq!(entries, LAYERS.map(Into::into).into());
+    let found = upward_dependencies(&read(Path::new("Cargo.toml")), &read);
+    assert!(found.is_empty(), "{found:#?}");
+}
+
+#[test]
+fn a_dependency_on_a_higher_layer_is_found() {
+    let workspace = "[workspace.dependencies]
+        wal.path = 'server/storage/wal'
+        net.path = 'server/api/net'";
+    let read = |_: &Path| "[dependencies]\nwal.workspace = true\nnet.workspace = true".to_owned();
+    let found = upward_dependencies(workspace, &read);
+    assert_eq!(found, ["server/storage/wal -> server/api/net"]);
 }
 
 #[test]

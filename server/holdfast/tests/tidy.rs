@@ -20,19 +20,34 @@ const TEST_LINES_MAX: usize = 600;
 /// Files that are longer, and how long they may be. One that became shorter gets its new length or
 /// leaves the list.
 const LONGER: &[(&str, usize)] = &[
-    ("server/config/src/tests.rs", 702),
-    ("server/consensus/src/group/failover/simulation.rs", 640),
+    ("server/control/config/src/tests.rs", 702),
+    (
+        "server/replication/consensus/src/group/failover/simulation.rs",
+        640,
+    ),
 ];
 
 /// Constants of the library that are named like bounds and stand where they are used: they are a part of
 /// a format or a protocol, or of a test.
 const BOUNDS_ELSEWHERE: &[(&str, &str)] = &[
-    ("server/src/api/authority_fixup.rs", "FRAME_BYTES_MAX"),
-    ("server/transport/src/carried.rs", "BATCH_MAX"),
-    ("server/transport/src/link.rs", "BATCH_MAX"),
-    ("server/wal/src/format/layout.rs", "RECORD_BYTES_MAX"),
-    ("server/wal/src/format/layout.rs", "SEGMENT_VERSION_MIN"),
-    ("server/store/src/memory_engine.rs", "SCAN_RECORDS_MAX"),
+    (
+        "server/api/services/src/port/authority_fixup.rs",
+        "FRAME_BYTES_MAX",
+    ),
+    ("server/api/transport/src/carried.rs", "BATCH_MAX"),
+    ("server/api/transport/src/link.rs", "BATCH_MAX"),
+    (
+        "server/storage/wal/src/format/layout.rs",
+        "RECORD_BYTES_MAX",
+    ),
+    (
+        "server/storage/wal/src/format/layout.rs",
+        "SEGMENT_VERSION_MIN",
+    ),
+    (
+        "server/storage/store/src/memory_engine.rs",
+        "SCAN_RECORDS_MAX",
+    ),
 ];
 
 /// Words that have no place in a text that others read: notes to oneself, and paths of one machine.
@@ -75,24 +90,21 @@ impl Text {
 
     /// Part of a crate that makes up the node. The pure crates keep their constants beside their rules.
     fn is_of_node(&self) -> bool {
-        let crates = [
-            "config",
-            "consensus",
-            "detector",
-            "gateway",
-            "host",
-            "identity",
-            "integrity",
-            "keyspace",
-            "monitor",
-            "net",
-            "routes",
-            "store",
-            "transport",
-            "wal",
+        let own_rules = [
+            "access",
+            "backup",
+            "console",
+            "mvcc",
+            "placement",
+            "planted",
+            "settings",
+            "testing",
         ];
-        let is_in = |name| self.path.starts_with(&format!("server/{name}/src/"));
-        self.path.starts_with("server/src/") || crates.into_iter().any(is_in)
+        let is_in = |name| self.path.contains(&format!("/{name}/src/"));
+        self.path.starts_with("server/")
+            && self.path.contains("/src/")
+            && !self.path.starts_with("server/holdfast/")
+            && !own_rules.into_iter().any(is_in)
     }
 
     /// The lines before the tests at the end of the file.
@@ -285,19 +297,10 @@ fn every_bound_is_used() {
 #[test]
 fn a_crate_is_known_in_one_place() {
     let walls: [(&str, &[&str]); 4] = [
-        (
-            "tonic",
-            &[
-                "server/src/api",
-                "server/gateway",
-                "server/routes",
-                "server/transport",
-                "server/net",
-            ],
-        ),
-        ("openraft", &["server/consensus/src/raft"]),
-        ("sled", &["server/store/src/sled_engine"]),
-        ("lsm_tree", &["server/store/src/lsm_engine"]),
+        ("tonic", &["server/api/"]),
+        ("openraft", &["server/replication/consensus/src/raft"]),
+        ("sled", &["server/storage/store/src/sled_engine"]),
+        ("lsm_tree", &["server/storage/store/src/lsm_engine"]),
     ];
     let mut found = Vec::new();
     for file in rust() {
@@ -326,7 +329,7 @@ fn a_crate_is_known_in_one_place() {
 /// The state machine and placement get no clock, no randomness and no I/O even by mistake.
 #[test]
 fn a_pure_crate_depends_on_nothing_that_acts() {
-    for name in ["mvcc", "placement"] {
+    for name in ["storage/mvcc", "control/placement"] {
         let path = root().join("server").join(name).join("Cargo.toml");
         let manifest = fs::read_to_string(path).unwrap();
         let (_, rest) = manifest.split_once("\n[dependencies]\n").unwrap();

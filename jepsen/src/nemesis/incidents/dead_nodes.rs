@@ -11,7 +11,7 @@ use crate::{
         Fault,
         incident::DEAD_AFTER,
         injected::{Healing, Injected},
-        roster::SYSTEM,
+        member_list::SYSTEM,
         target::Target,
     },
 };

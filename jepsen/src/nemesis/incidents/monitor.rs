@@ -18,7 +18,7 @@ use crate::{
     checker::healing::HealingLog,
     nemesis::{
         ActiveFaults,
-        roster::{Roster, SYSTEM},
+        member_list::{Roster, SYSTEM},
     },
 };
 
@@ -120,7 +120,7 @@ mod tests {
     use holdfast_client::proto::v1::Group;
 
     use super::*;
-    use crate::nemesis::roster::tests::member;
+    use crate::nemesis::member_list::tests::member;
 
     #[test]
     fn only_a_leader_with_too_few_voters_is_an_anomaly() {

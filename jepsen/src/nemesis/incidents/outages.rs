@@ -17,9 +17,9 @@ use crate::{
         Fault,
         incident::ZONE_DEAD_AFTER,
         injected::{Healing, Injected},
-        membership::ask_to_remove,
+        join_and_remove::ask_to_remove,
+        member_list::SYSTEM,
         network::CUT,
-        roster::SYSTEM,
         target::Target,
     },
 };

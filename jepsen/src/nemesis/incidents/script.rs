@@ -20,7 +20,7 @@ use crate::{
         ActiveFaults, BlastRadius, Fault,
         effect::Held,
         injected::{Healing, Injected, named},
-        membership, network,
+        join_and_remove, network,
         rejoin::{Damaged, Fate},
         scarcity::HANGS_FOR,
         schedule::{Shared, heal},
@@ -241,7 +241,7 @@ impl<'a> Script<'a> {
 
     pub(super) async fn join(&mut self, node: NodeId) -> Outcome {
         let step = self.step(Fault::Join, |active, _| async move {
-            membership::add(&active, node).await
+            join_and_remove::add(&active, node).await
         });
         let step = step.await?;
         self.end(step).await
@@ -250,13 +250,13 @@ impl<'a> Script<'a> {
     /// Removes a member. If the fault `down` holds its node, that fault ends once the member is gone.
     pub(super) async fn remove(&mut self, node: NodeId, down: Option<Step>) -> Outcome {
         let step = self.step(Fault::Remove, |active, _| async move {
-            membership::take_out(&active, node).await
+            join_and_remove::take_out(&active, node).await
         });
         let step = step.await?;
         if let Some(down) = down {
             self.end(down).await?;
         }
-        membership::retire(&self.active, node).await?;
+        join_and_remove::retire(&self.active, node).await?;
         self.end(step).await
     }
 

@@ -17,8 +17,8 @@
 //! - Tests run side by side and never share a port. A test that measures time uses [`run_alone`].
 
 mod check;
+mod joining;
 mod load;
-mod members;
 mod node;
 mod ports;
 mod runner;
@@ -40,8 +40,8 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 pub use self::{
+    joining::never_rejoin,
     load::Load,
-    members::never_rejoin,
     node::{Node, channel},
     ports::free_ports,
     runner::{run, run_alone},

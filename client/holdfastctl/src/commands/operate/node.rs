@@ -1,13 +1,13 @@
 //! node list, add, drain, remove and replace.
 
 mod change;
-pub(super) mod members;
+pub(super) mod member_list;
 
 use clap::{Args, Subcommand};
 use holdfast_client::{Client, proto::v1::ListMembersResponse};
 use serde_json::{Value, json};
 
-use self::members::Listed;
+use self::member_list::Listed;
 use super::{autopilot::pause_note, start_command::host_and_port, waiting::WaitArgs};
 use crate::{
     commands::naming::some_of,
@@ -128,7 +128,7 @@ fn show(list: &ListMembersResponse, screen: &mut Screen) -> Result<(), Failure> 
             "paused_for_ms": list.paused_for_ms,
             "is_settled": list.is_settled,
             "leaderless": list.leaderless,
-            "nodes": members::of(list).map(node_json).collect::<Value>(),
+            "nodes": member_list::of(list).map(node_json).collect::<Value>(),
         }));
     }
     let head = [
@@ -142,7 +142,7 @@ fn show(list: &ListMembersResponse, screen: &mut Screen) -> Result<(), Failure> 
         "leads",
         "behind in",
     ];
-    screen.rows(&head, members::of(list).map(|listed| row(list, listed)))?;
+    screen.rows(&head, member_list::of(list).map(|listed| row(list, listed)))?;
     screen.flush()?;
     pause_note(list.paused_for_ms).into_iter().for_each(warn);
     if !list.leaderless.is_empty() {

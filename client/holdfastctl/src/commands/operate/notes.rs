@@ -11,7 +11,7 @@ use holdfast_client::{
 };
 use serde_json::{Value, json};
 
-use super::{autopilot::pause_note, feature::Features, node::members};
+use super::{autopilot::pause_note, feature::Features, node::member_list};
 
 /// A node that hangs delays `status` by no more than this.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,7 +52,7 @@ impl Notes {
         let mut lines = Vec::new();
         if let Some(list) = &self.list {
             lines.extend(pause_note(list.paused_for_ms));
-            lines.extend(members::of(list).filter_map(|member| member.note()));
+            lines.extend(member_list::of(list).filter_map(|member| member.note()));
         }
         if let Some(last) = self.available_features.last() {
             lines.push(format!(
@@ -74,7 +74,7 @@ impl Notes {
         let Some(list) = &self.list else {
             return Value::Null;
         };
-        let members = members::of(list)
+        let members = member_list::of(list)
             .map(|m| json!({ "id": m.id(), "name": m.member.name, "state": m.state() }));
         json!({
             "paused_for_ms": list.paused_for_ms,

@@ -14,7 +14,7 @@ use holdfast_client::{
 
 use super::{
     feature::is_unsupported,
-    node::members::{self, SYSTEM},
+    node::member_list::{self, SYSTEM},
     waiting::Replicas,
 };
 use crate::{commands::naming::some_of, output};
@@ -76,12 +76,12 @@ impl Survey {
 
     pub fn name(&self, node: u64) -> String {
         let list = self.members.as_ref();
-        let listed = list.and_then(|list| members::by_id(list, node));
+        let listed = list.and_then(|list| member_list::by_id(list, node));
         listed.map_or_else(|| format!("node-{node}"), |m| m.member.name.clone())
     }
 
     pub fn label(&self, node: u64) -> String {
-        members::label(&self.name(node), node)
+        member_list::label(&self.name(node), node)
     }
 
     /// Every risk that placement reports, with its keyspace.
@@ -130,7 +130,7 @@ impl Survey {
                 format!("replicas of {names} are moving"),
             );
         }
-        for member in self.members.iter().flat_map(members::of) {
+        for member in self.members.iter().flat_map(member_list::of) {
             if !["drained", "learner"].contains(&member.state())
                 && let Some(note) = member.note()
             {
@@ -160,7 +160,7 @@ impl Survey {
             return Some(format!("has stopped its replica of {keyspace}: {why}"));
         }
         let list = self.members.as_ref();
-        let listed = list.and_then(|list| members::by_id(list, node));
+        let listed = list.and_then(|list| member_list::by_id(list, node));
         let is_degraded = listed.is_some_and(|listed| listed.status.is_degraded);
         let why = match health {
             _ if is_degraded => "is degraded: its disk is full or stalled, or its process stalls",

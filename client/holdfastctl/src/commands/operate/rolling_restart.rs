@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use tokio::{process::Command, time::timeout};
 
 use super::{
-    node::members,
+    node::member_list,
     readiness::Survey,
     slo::require_budgets,
     start_command::{host_and_port, quote},
@@ -123,8 +123,8 @@ fn plan(survey: &Survey, chosen: &[String]) -> Result<Vec<Step>, Failure> {
     let mut ids = BTreeSet::new();
     for text in chosen {
         let id = match &survey.members {
-            Some(list) => members::find(list, text)?.map(|listed| listed.id()),
-            None => members::id_in(text),
+            Some(list) => member_list::find(list, text)?.map(|listed| listed.id()),
+            None => member_list::id_in(text),
         };
         let id = id.filter(|id| survey.nodes.iter().any(|node| node.id == *id));
         let unknown = || format!("no member has the name or id {text:?}");
@@ -365,12 +365,13 @@ impl Restart<'_> {
 /// What a node that has restarted still lacks.
 fn catching_up(survey: &Survey, node: &Node) -> Option<Pending> {
     // A node that has lost its data has two ids, until the new one has taken over all replicas.
-    let has_two_ids =
-        survey.members.iter().flat_map(members::of).find(|listed| {
-            listed.member.is_departing() && listed.member.name == survey.name(node.id)
-        });
+    let has_two_ids = survey
+        .members
+        .iter()
+        .flat_map(member_list::of)
+        .find(|listed| listed.member.is_departing() && listed.member.name == survey.name(node.id));
     if let Some((list, old)) = survey.members.as_ref().zip(has_two_ids) {
-        return Some(members::moving_off(list, old));
+        return Some(member_list::moving_off(list, old));
     }
     let mut problems = survey.problems().into_iter();
     let own = problems.find(|problem| problem.node == Some(node.id))?;

@@ -11,7 +11,7 @@ use super::{ANSWERS_WITHIN, Ended, Outcome, PLACED_WITHIN, Script};
 use crate::{
     evidence::span::is_write,
     history::{Event, KeyspaceId, Kind, NodeId, What},
-    nemesis::roster::Roster,
+    nemesis::member_list::Roster,
     workload::store::REFUSALS,
 };
 

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{
     AddArgs, Target,
-    members::{self, Listed},
+    member_list::{self, Listed},
 };
 use crate::{
     commands::{
@@ -58,7 +58,7 @@ impl Outcome {
             "learner" => "a learner",
             state => state,
         };
-        let label = self.id.map(|id| members::label(&self.name, id));
+        let label = self.id.map(|id| member_list::label(&self.name, id));
         let label = label.as_ref().unwrap_or(&self.name);
         screen.line(format!("{label} is {state}"))
     }
@@ -87,19 +87,19 @@ fn waiter(action: &str, label: &str, wait: &WaitArgs) -> Waiter {
 }
 
 fn no_such_node(list: &ListMembersResponse, text: &str) -> Failure {
-    let labels: Vec<String> = members::of(list).map(|listed| listed.label()).collect();
+    let labels: Vec<String> = member_list::of(list).map(|listed| listed.label()).collect();
     let labels = labels.join(", ");
     let message = format!("no member has the name or id {text:?}; the members are {labels}");
     Failure::Stopped(Code::NotFound, message)
 }
 
 fn existing<'a>(list: &'a ListMembersResponse, text: &str) -> Result<Listed<'a>, Failure> {
-    members::find(list, text)?.ok_or_else(|| no_such_node(list, text))
+    member_list::find(list, text)?.ok_or_else(|| no_such_node(list, text))
 }
 
 /// The client URLs of the members that are up and will stay.
 fn join_urls(list: &ListMembersResponse, except: u64) -> Vec<String> {
-    let up = members::of(list)
+    let up = member_list::of(list)
         .filter(|m| m.status.is_up && !m.member.is_departing() && m.id() != except);
     let urls = up.map(|listed| listed.member.client_url.clone());
     urls.collect()
@@ -123,7 +123,7 @@ pub async fn add(
 ) -> Result<Outcome, Failure> {
     let name = args.name.as_deref().unwrap_or_default();
     let member = client.add_node(name, &args.peer_url).await?;
-    let label = members::label(&member.name, member.id);
+    let label = member_list::label(&member.name, member.id);
     let mut start_command = None;
     if !member.has_started() {
         let command = StartCommand {
@@ -136,13 +136,13 @@ pub async fn add(
         let intro = format!("Start {label} on its machine:");
         show_start(&intro, start_command.insert(command.to_string()), screen)?;
     }
-    let pending = |list: &ListMembersResponse| match members::newest(list, member.first_id) {
+    let pending = |list: &ListMembersResponse| match member_list::newest(list, member.first_id) {
         None => Some("the member is not listed".to_owned().into()),
         Some(_) if args.wait.no_wait => None,
-        Some(new) => members::joining(list, new),
+        Some(new) => member_list::joining(list, new),
     };
     let list = until(client, waiter("adding", &label, &args.wait), pending).await?;
-    let new = members::newest(&list, member.first_id);
+    let new = member_list::newest(&list, member.first_id);
     let new = new.expect("the wait ends only with a list that has the member");
     Ok(Outcome {
         start_command,
@@ -163,13 +163,13 @@ pub async fn drain(
     }
     let waiter = waiter("draining", &node.label(), &target.wait);
     let list = until(client, waiter, |list| {
-        let now = members::by_id(list, node.id())?;
+        let now = member_list::by_id(list, node.id())?;
         // Without a leader, the replicas of a keyspace are listed as they were last recorded.
         let is_done = now.state() == "drained" && list.leaderless.is_empty();
-        (!is_done).then(|| members::moving_off(list, now))
+        (!is_done).then(|| member_list::moving_off(list, now))
     })
     .await?;
-    let now = members::by_id(&list, node.id());
+    let now = member_list::by_id(&list, node.id());
     Ok(Outcome::new(node, now.map_or("removed", |now| now.state())))
 }
 
@@ -185,17 +185,17 @@ pub async fn cancel_drain(
     }
     let waiter = waiter("returning", &node.label(), &target.wait);
     let list = until(client, waiter, |list| {
-        let now = members::by_id(list, node.id())?;
+        let now = member_list::by_id(list, node.id())?;
         if [MemberState::Draining, MemberState::Leaving].contains(&now.member.state()) {
             Some("the change has not arrived yet".to_owned().into())
         } else if now.status.is_up {
-            members::joining(list, now)
+            member_list::joining(list, now)
         } else {
             None
         }
     })
     .await?;
-    let now = members::by_id(&list, node.id());
+    let now = member_list::by_id(&list, node.id());
     Ok(Outcome::new(node, now.map_or("removed", |now| now.state())))
 }
 
@@ -205,7 +205,7 @@ pub async fn remove(
     target: &Target,
     force: bool,
 ) -> Result<Outcome, Failure> {
-    match members::find(list, &target.node)? {
+    match member_list::find(list, &target.node)? {
         Some(node) => remove_member(client, node, &target.wait, force).await,
         None => already_removed(client, list, &target.node).await,
     }
@@ -222,7 +222,7 @@ async fn remove_member(
         return Ok(Outcome::new(node, "leaving"));
     }
     until(client, waiter("removing", &node.label(), wait), |list| {
-        members::by_id(list, node.id()).map(|now| members::moving_off(list, now))
+        member_list::by_id(list, node.id()).map(|now| member_list::moving_off(list, now))
     })
     .await?;
     Ok(Outcome::new(node, "removed"))
@@ -234,8 +234,8 @@ async fn already_removed(
     list: &ListMembersResponse,
     text: &str,
 ) -> Result<Outcome, Failure> {
-    let id = members::id_in(text);
-    if let Some(healed) = id.and_then(|id| members::newest(list, id)) {
+    let id = member_list::id_in(text);
+    if let Some(healed) = id.and_then(|id| member_list::newest(list, id)) {
         let message = format!(
             "node {text} has joined again, and is now {}",
             healed.label()
@@ -271,13 +271,14 @@ pub async fn replace(
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     // If a successor has taken the name, the node to replace is still the one that is on its way out.
-    let going = members::of(list).find(|m| m.member.is_departing() && m.member.name == target.node);
-    let Some(old) = going.or(members::find(list, &target.node)?) else {
+    let going =
+        member_list::of(list).find(|m| m.member.is_departing() && m.member.name == target.node);
+    let Some(old) = going.or(member_list::find(list, &target.node)?) else {
         return already_removed(client, list, &target.node).await;
     };
     let lacks_spare = |list: &ListMembersResponse| {
-        let now = members::by_id(list, old.id()).filter(|now| !now.member.is_departing())?;
-        let keyspaces = some_of(&members::without_spare(list, now, true));
+        let now = member_list::by_id(list, old.id()).filter(|now| !now.member.is_departing())?;
+        let keyspaces = some_of(&member_list::without_spare(list, now, true));
         (!keyspaces.is_empty()).then(|| format!("no spare node for {keyspaces}"))
     };
     if let Some(reason) = lacks_spare(list) {

@@ -1,0 +1,308 @@
+//! The first step of every gRPC call on both ports: identity, limits, the right to the method, and the audit line.
+//!
+//! It decides by the headers alone. The body of a refused request is never parsed or kept.
+
+use std::{
+    sync::Arc,
+    time::{Instant, SystemTime},
+};
+
+use bytes::Bytes;
+use holdfast_access::{
+    Client, Identity, Policy, Refusal,
+    audit::{self, Entry},
+};
+use holdfast_keyspace::DEFAULT;
+use holdfast_proto::metadata::{CALLER, CALLER_ADDRESS, TOKEN};
+use http::{HeaderMap, HeaderValue, Request, Response, header::AUTHORIZATION, request::Parts};
+use tonic::{Status, body::Body};
+
+use super::{
+    Access, Caller, Excuses, Origin,
+    audited::Audited,
+    methods::{self, Method, Who},
+    valve,
+};
+use crate::status;
+
+/// Clients ask this to learn whether a node hangs, so it never waits for a limit.
+const PROBE: &str = "/holdfast.v1.Admin/Nodes";
+/// Only its body tells whether it writes.
+const TXN: &str = "/etcdserverpb.KV/Txn";
+
+/// Where a request has arrived.
+#[derive(Clone, Copy)]
+pub(crate) enum Port<'a> {
+    Clients(&'a Origin),
+    /// Another node has forwarded it.
+    Peers,
+}
+
+/// Marks the answer of another node. That node has seen the keys, so it writes the audit line.
+#[derive(Clone, Copy)]
+pub(crate) struct AnsweredByPeer;
+
+fn token_in(headers: &HeaderMap) -> Option<&HeaderValue> {
+    headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION))
+}
+
+impl Access {
+    /// Whether a request can go to its service without the gate.
+    pub(crate) fn is_open_to(&self, port: Port<'_>) -> bool {
+        // A stream keeps its certificate's user, in case authentication is switched on while it runs.
+        let has_user =
+            matches!(port, Port::Clients(origin) if origin.identity != Identity::Anonymous);
+        !(has_user
+            || self.audit.is_some()
+            || self.quotas.are_set()
+            || self.policies.may_be_enabled())
+    }
+
+    /// Has `serve` answer a request for a keyspace, or refuses it.
+    pub(crate) async fn guard<B, A, F>(
+        &self,
+        port: Port<'_>,
+        keyspace: &str,
+        request: Request<B>,
+        serve: impl FnOnce(Request<B>) -> F,
+    ) -> Response<A>
+    where
+        F: Future<Output = Response<A>>,
+        A: From<Body> + http_body::Body<Data = Bytes, Error = Status> + Send + 'static,
+    {
+        let refuse = |status: Status| status.into_http::<Body>().map(A::from);
+        let Some(method) = methods::find(request.uri().path()) else {
+            if self.policies.may_be_enabled() {
+                return refuse(status::unsupported(request.uri().path()));
+            }
+            return serve(request).await;
+        };
+        let (mut head, body) = request.into_parts();
+        let excuses = head.extensions.get::<Arc<Excuses>>();
+        let excuses = excuses.cloned().unwrap_or_default();
+        let audited = self.audited(port, method, keyspace, &head.headers);
+        let note = |identity: &Identity| {
+            let reaches = self
+                .policies
+                .known()
+                .check(identity, |it| it.reaches(keyspace));
+            excuses.set_outsider(reaches.is_err());
+            if let Some(audited) = &audited {
+                audited.entry.lock().user = identity.user().cloned();
+            }
+        };
+        // The client may give up during any wait below, so the local policy gives a first answer.
+        let claimed = self.identify(port, &self.policies.known(), &head.headers);
+        note(&claimed);
+        let closed = match port {
+            Port::Clients(origin) if self.unverified(&claimed).is_some() => {
+                Some(origin.valve.close())
+            }
+            Port::Clients(origin) => {
+                origin.valve.open();
+                None
+            }
+            Port::Peers => None,
+        };
+        let (identity, admitted) = self.admit(port, method.1, keyspace, &head.headers).await;
+        note(&identity);
+        let is_open = matches!(method.1, Who::Anyone | Who::Watcher);
+        let has_token = matches!(
+            identity,
+            Identity::User {
+                signed_in_at: Some(_),
+                ..
+            }
+        );
+        let caller = Arc::new(Caller {
+            clients: self.clients(port, &identity),
+            entry: audited.as_ref().map(|it| it.entry.clone()),
+            token: match port {
+                Port::Clients(_) if has_token => token_in(&head.headers).cloned(),
+                _ => None,
+            },
+            unverified: is_open.then(|| self.unverified(&identity)).flatten(),
+            excuses,
+            identity,
+        });
+        // Refused requests count too, so that guessing is as slow as working.
+        let limited = self.limit(port, method, &caller).await;
+        if closed.is_some() {
+            // One read can hold hundreds of requests.
+            valve::take_turn(&self.turns).await;
+        }
+        let response = match limited.and(admitted) {
+            Ok(()) => {
+                drop(closed);
+                self.attach(port, &caller, &mut head);
+                serve(Request::from_parts(head, body)).await
+            }
+            Err(refusal) => {
+                // In this order, so that no more of the body is buffered.
+                drop(body);
+                drop(closed);
+                refuse(refusal)
+            }
+        };
+        let Some(mut audited) = audited else {
+            return response;
+        };
+        if response.extensions().get::<AnsweredByPeer>().is_some() {
+            audited.only_if_it_fails();
+            return response;
+        }
+        if let Some(result) = status::code_in(response.headers()) {
+            audited.record(result);
+            return response;
+        }
+        if method.1 == Who::Watcher {
+            // Each watch of a stream has its own line.
+            audited.only_if_it_fails();
+        }
+        response.map(|body| A::from(audited.follow(Body::new(body))))
+    }
+
+    /// Why the local policy knows no valid user for a caller. `None` also while authentication is off.
+    fn unverified(&self, identity: &Identity) -> Option<Refusal> {
+        let policy = self.policies.known();
+        if !policy.is_enabled() {
+            return self.policies.may_be_enabled().then_some(Refusal::UserEmpty);
+        }
+        policy.grants(identity).err()
+    }
+
+    /// Fails if the token with which a stream was opened has ended since. It counts as a use of the token.
+    pub(crate) fn check_token(&self, caller: &Caller) -> Result<(), Refusal> {
+        let Some(token) = &caller.token else {
+            return Ok(());
+        };
+        let policy = self.policies.known();
+        policy.grants(&self.holder_of(&policy, token)).map(drop)
+    }
+
+    fn holder_of(&self, policy: &Policy, token: &HeaderValue) -> Identity {
+        let token = token.as_bytes();
+        let token = token.strip_prefix(b"Bearer ").unwrap_or(token);
+        self.tokens.identify(policy, token, SystemTime::now())
+    }
+
+    /// As in etcd, a token counts before a certificate.
+    fn identify(&self, port: Port<'_>, policy: &Policy, headers: &HeaderMap) -> Identity {
+        let Port::Clients(origin) = port else {
+            let signed = headers.get(CALLER);
+            return signed.map_or(Identity::Anonymous, |it| {
+                policy.verify_caller(it.as_bytes())
+            });
+        };
+        match token_in(headers).filter(|_| policy.is_enabled()) {
+            Some(token) => self.holder_of(policy, token),
+            None => origin.identity.clone(),
+        }
+    }
+
+    async fn admit(
+        &self,
+        port: Port<'_>,
+        who: Who,
+        keyspace: &str,
+        headers: &HeaderMap,
+    ) -> (Identity, Result<(), Status>) {
+        let confirmed = match who {
+            Who::Anyone => Ok(()),
+            Who::Observer | Who::RootObserver => self.policies.confirm_any().await,
+            Who::Watcher | Who::User | Who::Root => self.policies.confirm().await,
+        };
+        if confirmed.is_err() {
+            return (
+                self.identify(port, &self.policies.known(), headers),
+                confirmed,
+            );
+        }
+        let mut identity = Identity::Anonymous;
+        let decided = self.policies.decide(|policy| {
+            identity = self.identify(port, policy, headers);
+            match who {
+                Who::Anyone => Ok(()),
+                Who::Watcher | Who::Observer => policy.check(&identity, |_| true),
+                // Some requests name no key, such as the grant of a lease. etcd allows them to every user.
+                Who::User => {
+                    policy.check(&identity, |it| keyspace == DEFAULT || it.reaches(keyspace))
+                }
+                Who::Root | Who::RootObserver => policy.check_root(&identity),
+            }
+        });
+        let decided: Result<(), Refusal> = decided.await;
+        match who {
+            Who::Watcher => (identity, Ok(())),
+            _ => (identity, decided.map_err(status::refused)),
+        }
+    }
+
+    /// The audit line of a request, still without its user.
+    fn audited(
+        &self,
+        port: Port<'_>,
+        (path, _, kind): Method,
+        keyspace: &str,
+        headers: &HeaderMap,
+    ) -> Option<Audited> {
+        let log = self.audit.clone()?;
+        let from = match port {
+            Port::Clients(origin) => origin.address.to_string(),
+            // A node that asks for itself names no client.
+            Port::Peers => audit::text(headers.get(CALLER_ADDRESS)?.as_bytes()),
+        };
+        let method = path.rsplit('.').next().unwrap_or(path);
+        let mut entry = Entry::new(kind, method, keyspace, from);
+        entry.may_write = path == TXN;
+        Some(Audited::new(log, entry))
+    }
+
+    /// Whose limits apply to a request.
+    fn clients(&self, port: Port<'_>, identity: &Identity) -> Vec<Client> {
+        let mut clients = Vec::new();
+        if let (Port::Clients(origin), true) = (port, self.quotas.are_set()) {
+            clients.push(Client::Address(origin.address.ip()));
+            // A revoked token must not use up the limits of its user.
+            let is_valid = self.policies.known().grants(identity).is_ok();
+            clients.extend(
+                identity
+                    .user()
+                    .filter(|_| is_valid)
+                    .cloned()
+                    .map(Client::User),
+            );
+        }
+        clients
+    }
+
+    async fn limit(&self, port: Port<'_>, method: Method, caller: &Caller) -> Result<(), Status> {
+        let Port::Clients(origin) = port else {
+            return Ok(());
+        };
+        for client in caller.clients.iter().filter(|_| method.0 != PROBE) {
+            let delay = origin.count_for(client.clone(), &self.quotas);
+            let delay = delay.and_then(|()| self.quotas.pace(client.clone(), Instant::now()));
+            let delay = delay.map_err(|exceeded| status::exceeded(&exceeded))?;
+            if !delay.is_zero() {
+                caller.excuses.during(tokio::time::sleep(delay)).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts the caller where the service finds it, and where a node does to which the request is forwarded.
+    fn attach(&self, port: Port<'_>, caller: &Arc<Caller>, head: &mut Parts) {
+        head.extensions.insert(caller.clone());
+        let Port::Clients(origin) = port else { return };
+        if let Some(user) = caller.identity.user() {
+            origin.listed.note_user(user);
+        }
+        self.policies.sign(&caller.identity, &mut head.headers);
+        let address = self.audit.as_ref().map(|_| origin.address.to_string());
+        match address.and_then(|address| HeaderValue::try_from(address).ok()) {
+            Some(address) => head.headers.insert(CALLER_ADDRESS, address),
+            None => head.headers.remove(CALLER_ADDRESS),
+        };
+    }
+}

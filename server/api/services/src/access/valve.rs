@@ -1,0 +1,207 @@
+//! Slows the reading of a connection whose caller has no valid user while authentication is on.
+//!
+//! The HTTP library reads whatever arrives, up to a window of 1 MiB for each HTTP/2 stream, even while the gate still
+//! decides about the request. Behind a valve, those bytes stay with the client and the kernel.
+//!
+//! - A connection is verified if its latest request had a valid user, or needed none. It is then read freely.
+//! - On any other connection, each read of a few kilobytes waits for a turn before the library sees it. The turns of all
+//!   connections share one queue, so that they leave the event loop to consensus and to users.
+//! - While the gate decides about one of its requests, such a connection stops after a small allowance.
+
+use std::{
+    io,
+    mem::MaybeUninit,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    sync::{Semaphore, watch},
+    task::JoinHandle,
+};
+
+use crate::limits;
+
+/// What the gate tells the reader of one connection.
+#[derive(Default)]
+pub(crate) struct Valve {
+    is_verified: AtomicBool,
+    /// The number of requests without a valid user about which the gate is deciding.
+    undecided: watch::Sender<usize>,
+}
+
+/// The connection gets no new allowance until this is dropped.
+pub(super) struct Closed<'a>(&'a Valve);
+
+impl Valve {
+    /// Lets the connection be read freely.
+    pub(crate) fn open(&self) {
+        if !self.is_verified.load(Relaxed) {
+            self.is_verified.store(true, Relaxed);
+        }
+    }
+
+    /// Makes the connection wait for its turns.
+    pub(super) fn close(&self) -> Closed<'_> {
+        self.is_verified.store(false, Relaxed);
+        self.undecided.send_modify(|count| *count += 1);
+        Closed(self)
+    }
+}
+
+impl Drop for Closed<'_> {
+    fn drop(&mut self) {
+        self.0.undecided.send_modify(|count| *count -= 1);
+    }
+}
+
+/// Waits until it is the turn of work for a caller without a valid user. All other tasks that are ready run first.
+pub(super) async fn take_turn(turns: &Semaphore) {
+    let _turn = turns.acquire().await;
+    tokio::task::yield_now().await;
+}
+
+/// A connection behind its valve.
+pub(crate) struct Throttled<S> {
+    socket: S,
+    valve: Arc<Valve>,
+    /// The queue of all connections of the node.
+    turns: Arc<Semaphore>,
+    /// Bytes that may still pass while the gate decides. So one request does not hold up the next few.
+    allowance: usize,
+    /// What was read from the socket and is not passed on yet.
+    held: Bytes,
+    /// The turn for which `held` waits. It is a task, so that a connection that stops reading cannot block the queue.
+    turn: Option<JoinHandle<()>>,
+}
+
+impl<S> Throttled<S> {
+    pub(crate) fn new(socket: S, valve: Arc<Valve>, turns: Arc<Semaphore>) -> Self {
+        Self {
+            socket,
+            valve,
+            turns,
+            allowance: limits::UNVERIFIED_AHEAD_BYTES_MAX,
+            held: Bytes::new(),
+            turn: None,
+        }
+    }
+
+    fn hold(&mut self, bytes: &[u8]) {
+        let left = self.allowance.checked_sub(bytes.len());
+        self.allowance = left.unwrap_or(limits::UNVERIFIED_AHEAD_BYTES_MAX - bytes.len());
+        self.held = Bytes::copy_from_slice(bytes);
+        let (turns, mut undecided) = (self.turns.clone(), self.valve.undecided.subscribe());
+        self.turn = Some(holdfast_host::task::spawn(async move {
+            if left.is_none() {
+                // The requests that were just passed on run first, and reach the gate.
+                tokio::task::yield_now().await;
+                // It fails only if the connection is gone.
+                let _ = undecided.wait_for(|count| *count == 0).await;
+            }
+            take_turn(&turns).await;
+        }));
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Throttled<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.valve.is_verified.load(Relaxed) {
+            this.allowance = limits::UNVERIFIED_AHEAD_BYTES_MAX;
+            this.turn = None;
+            if this.held.is_empty() {
+                return Pin::new(&mut this.socket).poll_read(cx, buf);
+            }
+        } else if this.held.is_empty() {
+            let mut read = [MaybeUninit::uninit(); limits::UNVERIFIED_READ_BYTES_MAX];
+            let mut read = ReadBuf::uninit(&mut read);
+            ready!(Pin::new(&mut this.socket).poll_read(cx, &mut read))?;
+            if read.filled().is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+            this.hold(read.filled());
+        }
+        if let Some(turn) = &mut this.turn {
+            // It fails only if the runtime stops.
+            let _ = ready!(Pin::new(turn).poll(cx));
+            this.turn = None;
+        }
+        let bytes = this.held.len().min(buf.remaining());
+        buf.put_slice(&this.held.split_to(bytes));
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Throttled<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.get_mut().socket).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.get_mut().socket).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.socket.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().socket).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().socket).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt;
+    use holdfast_testing::within_a_minute;
+    use tokio::io::{AsyncReadExt, repeat};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_unverified_connection_reads_only_its_allowance_while_the_gate_decides() {
+        let (valve, turns) = (Arc::new(Valve::default()), Arc::new(Semaphore::new(1)));
+        let connect = |valve| Throttled::new(repeat(7), valve, turns.clone());
+        let (mut socket, mut other) = (connect(valve.clone()), connect(Arc::default()));
+        let mut bytes = vec![0; 10 * limits::UNVERIFIED_AHEAD_BYTES_MAX];
+
+        let closed = valve.close();
+        let allowance = &mut bytes[..limits::UNVERIFIED_AHEAD_BYTES_MAX];
+        socket.read_exact(allowance).await.unwrap();
+        let more = tokio::time::timeout(Duration::from_millis(50), socket.read_u8());
+        assert!(more.await.is_err());
+        let read = within_a_minute("other turns", other.read_exact(&mut bytes));
+        read.await.unwrap();
+
+        drop(closed);
+        let read = within_a_minute("more turns", socket.read_exact(&mut bytes));
+        read.await.unwrap();
+        valve.open();
+        assert!(socket.read_exact(&mut bytes).now_or_never().is_some());
+    }
+}

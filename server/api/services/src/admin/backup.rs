@@ -1,0 +1,193 @@
+//! The Backups service, and the stream of `Maintenance.Snapshot`. `holdfast_archiver` does the work.
+
+use std::{sync::Arc, time::Instant};
+
+use futures_util::{StreamExt, TryStreamExt};
+use holdfast_archiver::{BackupError, Begun, RestoreError, accounts_of};
+use holdfast_keyspace::ChangeError;
+use holdfast_proto::{
+    etcdserverpb::{SnapshotRequest, SnapshotResponse},
+    v1::{
+        ArchiveIdRequest, ArchiveIdResponse, BackupLocationRequest, BackupLocationResponse,
+        BeginRestoreRequest, BeginRestoreResponse, LoadRequest, LoadResponse, RaiseRevisionRequest,
+        RaiseRevisionResponse, RestoreRequest, RestoreResponse, backups_server::Backups,
+    },
+};
+use tonic::{Request, Response, Status, codegen::BoxStream};
+
+use super::keyspaces::{self, KeyspacesService};
+use crate::limits;
+use crate::{
+    access::Caller,
+    context::{self, ServiceContext},
+    etcd::version,
+    status,
+};
+
+/// Serves restores.
+pub(crate) struct BackupsService(pub Arc<ServiceContext>);
+
+fn not_saved(error: BackupError) -> Status {
+    match error {
+        BackupError::Group(error) => status::group(&error),
+        error => Status::unavailable(format!("holdfast: the snapshot has failed: {error}")),
+    }
+}
+
+fn not_restored(error: RestoreError) -> Status {
+    match error {
+        RestoreError::Invalid(why) => keyspaces::invalid(why),
+        RestoreError::InUse(..) => Status::already_exists(format!("holdfast: {error}")),
+        RestoreError::Registry(error) => status::registry(error),
+        RestoreError::Group(error) => status::group(&error),
+    }
+}
+
+/// Waits until a dropped keyspace of this name is over. Two groups must never serve one name.
+async fn until_over(
+    service: &KeyspacesService,
+    name: &str,
+    deadline: Instant,
+) -> Result<(), Status> {
+    let left = service.until_free(name, deadline).await;
+    if left.map_err(status::registry)?.is_empty() {
+        return Ok(());
+    }
+    Err(status::registry(ChangeError::Deletion(name.to_owned())))
+}
+
+/// Answers `Maintenance.Snapshot`.
+pub(crate) async fn snapshot(
+    context: &ServiceContext,
+    request: Request<SnapshotRequest>,
+) -> Result<Response<BoxStream<SnapshotResponse>>, Status> {
+    let group = context.group(&request).await?;
+    let deadline = context::deadline(request.metadata());
+    let snapshot = context.backups.snapshot(&group, deadline).await;
+    let (revision, pieces) = snapshot.map_err(not_saved)?;
+    let header = Some(context.header(revision, group.leadership().borrow().term));
+    let responses = pieces.map_ok(move |(blob, is_last)| SnapshotResponse {
+        header,
+        remaining_bytes: u64::from(!is_last),
+        blob,
+        version: version::ETCD_SERVER.to_owned(),
+    });
+    Ok(Response::new(responses.map_err(not_saved).fuse().boxed()))
+}
+
+#[tonic::async_trait]
+impl Backups for BackupsService {
+    async fn accounts(
+        &self,
+        request: Request<holdfast_proto::v1::BackupAccountsRequest>,
+    ) -> Result<Response<holdfast_proto::v1::BackupAccounts>, Status> {
+        let policies = &self.0.access.policies;
+        let deadline = context::deadline(request.metadata());
+        policies.catch_up(deadline).await?;
+        // The gate used a copy that may be old. The caller must be root in the version whose hashes it gets.
+        let (policy, caller) = (policies.known(), Caller::of(request.extensions()));
+        policy
+            .check_root(&caller.identity)
+            .map_err(status::refused)?;
+        Ok(Response::new(accounts_of(policy.record())))
+    }
+
+    async fn begin_restore(
+        &self,
+        request: Request<BeginRestoreRequest>,
+    ) -> Result<Response<BeginRestoreResponse>, Status> {
+        let request = request.map(|begin| RestoreRequest {
+            begin: Some(begin),
+            ..Default::default()
+        });
+        let answer = self.restore(request).await?;
+        Ok(answer.map(|answer| answer.begun.unwrap_or_default()))
+    }
+
+    async fn restore(
+        &self,
+        request: Request<RestoreRequest>,
+    ) -> Result<Response<RestoreResponse>, Status> {
+        let (context, asked) = (&self.0, request.get_ref());
+        let name = context.named(request.metadata().as_ref(), request.extensions())?;
+        let deadline = context::deadline(request.metadata());
+        let bytes_max = context.request_bytes_max() as u64;
+        // The revisions of a key take some bytes that its put did not have.
+        let record_bytes_max = asked.begin.as_ref().map_or(0, |it| it.record_bytes_max);
+        if record_bytes_max > bytes_max + limits::RESTORE_RECORD_OVERHEAD_BYTES {
+            return Err(keyspaces::invalid(format_args!(
+                "the backup has a key of {record_bytes_max} bytes with its value; raise limits.request_bytes_max, which is {bytes_max}"
+            )));
+        }
+        let service = KeyspacesService::new(context.clone());
+        until_over(&service, name, deadline).await?;
+        let cluster = service.cluster();
+        let begin = || (context.backups).begin_restore(name, asked, &cluster, deadline);
+        let mut begun = begin().await;
+        // An earlier restore has left a staging keyspace, which is being dropped.
+        if let Err(RestoreError::Registry(ChangeError::Deletion(dropped))) = &begun {
+            until_over(&service, dropped, deadline).await?;
+            begun = begin().await;
+        }
+        let Begun {
+            keyspace,
+            deletes_data,
+        } = begun.map_err(not_restored)?;
+        until_over(&service, &keyspace.name, deadline).await?;
+        Ok(Response::new(RestoreResponse {
+            begun: Some(BeginRestoreResponse {
+                group_id: keyspace.group_id,
+                revision: keyspace.restored_revision,
+                load_bytes_max: bytes_max,
+            }),
+            staging_keyspace: if keyspace.is_staged {
+                keyspace.name
+            } else {
+                String::new()
+            },
+            deletes_data,
+        }))
+    }
+
+    async fn raise_revision(
+        &self,
+        request: Request<RaiseRevisionRequest>,
+    ) -> Result<Response<RaiseRevisionResponse>, Status> {
+        let group = self.0.group(&request).await?;
+        let (above, deadline) = (
+            request.get_ref().above,
+            context::deadline(request.metadata()),
+        );
+        let raised = self.0.backups.raise_revision(&group, above, deadline).await;
+        Ok(Response::new(RaiseRevisionResponse {
+            compact_revision: raised.map_err(not_restored)?,
+        }))
+    }
+
+    async fn archive_id(
+        &self,
+        request: Request<ArchiveIdRequest>,
+    ) -> Result<Response<ArchiveIdResponse>, Status> {
+        let deadline = context::deadline(request.metadata());
+        let id = self.0.backups.archive_id(deadline).await;
+        let id = id.map_err(status::registry)?;
+        Ok(Response::new(ArchiveIdResponse { id }))
+    }
+
+    async fn load(&self, request: Request<LoadRequest>) -> Result<Response<LoadResponse>, Status> {
+        let (metadata, extensions, load) = request.into_parts();
+        let name = self.0.named(metadata.as_ref(), &extensions)?;
+        let deadline = context::deadline(&metadata);
+        let loaded = self.0.backups.load(name, load, deadline).await;
+        loaded.map_err(not_restored)?;
+        Ok(Response::new(LoadResponse {}))
+    }
+
+    async fn location(
+        &self,
+        _: Request<BackupLocationRequest>,
+    ) -> Result<Response<BackupLocationResponse>, Status> {
+        let location = self.0.backups.location().unwrap_or_default();
+        Ok(Response::new(BackupLocationResponse { location }))
+    }
+}

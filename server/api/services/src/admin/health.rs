@@ -1,0 +1,179 @@
+//! The standard gRPC health service, for each keyspace and for the node.
+//!
+//! | service | `SERVING` means |
+//! | --- | --- |
+//! | `holdfast.keyspace.NAME` | this node answers linearizable reads of the keyspace NAME |
+//! | `etcdserverpb.KV` | the same for the keyspace `default`, which stock clients use |
+//! | empty | the same for at least one client keyspace |
+//!
+//! Requests for a keyspace without a local replica are forwarded. Such a keyspace counts as served while it has a
+//! leader that a quorum follows.
+//!
+//! One failing keyspace does not make the node unhealthy for the clients of other keyspaces. A node that stays out of
+//! its cluster serves nothing.
+//!
+//! A check sends no message. It uses what [`holdfast_transport::leader_poll`] has learned about all groups. The task
+//! that checks the leaders also logs their changes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_consensus::group::Group;
+use holdfast_keyspace::{DEFAULT, SYSTEM};
+use tonic_health::{ServingStatus, server::HealthReporter};
+
+use crate::context::ServiceContext;
+use crate::{
+    leader_log::{Leaders, News},
+    limits,
+};
+
+/// Stands for the whole node, by the definition of the health service.
+const NODE: &str = "";
+/// What a stock client uses.
+const KV: &str = "etcdserverpb.KV";
+/// Comes before the name of a keyspace.
+const KEYSPACE_PREFIX: &str = "holdfast.keyspace.";
+/// Time between two looks at the groups. Nothing new is known sooner.
+const POLL_INTERVAL: Duration = limits::LEADERS_ASKED_EVERY;
+
+/// Keeps the reported health true until the context's owner has gone.
+pub(crate) async fn report(mut reporter: HealthReporter, context: Arc<ServiceContext>) {
+    let mut told = BTreeMap::new();
+    let mut leaders = Leaders::default();
+    loop {
+        let stays_out = context.stays_out.read().is_some();
+        let groups = context.keyspaces.served();
+        if stays_out || groups.is_empty() {
+            leaders.forget();
+        }
+        let known = context.registry.known().filter(|_| !stays_out);
+        let mut serving = BTreeMap::new();
+        let reports = context.reporter.report();
+        let metrics = &context.metrics;
+        metrics.sample_round_trips(context.config.node.id, &reports);
+        for group in &groups {
+            let leader = group.serving_leader().filter(|_| !stays_out);
+            serving.insert(group.keyspace(), leader.is_some());
+            if !stays_out && let Some(news) = leaders.seen(group.id(), leader, Instant::now()) {
+                if let News::Leader { leader, before, .. } = news
+                    && group.keyspace() == DEFAULT
+                    && before != Some(leader)
+                {
+                    metrics.leader_changes.inc();
+                }
+                tell(&context, group, news);
+            }
+        }
+        for keyspace in known.iter().flat_map(|known| known.keyspaces.values()) {
+            let is_stopped = context.keyspaces.is_stopped(&keyspace.name);
+            if is_stopped || !keyspace.voters.contains(&context.config.node.id) {
+                let leader = context.keyspaces.led.leader(keyspace.group_id);
+                let is_led = leader.is_some_and(|(_, age)| age <= limits::PEER_LOST_AFTER);
+                serving.entry(keyspace.name.as_str()).or_insert(is_led);
+            }
+        }
+        leaders.keep(&groups.iter().map(|group| group.id()).collect());
+        let now = services(&serving);
+        let gone: BTreeSet<String> = told.keys().cloned().collect();
+        let gone = gone.into_iter().filter(|name| !now.contains_key(name));
+        let (dropped, gone): (Vec<_>, Vec<_>) = gone.partition(|service| {
+            let name = service.strip_prefix(KEYSPACE_PREFIX);
+            name.is_some_and(|name| context.registry.knows(name) == Some(false))
+        });
+        for service in dropped {
+            // As of any name that is no service: whoever watches it is told that it is unknown.
+            reporter.clear_service_status(&service).await;
+            told.remove(&service);
+        }
+        let gone = gone.into_iter().map(|name| (name, false));
+        for (service, serves) in now.into_iter().chain(gone) {
+            if told.insert(service.clone(), serves) != Some(serves) {
+                let health = if serves {
+                    ServingStatus::Serving
+                } else {
+                    ServingStatus::NotServing
+                };
+                reporter.set_service_status(service, health).await;
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn tell(context: &ServiceContext, group: &Group, news: News) {
+    let (id, keyspace) = (group.id(), group.keyspace());
+    let term = group.leadership().borrow().term;
+    match news {
+        News::Leader {
+            leader,
+            before,
+            without,
+        } => tracing::info!(
+            group = id,
+            keyspace,
+            leader,
+            term,
+            ?before,
+            ?without,
+            "the group has a leader"
+        ),
+        News::Lack { before, without } => {
+            tracing::warn!(
+                group = id,
+                keyspace,
+                term,
+                ?before,
+                ?without,
+                known_to_peers_as = context.config.node.advertise_peer_url,
+                listens_on = %context.config.node.peer_addr,
+                "the group has no leader that a quorum follows, so writes and linearizable reads wait: see \
+                 which members run, and whether they reach each other and this node at its address"
+            );
+        }
+    }
+}
+
+/// The health of every service, from whether each keyspace is served.
+fn services(keyspaces: &BTreeMap<&str, bool>) -> BTreeMap<String, bool> {
+    let mut services: BTreeMap<_, _> = keyspaces
+        .iter()
+        .map(|(name, serves)| (format!("{KEYSPACE_PREFIX}{name}"), *serves))
+        .collect();
+    let default = keyspaces.get(DEFAULT).copied().unwrap_or(false);
+    let any = keyspaces
+        .iter()
+        .any(|(name, serves)| *serves && *name != SYSTEM);
+    services.insert(KV.to_string(), default);
+    services.insert(NODE.to_string(), any);
+    services
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_keyspace_in_trouble_leaves_the_node_to_the_others() {
+        let health = |keyspaces: &[(&'static str, bool)], service: &str| {
+            services(&keyspaces.iter().copied().collect())[service]
+        };
+        let half = [(SYSTEM, true), (DEFAULT, false), ("orders", true)];
+        assert!(health(&half, NODE), "orders is served");
+        assert!(!health(&half, KV), "stock clients are not");
+        assert!(!health(&half, "holdfast.keyspace.default"));
+        assert!(health(&half, "holdfast.keyspace.orders"));
+        assert!(health(&half, "holdfast.keyspace.system"));
+        let no_system = [(SYSTEM, false), (DEFAULT, true)];
+        assert!(health(&no_system, NODE) && health(&no_system, KV));
+        let only_system = [(SYSTEM, true), (DEFAULT, false)];
+        assert!(!health(&only_system, NODE), "no client can use it");
+        assert!(
+            !health(&[], NODE) && !health(&[], KV),
+            "not taking part yet"
+        );
+    }
+}

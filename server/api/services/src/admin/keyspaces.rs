@@ -1,0 +1,330 @@
+//! The Keyspaces service: lets operators read and change the registry.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_consensus::raft::NodeId;
+use holdfast_keyspace::{ChangeError, Contents, name, placement_spec};
+use holdfast_proto::v1::{
+    AlterKeyspaceRequest, AlterKeyspaceResponse, CreateKeyspaceRequest, CreateKeyspaceResponse,
+    DescribeKeyspaceRequest, DescribeKeyspaceResponse, DropKeyspaceRequest, DropKeyspaceResponse,
+    Keyspace, KeyspaceSettings, ListKeyspacesRequest, ListKeyspacesResponse,
+    PlacementHistoryRequest, PlacementHistoryResponse, Replica, keyspaces_server::Keyspaces,
+};
+use tonic::{Request, Response, Status};
+
+use crate::limits;
+use crate::{
+    access::Caller,
+    context::{self, ServiceContext},
+    etcd::kv::staleness,
+    status,
+};
+
+/// Serves the registry of keyspaces.
+pub(crate) struct KeyspacesService {
+    context: Arc<ServiceContext>,
+}
+
+impl KeyspacesService {
+    pub(crate) fn new(context: Arc<ServiceContext>) -> Self {
+        Self { context }
+    }
+
+    /// The nodes as this one sees them.
+    pub(crate) fn cluster(&self) -> holdfast_placement::Cluster {
+        self.context.placement.observer.cluster()
+    }
+
+    /// Whether a keyspace has a replica here, or is to get one.
+    fn is_here(&self, keyspace: &Keyspace) -> bool {
+        keyspace.voters.contains(&self.context.config.node.id)
+    }
+
+    /// Waits until a keyspace that was dropped is over and its name free. If that takes long, tells which nodes may
+    /// serve it still.
+    pub(crate) async fn until_free(
+        &self,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<Vec<NodeId>, ChangeError> {
+        let ServiceContext {
+            config,
+            keyspaces,
+            registry,
+            placement,
+            ..
+        } = &*self.context;
+        let contents = registry.read(deadline).await?;
+        let Some(ending) = contents.ending.get(name) else {
+            return Ok(Vec::new());
+        };
+        let roster = registry.members.now();
+        let is_member = |node| roster.node(node).is_some();
+        let (keyspaces, peers) = (keyspaces.clone(), placement.peers.clone());
+        let has_dropped =
+            holdfast_keyspace::drop_query(config.node.id, keyspaces, peers, ending.group);
+        let wait = before(deadline).min(Instant::now() + limits::KEYSPACE_START_WAIT_MAX);
+        match ending.until_over(is_member, has_dropped, wait).await {
+            Ok(()) => {
+                registry.free(name, ending, deadline).await?;
+                Ok(Vec::new())
+            }
+            Err(nodes) => Ok(nodes),
+        }
+    }
+
+    /// Waits until a keyspace serves, at most until the deadline; whether it does.
+    async fn serves(&self, keyspace: &Keyspace, deadline: Instant) -> bool {
+        if !self.is_here(keyspace) {
+            let revision = self.context.revision_elsewhere(&keyspace.name, deadline);
+            return revision.await.is_ok();
+        }
+        match self.context.started_group(&keyspace.name, deadline).await {
+            Some(group) => group.linearizable(deadline).await.is_ok(),
+            None => false,
+        }
+    }
+}
+
+/// Until when to wait for what follows a change, so that there is time to tell of the change itself.
+fn before(deadline: Instant) -> Instant {
+    let left = deadline.saturating_duration_since(Instant::now());
+    deadline - (left / 4).min(Duration::from_secs(1))
+}
+
+/// A request that cannot be.
+pub(crate) fn invalid(why: impl std::fmt::Display) -> Status {
+    Status::invalid_argument(format!("holdfast: {why}"))
+}
+
+/// Takes those fields of `given` that are named.
+fn take(
+    settings: &mut KeyspaceSettings,
+    given: &KeyspaceSettings,
+    fields: &[String],
+) -> Result<(), String> {
+    for field in fields {
+        match field.as_str() {
+            "home" => settings.home.clone_from(&given.home),
+            "failover" => settings.failover.clone_from(&given.failover),
+            "survive" => settings.survive = given.survive,
+            "replicas" => settings.replicas = given.replicas,
+            "owner" => settings.owner.clone_from(&given.owner),
+            "rto_ms" => settings.rto_ms = given.rto_ms,
+            "bytes_max" => settings.bytes_max = given.bytes_max,
+            "requests_per_second_max" => {
+                settings.requests_per_second_max = given.requests_per_second_max;
+            }
+            "rpo_ms" => settings.rpo_ms = given.rpo_ms,
+            "availability_ppm" => settings.availability_ppm = given.availability_ppm,
+            "latency" => settings.latency = given.latency,
+            "auto_compaction" => settings.auto_compaction = given.auto_compaction,
+            other => {
+                let other = placement_spec::beginning(other);
+                return Err(format!(
+                    "fields: {other} is none of home, failover, survive, replicas, owner, rto_ms, rpo_ms, \
+                     availability_ppm, latency, bytes_max, requests_per_second_max, auto_compaction"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[tonic::async_trait]
+impl Keyspaces for KeyspacesService {
+    async fn create(
+        &self,
+        request: Request<CreateKeyspaceRequest>,
+    ) -> Result<Response<CreateKeyspaceResponse>, Status> {
+        Caller::of(request.extensions())
+            .is_about(format_args!("keyspace {}", request.get_ref().name));
+        let deadline = context::deadline(request.metadata());
+        let request = request.into_inner();
+        let settings = request.settings.unwrap_or_default();
+        name::check(&request.name).map_err(invalid)?;
+        placement_spec::check(&settings).map_err(invalid)?;
+        let cluster = self.cluster();
+        let registry = &self.context.registry;
+        let place = |contents: &Contents| {
+            placement_spec::place(&request.name, &settings, &cluster, contents)
+        };
+        let mut created = registry.create(&request.name, place, deadline).await;
+        if matches!(created, Err(ChangeError::Deletion(_))) {
+            let left = self.until_free(&request.name, deadline).await;
+            if left.map_err(status::registry)?.is_empty() {
+                created = registry.create(&request.name, place, deadline).await;
+            }
+        }
+        let keyspace = created.map_err(status::registry)?;
+        tracing::info!(
+            keyspace = keyspace.name,
+            group = keyspace.group_id,
+            voters = ?keyspace.voters,
+            "keyspace created"
+        );
+        let serves = self.serves(&keyspace, before(deadline)).await;
+        Ok(Response::new(CreateKeyspaceResponse {
+            keyspace: Some(keyspace),
+            serves,
+        }))
+    }
+
+    async fn list(
+        &self,
+        request: Request<ListKeyspacesRequest>,
+    ) -> Result<Response<ListKeyspacesResponse>, Status> {
+        let deadline = context::deadline(request.metadata());
+        let contents = self.context.registry.read(deadline).await;
+        let contents = contents.map_err(status::registry)?;
+        Ok(Response::new(ListKeyspacesResponse {
+            keyspaces: contents.keyspaces.values().cloned().collect(),
+        }))
+    }
+
+    async fn describe(
+        &self,
+        request: Request<DescribeKeyspaceRequest>,
+    ) -> Result<Response<DescribeKeyspaceResponse>, Status> {
+        let deadline = context::deadline(request.metadata());
+        let name = request.into_inner().name;
+        name::check(&name).map_err(invalid)?;
+        let described = self.context.registry.describe(&name, deadline).await;
+        let keyspace = described.map_err(status::registry)?;
+        let replica = self.context.keyspaces.by_name(&name).map(|group| {
+            // The age first: what is read after it is no older.
+            let staleness = group.staleness();
+            Replica {
+                node_id: self.context.config.node.id,
+                revision: group.read().0.revisions.current,
+                staleness_ms: staleness.map(staleness::in_ms),
+            }
+        });
+        Ok(Response::new(DescribeKeyspaceResponse {
+            keyspace: Some(keyspace),
+            replica,
+        }))
+    }
+
+    async fn alter(
+        &self,
+        request: Request<AlterKeyspaceRequest>,
+    ) -> Result<Response<AlterKeyspaceResponse>, Status> {
+        Caller::of(request.extensions())
+            .is_about(format_args!("keyspace {}", request.get_ref().name));
+        let deadline = context::deadline(request.metadata());
+        let request = request.into_inner();
+        let given = request.settings.unwrap_or_default();
+        // What is refused for itself is refused before anything is read.
+        name::check(&request.name).map_err(invalid)?;
+        take(&mut KeyspaceSettings::default(), &given, &request.fields).map_err(invalid)?;
+        placement_spec::check(&given).map_err(invalid)?;
+        let cluster = self.cluster();
+        let alter = |contents: &Contents, keyspace: &mut Keyspace| {
+            let settings = keyspace.settings.get_or_insert_default();
+            take(settings, &given, &request.fields).map_err(ChangeError::Refused)?;
+            placement_spec::check_altered(keyspace, &request.fields, &cluster, contents)
+        };
+        let altered = self
+            .context
+            .registry
+            .alter(&request.name, alter, deadline)
+            .await;
+        let keyspace = altered.map_err(status::registry)?;
+        tracing::info!(keyspace = keyspace.name, fields = ?request.fields, "keyspace altered");
+        Ok(Response::new(AlterKeyspaceResponse {
+            keyspace: Some(keyspace),
+        }))
+    }
+
+    async fn drop(
+        &self,
+        request: Request<DropKeyspaceRequest>,
+    ) -> Result<Response<DropKeyspaceResponse>, Status> {
+        Caller::of(request.extensions())
+            .is_about(format_args!("keyspace {}", request.get_ref().name));
+        let deadline = context::deadline(request.metadata());
+        let DropKeyspaceRequest {
+            name,
+            confirm,
+            force,
+        } = request.into_inner();
+        if name == holdfast_keyspace::SYSTEM {
+            return Err(status::reserved_keyspace(&name));
+        }
+        name::check(&name).map_err(invalid)?;
+        if confirm != name {
+            let confirm = placement_spec::beginning(&confirm);
+            return Err(invalid(format_args!(
+                "confirm = {confirm}: must be the name of the keyspace that is to be dropped with all its \
+                 data, {name:?}"
+            )));
+        }
+        if !force {
+            self.check_unused(&name, deadline).await?;
+        }
+        let dropped = self.context.registry.drop_keyspace(&name, deadline).await;
+        let keyspace = dropped.map_err(status::registry)?;
+        tracing::info!(
+            keyspace = name,
+            group = keyspace.group_id,
+            "keyspace dropped"
+        );
+        // If that cannot be told, nobody is known to have heard of it.
+        let left = self.until_free(&name, deadline).await;
+        Ok(Response::new(DropKeyspaceResponse {
+            not_heard_by: left.unwrap_or(keyspace.voters),
+        }))
+    }
+
+    async fn history(
+        &self,
+        request: Request<PlacementHistoryRequest>,
+    ) -> Result<Response<PlacementHistoryResponse>, Status> {
+        let deadline = context::deadline(request.metadata());
+        let keyspace = request.into_inner().keyspace;
+        let keyspace = Some(keyspace.as_str()).filter(|name| !name.is_empty());
+        let records = self.context.registry.history(keyspace, deadline).await;
+        Ok(Response::new(PlacementHistoryResponse {
+            records: records.map_err(status::registry)?,
+        }))
+    }
+}
+
+impl KeyspacesService {
+    /// Refuses to drop a keyspace that was ever written to.
+    async fn check_unused(&self, name: &str, deadline: Instant) -> Result<(), Status> {
+        let described = self.context.registry.describe(name, deadline).await;
+        let described = described.map_err(status::registry)?;
+        let is_here = self.is_here(&described);
+        let owner = described.settings.unwrap_or_default().owner;
+        let owner = match owner.as_str() {
+            "" => String::new(),
+            owner => format!(" (owner: {owner})"),
+        };
+        let revision = if is_here {
+            let Some(group) = self.context.started_group(name, deadline).await else {
+                return Err(Status::failed_precondition(format!(
+                    "holdfast: keyspace {name:?}{owner} does not run on this node, which cannot tell whether it is \
+                     in use; ask another node, or force it"
+                )));
+            };
+            let read = group.linearizable(deadline).await;
+            read.map_err(|e| status::group(&e))?;
+            group.read().0.revisions.current
+        } else {
+            self.context.revision_elsewhere(name, deadline).await?
+        };
+        // Revision 1 is that of a store nobody has written to.
+        if revision > 1 {
+            return Err(Status::failed_precondition(format!(
+                "holdfast: keyspace {name:?}{owner} is in use: it is at revision {revision}; force it to drop it all \
+                 the same"
+            )));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,252 @@
+//! The Membership service: members, events, the pause of automatic actions, and features.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_controller::membership::MembershipError;
+use holdfast_identity::FORMAT;
+use holdfast_keyspace::roster::{changes::RuleError, features};
+use holdfast_proto::v1::{
+    AddMemberRequest, AddMemberResponse, DrainMemberRequest, DrainMemberResponse,
+    EnableFeatureRequest, EnableFeatureResponse, Feature, JoinRequest, JoinResponse,
+    ListEventsRequest, ListEventsResponse, ListFeaturesRequest, ListFeaturesResponse,
+    ListMembersRequest, ListMembersResponse, MemberState, PauseAutopilotRequest,
+    PauseAutopilotResponse, RemoveMemberRequest, RemoveMemberResponse, Roster,
+    membership_server::Membership,
+};
+use tonic::{Request, Response, Status};
+
+use super::keyspaces;
+use crate::{
+    access::Caller,
+    context::{self, ServiceContext},
+    etcd::version,
+    status,
+};
+
+/// Serves the Membership API.
+pub(crate) struct MembershipService(pub(crate) Arc<ServiceContext>);
+
+/// The status of a request about members that failed.
+pub(crate) fn refused(error: MembershipError) -> Status {
+    let why = format!("holdfast: {error}");
+    match error {
+        MembershipError::Registry(error) => status::registry(error),
+        MembershipError::Rule(RuleError::Invalid(..)) | MembershipError::PauseTooLong => {
+            Status::invalid_argument(why)
+        }
+        MembershipError::Rule(RuleError::NotFound(_)) => Status::not_found(why),
+        MembershipError::Leaderless(_) => Status::unavailable(why),
+        _ => Status::failed_precondition(why),
+    }
+}
+
+impl MembershipService {
+    /// Enables features, if every node knows the last of them.
+    pub(crate) async fn enable(&self, names: &[String], deadline: Instant) -> Result<(), Status> {
+        let initial = self
+            .poll_nodes(names.last().map_or("", String::as_str))
+            .await?;
+        let enabled = self.0.membership.enable(names, &initial, deadline).await;
+        enabled.map_err(refused)
+    }
+
+    /// Checks that every node knows a feature. Returns the roster with the incarnation of each.
+    async fn poll_nodes(&self, feature: &str) -> Result<Roster, Status> {
+        let context = &self.0;
+        let mut roster = (*context.registry.members.now()).clone();
+        for id in roster.nodes().map(|member| member.id).collect::<Vec<_>>() {
+            let incarnation = if id == context.config.node.id {
+                context.data.identity().incarnation
+            } else {
+                let refusal = |why: &dyn std::fmt::Display| {
+                    Status::failed_precondition(format!(
+                        "holdfast: node {id} does not confirm that it knows the feature {feature}: {why}. Every node must \
+                     be up and upgraded"
+                    ))
+                };
+                let news = context
+                    .gossip
+                    .exchange_with(id, roster.version)
+                    .await
+                    .map_err(|error| refusal(&error))?;
+                if !news.features.iter().any(|known| known == feature) {
+                    return Err(refusal(&"it runs an older version"));
+                }
+                // A node that has lost its data answers too. Its id belongs to the directory that it had.
+                context.data.known_peer(id).unwrap_or(news.incarnation)
+            };
+            let members = roster.members.iter_mut();
+            members
+                .filter(|member| member.id == id)
+                .for_each(|member| member.incarnation = incarnation);
+        }
+        Ok(roster)
+    }
+}
+
+#[tonic::async_trait]
+impl Membership for MembershipService {
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        // Only the peer port asks for the certificate of a node. A node has no user.
+        if self.0.tls.peers.is_required() || self.0.access.policies.may_be_enabled() {
+            return Ok(Response::new(JoinResponse {
+                ask_at: self.0.config.node.advertise_peer_url.clone(),
+                ..JoinResponse::default()
+            }));
+        }
+        self.0
+            .gossip
+            .answer_join(request.get_ref())
+            .await
+            .map(Response::new)
+    }
+
+    async fn list_members(
+        &self,
+        _: Request<ListMembersRequest>,
+    ) -> Result<Response<ListMembersResponse>, Status> {
+        self.0
+            .membership
+            .list()
+            .await
+            .map(Response::new)
+            .map_err(refused)
+    }
+
+    async fn add_member(
+        &self,
+        request: Request<AddMemberRequest>,
+    ) -> Result<Response<AddMemberResponse>, Status> {
+        let deadline = context::deadline(request.metadata());
+        let AddMemberRequest { name, peer_url } = request.get_ref();
+        Caller::of(request.extensions()).is_about(peer_url);
+        let member = match self
+            .0
+            .membership
+            .add(name, peer_url, MemberState::Active, deadline)
+            .await
+        {
+            // A repeated request finds its own member, which may have started by now.
+            Err(error @ MembershipError::Rule(RuleError::Taken { id, .. })) => {
+                let member = self.0.registry.members.now().member(id).cloned();
+                let is_same = |member: &holdfast_proto::v1::Member| {
+                    member.peer_url == peer_url.trim_end_matches('/')
+                        && (name.is_empty() || member.name == *name)
+                };
+                member.filter(is_same).ok_or(error)
+            }
+            added => added,
+        };
+        Ok(Response::new(AddMemberResponse {
+            member: Some(member.map_err(refused)?),
+        }))
+    }
+
+    async fn drain_member(
+        &self,
+        request: Request<DrainMemberRequest>,
+    ) -> Result<Response<DrainMemberResponse>, Status> {
+        let deadline = context::deadline(request.metadata());
+        let DrainMemberRequest { id, cancel, force } = *request.get_ref();
+        Caller::of(request.extensions()).is_about(format_args!("member {id}"));
+        let state = if cancel {
+            MemberState::Active
+        } else {
+            MemberState::Draining
+        };
+        self.0
+            .membership
+            .set_state(id, state, force, deadline)
+            .await
+            .map_err(refused)?;
+        Ok(Response::new(DrainMemberResponse {}))
+    }
+
+    async fn remove_member(
+        &self,
+        request: Request<RemoveMemberRequest>,
+    ) -> Result<Response<RemoveMemberResponse>, Status> {
+        let deadline = context::deadline(request.metadata());
+        let RemoveMemberRequest { id, force } = *request.get_ref();
+        Caller::of(request.extensions()).is_about(format_args!("member {id}"));
+        match self
+            .0
+            .membership
+            .set_state(id, MemberState::Leaving, force, deadline)
+            .await
+        {
+            Err(MembershipError::Rule(RuleError::NotFound(_)))
+                if (1..self.0.registry.members.now().next_id).contains(&id) => {}
+            removed => removed.map_err(refused)?,
+        }
+        Ok(Response::new(RemoveMemberResponse {}))
+    }
+
+    async fn list_events(
+        &self,
+        request: Request<ListEventsRequest>,
+    ) -> Result<Response<ListEventsResponse>, Status> {
+        let paused_for = self.0.registry.paused_for().unwrap_or_default();
+        Ok(Response::new(ListEventsResponse {
+            events: self
+                .0
+                .membership
+                .events(request.get_ref().since_ms)
+                .map_err(refused)?,
+            paused_for_ms: u64::try_from(paused_for.as_millis()).unwrap_or(u64::MAX),
+        }))
+    }
+
+    async fn pause_autopilot(
+        &self,
+        request: Request<PauseAutopilotRequest>,
+    ) -> Result<Response<PauseAutopilotResponse>, Status> {
+        let time = Duration::from_millis(request.get_ref().for_ms);
+        self.0
+            .membership
+            .pause(time, context::deadline(request.metadata()))
+            .await
+            .map_err(refused)?;
+        Ok(Response::new(PauseAutopilotResponse {}))
+    }
+
+    async fn list_features(
+        &self,
+        _: Request<ListFeaturesRequest>,
+    ) -> Result<Response<ListFeaturesResponse>, Status> {
+        let roster = self.0.registry.members.now();
+        let features = features::ALL.iter().map(|(name, description)| Feature {
+            name: (*name).to_owned(),
+            description: (*description).to_owned(),
+            is_enabled: roster.has_feature(name),
+        });
+        Ok(Response::new(ListFeaturesResponse {
+            features: features.collect(),
+            version: version::HOLDFAST.to_owned(),
+            data_format: self.0.data.identity().format(),
+            data_format_max: FORMAT,
+        }))
+    }
+
+    async fn enable_feature(
+        &self,
+        request: Request<EnableFeatureRequest>,
+    ) -> Result<Response<EnableFeatureResponse>, Status> {
+        let (name, mut names) = (&request.get_ref().name, features::names());
+        let Some(at) = names.iter().position(|known| known == name) else {
+            return Err(keyspaces::invalid(format_args!(
+                "there is no such feature; there are: {}",
+                names.join(", ")
+            )));
+        };
+        names.truncate(at + 1);
+        if !self.0.registry.members.now().has_feature(name) {
+            let deadline = context::deadline(request.metadata());
+            self.enable(&names, deadline).await?;
+        }
+        Ok(Response::new(EnableFeatureResponse {}))
+    }
+}

@@ -1,0 +1,237 @@
+//! The Monitor service. `holdfast-monitor` has the facts; this asks the other nodes and checks permissions.
+
+mod peer_stream;
+
+use std::sync::Arc;
+
+use futures_util::{StreamExt, future::join_all, stream::BoxStream};
+use holdfast_access::{Mode, Use, UsesKeys};
+use holdfast_detector::State;
+use holdfast_monitor::{Monitor, MonitorError, limits};
+use holdfast_proto::v1::{self, Member, NodeActivity, PeersResponse, monitor_server};
+use holdfast_store::state::{StateError, View};
+use tonic::{Request, Response, Status};
+
+use super::{keyspaces::invalid, membership, overview};
+use crate::{
+    access::Caller,
+    context::{self, ServiceContext},
+    etcd::{kv::large_reads, version},
+    status,
+};
+
+/// Serves what operators see of the cluster.
+pub(crate) struct MonitorService(pub Arc<ServiceContext>);
+
+fn refused(error: MonitorError) -> Status {
+    match error {
+        MonitorError::Registry(error) => status::registry(error),
+        MonitorError::Events(error) => membership::refused(error),
+        MonitorError::UnknownIncident(_) => Status::not_found(format!("holdfast: {error}")),
+        MonitorError::Invalid(_) => invalid(error),
+    }
+}
+
+/// What this node reports of itself, to a client or to another node.
+pub(crate) async fn own_activity(context: Arc<ServiceContext>, of_clients: bool) -> NodeActivity {
+    NodeActivity {
+        version: version::HOLDFAST.to_owned(),
+        uptime_ms: context.started.elapsed().as_millis() as u64,
+        watches: context.watches.in_use() as u64,
+        warnings: context.warnings(),
+        ..context.monitor.own_activity(of_clients).await
+    }
+}
+
+/// All keys with a prefix, as a range to check permissions for.
+struct Below(Vec<u8>, Vec<u8>);
+
+impl Below {
+    fn new(prefix: &[u8]) -> Self {
+        let last = prefix.iter().rposition(|byte| *byte < u8::MAX);
+        let end = last.map_or(vec![0], |at| [&prefix[..at], &[prefix[at] + 1]].concat());
+        Self(prefix.max(&[0]).to_vec(), end)
+    }
+}
+
+impl UsesKeys for Below {
+    fn uses<'a>(&'a self, visit: &mut dyn FnMut(Use<'a>)) {
+        visit(Use::new(Mode::Read, &self.0, &self.1));
+    }
+}
+
+/// The estimated sizes, if the caller takes an estimate and a count would be slow.
+fn estimate(
+    view: &View,
+    request: &v1::SizesRequest,
+) -> Result<Option<v1::SizesResponse>, StateError> {
+    if !request.allow_estimate || !request.from.is_empty() {
+        return Ok(None);
+    }
+    let (start, end) = holdfast_mvcc::prefix_span(&request.prefix);
+    let samples = view.sample(&start, &end)?.unwrap_or_default();
+    let bytes: u64 = samples.iter().map(|sample| sample.bytes).sum();
+    let is_large = bytes >= limits::SIZES_ESTIMATED_FROM_BYTES;
+    Ok(is_large.then(|| holdfast_mvcc::estimate_sizes(&request.prefix, samples)))
+}
+
+impl MonitorService {
+    async fn activities(&self, of_clients: bool) -> Vec<NodeActivity> {
+        let context = &self.0;
+        let (roster, reports) = (context.registry.members.now(), context.reporter.report());
+        let ask = async |member: &Member| {
+            let state = reports.iter().find(|it| it.node == member.id);
+            let activity = match state.map(|report| report.state) {
+                _ if member.id == context.config.node.id => {
+                    Some(own_activity(context.clone(), of_clients).await)
+                }
+                Some(State::Suspected(_)) => None,
+                _ => (context
+                    .gossip
+                    .transport
+                    .activity_of(member.id, of_clients)
+                    .await)
+                    .ok(),
+            };
+            NodeActivity {
+                member: Some(member.clone()),
+                ..activity.unwrap_or_default()
+            }
+        };
+        let asked: Vec<_> = roster.nodes().map(ask).collect();
+        join_all(asked).await
+    }
+
+    /// Reads records of the system keyspace, on a thread that may block.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Monitor) -> Result<T, MonitorError> + Send + 'static,
+    ) -> Result<T, Status> {
+        let monitor = self.0.monitor.clone();
+        let (answer, _) = self.0.reads.run(move |_| read(&monitor)).await?;
+        answer.map_err(refused)
+    }
+}
+
+#[tonic::async_trait]
+impl monitor_server::Monitor for MonitorService {
+    type WatchPeersStream = BoxStream<'static, Result<PeersResponse, Status>>;
+
+    async fn watch_peers(
+        &self,
+        _: Request<v1::PeersRequest>,
+    ) -> Result<Response<Self::WatchPeersStream>, Status> {
+        let (context, stopping) = (self.0.clone(), self.0.stopping.subscribe());
+        let read = move || overview::peers(&context);
+        let peers = peer_stream::changes(read, limits::PEERS_HEARTBEAT);
+        let peers = peers.take_until(peer_stream::end(stopping, limits::PEERS_STREAM_MAX));
+        Ok(Response::new(peers.map(Ok).boxed()))
+    }
+
+    async fn activity(
+        &self,
+        _: Request<v1::ActivityRequest>,
+    ) -> Result<Response<v1::ActivityResponse>, Status> {
+        let nodes = self.activities(false).await;
+        Ok(Response::new(self.0.monitor.cluster_activity(nodes)))
+    }
+
+    async fn clients(
+        &self,
+        _: Request<v1::ClientsRequest>,
+    ) -> Result<Response<v1::ClientsResponse>, Status> {
+        let nodes = self.activities(true).await;
+        Ok(Response::new(v1::ClientsResponse { nodes }))
+    }
+
+    async fn sizes(
+        &self,
+        request: Request<v1::SizesRequest>,
+    ) -> Result<Response<v1::SizesResponse>, Status> {
+        let (context, keys) = (&self.0, Below::new(&request.get_ref().prefix));
+        let (group, caller) = (
+            context.group(&request).await?,
+            Caller::of(request.extensions()),
+        );
+        (context.access.permit(caller, &group, &keys, &context.reads)).await?;
+        let request = request.into_inner();
+        let counted = context.reads.run(move |reading| {
+            let (_, view, _pin) = group.read_pinned();
+            match estimate(&view, &request) {
+                Ok(Some(sizes)) => Ok(sizes),
+                Ok(None) => {
+                    holdfast_mvcc::sizes(&reading.of(&view), &request, limits::SIZES_COST_BYTES_MAX)
+                }
+                Err(error) => Err(holdfast_mvcc::StateError::Read(error.into())),
+            }
+        });
+        let sizes = counted
+            .await?
+            .0
+            .map_err(|it| large_reads::refused(&it.into()))?;
+        Ok(Response::new(sizes))
+    }
+
+    async fn budgets(
+        &self,
+        _: Request<v1::BudgetsRequest>,
+    ) -> Result<Response<v1::BudgetsResponse>, Status> {
+        self.read(Monitor::budgets).await.map(Response::new)
+    }
+
+    async fn list_incidents(
+        &self,
+        _: Request<v1::ListIncidentsRequest>,
+    ) -> Result<Response<v1::ListIncidentsResponse>, Status> {
+        self.read(Monitor::list_incidents).await.map(Response::new)
+    }
+
+    async fn get_incident(
+        &self,
+        request: Request<v1::GetIncidentRequest>,
+    ) -> Result<Response<v1::GetIncidentResponse>, Status> {
+        let id = request.into_inner().id;
+        let incident = Some(self.read(move |monitor| monitor.incident(&id)).await?);
+        Ok(Response::new(v1::GetIncidentResponse { incident }))
+    }
+
+    async fn add_note(
+        &self,
+        request: Request<v1::AddNoteRequest>,
+    ) -> Result<Response<v1::AddNoteResponse>, Status> {
+        let (caller, v1::AddNoteRequest { id, text }) =
+            (Caller::of(request.extensions()), request.get_ref());
+        caller.is_about(format_args!("incident {id}"));
+        let author = caller.identity.user().map_or("", |name| name);
+        let deadline = context::deadline(request.metadata());
+        let id = self
+            .0
+            .monitor
+            .add_note(id, author, text, deadline)
+            .await
+            .map_err(refused)?;
+        Ok(Response::new(v1::AddNoteResponse { id }))
+    }
+
+    async fn record_drill(
+        &self,
+        request: Request<v1::RecordDrillRequest>,
+    ) -> Result<Response<v1::RecordDrillResponse>, Status> {
+        let deadline = context::deadline(request.metadata());
+        let drill = request.into_inner().drill.unwrap_or_default();
+        self.0
+            .monitor
+            .record_drill(drill, deadline)
+            .await
+            .map_err(refused)?;
+        Ok(Response::new(v1::RecordDrillResponse {}))
+    }
+
+    async fn list_drills(
+        &self,
+        _: Request<v1::ListDrillsRequest>,
+    ) -> Result<Response<v1::ListDrillsResponse>, Status> {
+        let drills = self.read(Monitor::drills).await?;
+        Ok(Response::new(v1::ListDrillsResponse { drills }))
+    }
+}

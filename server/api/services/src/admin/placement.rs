@@ -1,0 +1,79 @@
+//! The Placement service: tells operators where keyspaces are placed, and why.
+
+use std::sync::Arc;
+
+use holdfast_controller::placement::reports::ReportError;
+use holdfast_keyspace::name;
+use holdfast_proto::v1::{
+    ExplainRequest, ExplainResponse, OverviewRequest, OverviewResponse, WhatIfRequest,
+    WhatIfResponse, placement_server::Placement,
+};
+use tonic::{Request, Response, Status};
+
+use super::keyspaces::invalid;
+use crate::limits;
+use crate::{
+    context::{self, ServiceContext},
+    status,
+};
+
+/// Serves what is known of placement.
+pub(crate) struct PlacementService {
+    context: Arc<ServiceContext>,
+}
+
+impl PlacementService {
+    pub(crate) fn new(context: Arc<ServiceContext>) -> Self {
+        Self { context }
+    }
+}
+
+/// A question that has no answer.
+fn unanswered(error: ReportError) -> Status {
+    match error {
+        ReportError::Registry(error) => status::registry(error),
+        ReportError::NothingOfThatName(_) => invalid(error),
+        ReportError::NobodyDecides | ReportError::Silent { .. } | ReportError::NotYet(_) => {
+            Status::unavailable(format!("holdfast: {error}"))
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Placement for PlacementService {
+    async fn overview(
+        &self,
+        _: Request<OverviewRequest>,
+    ) -> Result<Response<OverviewResponse>, Status> {
+        let overview = self.context.placement.overview().await;
+        Ok(Response::new(overview.map_err(unanswered)?))
+    }
+
+    async fn explain(
+        &self,
+        request: Request<ExplainRequest>,
+    ) -> Result<Response<ExplainResponse>, Status> {
+        let deadline = context::deadline(request.metadata());
+        let name = request.into_inner().keyspace;
+        name::check(&name).map_err(invalid)?;
+        let explained = self.context.placement.explain(&name, deadline).await;
+        Ok(Response::new(ExplainResponse {
+            explanation: Some(explained.map_err(unanswered)?),
+        }))
+    }
+
+    async fn what_if(
+        &self,
+        request: Request<WhatIfRequest>,
+    ) -> Result<Response<WhatIfResponse>, Status> {
+        let lost = request.into_inner().lost;
+        if lost.len() > limits::WHAT_IF_LOST_MAX {
+            let (names, most) = (lost.len(), limits::WHAT_IF_LOST_MAX);
+            return Err(invalid(format_args!(
+                "lost = {names} names: at most {most} can be lost at once"
+            )));
+        }
+        let outlook = self.context.placement.what_if(&lost).await;
+        Ok(Response::new(outlook.map_err(unanswered)?))
+    }
+}

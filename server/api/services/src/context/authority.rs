@@ -1,0 +1,52 @@
+//! The host name of a request, which may select a keyspace.
+
+/// The authority that a request was sent to, put beside it by the server.
+#[derive(Clone, Debug)]
+pub(crate) struct Authority(http::uri::Authority);
+
+impl Authority {
+    /// That of a request, if it may name a keyspace: the name of a host, of more than one label, and never an
+    /// address. A proxy may send it as `Host` instead (RFC 9113, 8.3.1).
+    pub(crate) fn of<B>(request: &http::Request<B>) -> Option<Self> {
+        let sent = request.uri().authority().cloned();
+        let authority = sent.or_else(|| {
+            let host = request.headers().get(http::header::HOST)?;
+            http::uri::Authority::try_from(host.as_bytes()).ok()
+        })?;
+        let host = authority.host();
+        let names = host.contains('.') && host.parse::<std::net::Ipv4Addr>().is_err();
+        names.then(|| Authority(authority))
+    }
+
+    /// The first label of a host right below one of these domains.
+    pub(super) fn keyspace(&self, domains: &[String]) -> Option<&str> {
+        let host = self.0.host();
+        // A name may be written with its root (RFC 1034, 3.1).
+        let (label, domain) = host.strip_suffix('.').unwrap_or(host).split_once('.')?;
+        let below = domains
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(domain));
+        below.then_some(label)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_counts_as_the_authority_where_that_is_missing() {
+        let domains = ["db.example.com".to_owned()];
+        let named = |uri: &str, host: &str| {
+            let request = http::Request::builder().uri(uri).header("host", host);
+            let authority = Authority::of(&request.body(()).unwrap());
+            authority.and_then(|authority| authority.keyspace(&domains).map(str::to_owned))
+        };
+        let of = |name: &str| Some(name.to_owned());
+        assert_eq!(named("/", "orders.db.example.com:2379"), of("orders"));
+        let both = named("http://stock.db.example.com/", "orders.db.example.com");
+        assert_eq!(both, of("stock"));
+        assert_eq!(named("/", "10.0.0.1:2379"), None);
+        assert_eq!(named("/", "no host"), None);
+    }
+}

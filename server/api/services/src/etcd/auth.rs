@@ -1,0 +1,427 @@
+//! etcd's Auth service and Holdfast's Tokens service: users, roles, permissions and tokens. The gate has checked who may
+//! call each method.
+
+use std::{
+    sync::Arc,
+    time::{Instant, SystemTime},
+};
+
+use holdfast_access::{Change, Identity, Policy, Refusal};
+use holdfast_controller::membership::MembershipError;
+use holdfast_keyspace::roster::features;
+use holdfast_proto::{
+    etcdserverpb::{self as pb, ResponseHeader, auth_server::Auth},
+    v1::{RotateSecretRequest, RotateSecretResponse, tokens_server::Tokens},
+};
+use tonic::{Request, Response, Status};
+
+use crate::limits;
+use crate::{
+    access::Caller,
+    admin::membership::{self, MembershipService},
+    context::{self, ServiceContext},
+    status,
+};
+
+type Answer<T> = Result<Response<T>, Status>;
+
+/// Serves etcd's Auth API.
+pub(crate) struct AuthService(pub(crate) Arc<ServiceContext>);
+
+impl AuthService {
+    fn keyspace<'a, T>(&self, request: &'a Request<T>) -> Result<&'a str, Status> {
+        self.0
+            .named(request.metadata().as_ref(), request.extensions())
+    }
+
+    /// Users belong to the cluster, so no call waits for the keyspace. Its revision is 0 if it does not run here.
+    fn header<T>(&self, request: &Request<T>) -> Option<ResponseHeader> {
+        let group = self
+            .keyspace(request)
+            .ok()
+            .and_then(|name| self.0.keyspaces.by_name(name));
+        let (revision, term) = group.map_or((0, 0), |group| {
+            (
+                group.read().0.revisions.current,
+                group.leadership().borrow().term,
+            )
+        });
+        Some(self.0.header(revision, term))
+    }
+
+    async fn change<T: Sync>(
+        &self,
+        request: &Request<T>,
+        change: Change,
+    ) -> Result<Option<ResponseHeader>, Status> {
+        let caller = Caller::of(request.extensions());
+        caller.is_about(&change);
+        let deadline = context::deadline(request.metadata());
+        self.0
+            .access
+            .policies
+            .change(&caller.identity, &change, deadline)
+            .await?;
+        Ok(self.header(request))
+    }
+
+    async fn newest<T: Sync>(&self, request: &Request<T>) -> Result<Arc<Policy>, Status> {
+        let policies = &self.0.access.policies;
+        policies
+            .catch_up(context::deadline(request.metadata()))
+            .await?;
+        Ok(policies.known())
+    }
+
+    /// The newest policy if a quorum answers soon, and else the copy. Operators must be able to sign in to a sick cluster.
+    async fn newest_or_known(&self) -> Result<Arc<Policy>, Status> {
+        let policies = &self.0.access.policies;
+        if !policies.may_be_enabled() && self.0.registry.system().is_none() {
+            return Ok(policies.known());
+        }
+        let caught_up = policies
+            .catch_up(Instant::now() + limits::LEADER_SILENCE_MAX)
+            .await;
+        let policy = policies.known();
+        match caught_up {
+            Err(status) if !policy.is_enabled() && policies.may_be_enabled() => Err(status),
+            _ => Ok(policy),
+        }
+    }
+
+    /// Makes sure that no node of an older version is in the cluster, because it would let everybody in.
+    async fn enable_feature(&self, deadline: Instant) -> Result<(), Status> {
+        let roster = self.0.registry.members.now();
+        if roster.has_feature(features::AUTH) {
+            return Ok(());
+        }
+        if !roster.has_feature(features::MEMBERS) {
+            return Err(membership::refused(MembershipError::NotEnabled));
+        }
+        let names = [features::AUTH.to_owned()];
+        MembershipService(self.0.clone())
+            .enable(&names, deadline)
+            .await
+    }
+}
+
+/// Root may see every user and role. Others see what `is_own` accepts for their name.
+fn check_reader(
+    policy: &Policy,
+    identity: &Identity,
+    is_own: impl FnOnce(&str) -> bool,
+) -> Result<(), Status> {
+    if identity.user().is_some_and(|user| is_own(user)) {
+        return Ok(());
+    }
+    policy.check_root(identity).map_err(status::refused)
+}
+
+#[tonic::async_trait]
+impl Tokens for AuthService {
+    async fn rotate_secret(
+        &self,
+        request: Request<RotateSecretRequest>,
+    ) -> Answer<RotateSecretResponse> {
+        self.change(&request, Change::RotateSecret).await?;
+        Ok(Response::new(RotateSecretResponse {}))
+    }
+}
+
+#[tonic::async_trait]
+impl Auth for AuthService {
+    async fn auth_enable(
+        &self,
+        request: Request<pb::AuthEnableRequest>,
+    ) -> Answer<pb::AuthEnableResponse> {
+        // A request that must fail enables no feature.
+        let mut trial = self.newest(&request).await?.record().clone();
+        Change::Enable.apply(&mut trial).map_err(status::refused)?;
+        self.enable_feature(context::deadline(request.metadata()))
+            .await?;
+        let header = self.change(&request, Change::Enable).await?;
+        Ok(Response::new(pb::AuthEnableResponse { header }))
+    }
+
+    async fn auth_status(
+        &self,
+        request: Request<pb::AuthStatusRequest>,
+    ) -> Answer<pb::AuthStatusResponse> {
+        let policy = self.newest_or_known().await?;
+        Ok(Response::new(pb::AuthStatusResponse {
+            header: self.header(&request),
+            enabled: policy.is_enabled(),
+            auth_revision: policy.record().revision,
+        }))
+    }
+
+    async fn authenticate(
+        &self,
+        request: Request<pb::AuthenticateRequest>,
+    ) -> Answer<pb::AuthenticateResponse> {
+        let (access, pb::AuthenticateRequest { name, password }) =
+            (&self.0.access, request.get_ref());
+        Caller::of(request.extensions()).is_about(format_args!("user {name}"));
+        let policy = self.newest_or_known().await?;
+        if !policy.is_enabled() {
+            // A client that was given a user name goes on without a token after this exact refusal.
+            return Err(status::refused(Refusal::NotEnabled));
+        }
+        let stored = policy
+            .record()
+            .users
+            .get(name)
+            .map(|user| user.password_hash.clone());
+        let verified = access.passwords.verify(password.clone(), stored).await;
+        verified.map_err(status::refused)?;
+        let token = access.tokens.issue(&policy, name, SystemTime::now());
+        Ok(Response::new(pb::AuthenticateResponse {
+            header: self.header(&request),
+            token: token.ok_or_else(|| {
+                status::not_served("tokens are not issued here, because auth.token has no priv-key")
+            })?,
+        }))
+    }
+
+    async fn user_add(
+        &self,
+        request: Request<pb::AuthUserAddRequest>,
+    ) -> Answer<pb::AuthUserAddResponse> {
+        let asked = request.get_ref();
+        let password_hash = if asked.options.is_some_and(|options| options.no_password) {
+            String::new()
+        } else {
+            let hash = self
+                .0
+                .access
+                .passwords
+                .hash(asked.password.clone(), &asked.hashed_password);
+            hash.await.map_err(status::refused)?
+        };
+        let user = asked.name.clone();
+        let header = self
+            .change(
+                &request,
+                Change::AddUser {
+                    user,
+                    password_hash,
+                },
+            )
+            .await?;
+        Ok(Response::new(pb::AuthUserAddResponse { header }))
+    }
+
+    async fn user_change_password(
+        &self,
+        request: Request<pb::AuthUserChangePasswordRequest>,
+    ) -> Answer<pb::AuthUserChangePasswordResponse> {
+        let asked = request.get_ref();
+        let hash = self
+            .0
+            .access
+            .passwords
+            .hash(asked.password.clone(), &asked.hashed_password);
+        let (user, password_hash) = (asked.name.clone(), hash.await.map_err(status::refused)?);
+        let header = self
+            .change(
+                &request,
+                Change::SetPassword {
+                    user,
+                    password_hash,
+                },
+            )
+            .await?;
+        Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
+    }
+
+    async fn user_get(
+        &self,
+        request: Request<pb::AuthUserGetRequest>,
+    ) -> Answer<pb::AuthUserGetResponse> {
+        let (policy, name) = (self.newest(&request).await?, &request.get_ref().name);
+        let caller = Caller::of(request.extensions());
+        caller.is_about(format_args!("user {name}"));
+        check_reader(&policy, &caller.identity, |own| own == name)?;
+        let user = policy.record().users.get(name);
+        Ok(Response::new(pb::AuthUserGetResponse {
+            header: self.header(&request),
+            roles: user
+                .ok_or_else(|| status::refused(Refusal::UserNotFound))?
+                .roles
+                .clone(),
+        }))
+    }
+
+    async fn user_list(
+        &self,
+        request: Request<pb::AuthUserListRequest>,
+    ) -> Answer<pb::AuthUserListResponse> {
+        let users = self
+            .newest(&request)
+            .await?
+            .record()
+            .users
+            .keys()
+            .cloned()
+            .collect();
+        let header = self.header(&request);
+        Ok(Response::new(pb::AuthUserListResponse { header, users }))
+    }
+
+    async fn role_get(
+        &self,
+        request: Request<pb::AuthRoleGetRequest>,
+    ) -> Answer<pb::AuthRoleGetResponse> {
+        let (policy, name) = (self.newest(&request).await?, &request.get_ref().role);
+        let (record, caller) = (policy.record(), Caller::of(request.extensions()));
+        caller.is_about(format_args!("role {name}"));
+        let has_role = |own: &str| {
+            record
+                .users
+                .get(own)
+                .is_some_and(|user| user.roles.contains(name))
+        };
+        check_reader(&policy, &caller.identity, has_role)?;
+        let role = record
+            .roles
+            .get(name)
+            .ok_or_else(|| status::refused(Refusal::RoleNotFound))?;
+        let keyspace = self.keyspace(&request)?;
+        let here = role
+            .permissions
+            .iter()
+            .filter(|held| held.keyspace == keyspace);
+        Ok(Response::new(pb::AuthRoleGetResponse {
+            header: self.header(&request),
+            perm: here.filter_map(|held| held.perm.clone()).collect(),
+            holdfast_permissions: role.permissions.clone(),
+        }))
+    }
+
+    async fn role_list(
+        &self,
+        request: Request<pb::AuthRoleListRequest>,
+    ) -> Answer<pb::AuthRoleListResponse> {
+        let roles = self
+            .newest(&request)
+            .await?
+            .record()
+            .roles
+            .keys()
+            .cloned()
+            .collect();
+        let header = self.header(&request);
+        Ok(Response::new(pb::AuthRoleListResponse { header, roles }))
+    }
+
+    async fn role_grant_permission(
+        &self,
+        request: Request<pb::AuthRoleGrantPermissionRequest>,
+    ) -> Answer<pb::AuthRoleGrantPermissionResponse> {
+        let (asked, keyspace) = (request.get_ref(), self.keyspace(&request)?);
+        // The keyspace may be created later.
+        holdfast_keyspace::name::check(keyspace).map_err(|why| {
+            status::bad_metadata(holdfast_proto::metadata::KEYSPACE, &why.to_string())
+        })?;
+        let change = Change::GrantPermission {
+            role: asked.name.clone(),
+            keyspace: keyspace.to_owned(),
+            permission: asked
+                .perm
+                .clone()
+                .ok_or_else(|| status::refused(Refusal::PermissionNotGiven))?,
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthRoleGrantPermissionResponse {
+            header,
+        }))
+    }
+
+    async fn role_revoke_permission(
+        &self,
+        request: Request<pb::AuthRoleRevokePermissionRequest>,
+    ) -> Answer<pb::AuthRoleRevokePermissionResponse> {
+        let asked = request.get_ref();
+        let change = Change::RevokePermission {
+            role: asked.role.clone(),
+            keyspace: self.keyspace(&request)?.to_owned(),
+            key: asked.key.clone(),
+            end: asked.range_end.clone(),
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthRoleRevokePermissionResponse {
+            header,
+        }))
+    }
+
+    async fn auth_disable(
+        &self,
+        request: Request<pb::AuthDisableRequest>,
+    ) -> Answer<pb::AuthDisableResponse> {
+        let change = Change::Disable;
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthDisableResponse { header }))
+    }
+
+    async fn user_delete(
+        &self,
+        request: Request<pb::AuthUserDeleteRequest>,
+    ) -> Answer<pb::AuthUserDeleteResponse> {
+        let asked = request.get_ref();
+        let change = Change::DeleteUser {
+            user: asked.name.clone(),
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthUserDeleteResponse { header }))
+    }
+
+    async fn user_grant_role(
+        &self,
+        request: Request<pb::AuthUserGrantRoleRequest>,
+    ) -> Answer<pb::AuthUserGrantRoleResponse> {
+        let asked = request.get_ref();
+        let change = Change::GrantRole {
+            user: asked.user.clone(),
+            role: asked.role.clone(),
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
+    }
+
+    async fn user_revoke_role(
+        &self,
+        request: Request<pb::AuthUserRevokeRoleRequest>,
+    ) -> Answer<pb::AuthUserRevokeRoleResponse> {
+        let asked = request.get_ref();
+        let change = Change::RevokeRole {
+            user: asked.name.clone(),
+            role: asked.role.clone(),
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
+    }
+
+    async fn role_add(
+        &self,
+        request: Request<pb::AuthRoleAddRequest>,
+    ) -> Answer<pb::AuthRoleAddResponse> {
+        let asked = request.get_ref();
+        let change = Change::AddRole {
+            role: asked.name.clone(),
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthRoleAddResponse { header }))
+    }
+
+    async fn role_delete(
+        &self,
+        request: Request<pb::AuthRoleDeleteRequest>,
+    ) -> Answer<pb::AuthRoleDeleteResponse> {
+        let asked = request.get_ref();
+        let change = Change::DeleteRole {
+            role: asked.role.clone(),
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
+    }
+}

@@ -1,0 +1,247 @@
+//! etcd's Cluster service: lists and changes the members, with etcd's errors.
+//!
+//! A removed member disappears from this list at once, although its replicas may still be moving.
+
+use std::{sync::Arc, time::Instant};
+
+use holdfast_controller::membership::MembershipError;
+use holdfast_keyspace::roster::changes::RuleError;
+use holdfast_proto::etcdserverpb::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader, cluster_server::Cluster,
+};
+use holdfast_proto::v1::{self, MemberState};
+use tonic::{Request, Response, Status};
+
+use crate::limits;
+use crate::{
+    access::Caller,
+    admin::membership,
+    context::{self, ServiceContext},
+    forward::no_replica::Elsewhere,
+    status,
+};
+
+/// Serves etcd's Cluster API.
+pub(crate) struct ClusterService {
+    context: Arc<ServiceContext>,
+}
+
+impl ClusterService {
+    pub(crate) fn new(context: Arc<ServiceContext>) -> Self {
+        Self { context }
+    }
+
+    fn members(&self) -> Vec<Member> {
+        let roster = self.context.registry.members.now();
+        let members = roster
+            .members
+            .iter()
+            .filter(|member| !member.is_departing());
+        members.map(as_in_etcd).collect()
+    }
+
+    /// The header of a change. Clients discard an answer whose term is lower than that of their keyspace.
+    async fn header<T: Sync>(&self, request: &Request<T>) -> Option<ResponseHeader> {
+        let term = match self.context.group(request).await {
+            Ok(group) => group.leadership().borrow().term,
+            Err(refused) => match Elsewhere::of(&refused) {
+                Some(elsewhere) => {
+                    self.context
+                        .header_if_known(elsewhere.keyspace())
+                        .await
+                        .raft_term
+                }
+                None => 0,
+            },
+        };
+        Some(self.context.header(0, term))
+    }
+}
+
+#[tonic::async_trait]
+impl Cluster for ClusterService {
+    async fn member_list(
+        &self,
+        request: Request<MemberListRequest>,
+    ) -> Result<Response<MemberListResponse>, Status> {
+        let linearizable = request.get_ref().linearizable;
+        let term = match self.context.group(&request).await {
+            Ok(group) => {
+                if linearizable {
+                    group
+                        .linearizable(context::deadline(request.metadata()))
+                        .await
+                        .map_err(|e| status::group(&e))?;
+                }
+                group.leadership().borrow().term
+            }
+            // That the cluster goes on is proven by whoever has a replica.
+            Err(refused) if Elsewhere::of(&refused).is_some() => {
+                let keyspace = Elsewhere::of(&refused).map_or("", Elsewhere::keyspace);
+                let header = if linearizable || context::wants_leader(request.metadata().as_ref()) {
+                    let deadline = context::deadline(request.metadata());
+                    self.context.header_elsewhere(keyspace, deadline).await?
+                } else {
+                    self.context.header_if_known(keyspace).await
+                };
+                header.raft_term
+            }
+            // The list itself is known even while the node waits for its cluster, but not that it
+            // is the newest one, nor that there is a leader.
+            Err(_) if !linearizable && !context::wants_leader(request.metadata().as_ref()) => 0,
+            Err(refused) => return Err(refused),
+        };
+        if linearizable {
+            // The system keyspace has voters of its own. Without its quorum, the roster cannot have changed lately.
+            let soon = context::deadline(request.metadata())
+                .min(Instant::now() + limits::LEADER_SILENCE_MAX);
+            let _ = self.context.registry.read(soon).await;
+        }
+        Ok(Response::new(MemberListResponse {
+            // Members have no revision: as in etcd, the header tells none.
+            header: Some(self.context.header(0, term)),
+            members: self.members(),
+        }))
+    }
+
+    async fn member_add(
+        &self,
+        request: Request<MemberAddRequest>,
+    ) -> Result<Response<MemberAddResponse>, Status> {
+        Caller::of(request.extensions()).is_about(request.get_ref().peer_ur_ls.join(","));
+        let deadline = context::deadline(request.metadata());
+        let asked = request.get_ref();
+        let state = if asked.is_learner {
+            MemberState::Learner
+        } else {
+            MemberState::Active
+        };
+        let added = self
+            .context
+            .membership
+            .add("", only_url(&asked.peer_ur_ls)?, state, deadline)
+            .await;
+        Ok(Response::new(MemberAddResponse {
+            member: Some(as_in_etcd(&added.map_err(refused)?)),
+            header: self.header(&request).await,
+            members: self.members(),
+        }))
+    }
+
+    async fn member_remove(
+        &self,
+        request: Request<MemberRemoveRequest>,
+    ) -> Result<Response<MemberRemoveResponse>, Status> {
+        Caller::of(request.extensions()).is_about(format_args!("member {}", request.get_ref().id));
+        let (id, deadline) = (request.get_ref().id, context::deadline(request.metadata()));
+        let header = self.header(&request).await;
+        if self
+            .context
+            .registry
+            .members
+            .now()
+            .member(id)
+            .is_some_and(v1::Member::is_departing)
+        {
+            return Err(refused(RuleError::NotFound(id).into()));
+        }
+        let removed = self
+            .context
+            .membership
+            .set_state(id, MemberState::Leaving, true, deadline);
+        removed.await.map_err(refused)?;
+        // Scripts stop the node next. Small keyspaces have moved by then.
+        let mut rosters = self.context.registry.members.subscribe();
+        let wait = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
+        let _ = tokio::time::timeout(wait, rosters.wait_for(|roster| roster.member(id).is_none()))
+            .await;
+        Ok(Response::new(MemberRemoveResponse {
+            header,
+            members: self.members(),
+        }))
+    }
+
+    async fn member_update(
+        &self,
+        request: Request<MemberUpdateRequest>,
+    ) -> Result<Response<MemberUpdateResponse>, Status> {
+        Caller::of(request.extensions()).is_about(format_args!("member {}", request.get_ref().id));
+        let deadline = context::deadline(request.metadata());
+        let url = only_url(&request.get_ref().peer_ur_ls)?;
+        let change = |member: &mut v1::Member| url.clone_into(&mut member.peer_url);
+        let updated = self
+            .context
+            .membership
+            .update(request.get_ref().id, change, deadline);
+        updated.await.map_err(refused)?;
+        Ok(Response::new(MemberUpdateResponse {
+            header: self.header(&request).await,
+            members: self.members(),
+        }))
+    }
+
+    async fn member_promote(
+        &self,
+        request: Request<MemberPromoteRequest>,
+    ) -> Result<Response<MemberPromoteResponse>, Status> {
+        Caller::of(request.extensions()).is_about(format_args!("member {}", request.get_ref().id));
+        let deadline = context::deadline(request.metadata());
+        let promoted = self
+            .context
+            .membership
+            .promote(request.get_ref().id, deadline);
+        promoted.await.map_err(refused)?;
+        Ok(Response::new(MemberPromoteResponse {
+            header: self.header(&request).await,
+            members: self.members(),
+        }))
+    }
+}
+
+fn as_in_etcd(member: &v1::Member) -> Member {
+    let client_url = member.has_started().then(|| member.client_url.clone());
+    Member {
+        id: member.id,
+        // Clients take a member without a name for one that has not started.
+        name: client_url
+            .as_ref()
+            .map(|_| member.name.clone())
+            .unwrap_or_default(),
+        peer_ur_ls: vec![member.peer_url.clone()],
+        client_ur_ls: client_url.into_iter().collect(),
+        is_learner: member.state() == MemberState::Learner,
+    }
+}
+
+/// A node has one peer URL.
+fn only_url(urls: &[String]) -> Result<&str, Status> {
+    match urls {
+        [url] => Ok(url.trim_end_matches('/')),
+        _ => Err(Status::invalid_argument(INVALID_URLS)),
+    }
+}
+
+const INVALID_URLS: &str = "etcdserver: given member URLs are invalid";
+
+fn refused(error: MembershipError) -> Status {
+    let message = match error {
+        MembershipError::Rule(RuleError::Invalid(..)) => {
+            return Status::invalid_argument(INVALID_URLS);
+        }
+        MembershipError::Rule(RuleError::NotFound(_)) => {
+            return Status::not_found("etcdserver: member not found");
+        }
+        MembershipError::Rule(RuleError::Taken { .. }) => "Peer URLs already exists",
+        MembershipError::Rule(RuleError::LastMember(_)) | MembershipError::NoQuorum { .. } => {
+            "re-configuration failed due to not enough started members"
+        }
+        MembershipError::NoLearner(_) => "can only promote a learner member",
+        MembershipError::Behind(_) => {
+            "can only promote a learner member which is in sync with leader"
+        }
+        other => return membership::refused(other),
+    };
+    Status::failed_precondition(format!("etcdserver: {message}"))
+}

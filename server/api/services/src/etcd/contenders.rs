@@ -1,0 +1,322 @@
+//! The queue behind a lock or an election.
+//!
+//! Each contender has the key `NAME/LEASE`, with its lease in hexadecimal. The key with the lowest
+//! create revision holds the lock. etcd's clients use the same keys, so both kinds of contender mix.
+//! A contender watches only the one before it, so a release wakes one waiter.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_consensus::{
+    group::Group,
+    watch::{Feed, KeyRange, Update, Watch},
+};
+use holdfast_proto::{
+    etcdserverpb::{
+        Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
+        ResponseHeader, TxnRequest, TxnResponse,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+        lease_server::Lease,
+        range_request::{SortOrder, SortTarget},
+        request_op::Request as Operation,
+        response_op::Response as Answer,
+    },
+    metadata::KEYSPACE,
+    mvccpb::{Event, KeyValue},
+};
+use prost::Message;
+use tokio::sync::oneshot;
+use tonic::{Code, Request, Status};
+
+use super::{kv::KvService, lease::LeaseService, watch::replica_lost};
+use crate::{access::Caller, context::ServiceContext, status};
+
+/// Time to live of the lease that a contender without one gets, as in etcd.
+const OWN_LEASE_TTL_SECONDS: i64 = 60;
+
+/// The queues of one keyspace that has a replica on this node.
+#[derive(Clone)]
+pub(crate) struct Queues {
+    context: Arc<ServiceContext>,
+    group: Arc<Group>,
+    caller: Arc<Caller>,
+}
+
+/// A contender that is first in its queue.
+pub(crate) struct Holder {
+    pub header: Option<ResponseHeader>,
+    pub key: Bytes,
+    pub create_revision: i64,
+    pub lease: i64,
+}
+
+/// The keys of all contenders for `name`.
+pub(crate) fn keys_of(name: &[u8]) -> KeyRange {
+    KeyRange {
+        key: [name, b"/"].concat().into(),
+        end: [name, b"0"].concat().into(),
+    }
+}
+
+/// Reads the first contender of a queue.
+pub(crate) fn first_of(name: &[u8]) -> RangeRequest {
+    let keys = keys_of(name);
+    RangeRequest {
+        key: keys.key,
+        range_end: keys.end,
+        limit: 1,
+        sort_order: SortOrder::Ascend.into(),
+        sort_target: SortTarget::Create.into(),
+        ..Default::default()
+    }
+}
+
+/// Holds if the key was created at this revision.
+pub(crate) fn created_at(key: &Bytes, revision: i64) -> Compare {
+    let expected = TargetUnion::CreateRevision(revision);
+    equal(key, CompareTarget::Create, expected)
+}
+
+fn equal(key: &Bytes, target: CompareTarget, expected: TargetUnion) -> Compare {
+    Compare {
+        result: CompareResult::Equal.into(),
+        target: target.into(),
+        key: key.clone(),
+        range_end: Bytes::new(),
+        target_union: Some(expected),
+    }
+}
+
+pub(crate) fn delete(key: &Bytes) -> Operation {
+    Operation::RequestDeleteRange(DeleteRangeRequest {
+        key: key.clone(),
+        ..Default::default()
+    })
+}
+
+fn get(key: &Bytes) -> Operation {
+    Operation::RequestRange(RangeRequest {
+        key: key.clone(),
+        ..Default::default()
+    })
+}
+
+/// The first key that the operation at this position has read.
+pub(crate) fn found(answer: &TxnResponse, position: usize) -> Option<&KeyValue> {
+    match &answer.responses.get(position)?.response {
+        Some(Answer::ResponseRange(range)) => range.kvs.first(),
+        _ => None,
+    }
+}
+
+pub(crate) fn revision(answer: &TxnResponse) -> i64 {
+    answer.header.map_or(0, |header| header.revision)
+}
+
+/// etcd reports a wrong request to these services with the code `Unknown`. Codes that ask for a retry are kept.
+fn as_in_etcd(status: Status) -> Status {
+    let is_wrong_request = matches!(
+        status.code(),
+        Code::InvalidArgument | Code::NotFound | Code::PermissionDenied
+    );
+    if is_wrong_request && status.message().starts_with("etcdserver:") {
+        return Status::unknown(status.message());
+    }
+    status
+}
+
+impl Queues {
+    /// Those of the keyspace that a request names.
+    pub async fn of<T: Sync>(
+        context: &Arc<ServiceContext>,
+        request: &Request<T>,
+    ) -> Result<Self, Status> {
+        let group = context.group(request).await?;
+        let context = context.clone();
+        let caller = Caller::of(request.extensions()).clone();
+        Ok(Queues {
+            context,
+            group,
+            caller,
+        })
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        let name = self.group.keyspace().parse();
+        let name = name.expect("the name of a keyspace is ASCII");
+        request.metadata_mut().insert(KEYSPACE, name);
+        request.extensions_mut().insert(self.caller.clone());
+        request
+    }
+
+    /// Runs the operations in one transaction, if the condition holds.
+    pub async fn txn(
+        &self,
+        condition: Option<Compare>,
+        operations: impl IntoIterator<Item = Operation>,
+    ) -> Result<TxnResponse, Status> {
+        let operations = operations.into_iter().map(Some);
+        let txn = TxnRequest {
+            compare: condition.into_iter().collect(),
+            success: operations.map(|request| RequestOp { request }).collect(),
+            failure: Vec::new(),
+        };
+        // The call may have waited for long.
+        self.context.access.policies.confirm().await?;
+        let kv = KvService::new(self.context.clone(), self.context.reads.clone());
+        let answer = kv.answer_txn(self.request(txn)).await;
+        Ok(answer.map_err(as_in_etcd)?.into_inner())
+    }
+
+    /// Joins the queue and waits until the contender is first. If the caller gives up, the contender leaves.
+    pub async fn acquire(self, name: Bytes, lease: i64, value: Bytes) -> Result<Holder, Status> {
+        let (mut sender, receiver) = oneshot::channel();
+        // A task, because leaving the queue must go on after the call was dropped.
+        holdfast_host::task::spawn(async move {
+            let (mut holder, written_at) = match self.join(&name, lease, value).await {
+                Ok(joined) => joined,
+                Err(status) => return drop(sender.send(Err(status))),
+            };
+            let key = holder.key.clone();
+            let mut may_be_held = holder.create_revision < written_at;
+            let waited = tokio::select! {
+                waited = self.wait_until_first(&name, &mut holder, &mut may_be_held) => waited,
+                () = sender.closed() => Err(Status::cancelled("etcdserver: request canceled")),
+            };
+            let is_first = waited.is_ok();
+            let is_told = sender.send(waited.map(|()| holder)).is_ok();
+            if !(may_be_held || is_first && is_told) {
+                // A repeated call has written the key again, and may hold the lock by now. Its key must stay.
+                let unchanged = TargetUnion::ModRevision(written_at);
+                let unchanged = equal(&key, CompareTarget::Mod, unchanged);
+                // If this fails, the key goes with its lease.
+                let _ = self.txn(Some(unchanged), [delete(&key)]).await;
+            }
+        });
+        let answer = receiver.await;
+        answer.map_err(|_| Status::internal("holdfast: waiting for the lock failed"))?
+    }
+
+    /// Writes the contender's key. A contender that is already in the queue keeps its place.
+    /// Returns the revision of the write too.
+    async fn join(
+        &self,
+        name: &[u8],
+        mut lease: i64,
+        value: Bytes,
+    ) -> Result<(Holder, i64), Status> {
+        if lease == 0 {
+            let grant = self.request(LeaseGrantRequest {
+                ttl: OWN_LEASE_TTL_SECONDS,
+                id: 0,
+            });
+            let leases = LeaseService::new(self.context.clone());
+            lease = leases.lease_grant(grant).await?.get_ref().id;
+        }
+        let sign = if lease < 0 { "-" } else { "" };
+        let suffix = format!("/{sign}{:x}", lease.unsigned_abs());
+        let key = Bytes::from([name, suffix.as_bytes()].concat());
+        let put = Operation::RequestPut(PutRequest {
+            key: key.clone(),
+            value,
+            lease,
+            ..Default::default()
+        });
+        let answer = self.txn(None, [put, get(&key)]).await?;
+        let holder = Holder {
+            header: answer.header,
+            create_revision: found(&answer, 1).map_or(0, |kv| kv.create_revision),
+            key,
+            lease,
+        };
+        Ok((holder, revision(&answer)))
+    }
+
+    /// Clears `may_be_held` when it sees a contender before this one: then no earlier call has got the lock.
+    async fn wait_until_first(
+        &self,
+        name: &[u8],
+        me: &mut Holder,
+        may_be_held: &mut bool,
+    ) -> Result<(), Status> {
+        let before_me = Operation::RequestRange(RangeRequest {
+            sort_order: if holdfast_planted::waits_only_for_holder() {
+                SortOrder::Ascend.into()
+            } else {
+                SortOrder::Descend.into()
+            },
+            max_create_revision: me.create_revision - 1,
+            keys_only: true,
+            ..first_of(name)
+        });
+        loop {
+            let still_there = created_at(&me.key, me.create_revision);
+            let answer = self.txn(Some(still_there), [before_me.clone()]).await?;
+            if !answer.succeeded {
+                return Err(Status::unknown("mutex: session is expired"));
+            }
+            let Some(before) = found(&answer, 0) else {
+                me.header = answer.header;
+                return Ok(());
+            };
+            *may_be_held = false;
+            let deletions = [&before.key, &me.key].map(|key| Watch {
+                range: KeyRange {
+                    key: Bytes::copy_from_slice(key),
+                    end: Bytes::new(),
+                },
+                next: revision(&answer) + 1,
+                no_put: true,
+                ..Watch::default()
+            });
+            self.next_events(name, &mut self.feed(deletions)).await?;
+            holdfast_planted::planted!(LockWithTwoHolders => return Ok(()));
+        }
+    }
+
+    pub fn feed(&self, watches: impl IntoIterator<Item = Watch>) -> Feed {
+        let history_reads = self.context.watches.history_reads.clone();
+        let mut feed = Feed::new(self.group.watch_hub(), history_reads);
+        for (id, watch) in (0..).zip(watches) {
+            feed.add(id, watch);
+        }
+        feed
+    }
+
+    /// Waits for events of the queue `name`. `None` if the caller must read the keys again: events were lost to a
+    /// compaction, or permissions have changed.
+    pub async fn next_events(
+        &self,
+        name: &[u8],
+        feed: &mut Feed,
+    ) -> Result<Option<Vec<Event>>, Status> {
+        let access = &self.context.access;
+        let (mut all, mut policies) = (Vec::new(), access.policies.changes());
+        while all.is_empty() {
+            tokio::select! {
+                () = feed.ready() => {}
+                _ = policies.changed() => return Ok(None),
+                status = self.lost() => return Err(status),
+            }
+            for update in feed.updates().await.map_err(status::not_served)? {
+                let Update::Events { events, .. } = update else {
+                    return Ok(None);
+                };
+                let decode = |event| Event::decode(event).expect("this node has encoded it");
+                all.extend(events.messages().map(decode));
+            }
+        }
+        access.policies.confirm().await?;
+        let permitted = access
+            .permit_keys(&self.caller, self.group.keyspace(), &first_of(name))
+            .await;
+        Ok(permitted.ok().map(|()| all))
+    }
+
+    /// Waits until the keyspace has left this node. Returns the status that sends the client elsewhere.
+    pub async fn lost(&self) -> Status {
+        replica_lost(self.context.clone(), self.group.clone()).await;
+        Status::unavailable("etcdserver: server stopped")
+    }
+}

@@ -1,0 +1,358 @@
+//! The KV service: validates a request, reads the local state or proposes a write, and responds.
+
+pub(crate) mod fast_path;
+pub(crate) mod large_reads;
+mod listing;
+#[cfg(feature = "planted-bugs")]
+pub(crate) mod planted;
+pub(crate) mod read_shape;
+pub(crate) mod staleness;
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_access::UsesKeys;
+use holdfast_consensus::group::{Group, GroupError};
+use holdfast_mvcc as mvcc;
+use holdfast_mvcc::{ReadError, Revisions, validate};
+use holdfast_planted::planted;
+use holdfast_proto::{
+    command::{Answer, answer::Result as Outcome, command::Op},
+    etcdserverpb::{
+        CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+        PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
+        kv_server::Kv,
+    },
+};
+use holdfast_transport::Forwarded;
+use prost::Message;
+use tonic::{Request, Response, Status, codegen::BoxStream};
+
+use self::listing::Pinned;
+use self::{
+    large_reads::{self, Held, LargeReads, Reading, WalkError, Walked},
+    read_shape::ReadShape,
+    staleness,
+};
+use crate::{
+    context::{self, ServiceContext},
+    forward::degraded,
+    status,
+};
+
+/// Serves etcd's KV API.
+pub(crate) struct KvService {
+    context: Arc<ServiceContext>,
+    reads: Arc<LargeReads>,
+}
+
+impl KvService {
+    pub(crate) fn new(context: Arc<ServiceContext>, reads: Arc<LargeReads>) -> Self {
+        Self { context, reads }
+    }
+
+    fn check_size(&self, request: &impl Message) -> Result<(), Status> {
+        validate::size(request.encoded_len(), self.context.request_bytes_max())
+            .map_err(status::invalid)
+    }
+
+    /// Proposes a write, and gives its outcome with the term it was applied in.
+    pub(crate) async fn write<T: UsesKeys + Sync>(
+        &self,
+        request: Request<T>,
+        op: impl FnOnce(T) -> Op,
+    ) -> Result<(Outcome, u64), Status> {
+        let group = self.context.permitted_group(&request).await?;
+        group.admit_request().map_err(|e| status::group(&e))?;
+        let retry_id = self.context.own_retry_id(&request)?;
+        let deadline = context::deadline(request.metadata());
+        if request.extensions().get::<Forwarded>().is_none() {
+            if group.is_degraded() {
+                return Err(degraded::refusal(&group, &request));
+            }
+            group.took_write();
+        }
+        self.propose(&group, retry_id, op(request.into_inner()), deadline)
+            .await
+    }
+
+    async fn propose(
+        &self,
+        group: &Group,
+        retry_id: context::RetryId,
+        op: Op,
+        deadline: Instant,
+    ) -> Result<(Outcome, u64), Status> {
+        let proposed = group
+            .propose(retry_id.command(op), deadline)
+            .await
+            .inspect_err(|_| self.context.metrics.proposals_failed.inc())
+            .map_err(|e| status::group(&e))?;
+        match proposed.answer {
+            Answer {
+                result: Some(Outcome::Error(error)),
+            } => Err(status::answered(&error)),
+            Answer {
+                result: Some(outcome),
+            } => Ok((outcome, proposed.term)),
+            Answer { result: None } => Err(Status::internal("holdfast: the command has no answer")),
+        }
+    }
+
+    /// Waits until a compaction has given its space back, for as long as the client does: it has taken
+    /// effect already, and a snapshot or a slow disk may hold the removal back.
+    async fn until_collected(&self, group: &Group, revision: i64) -> Result<(), Status> {
+        let mut leadership = group.leadership();
+        let mut stopping = self.context.stopping.subscribe();
+        tokio::select! {
+            () = group.collected_to(revision) => return Ok(()),
+            _ = leadership.wait_for(|now| now.stopped.is_some()) => {}
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+        }
+        // The compaction has taken effect, so nobody may be told that nothing was done.
+        Err(status::group(&GroupError::LeaderLost))
+    }
+
+    /// Reads local state, after a round of the leader unless a stale answer is good enough.
+    async fn read<Q, A>(
+        &self,
+        request: Request<Q>,
+        shape: ReadShape,
+        read: impl Fn(&Walked<'_>, Revisions, &Q) -> Result<A, ReadError<WalkError>>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Result<(A, u64, Beside), Status>
+    where
+        Q: UsesKeys + Send + Sync + 'static,
+        A: Send + 'static,
+    {
+        let group = self.context.permitted_group(&request).await?;
+        group.admit_request().map_err(|e| status::group(&e))?;
+        let mut beside = Beside::default();
+        if shape.is_serializable() {
+            beside.staleness = staleness::settle(&group, request.metadata()).await?;
+        } else {
+            match group
+                .linearizable(context::deadline(request.metadata()))
+                .await
+            {
+                Ok(()) => {}
+                Err(_) if group.is_degraded() => return Err(degraded::refusal(&group, &request)),
+                Err(error) => return Err(status::group(&error)),
+            }
+        }
+        let request = request.into_inner();
+        let term = group.leadership().borrow().term;
+        planted!(SerializableGoesBack => if shape.is_serializable() {
+            let (revisions, view) = self::planted::kept_by_this_thread(&group);
+            let answer = read(&Reading::small().of(&view), revisions, &request);
+            return Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside));
+        });
+        if shape.is_small() {
+            return Ok((read_small(&group, &request, &read)?, term, beside));
+        }
+        let done = self.reads.run(move |reading| {
+            let snapshots_installed = group.raft().shared().snapshots_installed();
+            let (published, view, pin) = group.read_pinned();
+            let answer = read(&reading.of(&view), published.revisions, &request);
+            let pinned = Pinned {
+                group: Arc::downgrade(&group),
+                pin,
+                snapshots_installed,
+            };
+            (answer, pinned)
+        });
+        let ((answer, pinned), held) = done.await?;
+        beside.held = Some(held);
+        beside.pinned = Some(pinned);
+        Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside))
+    }
+}
+
+/// What goes with the answer of a read.
+#[derive(Default)]
+struct Beside {
+    /// Memory of a large answer, kept until it is sent.
+    held: Option<Held>,
+    /// Lets a large read go on at the same revision.
+    pinned: Option<Pinned>,
+    /// How old a serializable answer may be at most, if that is known.
+    staleness: Option<Duration>,
+}
+
+/// Reads at the published revision; once more, and pinned, if superseded versions may have been removed
+/// from under the read.
+fn read_small<Q, A>(
+    group: &Group,
+    request: &Q,
+    read: &impl Fn(&Walked<'_>, Revisions, &Q) -> Result<A, ReadError<WalkError>>,
+) -> Result<A, Status> {
+    let reading = Reading::small();
+    let (published, view) = group.read();
+    let mut answer = read(&reading.of(&view), published.revisions, request);
+    if group.read().0.revisions.compact != published.revisions.compact {
+        let (published, view, _pin) = group.read_pinned();
+        answer = read(&reading.of(&view), published.revisions, request);
+    }
+    answer.map_err(|e| large_reads::refused(&e))
+}
+
+/// The calls, as futures that are not boxed.
+impl KvService {
+    pub(crate) async fn answer_range(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<RangeResponse>, Status> {
+        validate::range(request.get_ref()).map_err(status::invalid)?;
+        let shape = ReadShape::of_range(request.get_ref());
+        let (mut answer, term, beside) = self
+            .read(request, shape, |state, revisions, request| {
+                mvcc::range(state, revisions, request)
+            })
+            .await?;
+        self.context.complete(&mut answer.header, term);
+        Ok(answered(answer, beside))
+    }
+
+    pub(crate) async fn answer_put(
+        &self,
+        request: Request<PutRequest>,
+    ) -> Result<Response<PutResponse>, Status> {
+        validate::put(request.get_ref()).map_err(status::invalid)?;
+        self.check_size(request.get_ref())?;
+        match self.write(request, Op::Put).await? {
+            (Outcome::Put(mut answer), term) => {
+                self.context.complete(&mut answer.header, term);
+                Ok(Response::new(answer))
+            }
+            (other, _) => Err(mismatch(&other)),
+        }
+    }
+
+    pub(crate) async fn answer_delete_range(
+        &self,
+        request: Request<DeleteRangeRequest>,
+    ) -> Result<Response<DeleteRangeResponse>, Status> {
+        validate::delete_range(request.get_ref()).map_err(status::invalid)?;
+        self.check_size(request.get_ref())?;
+        match self.write(request, Op::DeleteRange).await? {
+            (Outcome::DeleteRange(mut answer), term) => {
+                self.context.complete(&mut answer.header, term);
+                Ok(Response::new(answer))
+            }
+            (other, _) => Err(mismatch(&other)),
+        }
+    }
+
+    pub(crate) async fn answer_txn(
+        &self,
+        request: Request<TxnRequest>,
+    ) -> Result<Response<TxnResponse>, Status> {
+        validate::txn(request.get_ref(), self.context.config.limits.txn_ops_max)
+            .map_err(status::invalid)?;
+        let (mut answer, term, beside) = if mvcc::is_read_only(request.get_ref()) {
+            let shape = ReadShape::of_txn(request.get_ref());
+            self.read(request, shape, |state, revisions, request| {
+                mvcc::read_txn(state, revisions, request)
+            })
+            .await?
+        } else {
+            self.check_size(request.get_ref())?;
+            #[cfg(feature = "planted-bugs")]
+            let request = {
+                let group = self.context.group(&request).await?;
+                request.map(|txn| self::planted::without_what_holds_here(&group, txn))
+            };
+            match self.write(request, Op::Txn).await? {
+                (Outcome::Txn(answer), term) => (answer, term, Beside::default()),
+                (other, _) => return Err(mismatch(&other)),
+            }
+        };
+        self.context.complete(&mut answer.header, term);
+        Ok(answered(answer, beside))
+    }
+
+    async fn answer_compact(
+        &self,
+        request: Request<CompactionRequest>,
+    ) -> Result<Response<CompactionResponse>, Status> {
+        let CompactionRequest { revision, physical } = *request.get_ref();
+        let group = self.context.group(&request).await?;
+        match self.write(request, Op::Compact).await? {
+            (Outcome::Compact(mut answer), term) => {
+                if physical {
+                    self.until_collected(&group, revision).await?;
+                }
+                self.context.complete(&mut answer.header, term);
+                Ok(Response::new(answer))
+            }
+            (other, _) => Err(mismatch(&other)),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Kv for KvService {
+    async fn range(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<RangeResponse>, Status> {
+        self.serve_range(request).await
+    }
+
+    async fn range_stream(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<BoxStream<RangeStreamResponse>>, Status> {
+        self.serve_range_stream(request).await
+    }
+
+    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+        self.answer_put(request).await
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<DeleteRangeRequest>,
+    ) -> Result<Response<DeleteRangeResponse>, Status> {
+        self.answer_delete_range(request).await
+    }
+
+    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
+        self.answer_txn(request).await
+    }
+
+    async fn compact(
+        &self,
+        request: Request<CompactionRequest>,
+    ) -> Result<Response<CompactionResponse>, Status> {
+        self.answer_compact(request).await
+    }
+}
+
+fn answered<A>(answer: A, beside: Beside) -> Response<A> {
+    let mut answer = Response::new(answer);
+    staleness::tell(&mut answer, beside.staleness);
+    if let Some(held) = beside.held {
+        held.until_sent(&mut answer);
+    }
+    answer
+}
+
+/// An answer to another operation than was asked: two requests share a retry id.
+pub(crate) fn mismatch(outcome: &Outcome) -> Status {
+    let answered = match outcome {
+        Outcome::Error(_) => "an error",
+        Outcome::Put(_) => "a put",
+        Outcome::DeleteRange(_) => "a delete",
+        Outcome::Txn(_) => "a txn",
+        Outcome::Compact(_) => "a compaction",
+        _ => "another request",
+    };
+    Status::invalid_argument(format!(
+        "holdfast: this retry id was used before, for {answered}; number every request anew"
+    ))
+}

@@ -1,0 +1,488 @@
+//! Answers simple KV calls without the gRPC library.
+//!
+//! Most requests are one uncompressed message that has arrived completely. For these, the library's routing, message
+//! streams and boxing cost more than the work itself.
+//!
+//! ```text
+//!                       ┌ Put, Range, Txn, DeleteRange
+//!   request ─ plain? ───┤  one frame with one message ─▶ KvService ─▶ one frame, trailers
+//!                       └ anything else ─▶ the library's layers and services, with the request unchanged
+//! ```
+//!
+//! On both paths, a request for a keyspace without a local replica is forwarded unchanged ([`crate::forward`]).
+//!
+//! - A client sees the same result on both paths. The library reports every malformed request: it also receives the
+//!   bytes that the fast path has already read.
+//! - A read that may be large goes through the library, because its response is bounded there.
+
+use std::{
+    convert::Infallible,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll},
+    time::Instant,
+};
+
+use bytes::{Buf, Bytes};
+use holdfast_mvcc as mvcc;
+use holdfast_proto::{
+    etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, kv_server},
+    framing::{PREFIX_BYTES, framed},
+};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE};
+use http_body::{Frame, SizeHint};
+use prost::Message;
+use tonic::{Status, body::Body, codegen::StdError};
+use tower::Service;
+
+use super::{KvService, read_shape::ReadShape};
+use crate::limits;
+use crate::{
+    context::{self, ServiceContext},
+    forward::{self, no_replica::Elsewhere},
+    port::{bodies, deadline, protocol},
+};
+
+static GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+
+/// The calls that are answered here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Call {
+    Put,
+    Range,
+    Txn,
+    DeleteRange,
+}
+
+/// Has the work end at the deadline, if there is one.
+async fn within<W>(deadline: Option<Instant>, work: W) -> Result<Response<Answer>, Infallible>
+where
+    W: Future<Output = Result<Response<Answer>, Infallible>> + Unpin,
+{
+    match deadline {
+        Some(deadline) => deadline::until(deadline, work).await,
+        None => work.await,
+    }
+}
+
+impl Call {
+    fn of(path: &str) -> Option<Self> {
+        let method = path.strip_prefix('/')?;
+        let method = method.strip_prefix(kv_server::SERVICE_NAME)?;
+        match method {
+            "/Put" => Some(Call::Put),
+            "/Range" => Some(Call::Range),
+            "/Txn" => Some(Call::Txn),
+            "/DeleteRange" => Some(Call::DeleteRange),
+            _ => None,
+        }
+    }
+
+    fn path(self) -> &'static str {
+        match self {
+            Call::Put => "/etcdserverpb.KV/Put",
+            Call::Range => "/etcdserverpb.KV/Range",
+            Call::Txn => "/etcdserverpb.KV/Txn",
+            Call::DeleteRange => "/etcdserverpb.KV/DeleteRange",
+        }
+    }
+}
+
+/// Answers calls, or has `library` answer them.
+pub(crate) struct FastPath<S> {
+    context: Arc<ServiceContext>,
+    kv: Arc<KvService>,
+    library: S,
+    message_max: usize,
+}
+
+impl<S> FastPath<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone,
+{
+    /// Calls with messages of at most `message_max` bytes are for `kv`.
+    pub(crate) fn new(
+        context: Arc<ServiceContext>,
+        kv: Arc<KvService>,
+        library: S,
+        message_max: usize,
+    ) -> Self {
+        FastPath {
+            context,
+            kv,
+            library,
+            message_max,
+        }
+    }
+
+    /// The answer to a request, whatever it asks for.
+    pub(crate) fn answer<B>(
+        &self,
+        mut request: Request<B>,
+    ) -> impl Future<Output = Result<Response<Answer>, Infallible>>
+    where
+        B: http_body::Body<Data = Bytes, Error: Into<StdError> + Send + Unpin>
+            + Send
+            + Unpin
+            + 'static,
+    {
+        if let Some(authority) = context::Authority::of(&request) {
+            request.extensions_mut().insert(authority);
+        }
+        let deadline = deadline::of(request.headers());
+        let plain = !request.headers().contains_key(protocol::ENCODING)
+            && protocol::check_metadata(request.headers()).is_ok();
+        let call = Call::of(request.uri().path()).filter(|_| plain);
+        // Pinned where it is made: it is the larger part of what each request takes of memory. What is looked at
+        // before takes none, because it stands outside.
+        async move {
+            match call {
+                Some(call) => within(deadline, pin!(self.plain(call, request, deadline))).await,
+                None => within(deadline, Box::pin(self.by_library(request, deadline))).await,
+            }
+        }
+    }
+
+    async fn by_library<B>(
+        &self,
+        request: Request<B>,
+        deadline: Option<Instant>,
+    ) -> Result<Response<Answer>, Infallible>
+    where
+        B: http_body::Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
+    {
+        // Every message that is larger than one frame comes this way.
+        let (request, _share) =
+            bodies::metered(request.map(Body::new), &self.context.access.bodies);
+        let mut request = match self.runs_here(&request) {
+            true => request,
+            // Boxed because it is rare and large, and every request would carry room for it.
+            false => match Box::pin(self.elsewhere(request, deadline)).await {
+                Ok(request) => request,
+                Err(answer) => return Ok(answer),
+            },
+        };
+        if let Some(elsewhere) = self.context.around_degraded(&request) {
+            let diverted = self
+                .context
+                .divert(request, elsewhere, self.message_max, deadline);
+            request = match Box::pin(diverted).await {
+                Ok(request) => request,
+                Err(answer) => return Ok(answer.map(Answer::Library)),
+            };
+        }
+        let mut library = self.library.clone();
+        std::future::poll_fn(|cx| library.poll_ready(cx)).await?;
+        let answer = library.call(request).await?;
+        Ok(answer.map(Answer::Library))
+    }
+
+    /// Whether a request is for a group that runs here, or is for the library to judge in any case.
+    fn runs_here<B>(&self, request: &Request<B>) -> bool {
+        !forward::is_forwarded(request.uri().path())
+            || protocol::check_metadata(request.headers()).is_err()
+            || self
+                .context
+                .named(request.headers(), request.extensions())
+                .is_ok_and(|name| {
+                    self.context.keyspaces.by_name(name).is_some()
+                        || self.context.restores_here(request.uri().path(), name)
+                })
+    }
+
+    /// The answer to a request whose group does not run here, or the request again, if the group does now.
+    async fn elsewhere<B>(
+        &self,
+        request: Request<B>,
+        deadline: Option<Instant>,
+    ) -> Result<Request<B>, Response<Answer>>
+    where
+        B: http_body::Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
+    {
+        let (parts, body) = request.into_parts();
+        let refuse = |status: Status| status.into_http().map(Answer::Library);
+        let patience = deadline.unwrap_or_else(|| Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT);
+        let refusal = match self.context.named(&parts.headers, &parts.extensions) {
+            Err(refusal) => return Err(refuse(refusal)),
+            Ok(name) => {
+                let found = self.context.missing_group(name, &parts.headers, patience);
+                match found.await {
+                    Ok(_) => return Ok(Request::from_parts(parts, body)),
+                    Err(refusal) => refusal,
+                }
+            }
+        };
+        let Some(elsewhere) = Elsewhere::of(&refusal) else {
+            return Err(refuse(refusal));
+        };
+        let frame = self.context.whole_frame(Body::new(body), self.message_max);
+        let frame = frame.await.map_err(refuse)?;
+        let path = parts.uri.path();
+        let answer = self.context.forward(path, elsewhere, frame, deadline).await;
+        Err(answer.map(Answer::Library))
+    }
+
+    async fn plain<B>(
+        &self,
+        call: Call,
+        mut request: Request<B>,
+        deadline: Option<Instant>,
+    ) -> Result<Response<Answer>, Infallible>
+    where
+        B: http_body::Body<Data = Bytes, Error: Into<StdError> + Send + Unpin>
+            + Send
+            + Unpin
+            + 'static,
+    {
+        let (mut seen, mut frame) = (Seen::default(), None);
+        if let Some(message) = seen.message(request.body_mut(), self.message_max).await {
+            match self.served(call, message, request).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(refusal)) => {
+                    let refused = self.refused(call, refusal, seen.frame(), deadline);
+                    return Ok(Box::pin(refused).await.map(Answer::Library));
+                }
+                Err(for_library) => (request, frame) = (for_library, seen.frame()),
+            }
+        }
+        let request = request.map(|rest| Replayed { seen, rest });
+        let Ok(mut answer) = Box::pin(self.by_library(request, deadline)).await;
+        // The replica may have become degraded while a large read was waiting.
+        let refusal = answer.extensions_mut().remove::<Status>();
+        if let Some(refusal) = refusal.filter(|refusal| Elsewhere::of(refusal).is_some()) {
+            let refused = self.refused(call, refusal, frame, deadline);
+            answer = Box::pin(refused).await.map(Answer::Library);
+        }
+        Ok(answer)
+    }
+
+    /// The refusal of the service as an answer, or that of a node which has the keyspace if this one has not.
+    async fn refused(
+        &self,
+        call: Call,
+        refusal: Status,
+        frame: Option<Bytes>,
+        deadline: Option<Instant>,
+    ) -> Response<Body> {
+        match (Elsewhere::of(&refusal), frame) {
+            (Some(elsewhere), Some(frame)) => {
+                let forwarded = self
+                    .context
+                    .forward(call.path(), elsewhere, frame, deadline);
+                forwarded.await
+            }
+            _ => refusal.into_http(),
+        }
+    }
+
+    /// What the service answers, or the request again if it is for the library.
+    async fn served<B>(
+        &self,
+        call: Call,
+        message: Bytes,
+        request: Request<B>,
+    ) -> Result<Result<Response<Answer>, Status>, Request<B>> {
+        let kv = &self.kv;
+        let parts = |request: Request<B>| request.into_parts().0;
+        match call {
+            Call::Put => {
+                if let Ok(put) = PutRequest::decode(message) {
+                    return Ok(answer(kv.answer_put(asked(parts(request), put)).await));
+                }
+            }
+            Call::DeleteRange => {
+                if let Ok(delete) = DeleteRangeRequest::decode(message) {
+                    return Ok(answer(
+                        kv.answer_delete_range(asked(parts(request), delete)).await,
+                    ));
+                }
+            }
+            Call::Range => {
+                if let Ok(range) = RangeRequest::decode(message)
+                    && ReadShape::of_range(&range).is_small()
+                {
+                    return Ok(answer(kv.answer_range(asked(parts(request), range)).await));
+                }
+            }
+            Call::Txn => {
+                if let Ok(txn) = TxnRequest::decode(message)
+                    && (!mvcc::is_read_only(&txn) || ReadShape::of_txn(&txn).is_small())
+                {
+                    return Ok(answer(kv.answer_txn(asked(parts(request), txn)).await));
+                }
+            }
+        }
+        Err(request)
+    }
+}
+
+/// What was seen of a body, in order: the frame of the message, and one that may end the stream after it.
+struct Seen<B: http_body::Body>([Option<FrameOf<B>>; 2]);
+
+type FrameOf<B> = Result<Frame<<B as http_body::Body>::Data>, <B as http_body::Body>::Error>;
+
+impl<B: http_body::Body> Default for Seen<B> {
+    fn default() -> Self {
+        Seen([None, None])
+    }
+}
+
+impl<B: http_body::Body<Data = Bytes> + Unpin> Seen<B> {
+    /// The message of a body, if it is one that came in one frame and there is nothing more.
+    async fn message(&mut self, body: &mut B, message_max: usize) -> Option<Bytes> {
+        let Seen([first, second]) = self;
+        *first = next_frame(body).await;
+        let frame = first.as_ref()?.as_ref().ok()?;
+        let message = whole_message(frame.data_ref()?, message_max)?;
+        if !body.is_end_stream() {
+            // Some clients end a stream with a frame of its own.
+            *second = next_frame(body).await;
+            let ends = match second {
+                None => true,
+                Some(Ok(frame)) => {
+                    frame.data_ref().is_some_and(Bytes::is_empty) && body.is_end_stream()
+                }
+                Some(Err(_)) => false,
+            };
+            if !ends {
+                return None;
+            }
+        }
+        Some(message)
+    }
+
+    /// The frame of the message.
+    fn frame(&self) -> Option<Bytes> {
+        let frame = self.0[0].as_ref()?.as_ref().ok()?;
+        frame.data_ref().cloned()
+    }
+}
+
+async fn next_frame<B: http_body::Body + Unpin>(body: &mut B) -> Option<FrameOf<B>> {
+    std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await
+}
+
+/// The message that a frame consists of, if that is all.
+fn whole_message(frame: &Bytes, message_max: usize) -> Option<Bytes> {
+    let (prefix, message) = frame.split_at_checked(PREFIX_BYTES)?;
+    let (flag, mut length) = prefix.split_first()?;
+    let is_whole = *flag == 0 && length.get_u32() as usize == message.len();
+    (is_whole && message.len() <= message_max).then(|| frame.slice(PREFIX_BYTES..))
+}
+
+/// A message with what stands beside it, as the services want it.
+fn asked<T>(parts: http::request::Parts, message: T) -> tonic::Request<T> {
+    tonic::Request::from_parts(
+        tonic::metadata::MetadataMap::from_headers(parts.headers),
+        parts.extensions,
+        message,
+    )
+}
+
+fn answer<T: Message>(
+    answered: Result<tonic::Response<T>, Status>,
+) -> Result<Response<Answer>, Status> {
+    let (metadata, message, extensions) = answered?.into_parts();
+    let frame = framed(&message)
+        .ok_or_else(|| Status::resource_exhausted("holdfast: the answer is larger than 4 GiB"))?;
+    let mut response = Response::new(Answer::Message(frame));
+    *response.headers_mut() = metadata.into_headers();
+    *response.extensions_mut() = extensions;
+    response.headers_mut().insert(CONTENT_TYPE, GRPC.clone());
+    Ok(response)
+}
+
+/// The body of an answer.
+pub(crate) enum Answer {
+    /// One message with what stands before it, still to be sent, and the status after it.
+    Message(Bytes),
+    /// The status that all is well, still to be sent.
+    Status,
+    Done,
+    /// As the library makes it.
+    Library(Body),
+}
+
+impl From<Body> for Answer {
+    fn from(body: Body) -> Self {
+        Answer::Library(body)
+    }
+}
+
+impl http_body::Body for Answer {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = &mut *self;
+        let frame = match this {
+            Answer::Library(body) => return Pin::new(body).poll_frame(cx),
+            Answer::Done => return Poll::Ready(None),
+            Answer::Message(message) => {
+                let message = std::mem::take(message);
+                *this = Answer::Status;
+                Frame::data(message)
+            }
+            Answer::Status => {
+                *this = Answer::Done;
+                let mut trailers = HeaderMap::with_capacity(1);
+                trailers.insert(GRPC_STATUS, HeaderValue::from_static("0"));
+                Frame::trailers(trailers)
+            }
+        };
+        Poll::Ready(Some(Ok(frame)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Answer::Library(body) => body.is_end_stream(),
+            Answer::Done => true,
+            Answer::Message(_) | Answer::Status => false,
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Answer::Library(body) => body.size_hint(),
+            // Not exact: a length among the headers would say the same twice.
+            _ => SizeHint::default(),
+        }
+    }
+}
+
+/// A body of which something was looked at.
+struct Replayed<B: http_body::Body> {
+    seen: Seen<B>,
+    rest: B,
+}
+
+impl<B> http_body::Body for Replayed<B>
+where
+    B: http_body::Body<Data: Unpin, Error: Unpin> + Unpin,
+{
+    type Data = B::Data;
+    type Error = B::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+        let this = self.get_mut();
+        let seen = this.seen.0.iter_mut().find_map(Option::take);
+        match seen {
+            Some(seen) => Poll::Ready(Some(seen)),
+            None => Pin::new(&mut this.rest).poll_frame(cx),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.seen.0.iter().all(Option::is_none) && self.rest.is_end_stream()
+    }
+}
+
+#[cfg(test)]
+mod tests;

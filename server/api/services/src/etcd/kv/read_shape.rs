@@ -1,0 +1,112 @@
+//! Classifies a read from its request alone: whether it may be stale, and whether it is small.
+
+use holdfast_proto::etcdserverpb::{RangeRequest, TxnRequest, request_op::Request as Operation};
+
+use crate::limits;
+
+/// What a read costs and needs, known from the request alone. Only small reads stay on the threads
+/// that serve requests, and their answers are not counted.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadShape {
+    serializable: bool,
+    /// Keys that are read at most; `None` where that is not known.
+    keys: Option<usize>,
+}
+
+impl ReadShape {
+    pub(crate) fn is_small(self) -> bool {
+        self.keys
+            .is_some_and(|keys| keys <= limits::SMALL_READ_KEYS_MAX)
+    }
+
+    /// Whether it may be answered from local state, which may be old.
+    pub(crate) fn is_serializable(self) -> bool {
+        self.serializable
+    }
+
+    pub(crate) fn of_range(request: &RangeRequest) -> Self {
+        Self {
+            serializable: request.serializable,
+            // A range is walked to its end for the count, whatever the limit.
+            keys: request.range_end.is_empty().then_some(1),
+        }
+    }
+
+    pub(crate) fn of_txn(request: &TxnRequest) -> Self {
+        let mut shape = Self {
+            // Stricter than etcd, which answers one that only compares from local state though nobody asked for that.
+            serializable: !(request.success.is_empty() && request.failure.is_empty()),
+            // What is compared is not in the answer.
+            keys: request
+                .compare
+                .iter()
+                .all(|c| c.range_end.is_empty())
+                .then_some(0),
+        };
+        for operation in request.success.iter().chain(&request.failure) {
+            let inner = match &operation.request {
+                Some(Operation::RequestRange(range)) => Self::of_range(range),
+                // As in etcd, whose local reads are those that a transaction makes itself.
+                Some(Operation::RequestTxn(txn)) => Self {
+                    serializable: false,
+                    ..Self::of_txn(txn)
+                },
+                _ => Self {
+                    serializable: false,
+                    keys: None,
+                },
+            };
+            shape.serializable &= inner.serializable;
+            shape.keys = shape.keys.zip(inner.keys).map(|(keys, more)| keys + more);
+        }
+        shape
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::etcdserverpb::RequestOp;
+
+    use super::*;
+
+    fn of(operation: Operation) -> TxnRequest {
+        TxnRequest {
+            success: vec![RequestOp {
+                request: Some(operation),
+            }],
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_txn_is_read_locally_only_if_all_that_it_reads_itself_may_be_stale() {
+        let range = |serializable| RangeRequest {
+            serializable,
+            ..Default::default()
+        };
+        let local = |txn: &TxnRequest| ReadShape::of_txn(txn).serializable;
+        let stale = of(Operation::RequestRange(range(true)));
+        assert!(local(&stale));
+        assert!(!local(&TxnRequest::default()), "it only compares");
+        assert!(!local(&of(Operation::RequestRange(range(false)))));
+        assert!(!local(&of(Operation::RequestTxn(stale))), "nested");
+    }
+
+    #[test]
+    fn a_txn_of_many_gets_is_no_small_read() {
+        let gets = |gets: usize| TxnRequest {
+            success: vec![of(Operation::RequestRange(RangeRequest::default())).success; gets]
+                .concat(),
+            ..Default::default()
+        };
+        let is_small = |txn: &TxnRequest| ReadShape::of_txn(txn).is_small();
+        let few = gets(limits::SMALL_READ_KEYS_MAX);
+        assert!(is_small(&few) && is_small(&of(Operation::RequestTxn(few.clone()))));
+        assert!(!is_small(&gets(limits::SMALL_READ_KEYS_MAX + 1)));
+        let nested = TxnRequest {
+            failure: gets(1).success,
+            ..of(Operation::RequestTxn(few))
+        };
+        assert!(!is_small(&nested));
+    }
+}

@@ -1,0 +1,97 @@
+//! The metadata of serializable reads: parses the client's staleness bound, and reports the age of the response.
+
+use std::time::{Duration, Instant};
+
+use holdfast_consensus::group::Group;
+use holdfast_proto::metadata::{MAX_STALENESS, STALENESS_MS, staleness};
+use tonic::{Response, Status, metadata::MetadataMap};
+
+use crate::limits;
+use crate::{context, status};
+
+/// How old the answer may be at most that is read after this, if it is known; or that it would be older than
+/// the request allows.
+pub(crate) async fn settle(
+    group: &Group,
+    metadata: &MetadataMap,
+) -> Result<Option<Duration>, Status> {
+    match max(metadata)? {
+        None => Ok(group.staleness()),
+        Some(max) => {
+            // Boxed, so that the many reads without a bound stay small.
+            let settled = Box::pin(group.no_staler_than(max, answered_by(metadata))).await;
+            settled.map(Some).map_err(|e| status::too_stale(&e))
+        }
+    }
+}
+
+fn max(metadata: &MetadataMap) -> Result<Option<Duration>, Status> {
+    let Some(value) = metadata.get(MAX_STALENESS) else {
+        return Ok(None);
+    };
+    let max = value.to_str().ok().and_then(staleness::parse);
+    match max {
+        Some(max) => Ok(Some(max)),
+        None => Err(status::bad_metadata(MAX_STALENESS, staleness::RULE)),
+    }
+}
+
+/// A refusal says how old the answer would be, which is more than that the time is up: it comes before that.
+fn answered_by(metadata: &MetadataMap) -> Instant {
+    let deadline = context::deadline(metadata);
+    let left = deadline.saturating_duration_since(Instant::now());
+    deadline - (2 * limits::DEADLINE_MARGIN_MAX).min(left / 5)
+}
+
+/// Says beside an answer how old it may be.
+pub(crate) fn tell<T>(answer: &mut Response<T>, staleness: Option<Duration>) {
+    if let Some(staleness) = staleness {
+        let ms = in_ms(staleness).into();
+        answer.metadata_mut().insert(STALENESS_MS, ms);
+    }
+}
+
+/// An age as clients are told it: rounded up.
+pub(crate) fn in_ms(staleness: Duration) -> u64 {
+    let ms = staleness.as_nanos().div_ceil(1_000_000);
+    u64::try_from(ms).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+
+    #[test]
+    fn a_bound_that_is_none_is_refused_with_the_rule() {
+        let mut metadata = MetadataMap::new();
+        assert_eq!(max(&metadata).unwrap(), None);
+        metadata.insert(MAX_STALENESS, "250ms".parse().unwrap());
+        assert_eq!(max(&metadata).unwrap(), Some(Duration::from_millis(250)));
+        metadata.insert(MAX_STALENESS, "250".parse().unwrap());
+        let refused = max(&metadata).unwrap_err();
+        assert_eq!(refused.code(), Code::InvalidArgument);
+        assert_eq!(
+            refused.message(),
+            "holdfast: bad metadata holdfast-max-staleness: must be a whole number of at most nine digits and ms, s, m \
+             or h, such as 500ms"
+        );
+    }
+
+    #[test]
+    fn an_age_is_rounded_up() {
+        let told = |staleness| {
+            let mut answer = Response::new(());
+            tell(&mut answer, staleness);
+            let value = answer.metadata().get(STALENESS_MS);
+            value.map(|value| value.to_str().unwrap().to_owned())
+        };
+        assert_eq!(told(None), None);
+        assert_eq!(told(Some(Duration::ZERO)).as_deref(), Some("0"));
+        assert_eq!(
+            told(Some(Duration::from_micros(1_001))).as_deref(),
+            Some("2")
+        );
+    }
+}

@@ -1,0 +1,35 @@
+//! The Lock service.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_proto::v3lockpb::{
+    LockRequest, LockResponse, UnlockRequest, UnlockResponse, lock_server::Lock,
+};
+use tonic::{Request, Response, Status};
+
+use super::contenders::{self, Holder, Queues};
+use crate::context::ServiceContext;
+
+/// Serves etcd's Lock API.
+pub(crate) struct LockService(pub Arc<ServiceContext>);
+
+#[tonic::async_trait]
+impl Lock for LockService {
+    async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
+        let queues = Queues::of(&self.0, &request).await?;
+        let LockRequest { name, lease } = request.into_inner();
+        let Holder { header, key, .. } = queues.acquire(name, lease, Bytes::new()).await?;
+        Ok(Response::new(LockResponse { header, key }))
+    }
+
+    async fn unlock(
+        &self,
+        request: Request<UnlockRequest>,
+    ) -> Result<Response<UnlockResponse>, Status> {
+        let queues = Queues::of(&self.0, &request).await?;
+        let delete = contenders::delete(&request.get_ref().key);
+        let header = queues.txn(None, [delete]).await?.header;
+        Ok(Response::new(UnlockResponse { header }))
+    }
+}

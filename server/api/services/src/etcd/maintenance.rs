@@ -1,0 +1,358 @@
+//! etcd's Maintenance service: status, alarms, hashes, snapshots and leadership.
+//!
+//! Status and alarms describe the node that is asked. A node without a replica forwards a hash or a snapshot.
+
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
+
+use holdfast_consensus::{
+    group::{Group, HandOverError},
+    raft::{Broken, NodeId},
+};
+use holdfast_mvcc as mvcc;
+use holdfast_proto::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
+    DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
+    MoveLeaderRequest, MoveLeaderResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
+    StatusRequest, StatusResponse, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
+    maintenance_server::Maintenance,
+};
+use tonic::{Request, Response, Status, codegen::BoxStream};
+
+use super::{
+    kv::large_reads::{self, LargeReads},
+    version,
+};
+use crate::limits;
+use crate::{
+    access::Caller,
+    admin::backup,
+    context::{self, ServiceContext},
+    forward::no_replica::Elsewhere,
+    status,
+};
+
+/// Serves etcd's Maintenance API.
+pub(crate) struct MaintenanceService {
+    context: Arc<ServiceContext>,
+    reads: Arc<LargeReads>,
+}
+
+impl MaintenanceService {
+    pub(crate) fn new(context: Arc<ServiceContext>, reads: Arc<LargeReads>) -> Self {
+        Self { context, reads }
+    }
+
+    /// The replica that a request is for. Without one on this node, the keyspace's name.
+    async fn replica<T: Sync>(
+        &self,
+        request: &Request<T>,
+    ) -> Result<Result<Arc<Group>, String>, Status> {
+        match self.context.group(request).await {
+            Ok(group) => Ok(Ok(group)),
+            Err(refusal) => match Elsewhere::of(&refusal) {
+                Some(elsewhere) => Ok(Err(elsewhere.keyspace().to_owned())),
+                None => Err(refusal),
+            },
+        }
+    }
+
+    async fn header(&self, replica: &Result<Arc<Group>, String>) -> Option<ResponseHeader> {
+        Some(match replica {
+            Ok(group) => {
+                let term = group.leadership().borrow().term;
+                self.context.header(group.read().0.revisions.current, term)
+            }
+            Err(keyspace) => self.context.header_if_known(keyspace).await,
+        })
+    }
+
+    /// The status of this node for a keyspace that has no replica on it.
+    async fn status_without_replica(&self, keyspace: &str, why: &str) -> StatusResponse {
+        let header = self.context.header_if_known(keyspace).await;
+        let leader = self.context.registry.known().and_then(|registry| {
+            let group = registry.keyspaces.get(keyspace)?.group_id;
+            let (leader, age) = self.context.keyspaces.led.leader(group)?;
+            (age <= limits::PEER_LOST_AFTER).then_some(leader)
+        });
+        StatusResponse {
+            header: Some(header),
+            leader: leader.unwrap_or(0),
+            raft_term: header.raft_term,
+            errors: vec![why.to_owned()],
+            ..versions()
+        }
+    }
+}
+
+/// A status with nothing but the versions.
+fn versions() -> StatusResponse {
+    StatusResponse {
+        version: version::ETCD_SERVER.to_owned(),
+        holdfast_version: version::HOLDFAST.to_owned(),
+        ..StatusResponse::default()
+    }
+}
+
+/// What is wrong with nodes of the group, as far as the node `this` knows.
+pub(crate) fn known_alarms(this: NodeId, group: &Group) -> Vec<AlarmMember> {
+    let room = group.raft().room();
+    // Of followers it hears as long as it leads them.
+    let (mut short, broken) = match group.leadership().borrow().leader == Some(this) {
+        true => (room.short_peers(), group.raft().broken_promises()),
+        false => Default::default(),
+    };
+    if room.is_short() {
+        short.insert(this);
+    }
+    alarms(short, &broken)
+}
+
+/// Whether a text is `X.Y` or `X.Y.Z`.
+fn is_version(text: &str) -> bool {
+    let mut numbers = text.split('.');
+    matches!(numbers.clone().count(), 2 | 3) && numbers.all(|n| n.parse::<u32>().is_ok())
+}
+
+/// - NOSPACE: the disk of the node is nearly full. A node knows it of itself, and where it leads of its
+///   followers.
+/// - CORRUPT: the log of the node lacks what it had confirmed to this one as its leader.
+fn alarms(short: BTreeSet<NodeId>, broken: &[Broken]) -> Vec<AlarmMember> {
+    let of = |alarm: AlarmType| {
+        move |member_id| AlarmMember {
+            member_id,
+            alarm: alarm.into(),
+        }
+    };
+    let short = short.into_iter().map(of(AlarmType::Nospace));
+    let broken = broken.iter().map(|broken| broken.node);
+    short.chain(broken.map(of(AlarmType::Corrupt))).collect()
+}
+
+/// Hands a leadership over on behalf of a client, and tells the new leader.
+pub(crate) async fn hand_over(
+    group: &Group,
+    to: Option<u64>,
+    deadline: Instant,
+) -> Result<u64, Status> {
+    let deadline = deadline.min(Instant::now() + limits::HAND_OVER_REQUEST_MAX);
+    group.hand_over(to, deadline).await.map_err(|e| match e {
+        HandOverError::NotLeader(_) => status::not_leader(),
+        HandOverError::NotAVoter(_) => status::bad_transferee(),
+        HandOverError::NobodyReady(_) | HandOverError::TimedOut => {
+            Status::unavailable(format!("holdfast: {e}"))
+        }
+    })
+}
+
+#[tonic::async_trait]
+impl Maintenance for MaintenanceService {
+    async fn alarm(
+        &self,
+        request: Request<AlarmRequest>,
+    ) -> Result<Response<AlarmResponse>, Status> {
+        if request.get_ref().action() != AlarmAction::Get {
+            let identity = &Caller::of(request.extensions()).identity;
+            let decided = self
+                .context
+                .access
+                .policies
+                .decide(|it| it.check_root(identity));
+            decided.await.map_err(status::refused)?;
+        }
+        let replica = self.replica(&request).await?;
+        // The alarms are those of nodes, and every node runs `system`.
+        let group = replica.clone().ok();
+        let group = group.or_else(|| self.context.registry.system());
+        if request.get_ref().action() == AlarmAction::Activate {
+            return Err(status::unsupported("raising an alarm by hand"));
+        }
+        // An alarm goes when its cause goes, so there is none to clear.
+        let asked = request.get_ref();
+        let mut alarms = match (asked.action(), group) {
+            (AlarmAction::Get, Some(group)) => known_alarms(self.context.config.node.id, &group),
+            _ => Vec::new(),
+        };
+        if asked.action() == AlarmAction::Get {
+            let alarm = AlarmType::Corrupt.into();
+            let corrupt = self.context.integrity.corrupt_nodes().into_iter();
+            alarms.extend(corrupt.map(|member_id| AlarmMember { member_id, alarm }));
+        }
+        if asked.alarm() != AlarmType::None {
+            alarms.retain(|alarm| alarm.alarm == asked.alarm);
+        }
+        Ok(Response::new(AlarmResponse {
+            header: self.header(&replica).await,
+            alarms,
+        }))
+    }
+
+    async fn status(
+        &self,
+        request: Request<StatusRequest>,
+    ) -> Result<Response<StatusResponse>, Status> {
+        if let Some(why) = self.context.stays_out.read().clone() {
+            return Ok(Response::new(StatusResponse {
+                header: Some(self.context.header(0, 0)),
+                errors: vec![format!("holdfast: this node stays out: {why}")],
+                ..versions()
+            }));
+        }
+        let group = match self.context.group(&request).await {
+            Ok(group) => group,
+            // It tells of this node, so no other can answer it.
+            Err(refusal) => {
+                let Some(elsewhere) = Elsewhere::of(&refusal) else {
+                    return Err(refusal);
+                };
+                let status = self.status_without_replica(elsewhere.keyspace(), refusal.message());
+                return Ok(Response::new(status.await));
+            }
+        };
+        let leader = self.context.leader(&group).await;
+        let state = group.status();
+        let published = group.read().0;
+        let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+        let sized = group.clone();
+        // It looks into tables, which may be on the disk.
+        let size = tokio::task::spawn_blocking(move || sized.raft().shared().store().size_bytes());
+        let size = size.await.map_err(|e| Status::internal(e.to_string()))?;
+        let size = size.map_err(|e| Status::internal(format!("holdfast: {e}")))?;
+        let mut errors = Vec::new();
+        if let Some(why) = &state.leadership.stopped {
+            errors.push(format!("holdfast: the group has stopped: {why}"));
+        } else if leader.is_none() {
+            errors.push("etcdserver: no leader".to_string());
+        }
+        let alarms = known_alarms(self.context.config.node.id, &group).into_iter();
+        // As etcd writes an alarm out.
+        errors.extend(alarms.map(|alarm| {
+            let (id, alarm) = (alarm.member_id, alarm.alarm().as_str_name());
+            format!("memberID:{id} alarm:{alarm} ")
+        }));
+        let broken = group.raft().broken_promises();
+        errors.extend(broken.iter().map(|broken| format!("holdfast: {broken}")));
+        let term = state.leadership.term;
+        Ok(Response::new(StatusResponse {
+            header: Some(self.context.header(published.revisions.current, term)),
+            db_size: bytes(size),
+            // Nothing tells which of it a compaction would give back.
+            db_size_in_use: bytes(size),
+            leader: leader.unwrap_or(0),
+            raft_index: state.committed_index,
+            raft_term: term,
+            raft_applied_index: published.index.unwrap_or(0),
+            errors,
+            is_learner: !state.voters.contains(&self.context.config.node.id),
+            ..versions()
+        }))
+    }
+
+    /// Does nothing: the storage engine frees space while it runs.
+    async fn defragment(
+        &self,
+        request: Request<DefragmentRequest>,
+    ) -> Result<Response<DefragmentResponse>, Status> {
+        let replica = self.replica(&request).await?;
+        Ok(Response::new(DefragmentResponse {
+            header: self.header(&replica).await,
+        }))
+    }
+
+    async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
+        let now = request.map(|_| HashKvRequest { revision: 0 });
+        Ok(self.hash_kv(now).await?.map(|hashed| HashResponse {
+            header: hashed.header,
+            hash: hashed.hash,
+        }))
+    }
+
+    async fn downgrade(
+        &self,
+        request: Request<DowngradeRequest>,
+    ) -> Result<Response<DowngradeResponse>, Status> {
+        let request = request.into_inner();
+        Err(if request.action() == DowngradeAction::Cancel {
+            Status::failed_precondition("etcdserver: no inflight downgrade job")
+        } else if is_version(&request.version) {
+            status::unsupported("a downgrade")
+        } else {
+            Status::invalid_argument("etcdserver: wrong downgrade target version format")
+        })
+    }
+
+    async fn hash_kv(
+        &self,
+        request: Request<HashKvRequest>,
+    ) -> Result<Response<HashKvResponse>, Status> {
+        let group = self.context.group(&request).await?;
+        let at = request.get_ref().revision;
+        let hashed = {
+            let group = group.clone();
+            // Everything is read: not on a thread that serves requests.
+            self.reads.run(move |reading| {
+                let (published, view, _pin) = group.read_pinned();
+                let hashed = mvcc::hash(&reading.of(&view), published.revisions, at);
+                hashed.map(|(hash, at)| (hash, at, published.revisions))
+            })
+        };
+        let (hash, hash_revision, revisions) =
+            hashed.await?.0.map_err(|e| large_reads::refused(&e))?;
+        let term = group.leadership().borrow().term;
+        Ok(Response::new(HashKvResponse {
+            header: Some(self.context.header(revisions.current, term)),
+            hash,
+            compact_revision: revisions.compact,
+            hash_revision,
+        }))
+    }
+
+    async fn snapshot(
+        &self,
+        request: Request<SnapshotRequest>,
+    ) -> Result<Response<BoxStream<SnapshotResponse>>, Status> {
+        backup::snapshot(&self.context, request).await
+    }
+
+    async fn move_leader(
+        &self,
+        request: Request<MoveLeaderRequest>,
+    ) -> Result<Response<MoveLeaderResponse>, Status> {
+        let replica = self.replica(&request).await?;
+        // As in etcd, only the leader moves its leadership.
+        let group = replica.as_ref().map_err(|_| status::not_leader())?;
+        let deadline = context::deadline(request.metadata());
+        let to = request.get_ref().target_id;
+        hand_over(group, Some(to), deadline).await?;
+        Ok(Response::new(MoveLeaderResponse {
+            header: self.header(&replica).await,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_consensus::raft::Reach;
+
+    use super::*;
+
+    #[test]
+    fn a_node_without_room_and_one_that_lost_entries_are_told_apart() {
+        let lost = Broken {
+            node: 3,
+            group: 1,
+            promised: Reach { term: 2, index: 9 },
+            conflict: 5,
+        };
+        let alarm = |member_id, alarm: AlarmType| AlarmMember {
+            member_id,
+            alarm: alarm.into(),
+        };
+        let nospace = |node| alarm(node, AlarmType::Nospace);
+        let corrupt = |node| alarm(node, AlarmType::Corrupt);
+        assert_eq!(alarms([].into(), &[]), []);
+        assert_eq!(
+            alarms([1, 3].into(), &[lost]),
+            [nospace(1), nospace(3), corrupt(3)]
+        );
+    }
+}

@@ -1,0 +1,83 @@
+//! The Watch service.
+//!
+//! ```text
+//!   requests ─▶ session (one task per stream) ─▶ source ─┬─ a replica here: holdfast_consensus::watch::Feed
+//!                   │ waits for room                     └─ none here: relay to a node that has one
+//!   client ◀── body: frames the responses
+//! ```
+//!
+//! When its source is lost, a session takes its watches to another source. The client notices nothing.
+
+mod body;
+pub(crate) mod budget;
+mod relay;
+mod session;
+mod source;
+
+use std::sync::Arc;
+
+use futures_util::stream;
+use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse, watch_server::Watch};
+use holdfast_transport::Forwarded;
+use tokio::sync::mpsc;
+use tonic::{Request, Response, Status, Streaming, codegen::BoxStream};
+
+use self::{body::WatchBody, session::Session, source::Target};
+pub(crate) use self::{body::with_own_body, source::replica_lost};
+
+use crate::{
+    access::Caller,
+    context::{self, ServiceContext},
+    forward::no_replica::Elsewhere,
+};
+
+/// Serves etcd's Watch API. It must run behind [`with_own_body`].
+pub(crate) struct WatchService {
+    context: Arc<ServiceContext>,
+}
+
+impl WatchService {
+    pub(crate) fn new(context: Arc<ServiceContext>) -> Self {
+        Self { context }
+    }
+
+    async fn target(&self, request: &Request<()>) -> Result<Target, Status> {
+        let headers = request.metadata().as_ref();
+        let keyspace = self.context.named(headers, request.extensions())?;
+        let is_relayed = request.extensions().get::<Forwarded>().is_some();
+        let group_id = match self.context.group(request).await {
+            Ok(group) => group.id(),
+            Err(refusal) if is_relayed || Elsewhere::of(&refusal).is_none() => return Err(refusal),
+            Err(refusal) => source::group_id(&self.context, keyspace).ok_or(refusal)?,
+        };
+        Ok(Target {
+            context: self.context.clone(),
+            keyspace: keyspace.to_owned(),
+            group_id,
+            caller: Caller::of(request.extensions()).clone(),
+            wants_leader: context::wants_leader(headers),
+            is_relayed,
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl Watch for WatchService {
+    async fn watch(
+        &self,
+        request: Request<Streaming<WatchRequest>>,
+    ) -> Result<Response<BoxStream<WatchResponse>>, Status> {
+        let (metadata, extensions, requests) = request.into_parts();
+        let request = Request::from_parts(metadata, extensions, ());
+        let target = self.target(&request).await?;
+        let (sender, responses) = mpsc::channel(1);
+        let counted = self.context.metrics.open_watch_stream();
+        let session = holdfast_host::task::spawn(async move {
+            let _counted = counted;
+            Session::new(target).run(requests, sender).await
+        });
+        let mut response = Response::new(Box::pin(stream::empty()) as BoxStream<_>);
+        WatchBody::new(responses, session).attach_to(&mut response);
+        Ok(response)
+    }
+}

@@ -1,0 +1,220 @@
+//! Serves the watches of one stream through a node that has a replica.
+//!
+//! The relay is an ordinary client of that node's Watch service. It tracks the position of each
+//! watch, so another node can take over. It asks for no fragments, so a position is never inside a
+//! revision. It asks for a leader, so a node that is cut off gives the stream back.
+
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    time::Instant,
+};
+
+use futures_util::{FutureExt, StreamExt, stream};
+use holdfast_access::Identity;
+use holdfast_consensus::{
+    raft::NodeId,
+    watch::{Selection, Update, Watch},
+};
+use holdfast_proto::{
+    etcdserverpb::{
+        WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+        watch_create_request::FilterType, watch_request::RequestUnion,
+    },
+    metadata::{HAS_LEADER, KEYSPACE},
+};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Status, Streaming, metadata::MetadataValue};
+
+use crate::{context::ServiceContext, limits};
+
+/// The watch id of an answer to a progress request.
+pub(super) const ALL_WATCHES: i64 = -1;
+
+/// Who waits for the answer to a progress request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Asker {
+    Client,
+    Relay,
+}
+
+pub(super) struct Relay {
+    pub node: NodeId,
+    /// The highest term that an answer had.
+    pub term: u64,
+    requests: mpsc::Sender<Vec<WatchRequest>>,
+    responses: Streaming<WatchResponse>,
+    unsent: Vec<WatchRequest>,
+    received: Option<Result<Option<WatchResponse>, Status>>,
+    /// The client's id and the watch, by the id on the other node. That id is never used twice.
+    watches: BTreeMap<i64, (i64, Watch)>,
+    remote_ids: HashMap<i64, i64>,
+    last_remote_id: i64,
+    /// The last watch that the other node has created or refused.
+    last_created: i64,
+    /// Progress requests without an answer, oldest first.
+    askers: VecDeque<Asker>,
+}
+
+impl Relay {
+    /// Opens a stream to the nearest node that serves the keyspace and has a leader.
+    pub async fn open(context: &ServiceContext, keyspace: &str) -> Option<Relay> {
+        for node in context.nearest_replicas(keyspace) {
+            let mut client = context.forwarder.peers.watch_client(node).ok()?;
+            let (requests, unsent) = mpsc::channel::<Vec<WatchRequest>>(1);
+            let mut request = Request::new(ReceiverStream::new(unsent).flat_map(stream::iter));
+            let metadata = request.metadata_mut();
+            // The session checks the watches of its client.
+            context
+                .access
+                .policies
+                .sign(&Identity::Node, metadata.as_mut());
+            metadata.insert(KEYSPACE, keyspace.parse().ok()?);
+            metadata.insert(HAS_LEADER, MetadataValue::from_static("true"));
+            let patience = 2 * limits::LEADER_SILENCE_MAX;
+            let opened = tokio::select! {
+                opened = tokio::time::timeout(patience, client.watch(request).boxed()) => opened,
+                () = context.reporter.suspected(node) => continue,
+            };
+            if let Ok(Ok(responses)) = opened {
+                return Some(Relay {
+                    node,
+                    term: 0,
+                    requests,
+                    responses: responses.into_inner(),
+                    unsent: Vec::new(),
+                    received: None,
+                    watches: BTreeMap::new(),
+                    remote_ids: HashMap::new(),
+                    last_remote_id: 0,
+                    last_created: 0,
+                    askers: VecDeque::new(),
+                });
+            }
+        }
+        None
+    }
+
+    /// The current revision of the keyspace.
+    pub async fn now(&mut self, context: &ServiceContext, keyspace: &str) -> Result<i64, Status> {
+        let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
+        let header = context.header_elsewhere(keyspace, deadline).await?;
+        self.term = self.term.max(header.raft_term);
+        Ok(header.revision)
+    }
+
+    fn send(&mut self, request: RequestUnion) {
+        let request_union = Some(request);
+        self.unsent.push(WatchRequest { request_union });
+    }
+
+    pub fn is_sending(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
+    pub fn add(&mut self, id: i64, watch: Watch) {
+        self.last_remote_id += 1;
+        let no_put = watch.no_put.then_some(FilterType::Noput);
+        let no_delete = watch.no_delete.then_some(FilterType::Nodelete);
+        self.send(RequestUnion::CreateRequest(WatchCreateRequest {
+            key: watch.range.key.clone(),
+            range_end: watch.range.end.clone(),
+            start_revision: watch.next,
+            progress_notify: watch.progress_notify,
+            filters: no_put.into_iter().chain(no_delete).map(i32::from).collect(),
+            prev_kv: watch.prev_kv,
+            watch_id: self.last_remote_id,
+            fragment: false,
+        }));
+        self.remote_ids.insert(id, self.last_remote_id);
+        self.watches.insert(self.last_remote_id, (id, watch));
+    }
+
+    pub fn remove(&mut self, id: i64) {
+        if let Some(watch_id) = self.remote_ids.remove(&id) {
+            self.watches.remove(&watch_id);
+            self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+        }
+    }
+
+    pub fn request_progress(&mut self) {
+        self.ask_progress(Asker::Client);
+    }
+
+    /// Moves the positions of idle watches forward. Otherwise a compaction would end them at the next change of node.
+    pub fn refresh_positions(&mut self) {
+        if self.askers.is_empty() {
+            self.ask_progress(Asker::Relay);
+        }
+    }
+
+    fn ask_progress(&mut self, asker: Asker) {
+        self.askers.push_back(asker);
+        self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+    }
+
+    /// Sends the waiting requests, or receives a response. Safe to cancel.
+    pub async fn ready(&mut self) {
+        tokio::select! {
+            Ok(room) = self.requests.reserve(), if !self.unsent.is_empty() => {
+                room.send(std::mem::take(&mut self.unsent));
+            }
+            received = self.responses.message() => self.received = Some(received),
+        }
+    }
+
+    /// What the received response means for the client. An error ends the relay.
+    pub fn updates(&mut self) -> Result<Vec<Update>, Status> {
+        let Some(received) = self.received.take() else {
+            return Ok(Vec::new());
+        };
+        let response = received?.ok_or_else(|| Status::unavailable("the stream ended"))?;
+        Ok(self.update(response).into_iter().collect())
+    }
+
+    fn update(&mut self, mut response: WatchResponse) -> Option<Update> {
+        let header = response.header.unwrap_or_default();
+        self.term = self.term.max(header.raft_term);
+        let through = header.revision;
+        if response.created {
+            // Watches are answered in order. A refusal does not name its watch.
+            self.last_created += 1;
+            response.watch_id = self.last_created;
+            if !response.canceled {
+                return None;
+            }
+        }
+        if response.watch_id == ALL_WATCHES {
+            let asker = self.askers.pop_front()?;
+            for (_, (_, watch)) in self.watches.range_mut(..=self.last_created) {
+                watch.next = watch.next.max(through + 1);
+            }
+            if asker == Asker::Client && self.last_created < self.last_remote_id {
+                // The answer says nothing about the watches that the other node did not know yet.
+                self.ask_progress(asker);
+                return None;
+            }
+            return (asker == Asker::Client).then_some(Update::Progress(through));
+        }
+        if response.canceled {
+            let (id, _) = self.watches.remove(&response.watch_id)?;
+            self.remote_ids.remove(&id);
+            return Some(Update::Compacted {
+                id,
+                compact_revision: response.compact_revision,
+                reason: response.cancel_reason,
+            });
+        }
+        let (id, watch) = self.watches.get_mut(&response.watch_id)?;
+        watch.next = watch.next.max(through + 1);
+        Some(Update::Events {
+            id: *id,
+            through,
+            events: Selection::of(response.events),
+        })
+    }
+
+    pub fn into_watches(self) -> BTreeMap<i64, Watch> {
+        self.watches.into_values().collect()
+    }
+}

@@ -1,0 +1,234 @@
+//! The source of a stream's events: the replica on this node, or a relay to another node.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::future::BoxFuture;
+use holdfast_consensus::{
+    group::Group,
+    raft::GroupId,
+    watch::{Feed, Update, Watch},
+};
+use tonic::Status;
+
+use super::relay::Relay;
+use crate::{access::Caller, context::ServiceContext, limits, status};
+
+/// The keyspace of a stream, and how the client asked for it.
+pub(super) struct Target {
+    pub context: Arc<ServiceContext>,
+    pub keyspace: String,
+    /// A keyspace that is created again under the same name has another id, and another history.
+    pub group_id: GroupId,
+    pub caller: Arc<Caller>,
+    pub wants_leader: bool,
+    /// The client is another node. Its stream is never relayed further.
+    pub is_relayed: bool,
+}
+
+/// The group of a keyspace, by this node's copy of the registry.
+pub(super) fn group_id(context: &ServiceContext, keyspace: &str) -> Option<GroupId> {
+    let contents = context.registry.known()?;
+    contents.keyspaces.get(keyspace).map(|known| known.group_id)
+}
+
+/// Waits until a group no longer serves clients on this node.
+pub(crate) async fn replica_lost(context: Arc<ServiceContext>, group: Arc<Group>) {
+    let mut changes = context.keyspaces.changes();
+    let removed = changes.wait_for(|_| {
+        let serving = context.keyspaces.by_name(group.keyspace());
+        !serving.is_some_and(|serving| Arc::ptr_eq(&serving, &group))
+    });
+    let mut leadership = group.leadership();
+    let mut stopping = context.stopping.subscribe();
+    tokio::select! {
+        _ = removed => {}
+        _ = leadership.wait_for(|now| now.stopped.is_some()) => {}
+        _ = stopping.wait_for(|stopping| *stopping) => {}
+    }
+}
+
+/// The replica on this node, if it serves clients and is not degraded.
+fn healthy_replica(context: &ServiceContext, id: GroupId) -> Option<Arc<Group>> {
+    let group = context
+        .keyspaces
+        .by_name(context.keyspaces.by_id(id)?.keyspace())?;
+    let runs = group.id() == id && group.leadership().borrow().stopped.is_none();
+    (runs && !group.is_degraded()).then_some(group)
+}
+
+/// Why a source gives no more updates.
+pub(super) enum Interrupted {
+    /// Another source can go on with the watches.
+    Lost,
+    /// The stream ends.
+    Fatal(Status),
+}
+
+pub(super) enum Source {
+    Local { feed: Feed, group: Arc<Group> },
+    Relay(Box<Relay>),
+}
+
+impl Target {
+    /// Finds a source, waiting for one as long as a request would.
+    pub async fn open(&self) -> Result<Source, Status> {
+        let context = &self.context;
+        let patience: Duration = if self.wants_leader {
+            2 * limits::watch::WATCH_LEADER_CHECK_INTERVAL
+        } else {
+            limits::REQUEST_TIMEOUT_DEFAULT
+        };
+        let deadline = Instant::now() + patience;
+        loop {
+            if *context.stopping.borrow() {
+                return Err(status::not_served("this node is stopping"));
+            }
+            if let Some(group) = healthy_replica(context, self.group_id) {
+                let feed = Feed::new(group.watch_hub(), context.watches.history_reads.clone());
+                return Ok(Source::Local { feed, group });
+            }
+            if self.is_relayed {
+                return Err(status::not_served("the keyspace has left this node"));
+            }
+            if let Some(contents) = context.registry.known()
+                && group_id(context, &self.keyspace) != Some(self.group_id)
+            {
+                let successor = contents.keyspaces.get(&self.keyspace);
+                if successor.is_some_and(|keyspace| keyspace.restored_revision > 0) {
+                    // The client resumes its watches, and learns that their history is compacted.
+                    return Err(status::not_served(
+                        "the keyspace was restored from a backup",
+                    ));
+                }
+                return Err(status::unknown_keyspace(&self.keyspace));
+            }
+            if let Some(relay) = Relay::open(context, &self.keyspace).await {
+                return Ok(Source::Relay(Box::new(relay)));
+            }
+            if Instant::now() >= deadline {
+                return Err(status::no_leader());
+            }
+            tokio::time::sleep(limits::PASSED_AGAIN_AFTER).await;
+        }
+    }
+}
+
+impl Source {
+    /// Resolves when the source must be given up.
+    pub fn lost(&self, target: &Target) -> BoxFuture<'static, ()> {
+        let (context, id) = (target.context.clone(), target.group_id);
+        let node = match self {
+            Source::Local { group, .. } => {
+                let group = group.clone();
+                return Box::pin(async move {
+                    tokio::select! {
+                        () = replica_lost(context, group.clone()) => {}
+                        () = group.until_degraded() => {}
+                    }
+                });
+            }
+            Source::Relay(relay) => relay.node,
+        };
+        Box::pin(async move {
+            let mut stopping = context.stopping.subscribe();
+            let replica_is_back = async {
+                while healthy_replica(&context, id).is_none() {
+                    tokio::time::sleep(limits::watch::WATCH_LEADER_CHECK_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                () = replica_is_back => {}
+                () = context.reporter.suspected(node) => {}
+                _ = stopping.wait_for(|stopping| *stopping) => {}
+            }
+        })
+    }
+
+    /// The revision after which a watch "from now" begins.
+    pub async fn now(&mut self, target: &Target) -> Result<i64, Status> {
+        match self {
+            Source::Local { feed, .. } => Ok(feed.revision()),
+            Source::Relay(relay) => relay.now(&target.context, &target.keyspace).await,
+        }
+    }
+
+    pub fn term(&self) -> u64 {
+        match self {
+            Source::Local { group, .. } => group.leadership().borrow().term,
+            Source::Relay(relay) => relay.term,
+        }
+    }
+
+    /// A relay never reports this. The node at its other end closes the stream instead.
+    pub fn leader_is_lost(&self) -> bool {
+        matches!(self, Source::Local { group, .. } if group.leader_is_lost())
+    }
+
+    /// Whether it has room for more requests.
+    pub fn takes_requests(&self) -> bool {
+        !matches!(self, Source::Relay(relay) if relay.is_sending())
+    }
+
+    pub fn add(&mut self, id: i64, watch: Watch) {
+        match self {
+            Source::Local { feed, .. } => feed.add(id, watch),
+            Source::Relay(relay) => relay.add(id, watch),
+        }
+    }
+
+    pub fn remove(&mut self, id: i64) {
+        match self {
+            Source::Local { feed, .. } => feed.remove(id),
+            Source::Relay(relay) => relay.remove(id),
+        }
+    }
+
+    pub fn request_progress(&mut self) {
+        match self {
+            Source::Local { feed, .. } => feed.request_progress(),
+            Source::Relay(relay) => relay.request_progress(),
+        }
+    }
+
+    /// Called every [`limits::watch::WATCH_PROGRESS_INTERVAL`].
+    pub fn tick(&mut self) {
+        match self {
+            Source::Local { feed, .. } => feed.notify_progress(),
+            Source::Relay(relay) => relay.refresh_positions(),
+        }
+    }
+
+    /// Waits until [`Self::updates`] may have something. Safe to cancel.
+    pub async fn ready(&mut self) {
+        match self {
+            Source::Local { feed, .. } => feed.ready().await,
+            Source::Relay(relay) => relay.ready().await,
+        }
+    }
+
+    pub async fn updates(&mut self) -> Result<Vec<Update>, Interrupted> {
+        match self {
+            Source::Local { feed, group } => feed.updates().await.map_err(|error| {
+                if group.leadership().borrow().stopped.is_some() {
+                    return Interrupted::Lost;
+                }
+                Interrupted::Fatal(status::not_served(error))
+            }),
+            Source::Relay(relay) => relay.updates().map_err(|status| match status.code() {
+                tonic::Code::NotFound => Interrupted::Fatal(status),
+                _ => Interrupted::Lost,
+            }),
+        }
+    }
+
+    pub fn into_watches(self) -> BTreeMap<i64, Watch> {
+        match self {
+            Source::Local { feed, .. } => feed.into_watches(),
+            Source::Relay(relay) => relay.into_watches(),
+        }
+    }
+}

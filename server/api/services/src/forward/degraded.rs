@@ -1,0 +1,52 @@
+//! Sends requests to other nodes while the replica on this node is degraded.
+//!
+//! Serializable reads stay here: they need neither the disk nor the leader, and those of one voter never go back. So do
+//! hashes, which describe this replica. A request that another node has forwarded is never forwarded again.
+
+use std::{sync::Arc, time::Instant};
+
+use holdfast_consensus::group::Group;
+use http::{Request, Response};
+use http_body_util::Full;
+use tonic::{Status, body::Body};
+
+use super::{Kind, no_replica::Elsewhere};
+use crate::{context::ServiceContext, forward, status};
+
+/// The refusal of a request that a degraded replica has not carried out. The fast path forwards such a request.
+pub(crate) fn refusal<T>(group: &Group, request: &tonic::Request<T>) -> Status {
+    let mut refusal = status::not_served("the replica on this node is degraded; ask another node");
+    let elsewhere = Elsewhere::new(group.keyspace(), request.metadata().as_ref().clone());
+    refusal.set_source(Arc::new(elsewhere));
+    refusal
+}
+
+impl ServiceContext {
+    /// Where a request must go if the replica that it is for is degraded.
+    pub(crate) fn around_degraded(&self, request: &Request<Body>) -> Option<Elsewhere> {
+        let (path, headers) = (request.uri().path(), request.headers());
+        if !forward::is_forwarded(path) || path.starts_with("/etcdserverpb.Maintenance/") {
+            return None;
+        }
+        let name = self.named(headers, request.extensions()).ok()?;
+        let is_degraded = self.keyspaces.by_name(name)?.is_degraded();
+        is_degraded.then(|| Elsewhere::new(name, headers.clone()))
+    }
+
+    /// Returns the answer of another node, or else the request, which this node must answer.
+    pub(crate) async fn divert(
+        &self,
+        request: Request<Body>,
+        elsewhere: Elsewhere,
+        message_max: usize,
+        deadline: Option<Instant>,
+    ) -> Result<Request<Body>, Response<Body>> {
+        let (parts, body) = request.into_parts();
+        let frame = self.whole_frame(body, message_max).await;
+        let (path, frame) = (parts.uri.path(), frame.map_err(Status::into_http)?);
+        if Kind::of(path, &frame) == Kind::Near {
+            return Ok(Request::from_parts(parts, Body::new(Full::new(frame))));
+        }
+        Err(self.forward(path, &elsewhere, frame, deadline).await)
+    }
+}

@@ -1,0 +1,122 @@
+//! `/metrics`, in the text format of Prometheus.
+//!
+//! ```text
+//!   Metrics   counters of the node, increased where things happen ─┐
+//!   Calls     counters of each gRPC method ────────────────────────┼─▶ Exporter::scrape
+//!   state.rs  gauges, read from the groups at each scrape ─────────┘
+//! ```
+//!
+//! A metric has etcd's name where it has etcd's meaning. A request costs a few atomic additions.
+
+pub(crate) mod calls;
+pub(crate) mod exporter;
+mod process;
+mod state;
+mod usage;
+
+use holdfast_detector::{Report, State};
+use prometheus::{
+    HistogramOpts, HistogramVec, IntCounter, IntGauge, Registry, core::Collector,
+    exponential_buckets,
+};
+
+/// Why creating or registering a metric cannot fail.
+const VALID: &str = "names, labels and buckets of metrics are constant, valid and distinct";
+
+/// Bytes on the connections of clients.
+#[derive(Clone)]
+pub(crate) struct Traffic {
+    pub(crate) received: IntCounter,
+    pub(crate) sent: IntCounter,
+}
+
+/// The counters of a node.
+pub struct Metrics {
+    registry: Registry,
+    pub(crate) traffic: Traffic,
+    pub(crate) proposals_failed: IntCounter,
+    pub(crate) leader_changes: IntCounter,
+    pub(crate) health_successes: IntCounter,
+    pub(crate) health_failures: IntCounter,
+    round_trips: HistogramVec,
+    watch_streams: IntGauge,
+}
+
+/// Counts in a gauge until it is dropped.
+pub(crate) struct Open(IntGauge);
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
+}
+
+fn register<C>(registry: &Registry, collector: prometheus::Result<C>) -> C
+where
+    C: Collector + Clone + 'static,
+{
+    let collector = collector.expect(VALID);
+    registry.register(Box::new(collector.clone())).expect(VALID);
+    collector
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        let registry = Registry::new();
+        let counter = |name: &str, help: &str| register(&registry, IntCounter::new(name, help));
+        let round_trips = HistogramOpts::new(
+            "etcd_network_peer_round_trip_time_seconds",
+            "Round trip to another node, sampled from the failure detector.",
+        );
+        let round_trips = round_trips.buckets(exponential_buckets(0.0001, 2.0, 16).expect(VALID));
+        Self {
+            traffic: Traffic {
+                received: counter(
+                    "etcd_network_client_grpc_received_bytes_total",
+                    "Bytes received on the client port.",
+                ),
+                sent: counter(
+                    "etcd_network_client_grpc_sent_bytes_total",
+                    "Bytes sent on the client port.",
+                ),
+            },
+            proposals_failed: counter(
+                "etcd_server_proposals_failed_total",
+                "Writes that were refused before consensus or got no answer from it.",
+            ),
+            leader_changes: counter(
+                "etcd_server_leader_changes_seen_total",
+                "Leaders of the keyspace default that this node has seen.",
+            ),
+            health_successes: counter("etcd_server_health_success", "Passed probes of /health."),
+            health_failures: counter("etcd_server_health_failures", "Failed probes of /health."),
+            round_trips: register(&registry, HistogramVec::new(round_trips, &["To"])),
+            watch_streams: register(
+                &registry,
+                IntGauge::new(
+                    "etcd_debugging_mvcc_watch_stream_total",
+                    "Open watch streams.",
+                ),
+            ),
+            registry,
+        }
+    }
+}
+
+impl Metrics {
+    pub(crate) fn open_watch_stream(&self) -> Open {
+        self.watch_streams.inc();
+        Open(self.watch_streams.clone())
+    }
+
+    /// Takes one sample of the round trip to each node that answers.
+    pub(crate) fn sample_round_trips(&self, me: u64, reports: &[Report]) {
+        for report in reports.iter().filter(|report| report.node != me) {
+            if let (State::Alive | State::Sick(_), Some(time)) = (report.state, report.round_trip) {
+                let to = [format!("{:x}", report.node)];
+                let histogram = self.round_trips.with_label_values(&to);
+                histogram.observe(time.as_secs_f64());
+            }
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Counts gRPC calls by method and status, with the names and labels that etcd's dashboards use.
+//!
+//! Every call that is counted as started is counted once as handled. One that ends without a status is `Canceled`.
+//! Unknown methods are not counted, so a client cannot create series.
+
+use std::{
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    task::{Context, Poll, ready},
+    time::Instant,
+};
+
+use bytes::Bytes;
+use holdfast_monitor::traces::Span;
+use http::{Request, Response};
+use http_body::{Frame, SizeHint};
+use prometheus::{
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, exponential_buckets,
+};
+use prost_reflect::DescriptorPool;
+use tonic::{Code, Status, body::Body};
+
+use super::{
+    Metrics, VALID, register,
+    usage::{Role, Usage},
+};
+use crate::{
+    access::{Excuses, Origin},
+    context::ServiceContext,
+    etcd::kv::fast_path::Answer,
+    port::protocol::Served,
+    status::{CODES, code_in},
+};
+
+/// The counters of all methods.
+pub(crate) struct Calls {
+    /// Paths in the order of the services. KV is first, so a search for its methods ends soon.
+    methods: Vec<(String, Arc<Method>)>,
+}
+
+struct Method {
+    labels: [String; 3],
+    role: Role,
+    started: IntCounter,
+    /// Series are created at their first use, because most pairs of method and code never occur.
+    handled: [OnceLock<IntCounter>; CODES.len()],
+    seconds: OnceLock<Histogram>,
+    all_handled: IntCounterVec,
+    all_seconds: HistogramVec,
+}
+
+impl Method {
+    fn handled(&self, code: Code) -> &IntCounter {
+        self.handled[code as usize].get_or_init(|| {
+            let [kind, service, method] = self.labels.each_ref().map(String::as_str);
+            let labels = [kind, service, method, CODES[code as usize]];
+            self.all_handled.with_label_values(&labels)
+        })
+    }
+}
+
+impl Calls {
+    pub(crate) fn new(metrics: &Metrics, descriptors: &DescriptorPool, services: Served) -> Self {
+        let registry = &metrics.registry;
+        let labels = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
+        let started = Opts::new("grpc_server_started_total", "Calls that began.");
+        let started = register(registry, IntCounterVec::new(started, &labels[..3]));
+        let handled = Opts::new("grpc_server_handled_total", "Calls that ended, by status.");
+        let handled = register(registry, IntCounterVec::new(handled, &labels));
+        let seconds = HistogramOpts::new("grpc_server_handling_seconds", "Duration of calls.");
+        let seconds = seconds.buckets(exponential_buckets(0.00025, 2.0, 16).expect(VALID));
+        let seconds = register(registry, HistogramVec::new(seconds, &labels[..3]));
+        let mut methods = Vec::new();
+        for name in services {
+            let Some(service) = descriptors.get_service_by_name(name) else {
+                continue;
+            };
+            for method in service.methods() {
+                let kind = match (method.is_client_streaming(), method.is_server_streaming()) {
+                    (false, false) => "unary",
+                    (false, true) => "server_stream",
+                    (true, false) => "client_stream",
+                    (true, true) => "bidi_stream",
+                };
+                let labels = [kind, name, method.name()];
+                let counters = Method {
+                    labels: labels.map(str::to_owned),
+                    role: Role::of(name, method.name()),
+                    started: started.with_label_values(&labels),
+                    handled: Default::default(),
+                    seconds: OnceLock::new(),
+                    all_handled: handled.clone(),
+                    all_seconds: seconds.clone(),
+                };
+                // Dashboards subtract it from the started calls, so it must exist.
+                counters.handled(Code::Ok);
+                methods.push((format!("/{name}/{}", method.name()), Arc::new(counters)));
+            }
+        }
+        Self { methods }
+    }
+
+    /// Counts the start of a call.
+    pub(crate) fn start<B>(
+        &self,
+        context: &ServiceContext,
+        origin: &Origin,
+        request: &mut Request<B>,
+    ) -> Option<Call> {
+        let path = request.uri().path();
+        let (_, method) = self.methods.iter().find(|(known, _)| known == path)?;
+        method.started.inc();
+        Some(Call {
+            method: method.clone(),
+            began: Instant::now(),
+            code: Code::Cancelled,
+            usage: Usage::start(context, origin, method.role, request),
+        })
+    }
+}
+
+/// A running call. It is counted as handled when it is dropped.
+pub(crate) struct Call {
+    method: Arc<Method>,
+    began: Instant,
+    code: Code,
+    usage: Usage,
+}
+
+impl Call {
+    /// Its span, if it is traced.
+    pub(crate) fn span(&self) -> Option<&Span> {
+        self.usage.span.as_deref()
+    }
+
+    /// Where the gate notes what does not count for the objectives of the keyspace.
+    pub(crate) fn excuses(&mut self) -> Arc<Excuses> {
+        self.usage.excuses.get_or_insert_default().clone()
+    }
+
+    /// Ends the call now if its status is known, and otherwise with the body of the response.
+    pub(crate) fn finish(mut self, response: Response<Answer>) -> Response<Answer> {
+        if !matches!(response.body(), Answer::Library(_)) {
+            self.code = Code::Ok;
+            return response;
+        }
+        if let Some(code) = code_in(response.headers()) {
+            self.code = code;
+            return response;
+        }
+        response.map(|body| Answer::Library(Body::new(Counted { body, call: self })))
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        let method = &self.method;
+        method.handled(self.code).inc();
+        let create = || method.all_seconds.with_label_values(&method.labels);
+        let seconds = method.seconds.get_or_init(create);
+        let took = self.began.elapsed();
+        seconds.observe(took.as_secs_f64());
+        self.usage.end(self.code, took);
+    }
+}
+
+/// A body that notes the status in its trailers.
+struct Counted {
+    body: Answer,
+    call: Call,
+}
+
+impl http_body::Body for Counted {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        let code = match &frame {
+            Some(Ok(frame)) => frame.trailers_ref().and_then(code_in),
+            Some(Err(status)) => Some(status.code()),
+            None => None,
+        };
+        self.call.code = code.unwrap_or(self.call.code);
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,112 @@
+//! Tells the monitor of a call: its connection, its keyspace, how it ended, and its trace.
+
+use std::{sync::Arc, time::Duration};
+
+use holdfast_monitor::{
+    clients::{OpenStream, Stream},
+    traces::Span,
+    traffic::{Meter, Outcome},
+};
+use holdfast_proto::metadata::TRACEPARENT;
+use http::{Request, header::USER_AGENT};
+use tonic::Code;
+
+use crate::{
+    access::{Excuses, Origin},
+    context::{Authority, ServiceContext},
+    status,
+};
+
+/// What a method means to the monitor.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Read,
+    Write,
+    Stream(Stream),
+    Other,
+}
+
+impl Role {
+    pub(super) fn of(service: &str, method: &str) -> Self {
+        match (service, method) {
+            ("etcdserverpb.KV", "Range") => Self::Read,
+            ("etcdserverpb.KV", "Put" | "DeleteRange" | "Txn") => Self::Write,
+            ("etcdserverpb.Watch", _) => Self::Stream(Stream::Watch),
+            (_, "LeaseKeepAlive") => Self::Stream(Stream::KeepAlive),
+            _ => Self::Other,
+        }
+    }
+}
+
+/// What is counted when a call ends.
+#[derive(Default)]
+pub(super) struct Usage {
+    meter: Option<(Arc<Meter>, Role)>,
+    /// Boxed because they are rare, and every call would carry room for them.
+    pub(super) span: Option<Box<Span>>,
+    _stream: Option<Box<OpenStream>>,
+    /// Only a call that passes the gate has any.
+    pub(super) excuses: Option<Arc<Excuses>>,
+}
+
+impl Usage {
+    pub(super) fn start<B>(
+        context: &ServiceContext,
+        origin: &Origin,
+        role: Role,
+        request: &mut Request<B>,
+    ) -> Self {
+        let meter = (role != Role::Other).then(|| {
+            if let Some(authority) = Authority::of(request) {
+                request.extensions_mut().insert(authority);
+            }
+            let keyspace = context.named(request.headers(), request.extensions());
+            context.monitor.traffic.meter(keyspace.ok()?)
+        });
+        let (meter, headers) = (meter.flatten(), request.headers());
+        let agent = || headers.get(USER_AGENT)?.to_str().ok();
+        origin.listed.note_request(meter.as_deref(), agent);
+        let Some(meter) = meter else {
+            return Self::default();
+        };
+        if let Role::Stream(stream) = role {
+            return Self {
+                _stream: Some(Box::new(origin.listed.open_stream(stream, &meter))),
+                ..Self::default()
+            };
+        }
+        let traces = Some(&context.monitor.traces).filter(|it| it.are_on());
+        let span = traces.and_then(|traces| {
+            let parent = headers.get(TRACEPARENT).map(|it| it.as_bytes());
+            let span = traces.start(request.uri().path().trim_start_matches('/'), parent)?;
+            span.set("db.namespace", meter.keyspace.clone());
+            Some(Box::new(span))
+        });
+        Self {
+            meter: Some((meter, role)),
+            span,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn end(&self, code: Code, took: Duration) {
+        let Some((meter, role)) = &self.meter else {
+            return;
+        };
+        let counted = self
+            .excuses
+            .as_ref()
+            .map_or(Some(took), |it| it.counted(took));
+        let outcome = match code {
+            _ if counted.is_none() => Outcome::Refused,
+            Code::Ok => Outcome::Answered,
+            Code::Cancelled | Code::DeadlineExceeded => Outcome::Abandoned,
+            Code::Unavailable | Code::Internal | Code::Unknown | Code::DataLoss => Outcome::Failed,
+            _ => Outcome::Refused,
+        };
+        meter.count(*role == Role::Write, outcome, counted.unwrap_or(took));
+        if let Some(span) = self.span.as_ref().filter(|_| code != Code::Ok) {
+            span.fail(status::code_name(code));
+        }
+    }
+}

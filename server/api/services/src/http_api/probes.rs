@@ -1,0 +1,236 @@
+//! `/health`, `/livez` and `/readyz`, with etcd's checks and parameters.
+//!
+//! A probe is about the keyspace that it names, as any request does. If it names none and `default` was dropped, it
+//! is about `system`. `/livez` never depends on another node, so a lost quorum makes no supervisor restart this one.
+
+use std::{fmt::Write, sync::Arc, time::Instant};
+
+use bytes::Bytes;
+use holdfast_consensus::group::Group;
+use holdfast_keyspace::{DEFAULT, SYSTEM};
+use holdfast_proto::etcdserverpb::{AlarmType, RangeRequest};
+use http::{Response, StatusCode, request::Parts};
+use serde_json::json;
+use tonic::{Status, body::Body};
+
+use super::{JSON, TEXT, whole};
+use crate::{
+    context::{Authority, ServiceContext},
+    etcd::maintenance,
+    forward::no_replica::Elsewhere,
+    limits, status,
+};
+
+/// One condition of health.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Check {
+    SerializableRead,
+    LinearizableRead,
+    NonLearner,
+    DataCorruption,
+}
+
+const LIVE: &[(&str, Check)] = &[("serializable_read", Check::SerializableRead)];
+const READY: &[(&str, Check)] = &[
+    ("data_corruption", Check::DataCorruption),
+    ("serializable_read", Check::SerializableRead),
+    ("linearizable_read", Check::LinearizableRead),
+    ("non_learner", Check::NonLearner),
+];
+
+/// What a path asks.
+pub(super) enum Probe {
+    Health,
+    Checks(&'static [(&'static str, Check)]),
+}
+
+impl Probe {
+    pub(super) fn of(path: &str) -> Option<Self> {
+        let (checks, rest) = match path.split_at_checked("/livez".len())? {
+            _ if path == "/health" => return Some(Self::Health),
+            ("/livez", rest) => (LIVE, rest),
+            _ => (READY, path.strip_prefix("/readyz")?),
+        };
+        if rest.is_empty() {
+            return Some(Self::Checks(checks));
+        }
+        let name = rest.strip_prefix('/')?;
+        let at = checks.iter().position(|(known, _)| *known == name)?;
+        Some(Self::Checks(&checks[at..=at]))
+    }
+
+    pub(super) async fn answer(self, context: &ServiceContext, head: &Parts) -> Response<Body> {
+        let target = Target::find(context, head);
+        let query = Query(head.uri.query().unwrap_or_default());
+        match self {
+            Self::Health => health(&target, query).await,
+            Self::Checks(checks) => run(checks, &target, query).await,
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Query<'a>(&'a str);
+
+impl<'a> Query<'a> {
+    fn values(self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        let pairs = self.0.split('&');
+        let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        pairs.filter_map(move |(key, value)| (key == name).then_some(value))
+    }
+
+    fn excludes(self, name: &str) -> bool {
+        self.values("exclude").any(|value| value == name)
+    }
+}
+
+async fn health(target: &Target<'_>, query: Query<'_>) -> Response<Body> {
+    let mut alarms = target.alarms().into_iter().map(|alarm| alarm.as_str_name());
+    let outcome = if let Some(alarm) = alarms.find(|alarm| !query.excludes(alarm)) {
+        Err(format!("ALARM {alarm}"))
+    } else if query.values("serializable").any(|value| value == "true") {
+        let read = target.check(Check::SerializableRead).await;
+        read.map_err(|why| format!("RANGE ERROR:{why}"))
+    } else {
+        let read = target.check(Check::LinearizableRead).await;
+        read.map_err(|why| {
+            if why == status::no_leader().message() {
+                "RAFT NO LEADER".to_owned()
+            } else {
+                format!("RANGE ERROR:{why}")
+            }
+        })
+    };
+    let metrics = &target.context.metrics;
+    let (status, counter) = match outcome {
+        Ok(()) => (StatusCode::OK, &metrics.health_successes),
+        Err(_) => (StatusCode::SERVICE_UNAVAILABLE, &metrics.health_failures),
+    };
+    counter.inc();
+    let health = outcome.is_ok().to_string();
+    let body = json!({"health": health, "reason": outcome.err().unwrap_or_default()});
+    whole(status, JSON, body.to_string())
+}
+
+async fn run(checks: &[(&str, Check)], target: &Target<'_>, query: Query<'_>) -> Response<Body> {
+    let mut lines = String::new();
+    let mut failed = false;
+    for (name, check) in checks {
+        if query.excludes(name) {
+            continue;
+        }
+        let outcome = target.check(*check).await;
+        failed |= outcome.is_err();
+        // Writing to a string cannot fail.
+        let _ = match outcome {
+            Ok(()) => writeln!(lines, "[+]{name} ok"),
+            Err(why) => writeln!(lines, "[-]{name} failed: {why}"),
+        };
+    }
+    if failed {
+        return whole(StatusCode::SERVICE_UNAVAILABLE, TEXT, lines);
+    }
+    if query.values("verbose").next().is_none() {
+        lines.clear();
+    }
+    whole(StatusCode::OK, TEXT, lines + "ok\n")
+}
+
+/// The keyspace that a probe is about.
+struct Target<'a> {
+    context: &'a ServiceContext,
+    name: Result<String, Status>,
+    /// Its replica on this node.
+    group: Option<Arc<Group>>,
+}
+
+impl<'a> Target<'a> {
+    fn find(context: &'a ServiceContext, head: &Parts) -> Self {
+        let mut request = http::Request::from_parts(head.clone(), ());
+        if let Some(authority) = Authority::of(&request) {
+            request.extensions_mut().insert(authority);
+        }
+        let name = match context.named(request.headers(), request.extensions()) {
+            Ok(DEFAULT) if context.registry.knows(DEFAULT) == Some(false) => Ok(SYSTEM.to_owned()),
+            name => name.map(str::to_owned),
+        };
+        let group = name.as_ref().ok();
+        let group = group.and_then(|name| context.keyspaces.by_name(name));
+        Self {
+            context,
+            name,
+            group,
+        }
+    }
+
+    /// Alarms belong to nodes, so any group that runs here knows some.
+    fn alarms(&self) -> Vec<AlarmType> {
+        let group = self.group.clone();
+        let Some(group) = group.or_else(|| self.context.registry.system()) else {
+            return Vec::new();
+        };
+        // Trouble of a follower must not take its healthy leader out of a load balancer.
+        let me = self.context.config.node.id;
+        let alarms = maintenance::known_alarms(me, &group).into_iter();
+        let own = alarms.filter(|alarm| alarm.member_id == me);
+        own.map(|alarm| alarm.alarm()).collect()
+    }
+
+    async fn check(&self, check: Check) -> Result<(), String> {
+        match check {
+            Check::SerializableRead => self.read_locally(),
+            Check::LinearizableRead => {
+                let confirmed = self.confirm_leader().await;
+                confirmed.map_err(|status| status.message().to_owned())
+            }
+            Check::NonLearner => match &self.group {
+                Some(group) if (group.status().learners).contains(&self.context.config.node.id) => {
+                    Err("not supported for learner".to_owned())
+                }
+                _ => Ok(()),
+            },
+            // A node that finds an old or damaged data directory stays out of its cluster.
+            Check::DataCorruption => match self.context.stays_out.read().as_deref() {
+                Some(why) => Err(format!("this node stays out: {why}")),
+                None => Ok(()),
+            },
+        }
+    }
+
+    /// Reads one key of the local replica, if there is one.
+    fn read_locally(&self) -> Result<(), String> {
+        let Some(group) = &self.group else {
+            return Ok(());
+        };
+        let request = RangeRequest {
+            key: Bytes::from_static(b"health"),
+            ..Default::default()
+        };
+        let (published, view) = group.read();
+        let read = holdfast_mvcc::range(&view, published.revisions, &request);
+        read.map(drop).map_err(|error| error.to_string())
+    }
+
+    async fn confirm_leader(&self) -> Result<(), Status> {
+        let name = self.name.clone()?;
+        let deadline = Instant::now() + limits::REMOTE_HEADER_WAIT_MAX;
+        let found = match &self.group {
+            Some(group) => Ok(group.clone()),
+            None => {
+                let headers = http::HeaderMap::new();
+                self.context.missing_group(&name, &headers, deadline).await
+            }
+        };
+        match found {
+            Ok(group) => {
+                let leader = self.context.leader(&group).await;
+                leader.map(drop).ok_or_else(status::no_leader)
+            }
+            Err(refusal) if Elsewhere::of(&refusal).is_some() => {
+                let revision = self.context.revision_elsewhere(&name, deadline).await;
+                revision.map(drop)
+            }
+            Err(refusal) => Err(refusal),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Serves client connections, HTTP/1 and HTTP/2, within this node's bounds.
+//!
+//! ```text
+//!   incoming ─▶ task of the connection ─ request ─▶ service ─▶ response
+//!                   ▲ on stop: accepts no new requests, answers the running ones, closes
+//! ```
+
+use std::io;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use http::{Request, Response};
+use hyper::{body::Incoming, rt::Executor};
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    server::{conn::auto, graceful::GracefulShutdown},
+};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tonic::codegen::StdError;
+
+use crate::limits;
+
+/// Runs each request as a task of its own.
+#[derive(Clone)]
+struct Tasks;
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Tasks {
+    fn execute(&self, request: F) {
+        // Boxed, so that what is large is moved once: a task is moved several times until it runs.
+        tokio::spawn(Box::pin(request));
+    }
+}
+
+/// Serves connections until `stopped`, and then what is under way on them. Each comes with its service.
+/// `needs_users` tells whether authentication is on.
+pub(crate) async fn serve<I, S, F, B>(
+    incoming: impl Stream<Item = io::Result<(I, S)>>,
+    stopped: impl Future<Output = ()>,
+    needs_users: impl Fn() -> bool,
+) where
+    I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    S: Fn(Request<Incoming>) -> F + Clone + Send + 'static,
+    F: Future<Output = Result<Response<B>, std::convert::Infallible>> + Send + 'static,
+    B: http_body::Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<StdError> + Send + Sync,
+{
+    let mut http = auto::Builder::new(Tasks);
+    http.http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits::HTTP_IDLE_MAX)
+        .max_buf_size(limits::HTTP_HEAD_BYTES_MAX);
+    http.http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(Some(limits::CLIENT_KEEPALIVE_INTERVAL))
+        .keep_alive_timeout(limits::CLIENT_KEEPALIVE_TIMEOUT)
+        .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
+        .initial_stream_window_size(limits::CLIENT_STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES)
+        .max_pending_accept_reset_streams(Some(limits::STREAMS_GIVEN_UP_MAX))
+        // No client of gRPC reads it.
+        .auto_date_header(false);
+    let connections = GracefulShutdown::new();
+    {
+        // Dropped as soon as nothing is accepted any more, and the port with it.
+        let mut incoming = std::pin::pin!(incoming);
+        let mut stopped = std::pin::pin!(stopped);
+        loop {
+            let (connection, service) = tokio::select! {
+                () = &mut stopped => break,
+                connection = incoming.next() => match connection {
+                    Some(Ok(connection)) => connection,
+                    Some(Err(error)) => {
+                        tracing::debug!(%error, "a connection was not accepted");
+                        continue;
+                    }
+                    None => break,
+                },
+            };
+            http.http2().max_header_list_size(if needs_users() {
+                limits::METADATA_WIRE_WITH_USERS_BYTES_MAX
+            } else {
+                limits::METADATA_WIRE_BYTES_MAX
+            });
+            let service = hyper::service::service_fn(service);
+            let served = http.serve_connection(TokioIo::new(connection), service);
+            let served = connections.watch(served.into_owned());
+            holdfast_host::task::spawn(async move {
+                if let Err(error) = served.await {
+                    tracing::debug!(%error, "a connection of a client ended");
+                }
+            });
+        }
+    }
+    connections.shutdown().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::pending, sync::Arc};
+
+    use futures_util::stream;
+    use holdfast_testing::within_a_minute;
+    use http_body_util::{BodyExt, Empty};
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        sync::Barrier,
+    };
+
+    use super::*;
+    use holdfast_net::http2::{FRAME_HEADER, HEADERS, PREFACE, SETTINGS, frame};
+
+    const DATA: u8 = 0;
+    const GOAWAY: u8 = 7;
+    const END_STREAM: u8 = 1;
+    const END_HEADERS: u8 = 4;
+    /// `POST http://a/` in HPACK.
+    const POST: &[u8] = b"\x83\x86\x84\x01\x01a";
+
+    #[tokio::test]
+    async fn every_advertised_stream_can_send_small_frames_at_once() {
+        let streams = limits::STREAMS_PER_CONNECTION_MAX;
+        let (mut client, server) = tokio::io::duplex(1 << 20);
+        let all_arrived = Arc::new(Barrier::new(streams as usize));
+        let service = move |request: Request<Incoming>| {
+            let all_arrived = all_arrived.clone();
+            async move {
+                all_arrived.wait().await;
+                request.collect().await.unwrap();
+                Ok(Response::new(Empty::new()))
+            }
+        };
+        let incoming = stream::iter([Ok((server, service))]).chain(stream::pending());
+        tokio::spawn(serve(incoming, pending(), || false));
+
+        let mut sent = [PREFACE, &frame(SETTINGS, 0, &[])].concat();
+        for id in (0..streams).map(|n| 2 * n + 1) {
+            for mut frame in [
+                frame(HEADERS, END_HEADERS, POST),
+                frame(DATA, 0, &[0, 0, 0, 0, 3]),
+                frame(DATA, 0, b"key"),
+                frame(DATA, END_STREAM, &[]),
+            ] {
+                frame[5..FRAME_HEADER].copy_from_slice(&id.to_be_bytes());
+                sent.extend(frame);
+            }
+        }
+        client.write_all(&sent).await.unwrap();
+        let mut answered = 0;
+        while answered < streams {
+            let mut header = [0; FRAME_HEADER];
+            let read = client.read_exact(&mut header);
+            within_a_minute("answer", read).await.unwrap();
+            let mut payload = vec![0; u16::from_be_bytes([header[1], header[2]]).into()];
+            client.read_exact(&mut payload).await.unwrap();
+            assert_ne!(header[3], GOAWAY, "{}", payload.escape_ascii());
+            answered += u32::from(header[3] == HEADERS);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Sends each request on the client port to gRPC or to HTTP, and counts the gRPC calls.
+//!
+//! ```text
+//!   request ─ gRPC? ─┬─ yes ───────────────────────────┬─▶ count ─▶ access/gate.rs ─▶ body ─▶ fast_path.rs
+//!                    └─ no ─▶ http_api.rs ─▶ gateway ──┘
+//! ```
+//!
+//! Only the body of an admitted request is read, within the bounds of `bodies.rs`. JSON is converted at that step.
+
+use std::{convert::Infallible, pin::pin, sync::Arc};
+
+use futures_util::FutureExt;
+use holdfast_gateway::{Bounds, Conversion, Gateway};
+use holdfast_proto::FILE_DESCRIPTOR_SET;
+use http::{Request, Response, header::USER_AGENT};
+use hyper::body::Incoming;
+use prost_reflect::DescriptorPool;
+use tonic::body::Body;
+use tower::Service;
+
+use super::{bodies, protocol::Served};
+use crate::{
+    access::{Caller, Origin, Port},
+    context::ServiceContext,
+    etcd::kv::fast_path::{Answer, FastPath},
+    http_api::{
+        self, HttpApi,
+        metrics::{
+            calls::{Call, Calls},
+            exporter::Exporter,
+        },
+    },
+    status,
+};
+
+/// Everything that is served on the client port.
+pub(crate) struct ClientPort<S> {
+    grpc: Arc<Grpc<S>>,
+    http: HttpApi,
+}
+
+struct Grpc<S> {
+    context: Arc<ServiceContext>,
+    fast_path: FastPath<S>,
+    calls: Calls,
+}
+
+impl<S> Grpc<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone,
+{
+    /// Answers a call that has to pass the gate, or is traced.
+    async fn guarded(
+        &self,
+        origin: &Origin,
+        mut call: Option<Call>,
+        mut request: Request<Body>,
+        json: Option<Conversion>,
+    ) -> Response<Answer> {
+        if let Some(call) = &mut call {
+            request.extensions_mut().insert(call.excuses());
+        }
+        let serve = |request| self.admitted(request, json);
+        let keyspace = self.context.named_by(&mut request);
+        let access = &self.context.access;
+        let answer = pin!(access.guard(Port::Clients(origin), &keyspace, request, serve));
+        let response = match call.as_ref().and_then(Call::span) {
+            Some(span) => span.around(answer).await,
+            None => answer.await,
+        };
+        counted(call, response)
+    }
+
+    /// Reads the body of a request that has passed the gate, and answers it.
+    async fn admitted(&self, request: Request<Body>, json: Option<Conversion>) -> Response<Answer> {
+        let (head, mut body) = request.into_parts();
+        let caller = Caller::of(&head.extensions);
+        if let Some(why) = caller.unverified {
+            body = bodies::small(body, status::too_large_without_user(why));
+        }
+        let (body, _share) = match json {
+            None => (body, None),
+            Some(json) => match caller.excuses.during(json.frames(body).boxed()).await {
+                Ok(converted) => converted,
+                Err(refusal) => return refusal.into_http().map(Answer::Library),
+            },
+        };
+        let Ok(response) = self.fast_path.answer(Request::from_parts(head, body)).await;
+        response
+    }
+}
+
+fn counted(call: Option<Call>, response: Response<Answer>) -> Response<Answer> {
+    match call {
+        Some(call) => call.finish(response),
+        None => response,
+    }
+}
+
+impl<S> ClientPort<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
+{
+    pub(crate) fn new(
+        context: Arc<ServiceContext>,
+        fast_path: FastPath<S>,
+        services: Served,
+        message_bytes_max: usize,
+    ) -> Self {
+        let descriptors = DescriptorPool::decode(FILE_DESCRIPTOR_SET);
+        let descriptors = descriptors.expect("the build has checked the descriptors");
+        let calls = Calls::new(&context.metrics, &descriptors, services);
+        let grpc = Arc::new(Grpc {
+            context: context.clone(),
+            fast_path,
+            calls,
+        });
+        let entry = grpc.clone();
+        let entry = move |mut request: Request<Body>, json: Conversion| {
+            let grpc = entry.clone();
+            let response = async move {
+                let origin = request.extensions().get::<Arc<Origin>>().cloned();
+                let origin = origin.expect("`answer` has put it there");
+                let call = grpc.calls.start(&grpc.context, &origin, &mut request);
+                let answer = grpc.guarded(&origin, call, request, Some(json));
+                answer.await.map(Body::new)
+            };
+            response.boxed()
+        };
+        let (txn_ops_max, budget) = (context.config.limits.txn_ops_max, &context.access.bodies);
+        let bounds = Bounds::new(message_bytes_max, txn_ops_max, budget.clone());
+        let http = HttpApi {
+            gateway: Gateway::new(&descriptors, bounds, Box::new(entry)),
+            exporter: Exporter::new(context.clone()),
+            context,
+        };
+        Self { grpc, http }
+    }
+
+    pub(crate) async fn answer(
+        self: Arc<Self>,
+        origin: Arc<Origin>,
+        mut request: Request<Incoming>,
+    ) -> Result<Response<Answer>, Infallible> {
+        if !http_api::is_grpc(&request) {
+            let agent = || request.headers().get(USER_AGENT)?.to_str().ok();
+            origin.listed.note_agent(agent);
+            request.extensions_mut().insert(origin);
+            // Boxed, so that the future of a gRPC call has no room for it.
+            let response = Box::pin(self.http.answer(request.map(Body::new))).await;
+            return Ok(response.map(Answer::Library));
+        }
+        let context = &self.grpc.context;
+        let call = self.grpc.calls.start(context, &origin, &mut request);
+        let is_traced = call.as_ref().is_some_and(|call| call.span().is_some());
+        if is_traced || !context.access.is_open_to(Port::Clients(&origin)) {
+            let request = request.map(Body::new);
+            return Ok(Box::pin(self.grpc.guarded(&origin, call, request, None)).await);
+        }
+        origin.valve.open();
+        let Ok(response) = self.grpc.fast_path.answer(request).await;
+        Ok(counted(call, response))
+    }
+}

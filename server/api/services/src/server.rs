@@ -1,0 +1,351 @@
+//! Puts the services together: all of them for the client port, and some for requests that peers forward.
+
+use std::{
+    convert::Infallible,
+    io,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use futures_util::{FutureExt, future::BoxFuture};
+use holdfast_access::Identity;
+use holdfast_net::{
+    ServeError, Serving, bind,
+    listener::{self, Opened, Settles},
+    run,
+};
+use holdfast_proto::{
+    FILE_DESCRIPTOR_SET,
+    etcdserverpb::{
+        auth_server, cluster_server, kv_server, lease_server, maintenance_server, watch_server,
+    },
+    gathering::Gathering,
+    metadata::TRACEPARENT,
+    v1::{
+        admin_server, backups_server, keyspaces_server, membership_server, monitor_server,
+        placement_server, sessions_server, tokens_server,
+    },
+    v3electionpb::election_server,
+    v3lockpb::lock_server,
+};
+use holdfast_routes::{self as routes, DEFAULT_MESSAGE_BYTES};
+use holdfast_transport::PeerPort;
+use http::{Request, Response};
+use tokio_stream::StreamExt;
+use tonic::{
+    body::Body,
+    codec::CompressionEncoding::{Gzip, Zstd},
+    server::NamedService,
+    service::Routes,
+};
+use tonic_health::pb::health_server;
+use tonic_reflection::pb::v1::server_reflection_server;
+use tower::{Service, ServiceExt, util::MapResponse};
+
+use super::{
+    access::{Caller, Origin, Port, Throttled},
+    context::ServiceContext,
+};
+use crate::limits;
+use crate::{
+    admin::{
+        backup::BackupsService,
+        health,
+        keyspaces::KeyspacesService,
+        membership::MembershipService,
+        monitor::{self, MonitorService},
+        overview::AdminService,
+        placement::PlacementService,
+        sessions::SessionsService,
+    },
+    etcd::{
+        auth::AuthService,
+        cluster::ClusterService,
+        election::ElectionService,
+        kv::{KvService, fast_path::FastPath, large_reads},
+        lease::LeaseService,
+        lock::LockService,
+        maintenance::MaintenanceService,
+        watch::{WatchService, with_own_body},
+    },
+    port::{
+        authority_fixup::AuthorityStream,
+        connections,
+        dispatch::ClientPort,
+        protocol::{Protocol, Served},
+        socket::ClientSocket,
+    },
+};
+
+/// What the port of clients serves.
+const CLIENT_SERVICES: Served = &[
+    kv_server::SERVICE_NAME,
+    watch_server::SERVICE_NAME,
+    lease_server::SERVICE_NAME,
+    lock_server::SERVICE_NAME,
+    election_server::SERVICE_NAME,
+    cluster_server::SERVICE_NAME,
+    maintenance_server::SERVICE_NAME,
+    auth_server::SERVICE_NAME,
+    admin_server::SERVICE_NAME,
+    backups_server::SERVICE_NAME,
+    keyspaces_server::SERVICE_NAME,
+    membership_server::SERVICE_NAME,
+    monitor_server::SERVICE_NAME,
+    placement_server::SERVICE_NAME,
+    sessions_server::SERVICE_NAME,
+    tokens_server::SERVICE_NAME,
+    health_server::SERVICE_NAME,
+    server_reflection_server::SERVICE_NAME,
+];
+
+/// Lets clients compress their requests. [`Protocol`] decides whether responses are compressed.
+macro_rules! compressed {
+    ($service:expr) => {
+        $service
+            .accept_compressed(Gzip)
+            .accept_compressed(Zstd)
+            .send_compressed(Gzip)
+            .send_compressed(Zstd)
+    };
+}
+
+/// Largest message of a client: a little more than the limit, so that a request slightly too large gets etcd's
+/// status.
+fn message_max(context: &ServiceContext) -> usize {
+    context.request_bytes_max() + limits::REQUEST_OVERHEAD_BYTES_MAX as usize
+}
+
+/// Where a connection comes from. Fails if its address has too many.
+fn origin(context: &ServiceContext, connection: &Opened) -> io::Result<Arc<Origin>> {
+    if let Some(certificate) = connection.certificate() {
+        context.gossip.transport.trust.note_client(certificate);
+    }
+    let certificate = connection
+        .certificate()
+        .filter(|_| context.config.tls.client_cert_auth);
+    let identity = certificate.map_or(Identity::Anonymous, |it| {
+        Identity::of_certificate(&it.common_name)
+    });
+    let (quotas, clients) = (&context.access.quotas, &context.monitor.clients);
+    Origin::new(connection.address()?, identity, quotas, clients).map_err(|exceeded| {
+        tracing::warn!(server = "clients", why = %exceeded, "a connection was refused");
+        io::Error::other(exceeded)
+    })
+}
+
+/// The routes to the services that the node implements.
+fn client_routes(kv: Arc<KvService>, context: &Arc<ServiceContext>) -> Routes {
+    let (configured_max, default_max) = (message_max(context), DEFAULT_MESSAGE_BYTES);
+    let shared = || context.clone();
+    let maintenance = MaintenanceService::new(shared(), context.reads.clone());
+    let watch = routes::watch(Arc::new(WatchService::new(shared())), configured_max);
+    Routes::new(routes::kv(kv, configured_max))
+        .add_service(with_own_body(watch))
+        .add_service(routes::lease(
+            Arc::new(LeaseService::new(shared())),
+            default_max,
+        ))
+        .add_service(routes::lock(
+            Arc::new(LockService(shared())),
+            configured_max,
+        ))
+        .add_service(routes::election(
+            Arc::new(ElectionService(shared())),
+            configured_max,
+        ))
+        .add_service(routes::cluster(
+            Arc::new(ClusterService::new(shared())),
+            default_max,
+        ))
+        .add_service(routes::maintenance(Arc::new(maintenance), default_max))
+        .add_service(routes::auth(Arc::new(AuthService(shared())), default_max))
+        .add_service(routes::tokens(Arc::new(AuthService(shared())), default_max))
+        .add_service(routes::admin(
+            Arc::new(AdminService::new(shared())),
+            default_max,
+        ))
+        .add_service(routes::backups(
+            Arc::new(BackupsService(shared())),
+            configured_max,
+        ))
+        .add_service(routes::keyspaces(
+            Arc::new(KeyspacesService::new(shared())),
+            default_max,
+        ))
+        .add_service(routes::membership(
+            Arc::new(MembershipService(shared())),
+            default_max,
+        ))
+        .add_service(routes::monitor(
+            Arc::new(MonitorService(shared())),
+            configured_max,
+        ))
+        .add_service(routes::placement(
+            Arc::new(PlacementService::new(shared())),
+            default_max,
+        ))
+        .add_service(routes::sessions(
+            Arc::new(SessionsService::new(shared())),
+            default_max,
+        ))
+}
+
+/// The routes for a caller without a valid user. Its messages are small, also when they are unpacked.
+fn unverified_routes(context: &Arc<ServiceContext>) -> Routes {
+    let (shared, bytes_max) = (|| context.clone(), limits::UNVERIFIED_BODY_BYTES_MAX);
+    let watch = routes::watch(Arc::new(WatchService::new(shared())), bytes_max);
+    let membership = routes::membership(Arc::new(MembershipService(shared())), bytes_max);
+    Routes::new(routes::auth(Arc::new(AuthService(shared())), bytes_max))
+        .add_service(with_own_body(watch))
+        .add_service(membership)
+}
+
+/// Serves clients on the address that the configuration names, over so many connections.
+pub async fn serve_clients(
+    context: Arc<ServiceContext>,
+    connections_max: usize,
+) -> Result<Serving, ServeError> {
+    let mut sockets = Vec::new();
+    for address in context.config.node.client_addrs() {
+        sockets.push(bind("node.client_addr", address).await?);
+    }
+    let incoming = listener::accept(
+        sockets,
+        "clients",
+        connections_max,
+        Settles::ByHandshake,
+        context.tls.clients.clone(),
+        None,
+    );
+    let message_max = message_max(&context);
+    let (reporter, health_service) = tonic_health::server::health_reporter();
+    let reporting = holdfast_host::task::spawn(health::report(reporter, context.clone()));
+    let reflection = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        .build_v1()?;
+    let complete = |routes: Routes, bytes_max| {
+        let health = compressed!(health_service.clone()).max_decoding_message_size(bytes_max);
+        let reflection = compressed!(reflection.clone()).max_decoding_message_size(bytes_max);
+        routes.add_service(health).add_service(reflection).prepare()
+    };
+    let kv = Arc::new(KvService::new(context.clone(), context.reads.clone()));
+    let all = complete(client_routes(kv.clone(), &context), DEFAULT_MESSAGE_BYTES);
+    let few = complete(
+        unverified_routes(&context),
+        limits::UNVERIFIED_BODY_BYTES_MAX,
+    );
+    let both = Arc::new((all, few));
+    let routes = tower::service_fn(move |request: Request<Body>| {
+        let is_verified = Caller::of(request.extensions()).unverified.is_none();
+        let routes = if is_verified { &both.0 } else { &both.1 };
+        routes.clone().oneshot(request).boxed()
+    });
+    let library = MapResponse::new(routes, large_reads::paced);
+    let library = Protocol::new(library, CLIENT_SERVICES);
+    let fast_path = FastPath::new(context.clone(), kv, library, message_max);
+    let port = Arc::new(ClientPort::new(
+        context.clone(),
+        fast_path,
+        CLIENT_SERVICES,
+        message_max,
+    ));
+    let shared = context.clone();
+    let needs_users = move || shared.access.policies.may_be_enabled();
+    let incoming = incoming.map(move |connection| {
+        let (connection, port) = (connection?, port.clone());
+        let origin = origin(&context, &connection)?;
+        let traffic = context.metrics.traffic.clone();
+        let socket = ClientSocket::new(connection, traffic, limits::CLIENT_WRITE_STALL_MAX);
+        let (valve, turns) = (origin.valve.clone(), context.access.turns.clone());
+        let socket = Throttled::new(socket, valve, turns);
+        let answer = move |request| port.clone().answer(origin.clone(), request);
+        Ok((Gathering::new(AuthorityStream::new(socket)), answer))
+    });
+    Ok(run("clients", |stopped| {
+        Box::pin(async move {
+            connections::serve(incoming, stopped, needs_users).await;
+            reporting.abort();
+            Ok(())
+        })
+    }))
+}
+
+/// Adds the services that answer requests which other nodes forward.
+pub fn serve_forwarded(port: PeerPort, context: &Arc<ServiceContext>) -> PeerPort {
+    let (configured_max, default_max) = (message_max(context), DEFAULT_MESSAGE_BYTES);
+    let shared = || context.clone();
+    let kv = routes::kv(
+        Arc::new(KvService::new(shared(), context.reads.clone())),
+        configured_max,
+    );
+    let watch = routes::watch(Arc::new(WatchService::new(shared())), configured_max);
+    let lease = routes::lease(Arc::new(LeaseService::new(shared())), default_max);
+    let lock = routes::lock(Arc::new(LockService(shared())), configured_max);
+    let election = routes::election(Arc::new(ElectionService(shared())), configured_max);
+    let maintenance = MaintenanceService::new(shared(), context.reads.clone());
+    let maintenance = routes::maintenance(Arc::new(maintenance), default_max);
+    let backups = routes::backups(Arc::new(BackupsService(shared())), configured_max);
+    let monitor = routes::monitor(Arc::new(MonitorService(shared())), configured_max);
+    let sessions = routes::sessions(Arc::new(SessionsService::new(shared())), default_max);
+    let own = shared();
+    port.with_forwarded(ForPeers(kv, shared()))
+        .with_forwarded(ForPeers(with_own_body(watch), shared()))
+        .with_forwarded(ForPeers(lease, shared()))
+        .with_forwarded(ForPeers(lock, shared()))
+        .with_forwarded(ForPeers(election, shared()))
+        .with_forwarded(ForPeers(maintenance, shared()))
+        .with_forwarded(ForPeers(backups, shared()))
+        .with_forwarded(ForPeers(monitor, shared()))
+        .with_forwarded(ForPeers(sessions, shared()))
+        .with_integrity(context.integrity.clone())
+        .with_activity(move |of_clients| Box::pin(monitor::own_activity(own.clone(), of_clients)))
+}
+
+/// A service on the peer port. Its requests pass the gate, and its large answers go out in slices.
+#[derive(Clone)]
+struct ForPeers<S>(S, Arc<ServiceContext>);
+
+impl<S: NamedService> NamedService for ForPeers<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S> Service<Request<Body>> for ForPeers<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>,
+    S: Clone + Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let Self(service, context) = self.clone();
+        let serve = |request| async {
+            let Ok(response) = service.oneshot(request).await;
+            large_reads::paced(response)
+        };
+        let parent = request.headers().get(TRACEPARENT).map(|it| it.as_bytes());
+        let name = request.uri().path().trim_start_matches('/');
+        let span = parent.and_then(|_| context.monitor.traces.start(name, parent));
+        let answer = async move {
+            if context.access.is_open_to(Port::Peers) {
+                return Ok(serve(request).await);
+            }
+            let keyspace = context.named_by(&mut request);
+            Ok(context
+                .access
+                .guard(Port::Peers, &keyspace, request, serve)
+                .await)
+        };
+        match span {
+            Some(span) => Box::pin(span.around(answer)),
+            None => Box::pin(answer),
+        }
+    }
+}

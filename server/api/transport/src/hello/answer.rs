@@ -1,0 +1,129 @@
+//! Answers a peer's introduction with what this node has on record of it.
+//!
+//! A clone of an idle node has the same data as its original, so records cannot expose it. Therefore this node first
+//! asks the member's own address who runs there.
+
+use holdfast_consensus::{group::MemberVersions, raft::NodeId};
+use holdfast_identity::{Memory, Sessions};
+use holdfast_proto::peer::{HelloRequest, HelloResponse, Presence};
+use tonic::Status;
+
+use super::{dropped_from_wire, reaches_from_wire, reaches_to_wire};
+use crate::{limits, roster_exchange::Gossip};
+
+/// Answers the introduction of `from`, whose signature has been checked.
+pub(crate) async fn answer(
+    gossip: &Gossip,
+    versions: &MemberVersions,
+    from: NodeId,
+    request: HelloRequest,
+) -> Result<HelloResponse, Status> {
+    let recognition = &gossip.recognition;
+    if request.node_id != from {
+        return Err(Status::invalid_argument(
+            "the introduction names another node",
+        ));
+    }
+    let sessions = Sessions::told(request.session, request.session_nonces)
+        .ok_or_else(|| Status::invalid_argument("the sessions do not fit together"))?;
+    let theirs = request.presence.unwrap_or_default();
+    let own = recognition.answer_to(Some(&theirs));
+    if recognition.is_of_other_cluster(&theirs) {
+        return Err(Status::failed_precondition(format!(
+            "etcdserver: cluster ID mismatch: the node at {} is of cluster {:016x}, the sender of cluster {:016x}. One \
+             of them has a wrong data directory",
+            own.peer_url, own.cluster_id, theirs.cluster_id
+        )));
+    }
+    let me = recognition.data.identity();
+    let has_same_history = own.history.as_ref().is_none_or(|it| !it.differs);
+    let mut response = HelloResponse {
+        node_id: me.node_id,
+        incarnation: me.incarnation,
+        fresh: !me.took_part,
+        version: holdfast_mvcc::VERSION,
+        stays_out: own.stays_out,
+        cluster_id: Some(own.cluster_id),
+        presence: Some(own),
+        ..HelloResponse::default()
+    };
+    let is_on_record = recognition.data.expected_incarnation(from) == Some(request.incarnation);
+    if is_on_record && let Some(original) = original(gossip, from, &theirs).await? {
+        tracing::warn!(
+            node = from,
+            copy = theirs.peer_url,
+            "a copy of a running node was refused"
+        );
+        response.duplicate_of = original;
+        return Ok(response);
+    }
+    let memory = Memory {
+        incarnation: request.incarnation,
+        sessions,
+        reaches: reaches_from_wire(&request.reaches),
+        dropped: dropped_from_wire(&request.dropped),
+    };
+    let (data, takes_part) = (recognition.data.clone(), request.takes_part);
+    let (memory, met) = tokio::task::spawn_blocking(move || {
+        let met = data.meet_peer(from, &memory, takes_part);
+        (memory, met)
+    })
+    .await
+    .map_err(|e| Status::internal(e.to_string()))?;
+    let recorded = met.map_err(|e| Status::internal(e.to_string()))?;
+    match memory.contradicts(&recorded) {
+        Some(why) if !holdfast_planted::trusts_any_memory() => tracing::warn!(
+            node = from,
+            "a node came back without its memory and is told to stay out: this node knows it \
+             with {why}"
+        ),
+        _ if has_same_history => {
+            recognition.contacts.set_introduced(from, theirs.process_id);
+            if !theirs.stays_out {
+                gossip.take_address(from, request.incarnation, &theirs.peer_url);
+            }
+        }
+        _ => {}
+    }
+    if recorded.incarnation == request.incarnation {
+        versions.heard(from, request.version);
+    }
+    Ok(HelloResponse {
+        recorded_incarnation: recorded.incarnation,
+        recorded_session: recorded.session.map_or(0, |session| session.number),
+        recorded_session_nonce: recorded.session.map_or(0, |session| session.nonce),
+        promised: reaches_to_wire(&recorded.promised),
+        ..response
+    })
+}
+
+/// The peer URL of another process that takes part as this member. An error makes the sender ask again.
+async fn original(
+    gossip: &Gossip,
+    member: NodeId,
+    sender: &Presence,
+) -> Result<Option<String>, Status> {
+    let contacts = &gossip.recognition.contacts;
+    if contacts.answers_for(sender.process_id, member)
+        || contacts.is_introduced(member, sender.process_id)
+    {
+        return Ok(None);
+    }
+    let has_answered = contacts.is_answering(member);
+    let asked = gossip.exchange_with(member, u64::MAX);
+    let is_in_time = tokio::time::timeout(limits::CALL_BACK_MAX, asked)
+        .await
+        .is_ok();
+    let undecided = || Status::unavailable(format!("another process may run as member {member}"));
+    match contacts.answer(member) {
+        Some(answer) if answer.presence.process_id == sender.process_id => Ok(None),
+        Some(answer) if !answer.is_from(member) => Ok(None),
+        Some(answer) if is_in_time && answer.presence.takes_part && sender.process_id != 0 => {
+            Ok(Some(answer.presence.peer_url))
+        }
+        Some(_) => Err(undecided()),
+        // One missed answer does not prove that the original has stopped.
+        None if has_answered => Err(undecided()),
+        None => Ok(None),
+    }
+}

@@ -1,0 +1,72 @@
+//! The transport between nodes, over gRPC. It does not know the client API.
+//!
+//! ```text
+//!   GrpcTransport ── per peer ──▶ channel 1: votes, Link<heartbeats>, Link<forwards>
+//!                                 channel 2: append streams
+//!                                 channel 3: snapshots
+//!                                 channel 4: client requests for keyspaces without a local replica
+//!                                 channel 5: relayed watch streams
+//!   PeerServer    ◀── checks the sender, then gives the message to its group
+//! ```
+//!
+//! Every call names its sender and its receiver. A message is refused unread if it is from another cluster, for
+//! another node, or from a node that has lost data. Until a node knows that its own data is complete, its [`Gate`] is
+//! closed: it neither votes nor acknowledges. With TLS, the sender must be the holder of the certificate ([`trust`]).
+//! [`recognition`] tells members from copies and from other clusters with the same settings.
+
+mod activity;
+pub mod applying;
+mod backoff;
+mod batches;
+mod carried;
+pub mod client;
+mod each_peer;
+mod forward;
+#[cfg(test)]
+mod fuzz;
+mod gate;
+mod hello;
+mod integrity;
+pub mod leader_poll;
+pub mod limits;
+mod link;
+mod placement;
+mod port;
+pub mod reachability;
+pub mod recognition;
+pub mod roster_exchange;
+pub mod server;
+mod signature;
+#[cfg(test)]
+mod tests;
+pub mod trust;
+
+use futures_util::Stream;
+use tonic::Streaming;
+
+/// Why an address cannot be one of a peer.
+pub use tonic::transport::Error as AddressError;
+
+pub use self::{
+    client::GrpcTransport,
+    forward::Forwarded,
+    gate::Gate,
+    hello::{Introduction, LostMemory},
+    port::PeerPort,
+    server::{Participation, PeerServer},
+    signature::Sender,
+};
+
+/// The messages of a stream up to its end or its first error: what follows could not be in order.
+fn until_error<T: Send + 'static>(stream: Streaming<T>) -> impl Stream<Item = T> + Send + 'static {
+    futures_util::stream::unfold(stream, |mut stream| async move {
+        match stream.message().await {
+            Ok(Some(message)) => Some((message, stream)),
+            Ok(None) => None,
+            Err(status) => {
+                tracing::debug!(%status, "a stream of a peer broke off");
+                None
+            }
+        }
+    })
+}

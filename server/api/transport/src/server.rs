@@ -1,0 +1,462 @@
+//! The peer service: checks the sender of each message, then gives the message to its group.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use holdfast_consensus::{
+    group::{Failover, Group, MemberVersions},
+    raft::{AckedStates, GroupId, MessageError, NodeId, Reach},
+};
+use holdfast_controller::placement::{self, local_view::LocalView};
+use holdfast_identity::DataDir;
+use holdfast_keyspace::Keyspaces;
+use holdfast_monitor::traces::Traces;
+use holdfast_net::listener::Admission;
+use holdfast_proto::{
+    metadata,
+    peer::{self, peer_server::Peer},
+};
+use parking_lot::RwLock;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{
+    batches::{Replies, answer_forward, answer_heartbeat, forwarded_bytes, serve_batches},
+    gate::{Gate, UNSURE},
+    hello, leader_poll,
+    reachability::Heard,
+    trust::Trust,
+    until_error,
+};
+use crate::limits;
+use crate::roster_exchange::Gossip;
+
+/// Serves the messages of peers.
+pub struct PeerServer {
+    pub(super) gossip: Arc<Gossip>,
+    data: Arc<DataDir>,
+    keyspaces: Arc<Keyspaces>,
+    here: Arc<LocalView>,
+    versions: Arc<MemberVersions>,
+    trust: Trust,
+    heard: Arc<Heard>,
+    failover: Arc<Failover>,
+    participation: Participation,
+    traces: Traces,
+}
+
+/// Whether the node takes part in its cluster.
+#[derive(Clone)]
+pub struct Participation {
+    /// Nothing is granted or acknowledged while it is closed.
+    pub gate: Arc<Gate>,
+    /// Why the node stays out, once it does.
+    pub stays_out: Arc<RwLock<Option<String>>>,
+}
+
+impl PeerServer {
+    /// A server for the node that runs `gossip`, open to the members that `trust` knows.
+    /// It tells `heard` who has spoken.
+    pub fn new(
+        gossip: Arc<Gossip>,
+        here: Arc<LocalView>,
+        versions: Arc<MemberVersions>,
+        trust: Trust,
+        heard: Arc<Heard>,
+        failover: Arc<Failover>,
+        participation: Participation,
+    ) -> Self {
+        Self {
+            data: gossip.recognition.data.clone(),
+            gossip,
+            keyspaces: here.keyspaces().clone(),
+            here,
+            versions,
+            trust,
+            heard,
+            failover,
+            participation,
+            traces: Traces::default(),
+        }
+    }
+
+    /// Continues the traces of forwarded writes.
+    pub fn with_traces(self, traces: Traces) -> Self {
+        Self { traces, ..self }
+    }
+
+    /// Checks the signature of a call. Returns the id of the sender.
+    fn check<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
+        let (founding_id, me) = self.data.ids();
+        let field = |name: &'static str| -> Result<u64, Status> {
+            number(request, name)
+                .ok_or_else(|| Status::invalid_argument(format!("metadata {name} is missing")))
+        };
+        let cluster = field(metadata::CLUSTER_ID)?;
+        if cluster != founding_id {
+            tracing::warn!(
+                theirs = cluster,
+                ours = founding_id,
+                "refused a peer of another cluster"
+            );
+            return Err(Status::failed_precondition(format!(
+                "etcdserver: cluster ID mismatch: node {} is of the cluster {:016x}, the sender of \
+                 {cluster:016x}. Whichever was given a wrong cluster.name, or a wrong id, zone or \
+                 peer address of a member: correct its list of members and start it again. A node \
+                 that has promised nothing yet founds its cluster anew with the corrected list",
+                me, founding_id
+            )));
+        }
+        let to = field(metadata::TO_NODE)?;
+        if to != me {
+            return Err(Status::failed_precondition(format!(
+                "the message is for node {to}, this is node {}",
+                me
+            )));
+        }
+        let from = field(metadata::NODE_ID)?;
+        if self.trust.members.now().node(from).is_none() || from == me {
+            return Err(Status::permission_denied(format!(
+                "node {from} is not a peer of node {}",
+                me
+            )));
+        }
+        self.trust.check_sender(request, from)?;
+        if let Some(admission) = request.extensions().get::<Admission>() {
+            admission.settle();
+        }
+        self.heard.from(from);
+        Ok(from)
+    }
+
+    /// Like [`Self::check`], and the sender must have the memory that is on record.
+    pub(super) fn check_memory<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
+        let from = self.check(request)?;
+        holdfast_planted::planted!(WipedVoterVotes => return Ok(from));
+        let theirs = number(request, metadata::INCARNATION);
+        match (self.data.expected_incarnation(from), theirs) {
+            (Some(known), Some(theirs)) if known != theirs => Err(Status::failed_precondition(
+                format!("node {from} has lost its data and must stay out"),
+            )),
+            _ => Ok(from),
+        }
+    }
+
+    /// Like [`Self::check_memory`], for votes and entries. A copy that has run in another network sends those without
+    /// an introduction.
+    fn check_process<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
+        let from = self.check_memory(request)?;
+        let contacts = &self.gossip.recognition.contacts;
+        match number(request, metadata::PROCESS_ID) {
+            Some(process_id) if contacts.knows_other_process(from, process_id) => Err(
+                Status::unavailable(format!("another process is known as node {from}")),
+            ),
+            _ => Ok(from),
+        }
+    }
+
+    /// The group, for a message that it may answer with a promise.
+    fn voting_group(&self, from: NodeId, id: GroupId) -> Result<Arc<Group>, Status> {
+        if !self.participation.gate.lets(from) {
+            return Err(Status::unavailable(UNSURE));
+        }
+        self.group(id)
+    }
+
+    fn group(&self, id: GroupId) -> Result<Arc<Group>, Status> {
+        self.keyspaces
+            .by_id(id)
+            .ok_or_else(|| Status::unavailable(format!("group {id} does not run on this node")))
+    }
+}
+
+fn number<T>(request: &Request<T>, key: &'static str) -> Option<u64> {
+    request.metadata().get(key)?.to_str().ok()?.parse().ok()
+}
+
+/// What a leader says of its own log, kept by the follower.
+fn keep_flushed(
+    promises: &AckedStates,
+    from: NodeId,
+    group: GroupId,
+    request: &peer::AppendRequest,
+) {
+    let leads = request
+        .vote
+        .filter(|vote| vote.committed && vote.voted_for == from);
+    if let Some(vote) = leads
+        && request.leader_flushed > 0
+    {
+        let reach = Reach {
+            term: vote.term,
+            index: request.leader_flushed,
+        };
+        promises.keep(from, group, reach);
+    }
+}
+
+fn status(e: MessageError) -> Status {
+    match e {
+        MessageError::Malformed(e) => Status::invalid_argument(e.to_string()),
+        MessageError::Stopped(why) => Status::unavailable(why),
+    }
+}
+
+#[tonic::async_trait]
+impl Peer for PeerServer {
+    async fn hello(
+        &self,
+        request: Request<peer::HelloRequest>,
+    ) -> Result<Response<peer::HelloResponse>, Status> {
+        let from = self.check(&request)?;
+        let answer = hello::answer(&self.gossip, &self.versions, from, request.into_inner());
+        answer.await.map(Response::new)
+    }
+
+    async fn vote(
+        &self,
+        request: Request<peer::VoteRequest>,
+    ) -> Result<Response<peer::VoteResponse>, Status> {
+        let from = self.check_process(&request)?;
+        let request = request.into_inner();
+        let group = self.voting_group(from, request.group_id)?;
+        let answer = group.raft().handle_vote(request).await.map_err(status)?;
+        Ok(Response::new(answer))
+    }
+
+    async fn survey(
+        &self,
+        request: Request<peer::SurveyMessage>,
+    ) -> Result<Response<peer::SurveyMessage>, Status> {
+        let from = self.check_process(&request)?;
+        if self.participation.stays_out.read().is_some() {
+            return Ok(Response::new(peer::SurveyMessage {
+                stays_out: true,
+                ..Default::default()
+            }));
+        }
+        if !self.participation.gate.lets(from) {
+            return Err(Status::unavailable(UNSURE));
+        }
+        Ok(Response::new(self.failover.answer(from, request.get_ref())))
+    }
+
+    type AppendStream = Replies<peer::AppendResponse>;
+
+    async fn append(
+        &self,
+        request: Request<Streaming<peer::AppendRequest>>,
+    ) -> Result<Response<Self::AppendStream>, Status> {
+        let from = self.check_process(&request)?;
+        let mut requests = request.into_inner();
+        let Some(first) = requests.message().await? else {
+            return Err(Status::invalid_argument("an empty append stream"));
+        };
+        let group_id = first.group_id;
+        let group = self.voting_group(from, group_id)?;
+        let first = futures_util::stream::once(std::future::ready(first));
+        let promises = self.data.promises().clone();
+        let requests = first
+            .chain(until_error(requests))
+            .inspect(move |request| keep_flushed(&promises, from, group_id, request));
+        let answers = group.raft().handle_append(requests);
+        Ok(Response::new(Box::pin(answers.map(|a| a.map_err(status)))))
+    }
+
+    type HeartbeatStream = Replies<peer::HeartbeatBatchResponse>;
+
+    async fn heartbeat(
+        &self,
+        request: Request<Streaming<peer::HeartbeatBatch>>,
+    ) -> Result<Response<Self::HeartbeatStream>, Status> {
+        let from = self.check_memory(&request)?;
+        // A node that has not introduced itself yet sends an empty stream, to see whether this one answers.
+        let process_id = number(&request, metadata::PROCESS_ID);
+        let contacts = self.gossip.recognition.contacts.clone();
+        let is_known = move |_: &peer::HeartbeatBatch| {
+            let is_copy = process_id.is_some_and(|id| contacts.knows_other_process(from, id));
+            std::future::ready(!is_copy)
+        };
+        let keyspaces = self.keyspaces.clone();
+        let gate = self.participation.gate.clone();
+        let promises = self.data.promises().clone();
+        let batches = until_error(request.into_inner()).take_while(is_known);
+        let requests = batches.map(|batch| batch.heartbeats);
+        let replies = serve_batches(
+            requests,
+            move |heartbeat| {
+                // Nothing is kept of a group that is not here, or of a leader that may have another history.
+                if let Some(request) = &heartbeat.request
+                    && gate.lets(from)
+                    && keyspaces.by_id(request.group_id).is_some()
+                {
+                    keep_flushed(&promises, from, request.group_id, request);
+                }
+                answer_heartbeat(gate.lets(from), keyspaces.clone(), heartbeat)
+            },
+            |_| 0,
+            |responses| peer::HeartbeatBatchResponse { responses },
+        );
+        Ok(Response::new(replies))
+    }
+
+    type SnapshotStream = Replies<peer::SnapshotAck>;
+
+    async fn snapshot(
+        &self,
+        request: Request<Streaming<peer::SnapshotChunk>>,
+    ) -> Result<Response<Self::SnapshotStream>, Status> {
+        let from = self.check_process(&request)?;
+        let mut chunks = request.into_inner();
+        let header = chunks
+            .message()
+            .await?
+            .and_then(|first| first.header)
+            .ok_or_else(|| Status::invalid_argument("a snapshot begins with its header"))?;
+        let group = self.voting_group(from, header.group_id)?;
+        let (acks, stream) = mpsc::channel(limits::SNAPSHOT_WINDOW_CHUNKS_MAX);
+        tokio::spawn(async move {
+            let (progress, mut told) = mpsc::channel(limits::SNAPSHOT_WINDOW_CHUNKS_MAX);
+            let relay = {
+                let acks = acks.clone();
+                async move {
+                    while let Some(ack) = told.recv().await {
+                        if acks.send(Ok(ack)).await.is_err() {
+                            break;
+                        }
+                    }
+                }
+            };
+            let receive =
+                group
+                    .raft()
+                    .receive_snapshot(header, Box::pin(until_error(chunks)), progress);
+            let (received, ()) = tokio::join!(receive, relay);
+            if let Err(e) = received {
+                tracing::warn!(from, error = %e, "a snapshot was not received");
+                // A sender that has gone finds out by itself.
+                let _ = acks.send(Err(Status::aborted(e.to_string()))).await;
+            }
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+    }
+
+    type FetchSnapshotStream = Replies<peer::SnapshotChunk>;
+
+    async fn fetch_snapshot(
+        &self,
+        request: Request<peer::FetchSnapshotRequest>,
+    ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
+        self.check_memory(&request)?;
+        let group = self.group(request.get_ref().group_id)?;
+        let chunks = group.raft().stream_snapshot().await.map_err(status)?;
+        let chunks = chunks.map(|chunk| chunk.map_err(|e| Status::internal(e.to_string())));
+        Ok(Response::new(Box::pin(chunks)))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<peer::TransferLeaderRequest>,
+    ) -> Result<Response<peer::TransferLeaderResponse>, Status> {
+        let from = self.check_process(&request)?;
+        let request = request.into_inner();
+        let group = self.voting_group(from, request.group_id)?;
+        let refused = group.raft().handle_transfer_leader(request).await;
+        Ok(Response::new(peer::TransferLeaderResponse {
+            refused_because: refused.map_err(status)?.unwrap_or_default(),
+        }))
+    }
+
+    async fn leading(
+        &self,
+        request: Request<peer::LeadingRequest>,
+    ) -> Result<Response<peer::LeadingResponse>, Status> {
+        let from = self.check_memory(&request)?;
+        // Nobody is led by a node that may promise nothing.
+        let answer = match self.participation.gate.lets(from) {
+            true => leader_poll::led_here(&self.keyspaces),
+            false => peer::LeadingResponse::default(),
+        };
+        Ok(Response::new(answer))
+    }
+
+    async fn placed(
+        &self,
+        request: Request<peer::PlacedRequest>,
+    ) -> Result<Response<peer::PlacedResponse>, Status> {
+        let from = self.check_memory(&request)?;
+        let answer = match self.participation.gate.lets(from) {
+            true => self.here.placed(),
+            false => peer::PlacedResponse::default(),
+        };
+        Ok(Response::new(answer))
+    }
+
+    async fn explain(
+        &self,
+        request: Request<peer::ExplainRequest>,
+    ) -> Result<Response<peer::ExplainResponse>, Status> {
+        self.check_memory(&request)?;
+        Ok(Response::new(self.here.explain(request.get_ref())))
+    }
+
+    async fn hand_over(
+        &self,
+        request: Request<peer::HandOverRequest>,
+    ) -> Result<Response<peer::HandOverResponse>, Status> {
+        self.check_memory(&request)?;
+        let answer = placement::hand_over_here(&self.keyspaces, request.into_inner()).await;
+        Ok(Response::new(answer))
+    }
+
+    async fn change_members(
+        &self,
+        request: Request<peer::ChangeMembersRequest>,
+    ) -> Result<Response<peer::ChangeMembersResponse>, Status> {
+        self.check_memory(&request)?;
+        let answer = placement::change_members_here(&self.keyspaces, request.into_inner()).await;
+        Ok(Response::new(answer))
+    }
+
+    async fn members(
+        &self,
+        request: Request<peer::MembersRequest>,
+    ) -> Result<Response<peer::MembersResponse>, Status> {
+        self.check_memory(&request)?;
+        let answer = placement::members_here(&self.keyspaces, request.into_inner()).await;
+        Ok(Response::new(answer))
+    }
+
+    async fn dropped(
+        &self,
+        request: Request<peer::DroppedRequest>,
+    ) -> Result<Response<peer::DroppedResponse>, Status> {
+        self.check_memory(&request)?;
+        let is_dropped = self.keyspaces.has_dropped(request.into_inner().group_id);
+        Ok(Response::new(peer::DroppedResponse { is_dropped }))
+    }
+
+    type ForwardStream = Replies<peer::ForwardReplyBatch>;
+
+    async fn forward(
+        &self,
+        request: Request<Streaming<peer::ForwardBatch>>,
+    ) -> Result<Response<Self::ForwardStream>, Status> {
+        let from = self.check_memory(&request)?;
+        let (gate, keyspaces) = (self.participation.gate.clone(), self.keyspaces.clone());
+        let traces = self.traces.clone();
+        let requests = until_error(request.into_inner()).map(|batch| batch.requests);
+        let replies = serve_batches(
+            requests,
+            move |request: peer::Forward| {
+                let parent = Some(&*request.traceparent).filter(|it| !it.is_empty());
+                let span = parent.and_then(|_| traces.start("propose", parent));
+                answer_forward(gate.lets(from), keyspaces.clone(), span, request)
+            },
+            forwarded_bytes,
+            |replies| peer::ForwardReplyBatch { replies },
+        );
+        Ok(Response::new(replies))
+    }
+}

@@ -1,0 +1,290 @@
+//! Binds the certificates of peers to members, so that one node cannot speak for another.
+//!
+//! A member id changes when a node heals, and a node that joins has none yet. So a certificate names the node, and the
+//! roster says which id that node has. A certificate belongs to a member if it has:
+//!
+//! - the member's name, as its common name or as a DNS name; or
+//! - the host of the member's peer URL, if that is not loopback and no other node has it. etcd's certificates are such.
+//!
+//! Clients may have certificates of the same CA. [`newcomers`] keeps them from becoming members, and [`clients`] reports
+//! those that the peer port does not refuse in its handshake.
+
+mod clients;
+mod newcomers;
+#[cfg(test)]
+mod rights_tests;
+
+use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc};
+
+use holdfast_consensus::raft::NodeId;
+use holdfast_detector::PeerTrust;
+use holdfast_keyspace::roster::{
+    Members,
+    changes::{self, Admission as Admitted, default_name},
+    features,
+};
+use holdfast_proto::v1::{JoinRequest, Member, Roster};
+use holdfast_tls::{Certificate, Check, Credentials, Dialer};
+use parking_lot::Mutex;
+use tonic::{Request, Status};
+
+use self::clients::Suspects;
+use holdfast_net::{
+    listener::Admission,
+    tls::{Allowed, NodeTls, PortTls},
+};
+
+/// Decides how this node dials its peers, and whom a certificate may speak for.
+#[derive(Clone)]
+pub struct Trust {
+    /// The TLS of the peer port.
+    pub tls: PortTls,
+    /// The roster.
+    pub members: Arc<Members>,
+    /// The TLS of the client port, if it asks for certificates.
+    client_port: Option<Arc<Credentials>>,
+    /// What each member, by its first id, showed when this node last connected to it.
+    served: Arc<Mutex<BTreeMap<NodeId, Certificate>>>,
+    suspects: Arc<Suspects>,
+}
+
+impl fmt::Debug for Trust {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.tls.fmt(f)
+    }
+}
+
+impl Trust {
+    /// The trust of a node with these certificates.
+    pub fn new(tls: &NodeTls, members: Arc<Members>) -> Self {
+        let client_port = tls.clients.credentials.clone();
+        Self {
+            tls: tls.peers.clone(),
+            members,
+            client_port: client_port.filter(|it| it.files().ca.is_some()),
+            served: Arc::default(),
+            suspects: Arc::default(),
+        }
+    }
+
+    /// Refuses a call in the name of a member that came with the certificate of another node.
+    pub(super) fn check_sender<T>(&self, request: &Request<T>, from: NodeId) -> Result<(), Status> {
+        let checked = shown(request).map_or(Ok(()), |it| self.check(it, from));
+        checked.map_err(|why| {
+            tracing::warn!(from, why, "a call of a peer was refused");
+            Status::permission_denied(why)
+        })
+    }
+
+    /// Refuses a node that asks in the name of another one, or whose certificate would not work once it has joined.
+    pub(super) fn check_applicant(
+        &self,
+        request: &Request<JoinRequest>,
+        founding_id: u64,
+    ) -> Result<(), String> {
+        let Some(certificate) = shown(request) else {
+            return Ok(());
+        };
+        let (request, mut roster) = (request.get_ref(), (*self.members.now()).clone());
+        let admitted = changes::admit(&mut roster, request, founding_id);
+        let ids = match admitted.map_err(|error| error.to_string())? {
+            Admitted::NotNeeded => vec![],
+            Admitted::Replaces { old, new } if request.former.is_some() => vec![old, new],
+            Admitted::Replaces { new: id, .. } | Admitted::Joined(id) | Admitted::Repeated(id) => {
+                vec![id]
+            }
+        };
+        let mut members = ids.iter().filter_map(|id| roster.member(*id));
+        members.try_for_each(|member| check(certificate, member, &roster))
+    }
+
+    /// Why the peers of this node will refuse it, if they will.
+    pub fn own_problem(&self, me: NodeId) -> Option<String> {
+        let certificate = self.tls.credentials.as_ref()?.certificate()?;
+        let roster = self.members.now();
+        let why = check(&certificate, roster.member(me)?, &roster).err()?;
+        Some(format!("other nodes refuse this node: {why}"))
+    }
+
+    fn check(&self, certificate: &Certificate, id: NodeId) -> Result<(), String> {
+        let roster = self.members.now();
+        self.check_caller(certificate, member(&roster, id)?, &roster)
+    }
+
+    /// Checks a certificate that calls in the name of a member.
+    ///
+    /// A client's certificate can have the name or host of a member, and no usage. With users, such a certificate speaks
+    /// only for a member that does not serve with a better one.
+    fn check_caller(
+        &self,
+        certificate: &Certificate,
+        member: &Member,
+        roster: &Roster,
+    ) -> Result<(), String> {
+        check(certificate, member, roster)?;
+        if certificate.is_made_for_server() || !roster.has_feature(features::AUTH) {
+            return Ok(());
+        }
+        let served = self.served_by(member, roster);
+        if served.is_some_and(|it| it.is_made_for_server()) && !self.excludes_clients(certificate) {
+            return Err(format!(
+                "the certificate of {:?} may be a client's: it lacks the usage server authentication or a host, and \
+                 the one that {} serves with has both",
+                certificate.common_name, member.name
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks the certificate at the address of a member, and remembers it.
+    fn check_server(&self, certificate: &Certificate, id: NodeId) -> Result<(), String> {
+        let roster = self.members.now();
+        let member = member(&roster, id)?;
+        check(certificate, member, &roster)?;
+        let mut served = self.served.lock();
+        served.retain(|first_id, _| roster.members.iter().any(|it| it.first_id == *first_id));
+        served.insert(member.first_id, certificate.clone());
+        Ok(())
+    }
+
+    /// The certificate of a member, if this node has seen it. The member may be this node.
+    fn served_by(&self, member: &Member, roster: &Roster) -> Option<Certificate> {
+        let served = self.served.lock().get(&member.first_id).cloned();
+        let own = || self.tls.credentials.as_ref()?.certificate();
+        served.or_else(|| own().filter(|own| check(own, member, roster).is_ok()))
+    }
+
+    /// Whether the settings show that no client has this certificate, which has passed the handshake of the peer port.
+    fn excludes_clients(&self, certificate: &Certificate) -> bool {
+        let ports = self.client_port.as_ref().zip(self.tls.credentials.as_ref());
+        !matches!(self.tls.allowed, Allowed::Any)
+            || ports.is_some_and(|(clients, peers)| !clients.trusts_client(certificate, peers))
+    }
+}
+
+impl PeerTrust for Trust {
+    fn dialer(&self, peer: NodeId, url: &str) -> Dialer {
+        let this = self.clone();
+        dialer(
+            &self.tls,
+            url,
+            Arc::new(move |it| this.check_server(it, peer)),
+        )
+    }
+
+    fn is_of(&self, certificate: &Certificate, peer: NodeId) -> bool {
+        self.check(certificate, peer).is_ok()
+    }
+}
+
+/// Connects to whichever node of the cluster has this peer URL.
+pub fn to_any_node(tls: &PortTls, url: &str) -> Dialer {
+    dialer(tls, url, Arc::new(|_| Ok(())))
+}
+
+/// While plain connections are allowed, a peer may have no certificate yet. Its URL tells.
+fn dialer(tls: &PortTls, url: &str, check: Check) -> Dialer {
+    match &tls.credentials {
+        Some(credentials) if tls.is_required() || url.starts_with("https://") => {
+            let tls = tls.clone();
+            let check = move |it: &Certificate| tls.check_peer(it).and_then(|()| check(it));
+            Dialer::ToNode(credentials.clone(), Arc::new(check))
+        }
+        _ => Dialer::Plain,
+    }
+}
+
+fn shown<T>(request: &Request<T>) -> Option<&Certificate> {
+    request.extensions().get::<Admission>()?.certificate()
+}
+
+fn member(roster: &Roster, id: NodeId) -> Result<&Member, String> {
+    let member = roster.member(id);
+    member.ok_or_else(|| format!("node {id} is not a member"))
+}
+
+fn check(certificate: &Certificate, member: &Member, roster: &Roster) -> Result<(), String> {
+    // A node that has healed is listed under its old and its new id for a while.
+    let others = || roster.nodes().filter(|it| it.first_id != member.first_id);
+    // Founders know each other by their default names until they have recorded their own.
+    let has_default_name = || {
+        let name = default_name(member.first_id);
+        certificate.has_name(&name) && others().all(|other| other.name != name)
+    };
+    let has_host = || {
+        let own = host(member).filter(|own| !is_loopback(own) && certificate.is_for_host(own));
+        own.is_some()
+            && others().all(|other| other.peer_url == member.peer_url || host(other) != own)
+    };
+    if certificate.has_name(&member.name) || has_default_name() || has_host() {
+        return Ok(());
+    }
+    Err(format!(
+        "the certificate of {:?} is not that of {} at {}. It needs the node's --name, or a host that only this node has",
+        certificate.common_name, member.name, member.peer_url
+    ))
+}
+
+fn host(member: &Member) -> Option<String> {
+    let uri: http::Uri = member.peer_url.parse().ok()?;
+    Some(uri.host()?.trim_matches(['[', ']']).to_lowercase())
+}
+
+fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use holdfast_tls::{
+        Credentials,
+        authority::{Authority, Holder},
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_belongs_to_the_member_with_its_name_or_with_its_host_alone() {
+        let members = [
+            ("db-1", "10.0.0.1"),
+            ("node-2", "db2.example.com"),
+            ("node-3", "10.0.0.3"),
+            ("node-4", "10.0.0.3"),
+            ("node-5", "127.0.0.1"),
+        ];
+        let members = (1..).zip(members).map(|(id, (name, host))| Member {
+            id,
+            first_id: id,
+            client_url: format!("https://{host}:2379"),
+            name: name.to_owned(),
+            peer_url: format!("https://{host}:{id}"),
+            ..Member::default()
+        });
+        let roster = Roster {
+            members: members.collect(),
+            ..Roster::default()
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::open(dir.path()).unwrap();
+        for (name, host, wanted) in [
+            ("db-1", "elsewhere", &[1][..]),
+            ("node-1", "elsewhere", &[1]),
+            ("etcd", "10.0.0.1", &[1]),
+            ("etcd", "*.example.com", &[2]),
+            ("etcd", "10.0.0.3", &[]),
+            ("etcd", "node-4", &[4]),
+            ("node-5", "elsewhere", &[5]),
+        ] {
+            let hosts = [host.to_owned()];
+            let files = authority.issue(name, Holder::Node(&hosts), SystemTime::now());
+            let credentials = Credentials::load(files.unwrap()).unwrap();
+            let certificate = credentials.certificate().unwrap();
+            let owners = roster.members.iter();
+            let owners = owners.filter(|member| check(&certificate, member, &roster).is_ok());
+            let owners: Vec<_> = owners.map(|member| member.id).collect();
+            assert_eq!(owners, wanted, "{name} for {host}");
+        }
+    }
+}

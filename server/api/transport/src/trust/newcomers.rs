@@ -1,0 +1,214 @@
+//! With authentication on, decides who may become a member or bring a roster. A member can read all data.
+//!
+//! ```text
+//!   wants                         needs a certificate that no client can have, or
+//!   a new place ────────────────▶ root's announcement, which the certificate must fit
+//!   the place of a member ──────▶ a certificate of that member
+//!   to be believed as a peer ───▶ a certificate of any member
+//! ```
+//!
+//! No client can have a certificate that is on the list of allowed peers, or that the client port would refuse. Any other
+//! must be made for a server, and must not name a user.
+//!
+//! A connection without TLS proves nothing, so it can pose as a member. It still needs an announcement for a new place.
+
+use std::time::Instant;
+
+use holdfast_controller::membership::Membership;
+use holdfast_keyspace::{
+    Registry,
+    roster::{
+        changes::{self, Admission},
+        features,
+    },
+};
+use holdfast_proto::{
+    peer::RosterNews,
+    registry::PolicyRecord,
+    v1::{JoinRequest, Member, Roster},
+};
+use holdfast_tls::Certificate;
+use tonic::{Request, Status};
+
+use super::{Trust, check, host, is_loopback, member, shown};
+use crate::limits;
+
+/// A node that asks for a member id, and what this node knows to judge it.
+pub(super) struct Application<'a> {
+    pub(super) request: &'a JoinRequest,
+    pub(super) certificate: Option<&'a Certificate>,
+    pub(super) founding_id: u64,
+    pub(super) roster: &'a Roster,
+    /// `None` while this node has no copy of the users.
+    pub(super) policy: Option<&'a PolicyRecord>,
+}
+
+impl Trust {
+    /// Refuses a request to join that authentication forbids.
+    pub(crate) async fn check_right_to_join(
+        &self,
+        request: &Request<JoinRequest>,
+        membership: &Membership,
+    ) -> Result<(), Status> {
+        let (registry, roster) = (&membership.registry, self.members.now());
+        if !roster.has_feature(features::AUTH) {
+            return Ok(());
+        }
+        let judge = |roster: &Roster, policy: Option<&PolicyRecord>| {
+            self.judge(&Application {
+                request: request.get_ref(),
+                certificate: shown(request),
+                founding_id: membership.founding_id,
+                roster,
+                policy,
+            })
+        };
+        if judge(&roster, local_policy(registry).as_ref()).is_ok() {
+            return Ok(());
+        }
+        // The announcement may be so new that this node lacks it, or authentication may be off again.
+        let unknown = |why: &dyn std::fmt::Display| {
+            Status::unavailable(format!("the right to join cannot be checked: {why}"))
+        };
+        let read = registry
+            .read(Instant::now() + limits::JOIN_ANSWER_MAX)
+            .await;
+        read.map_err(|error| unknown(&error))?;
+        let system = registry.system();
+        let system = system.ok_or_else(|| unknown(&"the keyspace system has stopped"))?;
+        let policy = Registry::policy_after(&system, 0).map_err(|error| unknown(&error))?;
+        let Some((policy, _)) = policy.filter(|(policy, _)| policy.is_enabled) else {
+            return Ok(());
+        };
+        // The read has brought the roster up to date.
+        judge(&self.members.now(), Some(&policy)).map_err(|why| {
+            tracing::warn!(why, "a request to join was refused");
+            Status::failed_precondition(why)
+        })
+    }
+
+    /// Decides as if authentication were on.
+    pub(super) fn judge(&self, application: &Application<'_>) -> Result<(), String> {
+        let Application {
+            request,
+            certificate,
+            founding_id,
+            roster,
+            policy,
+        } = *application;
+        let admitted = changes::admit(&mut roster.clone(), request, founding_id);
+        let admitted = admitted.map_err(|error| error.to_string())?;
+        let doubt = match certificate {
+            Some(certificate) => match self.doubt(certificate, policy) {
+                Some(doubt) => format!("the certificate of {:?} {doubt}", certificate.common_name),
+                None => return Ok(()),
+            },
+            None => "this node shows no certificate".to_owned(),
+        };
+        let has_right = match admitted {
+            Admission::Joined(id) => roster.member(id).is_some_and(|announced| {
+                certificate.is_none_or(|it| fits_announcement(it, announced, roster))
+            }),
+            Admission::Replaces { old, .. } => {
+                let old = member(roster, old)?;
+                certificate.is_none_or(|it| self.check_caller(it, old, roster).is_ok())
+            }
+            Admission::Repeated(_) | Admission::NotNeeded => {
+                certificate.is_none_or(|it| self.is_of_any_member(it, roster))
+            }
+        };
+        if has_right {
+            return Ok(());
+        }
+        Err(format!(
+            "authentication is on, and {doubt}. Let root announce the node with `holdfastctl node add PEER_URL --name \
+             NAME`, or give it a certificate that no client can have; see docs/security.md"
+        ))
+    }
+
+    /// Whether the roster and the address in some news count. An error refuses the call.
+    ///
+    /// A member that has joined while this node was away is not in its roster, and brings a newer one. A removed node is
+    /// not believed, but gets an answer, from which it learns that it was removed.
+    pub(crate) fn believes_news(
+        &self,
+        request: &Request<RosterNews>,
+        registry: &Registry,
+    ) -> Result<bool, Status> {
+        let (from, roster) = (request.get_ref().node_id, self.members.now());
+        if roster.member(from).is_some() {
+            return self.check_sender(request, from).map(|()| true);
+        }
+        let Err(why) = self.check_is_node(request, registry) else {
+            return Ok(true);
+        };
+        if (1..roster.next_id).contains(&from) {
+            return Ok(false);
+        }
+        let why = format!("node {from} is not a member, and {why}");
+        tracing::warn!(from, why, "a call of a peer was refused");
+        Err(Status::permission_denied(why))
+    }
+
+    /// Refuses a caller that may be a client, whichever member or cluster it claims to be.
+    ///
+    /// This must work without a quorum, so it also applies after `auth disable`.
+    pub(crate) fn check_is_node<T>(
+        &self,
+        request: &Request<T>,
+        registry: &Registry,
+    ) -> Result<(), String> {
+        let roster = self.members.now();
+        let certificate = shown(request).filter(|_| roster.has_feature(features::AUTH));
+        let Some(certificate) = certificate.filter(|it| !self.is_of_any_member(it, &roster)) else {
+            return Ok(());
+        };
+        let name = &certificate.common_name;
+        let doubt = self.doubt(certificate, local_policy(registry).as_ref());
+        doubt.map_or(Ok(()), |doubt| {
+            Err(format!("the certificate of {name:?} {doubt}"))
+        })
+    }
+
+    /// Why a client could have this certificate, if one could.
+    fn doubt(
+        &self,
+        certificate: &Certificate,
+        policy: Option<&PolicyRecord>,
+    ) -> Option<&'static str> {
+        if self.excludes_clients(certificate) {
+            return None;
+        }
+        if certificate.hosts.is_empty() {
+            return Some("may be a client's, because it has no host");
+        }
+        if self.client_port.is_some() && !certificate.is_made_for_server() {
+            return Some("may be a client's, because it lacks the usage server authentication");
+        }
+        let Some(policy) = policy else {
+            return Some("may be a user's, and this node does not know the users yet");
+        };
+        let is_user = policy.users.contains_key(&certificate.common_name);
+        is_user.then_some("is that of a user")
+    }
+
+    fn is_of_any_member(&self, certificate: &Certificate, roster: &Roster) -> bool {
+        let mut nodes = roster.nodes();
+        nodes.any(|node| self.check_caller(certificate, node, roster).is_ok())
+    }
+}
+
+/// Every user can list the announced members, so the peer URL in a request is no proof.
+fn fits_announcement(certificate: &Certificate, announced: &Member, roster: &Roster) -> bool {
+    // `etcdctl member add` sends no name. Loopback tells no certificate from another.
+    let fits_host = |host: String| is_loopback(&host) || certificate.is_for_host(&host);
+    check(certificate, announced, roster).is_ok()
+        || (announced.name.is_empty() && host(announced).is_some_and(fits_host))
+}
+
+/// The users in this node's replica of `system`, however old it is.
+fn local_policy(registry: &Registry) -> Option<PolicyRecord> {
+    let system = registry.system()?;
+    let (policy, _) = Registry::policy_after(&system, 0).ok()??;
+    Some(policy)
+}

@@ -1,0 +1,159 @@
+//! Writes a snapshot of a keyspace, chunk by chunk, while writes go on.
+//!
+//! The keys are read at one pinned revision. Leases have no revisions, so they are read just after it. If a lease ends
+//! in between, its keys get a lease with the shortest time to live.
+
+use std::{collections::HashSet, sync::Arc};
+
+use bytes::Bytes;
+use holdfast_backup::{
+    digest::Digest,
+    format::{Encoder, Part},
+    limits::{CHUNK_BYTES, CHUNK_LEASES_MAX},
+    time,
+};
+use holdfast_consensus::group::Group;
+use holdfast_mvcc::{self as mvcc, Lease, Listing, Revisions};
+use holdfast_proto::{
+    command::LeaseRecord,
+    etcdserverpb::RangeRequest,
+    v1::{BackupHeader, BackupRecords},
+};
+use holdfast_store::state::StateError;
+use tokio::sync::Mutex;
+
+use super::{BackupError, blocking, paced, pinned::Pinned};
+use holdfast_keyspace::Registry;
+
+/// The part of a snapshot that is not written yet.
+pub(super) struct Export {
+    pinned: Pinned,
+    header: BackupHeader,
+    is_begun: bool,
+    unwritten_leases: Vec<LeaseRecord>,
+    lease_ids: HashSet<i64>,
+    listing: Listing,
+    encoder: Encoder,
+    pace: Arc<Mutex<()>>,
+    digest: Option<Arc<Digest>>,
+}
+
+/// All keys at a revision that is pinned.
+pub(super) fn all_keys(revision: i64) -> Result<Listing, BackupError> {
+    let revisions = Revisions {
+        current: revision,
+        compact: revision,
+    };
+    let all = RangeRequest {
+        key: Bytes::from_static(b"\0"),
+        range_end: Bytes::from_static(b"\0"),
+        ..Default::default()
+    };
+    Ok(Listing::new::<StateError>(revisions, &all)?)
+}
+
+pub(super) fn lease_record(id: i64, lease: Lease) -> LeaseRecord {
+    LeaseRecord {
+        id,
+        ttl_seconds: lease.ttl_seconds,
+        remaining_seconds: lease.remaining_seconds,
+    }
+}
+
+impl Export {
+    /// Begins a snapshot of what this replica has applied.
+    pub async fn begin(
+        group: &Arc<Group>,
+        registry: &Registry,
+        pace: Arc<Mutex<()>>,
+    ) -> Result<Self, BackupError> {
+        let settings = registry.known().and_then(|contents| {
+            let keyspace = contents.keyspaces.get(group.keyspace())?;
+            keyspace.settings.clone()
+        });
+        let was_protected = Some(registry.is_protected());
+        let group = group.clone();
+        blocking(move || {
+            let pinned = Pinned::now(&group);
+            let header = BackupHeader {
+                name: group.keyspace().to_owned(),
+                settings,
+                revision: pinned.revision(),
+                time_ms: time::now_ms(),
+                was_protected,
+                ..Default::default()
+            };
+            let mut leases = Vec::new();
+            for lease in mvcc::leases(&pinned.view()?) {
+                let (id, lease) = lease?;
+                leases.push(lease_record(id, lease));
+            }
+            let listing = all_keys(header.revision)?;
+            Ok(Self {
+                pinned,
+                header,
+                is_begun: false,
+                lease_ids: leases.iter().map(|lease| lease.id).collect(),
+                unwritten_leases: leases,
+                listing,
+                encoder: Encoder::default(),
+                pace,
+                digest: None,
+            })
+        })
+        .await
+    }
+
+    /// Adds each key that is written to a digest.
+    pub fn adding_to(self, digest: Arc<Digest>) -> Self {
+        let digest = Some(digest);
+        Self { digest, ..self }
+    }
+
+    pub fn header(&self) -> &BackupHeader {
+        &self.header
+    }
+
+    pub fn pinned(&self) -> &Pinned {
+        &self.pinned
+    }
+
+    /// The next bytes, and what is left after them.
+    pub async fn next(mut self) -> Result<(Bytes, Option<Self>), BackupError> {
+        if self.listing.is_done() {
+            return Ok((self.encoder.finish(), None));
+        }
+        let pace = self.pace.clone();
+        let read = move || {
+            let part = self.next_part()?;
+            Ok((self.encoder.encode(part), Some(self)))
+        };
+        paced(&pace, read).await
+    }
+
+    fn next_part(&mut self) -> Result<Part, BackupError> {
+        if !std::mem::replace(&mut self.is_begun, true) {
+            return Ok(Part::Keyspace(self.header.clone()));
+        }
+        let mut records = BackupRecords::default();
+        if self.unwritten_leases.is_empty() {
+            records.keys = self.listing.next_chunk(&self.pinned.view()?, CHUNK_BYTES)?;
+        } else {
+            let first = self.unwritten_leases.len().saturating_sub(CHUNK_LEASES_MAX);
+            records.leases = self.unwritten_leases.split_off(first);
+        }
+        for kv in &records.keys {
+            if let Some(digest) = &self.digest {
+                digest.add(kv);
+            }
+            if kv.lease != 0 && self.lease_ids.insert(kv.lease) {
+                records.leases.push(LeaseRecord {
+                    id: kv.lease,
+                    ttl_seconds: mvcc::LEASE_TTL_SECONDS_MIN,
+                    remaining_seconds: 0,
+                });
+            }
+        }
+        Ok(Part::Records(records))
+    }
+}

@@ -1,0 +1,276 @@
+//! Where the cluster's backups go, as this node reaches it. [`settings`] decides it; this keeps it up to date.
+//!
+//! The record holds no credentials. Each node takes them from its own environment.
+
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_backup::{
+    Error, Location,
+    archive::{Archive, Keep},
+    encryption::Recipients,
+};
+use holdfast_config::{BackupConfig, BackupKeep};
+use holdfast_proto::registry::{BackupPlace, BackupSettingsRecord, NodeBackupSettings};
+use parking_lot::Mutex;
+use tokio::{sync::OnceCell, time::sleep};
+
+use super::{BackupError, settings};
+use crate::limits;
+use holdfast_keyspace::{ChangeError, Registry};
+
+/// The refusal to write plain text into an archive that is encrypted.
+pub(super) const NO_KEY: BackupError = BackupError::Interrupted(
+    "the archive is encrypted, but no key is known; set backup.encrypt_to, or set it to none for plain text",
+);
+
+#[derive(Clone, PartialEq)]
+struct Settings {
+    place: BackupPlace,
+    encrypt_to: Vec<String>,
+    allows_plain_text: bool,
+    /// This node has the location in its own configuration.
+    is_own: bool,
+    /// A quorum has confirmed that these are the settings of the cluster.
+    is_decided: bool,
+}
+
+/// One version of the cluster's settings. A change of them makes a new target.
+pub(super) struct Target {
+    settings: Settings,
+    /// The client of S3, which all writers of this node share.
+    bucket: OnceCell<Archive>,
+}
+
+/// What a writer needs of a target.
+#[derive(Clone)]
+pub(super) struct Opened {
+    pub archive: Archive,
+    pub recipients: Recipients,
+    pub keep: Keep,
+}
+
+impl Target {
+    pub fn location(&self) -> &str {
+        &self.settings.place.to
+    }
+
+    pub fn is_continuous(&self) -> bool {
+        !self.settings.place.is_scheduled
+    }
+
+    /// The time between two bases.
+    pub fn interval(&self) -> Duration {
+        Duration::from_millis(self.settings.place.interval_ms)
+    }
+
+    /// The time between two verifications.
+    pub fn verify_every(&self) -> Duration {
+        (self.interval()).clamp(limits::BACKUP_CHECK_EVERY, limits::BACKUP_VERIFY_EVERY_MAX)
+    }
+
+    /// The lag beyond which a backup is behind.
+    pub fn lag_max(&self) -> Duration {
+        if self.is_continuous() {
+            return limits::BACKUP_LAG_MAX;
+        }
+        self.interval().saturating_add(limits::BACKUP_LAG_MAX)
+    }
+
+    /// The public keys, sorted.
+    pub fn keys(&self) -> &[String] {
+        &self.settings.encrypt_to
+    }
+
+    /// There is no key, and no operator has asked for plain text.
+    pub fn lacks_keys(&self) -> bool {
+        self.settings.encrypt_to.is_empty() && !self.settings.allows_plain_text
+    }
+
+    /// Waits while the settings are not decided. The decision replaces this target.
+    pub async fn open(&self) -> Result<Opened, BackupError> {
+        if !self.settings.is_decided {
+            sleep(limits::BACKUP_LAG_MAX).await;
+            return Err(BackupError::Interrupted(
+                "no quorum of the keyspace `system` has confirmed the backup settings",
+            ));
+        }
+        let config = BackupConfig {
+            keep: self.settings.place.keep.clone(),
+            ..Default::default()
+        };
+        Ok(Opened {
+            archive: self.archive().await?,
+            recipients: Recipients::parse(&self.settings.encrypt_to)?,
+            keep: match config.keep().map_err(BackupError::Interrupted)? {
+                BackupKeep::Period(period) => Keep::Period(period),
+                BackupKeep::Bases(count) => Keep::Bases(count),
+            },
+        })
+    }
+
+    async fn archive(&self) -> Result<Archive, Error> {
+        let (to, is_own) = (self.location(), self.settings.is_own);
+        let location: Location = to.parse()?;
+        if to.starts_with("s3://") {
+            let open = || Archive::open(&location, false);
+            return self.bucket.get_or_try_init(open).await.cloned();
+        }
+        // On a node without the shared mount, the path may be a local directory, where no restore would look.
+        let not_shared = || {
+            Error::Location(format!(
+                "this node does not see the backup directory {to} of the cluster; mount it"
+            ))
+        };
+        let archive = match Archive::open(&location, is_own).await {
+            Err(Error::Io(error)) if !is_own && error.kind() == std::io::ErrorKind::NotFound => {
+                return Err(not_shared());
+            }
+            opened => opened?,
+        };
+        if is_own {
+            archive.mark().await?;
+        } else if !archive.is_marked().await? {
+            return Err(not_shared());
+        }
+        Ok(archive)
+    }
+}
+
+/// Follows the settings of the cluster.
+pub(super) struct Targets {
+    registry: Arc<Registry>,
+    config: BackupConfig,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    target: Option<Arc<Target>>,
+    warnings: Vec<String>,
+    /// Why this node cannot open the target.
+    unreachable: Option<String>,
+}
+
+impl Targets {
+    /// Fails if the node's own settings are wrong or lack credentials. It does not contact the store.
+    pub fn new(config: &BackupConfig, registry: Arc<Registry>) -> Result<Self, BackupError> {
+        let own = settings::of_node(0, config);
+        Recipients::parse(&own.encrypt_to)?;
+        if let Some(place) = own.place.as_ref().filter(|place| !place.to.is_empty()) {
+            place.to.parse::<Location>()?.check()?;
+        }
+        let targets = Self {
+            registry,
+            config: config.clone(),
+            state: Mutex::default(),
+        };
+        let alone = settings::with(BackupSettingsRecord::default(), &own, &[0], false);
+        targets.adopt(&alone, &own, false);
+        Ok(targets)
+    }
+
+    /// `None` if the cluster makes no backups.
+    pub fn current(&self) -> Option<Arc<Target>> {
+        self.state.lock().target.clone()
+    }
+
+    pub fn warnings(&self) -> Vec<String> {
+        let state = self.state.lock();
+        let all = state.warnings.iter().chain(&state.unreachable);
+        all.cloned().collect()
+    }
+
+    pub async fn run(&self, node: u64) -> Infallible {
+        tokio::select! {
+            never = self.follow(node) => never,
+            never = self.probe() => never,
+        }
+    }
+
+    async fn follow(&self, node: u64) -> Infallible {
+        let own = settings::of_node(node, &self.config);
+        let mut confirmed_at = None;
+        loop {
+            if let Err(error) = self.agree(&own, &mut confirmed_at).await {
+                tracing::debug!(%error, "the backup settings of the cluster were not read");
+            }
+            sleep(limits::BACKUP_TICK).await;
+        }
+    }
+
+    /// Enters this node's settings, and adopts the result. `confirmed_at` is when a quorum first answered.
+    async fn agree(
+        &self,
+        own: &NodeBackupSettings,
+        confirmed_at: &mut Option<Instant>,
+    ) -> Result<(), ChangeError> {
+        let has_waited =
+            confirmed_at.is_some_and(|it| it.elapsed() >= limits::BACKUP_SETTINGS_WAIT_MAX);
+        let read = || {
+            let (record, read_at) = self.registry.backup_settings()?;
+            let roster = self.registry.members.now();
+            let members: Vec<_> = roster.nodes().map(|member| member.id).collect();
+            let next = settings::with(record.clone(), own, &members, has_waited);
+            Ok::<_, ChangeError>((next != record, next, read_at))
+        };
+        let (is_changed, mut next, _) = read()?;
+        if next == BackupSettingsRecord::default() {
+            return Ok(());
+        }
+        if confirmed_at.is_none() {
+            // Nothing is written yet, but the lag is reported.
+            self.adopt(&next, own, false);
+        }
+        if is_changed || confirmed_at.is_none() {
+            let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
+            loop {
+                self.registry.read(deadline).await?;
+                let (is_changed, latest, read_at) = read()?;
+                next = latest;
+                let write = (self.registry).write_backup_settings(&next, read_at, deadline);
+                if !is_changed || write.await? {
+                    break;
+                }
+            }
+            confirmed_at.get_or_insert_with(Instant::now);
+        }
+        self.adopt(&next, own, next.is_decided);
+        Ok(())
+    }
+
+    fn adopt(&self, record: &BackupSettingsRecord, own: &NodeBackupSettings, is_decided: bool) {
+        let place = record.place.clone().filter(|place| !place.to.is_empty());
+        let next = place.map(|place| Settings {
+            is_own: own.place.as_ref().is_some_and(|own| own.to == place.to),
+            place,
+            encrypt_to: record.encrypt_to.clone(),
+            allows_plain_text: record.allows_plain_text,
+            is_decided,
+        });
+        let mut state = self.state.lock();
+        state.warnings = settings::warnings(record, own);
+        if state.target.as_ref().map(|it| &it.settings) != next.as_ref() {
+            let bucket = OnceCell::new();
+            state.target = next.map(|settings| Arc::new(Target { settings, bucket }));
+            state.unreachable = None;
+        }
+    }
+
+    /// Finds missing credentials or a missing directory before this node leads anything. It also renews the mark.
+    async fn probe(&self) -> Infallible {
+        loop {
+            let mut pause = limits::BACKUP_TICK;
+            if let Some(target) = self.current().filter(|it| it.settings.is_decided) {
+                let error = target.archive().await.err();
+                pause = limits::BACKUP_RETRY_AFTER;
+                self.state.lock().unreachable =
+                    error.map(|error| format!("it cannot write backups: {error}"));
+            }
+            sleep(pause).await;
+        }
+    }
+}

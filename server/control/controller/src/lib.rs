@@ -1,0 +1,16 @@
+//! Decides which nodes belong to the cluster and where each keyspace runs, and carries these decisions out.
+//!
+//! ```text
+//!   operator, joining node ─▶ membership ─▶ roster in the registry
+//!                                                 │
+//!   failure detector, load ─────────────────▶ placement ─▶ leaders and voters of each group
+//! ```
+//!
+//! - [`membership::Membership`] has every change of the members that an operator or a node can ask for.
+//! - [`placement`] observes the cluster, asks the pure crate `holdfast-placement` for steps, and performs them.
+
+pub mod limits;
+pub mod membership;
+pub mod placement;
+#[cfg(feature = "planted-bugs")]
+mod planted;

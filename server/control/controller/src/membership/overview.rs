@@ -1,0 +1,200 @@
+//! One look at all members and keyspaces: which member has which replica, and what would happen without it.
+
+use holdfast_consensus::raft::NodeId;
+use holdfast_placement::{Health, Home, Observation, Observed, wanted_voters};
+use holdfast_proto::v1::{
+    Keyspace, ListMembersResponse, Member, MemberReplica, MemberStatus, Roster,
+};
+
+use super::{Membership, MembershipError};
+use crate::placement::{is_placed, system};
+use holdfast_keyspace::{ChangeError, SYSTEM_GROUP};
+
+pub(super) struct Overview {
+    pub(super) keyspaces: Vec<Keyspace>,
+    pub(super) observed: Observed,
+}
+
+impl Membership {
+    /// The members and their replicas. It needs no quorum.
+    pub async fn list(&self) -> Result<ListMembersResponse, MembershipError> {
+        let overview = Overview::take(self).await?;
+        let roster = self.registry.members.now();
+        let leaderless = overview.all().filter(|(_, seen)| seen.leader.is_none());
+        Ok(ListMembersResponse {
+            cluster_id: roster.cluster_id,
+            node_id: self.placement.node,
+            members: roster
+                .members
+                .iter()
+                .map(|member| overview.status(member))
+                .collect(),
+            paused_for_ms: self.registry.paused_for().map_or(0, millis),
+            leaderless: leaderless
+                .map(|(keyspace, _)| keyspace.name.clone())
+                .collect(),
+            is_settled: overview.is_settled(&roster),
+        })
+    }
+}
+
+impl Overview {
+    pub(super) async fn take(membership: &Membership) -> Result<Self, ChangeError> {
+        let Membership {
+            registry,
+            placement,
+            ..
+        } = membership;
+        let system = registry.system().ok_or(ChangeError::NotRunning)?;
+        let contents = registry.local(&system)?;
+        // A node that has just joined misses keyspaces until its replica has the record of its own admission.
+        let has_caught_up = match &contents.roster {
+            Some((roster, _)) => roster.member(placement.node).is_some(),
+            None => !registry.members.now().has_changed,
+        };
+        if !has_caught_up {
+            return Err(ChangeError::NotRunning);
+        }
+        let mut keyspaces: Vec<Keyspace> = contents.keyspaces.values().cloned().collect();
+        keyspaces.push(registry.system_keyspace());
+        let wanted: Vec<&Keyspace> = keyspaces.iter().collect();
+        let observed =
+            placement
+                .observer
+                .observe(&wanted, placement.here.keyspaces(), &*placement.peers);
+        let mut observed = observed.await;
+        system::settle_home(&mut observed);
+        for seen in observed.keyspaces.values_mut() {
+            if let Some(home) = seen
+                .found_home
+                .clone()
+                .filter(|_| seen.wish.home == Home::Auto)
+            {
+                seen.wish.home = Home::Zone(home);
+            }
+        }
+        Ok(Self {
+            keyspaces,
+            observed,
+        })
+    }
+
+    fn all(&self) -> impl Iterator<Item = (&Keyspace, &Observation)> {
+        let keyspaces = self.keyspaces.iter();
+        keyspaces.filter_map(|keyspace| {
+            Some((keyspace, self.observed.keyspaces.get(&keyspace.group_id)?))
+        })
+    }
+
+    pub(super) fn is_up(&self, node: NodeId) -> bool {
+        self.observed.cluster.is_up(node)
+    }
+
+    fn is_caught_up(&self, seen: &Observation, node: NodeId) -> bool {
+        let lag_max = self.observed.cluster.policy.lag_entries_max;
+        self.is_up(node) && seen.lag_of(node).is_some_and(|lag| lag <= lag_max)
+    }
+
+    pub(super) fn follows_system(&self, node: NodeId) -> bool {
+        let system = self.observed.keyspaces.get(&SYSTEM_GROUP);
+        system.is_some_and(|seen| self.is_caught_up(seen, node))
+    }
+
+    /// A keyspace in which the node votes, and which has no leader.
+    pub(super) fn leaderless_with(&self, node: NodeId) -> Option<&str> {
+        let found = self
+            .all()
+            .find(|(_, seen)| seen.voters.contains(&node) && seen.leader.is_none());
+        found.map(|(keyspace, _)| keyspace.name.as_str())
+    }
+
+    /// A keyspace in which the other voters that are up are no quorum. Its leader may not have noticed that yet.
+    pub(super) fn without_quorum_but_for(&self, node: NodeId) -> Option<&str> {
+        let found = self.all().find(|(_, seen)| {
+            let working = seen
+                .voters
+                .iter()
+                .filter(|id| **id != node && self.is_up(**id));
+            seen.voters.contains(&node) && 2 * working.count() <= seen.voters.len()
+        });
+        found.map(|(keyspace, _)| keyspace.name.as_str())
+    }
+
+    /// Refuses to take the replicas of a node if that costs a quorum, or, without `force`, a working voter.
+    pub(super) fn check_can_go(&self, node: NodeId, force: bool) -> Result<(), MembershipError> {
+        if let Some(keyspace) = self.leaderless_with(node) {
+            return Err(MembershipError::Leaderless(keyspace.to_owned()));
+        }
+        let cluster = &self.observed.cluster;
+        let stays = |id: &NodeId| *id != node && !cluster.excluded.contains(id);
+        for (keyspace, seen) in self.all().filter(|(_, seen)| seen.voters.contains(&node)) {
+            let staying: Vec<NodeId> = seen.voters.iter().copied().filter(stays).collect();
+            let is_spare =
+                |id: &&NodeId| stays(id) && self.is_up(**id) && !seen.voters.contains(id);
+            let going = seen.voters.len() - staying.len();
+            let spares = cluster.nodes.keys().filter(is_spare).count().min(going);
+            let working = staying.iter().filter(|id| self.is_up(**id)).count() + spares;
+            let voters = staying.len() + spares;
+            if 2 * working <= voters {
+                return Err(MembershipError::NoQuorum {
+                    keyspace: keyspace.name.clone(),
+                    working,
+                    voters,
+                });
+            }
+            if !force && spares < going && self.is_up(node) {
+                return Err(MembershipError::NoSpare(keyspace.name.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_settled(&self, roster: &Roster) -> bool {
+        let is_settled = |(keyspace, seen): (&Keyspace, &Observation)| {
+            let id = keyspace.group_id;
+            let has_its_learners = if id == SYSTEM_GROUP {
+                let mut nodes = roster
+                    .nodes()
+                    .map(|member| member.id)
+                    .filter(|node| self.is_up(*node));
+                nodes.all(|node| seen.voters.contains(&node) || seen.learners.contains(&node))
+            } else {
+                seen.learners.is_empty() && keyspace.learners.is_empty()
+            };
+            let may_move = roster.has_changed || is_placed(keyspace);
+            let has_its_voters =
+                !may_move || wanted_voters(&self.observed, id).as_ref() == Some(&seen.voters);
+            seen.leader.is_some() && !seen.changing && has_its_learners && has_its_voters
+        };
+        !roster.members.iter().any(Member::is_departing) && self.all().all(is_settled)
+    }
+
+    fn status(&self, member: &Member) -> MemberStatus {
+        let (id, cluster) = (member.id, &self.observed.cluster);
+        let health = cluster.nodes.get(&id).map(|node| node.health);
+        let replicas = self
+            .all()
+            .filter(|(_, seen)| seen.voters.contains(&id) || seen.learners.contains(&id));
+        let replicas = replicas.map(|(keyspace, seen)| MemberReplica {
+            keyspace: keyspace.name.clone(),
+            is_voter: seen.voters.contains(&id),
+            is_leader: seen.leader == Some(id),
+            lag_entries: seen.lag_of(id),
+            is_caught_up: self.is_caught_up(seen, id),
+        });
+        MemberStatus {
+            member: Some(member.clone()),
+            is_up: self.is_up(id),
+            is_degraded: health == Some(Health::Sick),
+            down_ms: match health {
+                Some(Health::Down { since }) => millis(cluster.now.saturating_sub(since)),
+                _ => 0,
+            },
+            replicas: replicas.collect(),
+        }
+    }
+}
+
+fn millis(time: std::time::Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

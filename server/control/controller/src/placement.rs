@@ -1,0 +1,414 @@
+//! The placement controller: moves the leader and the voters of every keyspace to where they should be.
+//!
+//! It runs only on the leader of the system group. `holdfast-placement` computes the decisions and their reasons.
+//! This module observes the cluster and performs the steps.
+//!
+//! ```text
+//!   registry ─┐
+//!   detector ─┼─▶ [observe] ─▶ Observed ─▶ plan() ─▶ steps ─▶ hand over, on the node that leads
+//!   every node┘                  ▲ Memory                     └▶ placement/history in the system keyspace
+//!     what it leads, who lags,   └── lost with the leadership of the system group: waits restart
+//!     what it took from clients
+//! ```
+//!
+//! - A late or wrong decision breaks nothing. A leader checks the lag of its successor itself, and clients are told
+//!   to retry.
+//! - A node that does not answer is never a target, because its lags and leaderships are unknown.
+//! - Every request has a timeout. A node that hangs delays no other node.
+
+mod homes;
+pub mod local_view;
+mod move_replicas;
+pub mod observe;
+pub mod reports;
+pub(crate) mod system;
+pub(crate) mod topology;
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::future::BoxFuture;
+use holdfast_placement::{Action, KeyspaceId, Memory, Observed, Step, plan};
+use holdfast_proto::{
+    command::{Command, command::Op},
+    etcdserverpb::CompactionRequest,
+    peer,
+    v1::Keyspace,
+};
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+
+pub use self::move_replicas::{change_members_here, members_here};
+use holdfast_consensus::{
+    group::Group,
+    raft::{GroupId, Leadership, NodeId},
+};
+pub use holdfast_keyspace::peers::PlacementPeers;
+
+use self::{local_view::LocalView, move_replicas::Busy, observe::Observer, system::SystemGroup};
+use crate::limits;
+use holdfast_keyspace::placement_history::Outcome;
+use holdfast_keyspace::{Contents, Keyspaces, Registry, SYSTEM_GROUP, drop_query};
+
+/// The groups of this node, for the controller that asks.
+pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
+    let running = keyspaces.all();
+    let goes_on = |group: &&Arc<Group>| group.leadership().borrow().stopped.is_none();
+    let groups = running.iter().filter(goes_on).map(|group| {
+        let mut placed = peer::PlacedGroup {
+            group_id: group.id(),
+            writes: group.writes(),
+            ..Default::default()
+        };
+        let (election, surroundings) = group.raft().election_state();
+        let timeout = surroundings.heard_age_max + group.raft().round_trip();
+        if election.leads {
+            let status = group.status();
+            // A follower without a lag counts for no quorum, in reports and in the controller.
+            let silent = group.raft().silent_followers(timeout);
+            placed.over_quota = group.is_over_quota();
+            placed.leads = true;
+            placed.changing = status.changing;
+            placed.learners = status.learners;
+            placed.voters = status.voters;
+            placed.lags = status
+                .matched
+                .iter()
+                .filter(|(node, _)| !silent.contains(node))
+                .filter_map(|(node, matched)| {
+                    let entries = status.last_log_index.saturating_sub((*matched)?);
+                    Some(peer::Lag {
+                        node_id: *node,
+                        entries,
+                    })
+                })
+                .collect();
+        } else {
+            placed.leader_is_silent = surroundings.heard_age.is_none_or(|age| age > timeout);
+        }
+        placed
+    });
+    let mut groups: Vec<_> = groups.collect();
+    let passed = keyspaces.forwarded_writes.all().into_iter();
+    groups.extend(passed.map(|(group_id, writes)| peer::PlacedGroup {
+        group_id,
+        writes,
+        elsewhere: true,
+        ..Default::default()
+    }));
+    peer::PlacedResponse {
+        groups,
+        // All have the disk of the node.
+        short_of_space: running
+            .first()
+            .is_some_and(|group| group.raft().room().is_short()),
+        ..Default::default()
+    }
+}
+
+/// Hands a leadership of this node over, because the controller asks for it.
+pub async fn hand_over_here(
+    keyspaces: &Keyspaces,
+    request: peer::HandOverRequest,
+) -> peer::HandOverResponse {
+    let refused = |why: String| peer::HandOverResponse {
+        leader: 0,
+        refused_because: why,
+    };
+    let Some(group) = keyspaces.by_id(request.group_id) else {
+        return refused(format!("group {} does not run here", request.group_id));
+    };
+    let deadline = Instant::now() + Duration::from_millis(limits::HANDOVER_MS_MAX);
+    match group.hand_over(Some(request.to_node), deadline).await {
+        Ok(leader) => peer::HandOverResponse {
+            leader,
+            refused_because: String::new(),
+        },
+        Err(e) => refused(e.to_string()),
+    }
+}
+
+/// Places the leaders of all keyspaces.
+pub struct Controller {
+    /// This node.
+    pub node: NodeId,
+    /// The groups of this node.
+    pub keyspaces: Arc<Keyspaces>,
+    /// The keyspaces and their settings.
+    pub registry: Arc<Registry>,
+    /// The other nodes.
+    pub peers: Arc<dyn PlacementPeers>,
+    /// Looks at them.
+    pub observer: Arc<Observer>,
+    /// Told what was decided from, for whoever asks why.
+    pub here: Arc<LocalView>,
+}
+
+/// Whether a node places leaders, as the leadership of the system group stands. A group that has stopped may
+/// still name its last leader.
+fn may_decide(now: &Leadership, node: NodeId) -> bool {
+    now.leader == Some(node) && now.stopped.is_none()
+}
+
+/// Whether placement looks after a keyspace. `default` is left alone until its settings or the members change.
+pub(crate) fn is_placed(keyspace: &Keyspace) -> bool {
+    keyspace.mod_revision > 0
+}
+
+/// The revision up to which the system keyspace is to forget what was superseded, if it is time.
+fn to_compact(system: &Group) -> Option<i64> {
+    let revisions = system.read().0.revisions;
+    let kept = revisions.current - revisions.compact;
+    // Not with every new revision, once there are so many.
+    let upto = revisions.current - limits::SYSTEM_REVISIONS_MAX / 2;
+    (kept > limits::SYSTEM_REVISIONS_MAX).then_some(upto)
+}
+
+async fn compact(system: &Group, revision: i64) {
+    let command = Command {
+        op: Some(Op::Compact(CompactionRequest {
+            revision,
+            physical: false,
+        })),
+        ..Default::default()
+    };
+    let deadline = Instant::now() + Duration::from_millis(limits::HANDOVER_MS_MAX);
+    if let Err(error) = system.propose(command, deadline).await {
+        tracing::warn!(%error, "the system keyspace is not compacted yet");
+    }
+}
+
+/// Whether all tasks have ended.
+fn is_idle(tasks: &mut JoinSet<()>) -> bool {
+    while tasks.try_join_next().is_some() {}
+    tasks.is_empty()
+}
+
+impl Controller {
+    /// Works until it is dropped.
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut running = self.keyspaces.changes();
+            loop {
+                let Some(system) = self.registry.system() else {
+                    // The sender lives in the keyspaces.
+                    let _ = running.changed().await;
+                    continue;
+                };
+                let mut leadership = system.leadership();
+                let leads = leadership.wait_for(|now| may_decide(now, self.node)).await;
+                match leads.map(|_| ()) {
+                    Ok(()) => self.lead(&system).await,
+                    // Its group has ended; another may take its place.
+                    Err(_) => tokio::time::sleep(limits::PLACEMENT_INTERVAL).await,
+                }
+            }
+        })
+    }
+
+    /// Looks and decides for as long as this node leads the system group.
+    async fn lead(self: &Arc<Self>, system: &Arc<Group>) {
+        tracing::info!("this node places the leaders of keyspaces from now on");
+        let memory = Arc::new(Mutex::new(Memory::new()));
+        let deciding = self.here.decides();
+        let homes = homes::Writer::default();
+        let mut next_look = limits::PLACEMENT_BUSY_INTERVAL;
+        let mut steps = JoinSet::new();
+        let mut freeing = JoinSet::new();
+        let busy = Busy::default();
+        let system_group = Arc::new(SystemGroup::default());
+        let (mut chores, mut recording) = (JoinSet::new(), JoinSet::new());
+        let mut rosters = self.registry.members.subscribe();
+        let mut leadership = system.leadership();
+        let lost = leadership.wait_for(|now| !may_decide(now, self.node));
+        tokio::pin!(lost);
+        loop {
+            tokio::select! {
+                _ = &mut lost => return,
+                () = tokio::time::sleep(next_look) => {}
+                _ = rosters.changed() => {}
+            }
+            while steps.try_join_next().is_some() {}
+            next_look = limits::PLACEMENT_INTERVAL;
+            if let Some(revision) = to_compact(system) {
+                let system = system.clone();
+                steps.spawn(async move { compact(&system, revision).await });
+            }
+            let registry = match self.registry.local(system) {
+                Ok(registry) => registry,
+                Err(error) => {
+                    tracing::warn!(%error, "leaders are not placed");
+                    continue;
+                }
+            };
+            if !registry.ending.is_empty() && is_idle(&mut freeing) {
+                freeing.spawn(self.clone().free_names(registry.clone()));
+            }
+            if is_idle(&mut recording) {
+                let (controller, registry) = (self.clone(), registry.clone());
+                recording.spawn(async move { controller.write_missing_records(&registry).await });
+            }
+            let roster = rosters.borrow_and_update().clone();
+            let system_keyspace = self.registry.system_keyspace();
+            let placed = registry
+                .keyspaces
+                .values()
+                .filter(|keyspace| is_placed(keyspace));
+            let placed: Vec<&Keyspace> = placed
+                .chain(roster.has_changed.then_some(&system_keyspace))
+                .collect();
+            if placed.is_empty() {
+                continue;
+            }
+            let quiet = busy.quiet();
+            let mut observed = self
+                .observer
+                .observe(&placed, &self.keyspaces, &*self.peers)
+                .await;
+            let chore = system::next_chore(&roster, &registry, &observed);
+            if let Some(chore) = chore.filter(|_| is_idle(&mut chores)) {
+                let (controller, system, state) =
+                    (self.clone(), system.clone(), system_group.clone());
+                chores.spawn(async move { controller.do_chore(&state, &system, chore).await });
+            }
+            system_group.prepare(&mut observed);
+            homes::restore(&registry, &observed, &mut memory.lock());
+            let is_paused = self.registry.paused_for().is_some();
+            let (planned, refusals) = if is_paused {
+                Default::default()
+            } else {
+                let mut memory = memory.lock();
+                (plan(&observed, &mut memory), memory.take_refusals())
+            };
+            let is_healing =
+                !is_paused && roster.members.iter().any(|member| member.is_departing());
+            if !planned.is_empty() || !steps.is_empty() || chore.is_some() || is_healing {
+                next_look = limits::PLACEMENT_BUSY_INTERVAL;
+            }
+            let observed = Arc::new(observed);
+            for left in move_replicas::left_over(&registry, &observed) {
+                if let Some(place) = quiet.enter(left.keyspace()) {
+                    let controller = self.clone();
+                    steps.spawn(async move {
+                        controller.finish(left).await;
+                        drop(place);
+                    });
+                }
+            }
+            deciding.looked(&observed, &memory);
+            let found = homes::found(&registry, &observed, &memory.lock());
+            homes.write(found, self, system, &mut steps);
+            let names: BTreeMap<KeyspaceId, &String> = placed
+                .iter()
+                .map(|keyspace| (keyspace.group_id, &keyspace.name))
+                .collect();
+            for refusal in refusals {
+                let name = names.get(&refusal.step.keyspace);
+                let name = name.map_or("", |name| name.as_str()).to_owned();
+                let system = system.clone();
+                steps.spawn(async move {
+                    let outcome = Outcome::Failed(format!("refused: it needs {}", refusal.why));
+                    history::record(&system, &name, &refusal.step, &outcome).await;
+                });
+            }
+            for step in planned {
+                let name = names
+                    .get(&step.keyspace)
+                    .map_or("", |name| name.as_str())
+                    .to_owned();
+                let (controller, system) = (self.clone(), system.clone());
+                let (memory, observed) = (memory.clone(), observed.clone());
+                let (place, state) = (busy.enter(step.keyspace), system_group.clone());
+                steps.spawn(async move {
+                    let _place = place;
+                    let outcome = if step.keyspace == SYSTEM_GROUP {
+                        let voters = &observed.keyspaces[&SYSTEM_GROUP].voters;
+                        controller
+                            .place_system(&state, &system, voters, &step.action)
+                            .await
+                    } else {
+                        controller.perform(&name, &step, &observed).await
+                    };
+                    if outcome != Outcome::Done {
+                        memory.lock().step_failed(step.keyspace, &observed.cluster);
+                    }
+                    history::record(&system, &name, &step, &outcome).await;
+                });
+            }
+        }
+    }
+
+    /// Frees the names of keyspaces that are over by now: whoever dropped them has not waited for it.
+    async fn free_names(self: Arc<Self>, registry: Arc<Contents>) {
+        let roster = self.registry.members.now();
+        for (name, deletion) in &registry.ending {
+            let (keyspaces, peers) = (self.keyspaces.clone(), self.peers.clone());
+            let has_dropped = drop_query(self.node, keyspaces, peers, deletion.group);
+            let is_member = |node| roster.node(node).is_some();
+            let soon = Instant::now() + limits::PLACED_WITHIN;
+            if deletion
+                .until_over(is_member, has_dropped, soon)
+                .await
+                .is_err()
+            {
+                continue;
+            }
+            let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
+            if let Err(error) = self.registry.free(name, deletion, deadline).await {
+                tracing::debug!(keyspace = name, %error, "its name is not free yet");
+            }
+        }
+    }
+
+    /// Does what was decided.
+    async fn perform(&self, name: &str, step: &Step, observed: &Observed) -> Outcome {
+        match step.action {
+            Action::TransferLeader { from, to } => self.hand_over(step.keyspace, from, to).await,
+            Action::AddLearner(_) | Action::RemoveLearner(_) | Action::ChangeVoters(_) => {
+                self.change_members(name, step, observed).await
+            }
+        }
+    }
+
+    async fn hand_over(&self, group: GroupId, from: NodeId, to: NodeId) -> Outcome {
+        let request = peer::HandOverRequest {
+            group_id: group,
+            to_node: to,
+        };
+        let answer = match from == self.node {
+            true => hand_over_here(&self.keyspaces, request).await,
+            false => match self.peers.hand_over(from, request).await {
+                Ok(answer) => answer,
+                Err(e) => return Outcome::Failed(e.to_string()),
+            },
+        };
+        match (answer.leader, answer.refused_because) {
+            (leader, _) if leader == to => Outcome::Done,
+            (0, why) => Outcome::Failed(why),
+            (leader, _) => Outcome::Failed(format!("node {leader} leads now")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_led_a_system_group_that_has_stopped_decides_nothing() {
+        let leads = Leadership {
+            leader: Some(1),
+            ..Default::default()
+        };
+        assert!(may_decide(&leads, 1));
+        assert!(!may_decide(&leads, 2));
+        let stopped = Leadership {
+            stopped: Some("the disk failed".into()),
+            ..leads
+        };
+        assert!(!may_decide(&stopped, 1));
+    }
+}

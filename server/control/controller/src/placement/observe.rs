@@ -1,0 +1,361 @@
+//! Collects the controller's input. It asks all nodes concurrently which groups they lead.
+//!
+//! A node that does not answer in time contributes nothing.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::future::join_all;
+use holdfast_config::PlacementConfig;
+use holdfast_consensus::raft::NodeId;
+use holdfast_detector::Reporter;
+use holdfast_placement::{Cluster, Health, Observation, Observed, WritesRefused};
+use holdfast_proto::{peer, v1::Keyspace};
+
+use super::{PlacementPeers, placed_here, topology};
+use holdfast_keyspace::{Keyspaces, SYSTEM_GROUP, placement_spec, roster::Members};
+
+/// The observer's time at the start of the node. Other nodes may report outages that began earlier.
+const EPOCH_AGE: Duration = Duration::from_secs(365 * 24 * 3_600);
+
+/// Looks at the cluster from one node.
+pub struct Observer {
+    /// This node.
+    pub node: NodeId,
+    /// When nodes count as dead.
+    pub config: PlacementConfig,
+    /// Who the members are.
+    pub members: Arc<Members>,
+    /// What the failure detector of this node sees of them.
+    pub reporter: Reporter,
+    /// When the node started.
+    pub started: Instant,
+}
+
+impl Observer {
+    /// The members as this node sees them, without asking any other node.
+    pub fn cluster(&self) -> Cluster {
+        let (roster, reports) = (self.members.now(), self.reporter.report());
+        let now = EPOCH_AGE + self.started.elapsed();
+        topology::cluster(self.node, &roster, &self.config, &reports, now)
+    }
+
+    /// What is seen now of the keyspaces that are `wanted`.
+    pub async fn observe(
+        &self,
+        wanted: &[&Keyspace],
+        keyspaces: &Keyspaces,
+        peers: &dyn PlacementPeers,
+    ) -> Observed {
+        let nodes: Vec<NodeId> = self.members.now().nodes().map(|member| member.id).collect();
+        let asked = nodes.into_iter().map(|node| async move {
+            if node != self.node {
+                return (node, peers.placed(node).await.ok());
+            }
+            let outages = Some(topology::outages(&self.reporter.report()));
+            (
+                node,
+                Some(peer::PlacedResponse {
+                    outages,
+                    ..placed_here(keyspaces)
+                }),
+            )
+        });
+        let told = join_all(asked).await;
+        let mut cluster = self.cluster();
+        let told = told
+            .into_iter()
+            .filter_map(|(node, told)| Some((node, told?)));
+        let told: BTreeMap<NodeId, peer::PlacedResponse> = told.collect();
+        topology::agree_on_outages(&mut cluster, &told);
+        measure(&mut cluster, &told);
+        spare(&mut cluster, &told);
+        put_together(wanted, cluster, &told)
+    }
+}
+
+/// Adds the round trips that other nodes have measured. Between two zones the shortest counts: what is longer tells
+/// of a node and not of the way.
+fn measure(cluster: &mut Cluster, told: &BTreeMap<NodeId, peer::PlacedResponse>) {
+    let Cluster {
+        nodes, round_trips, ..
+    } = cluster;
+    for (node, placed) in told {
+        for measured in &placed.round_trips {
+            if let (Some(one), Some(other)) = (nodes.get(node), nodes.get(&measured.node_id)) {
+                let round_trip = Duration::from_micros(measured.round_trip_us);
+                let known = round_trips.between(&one.zone, &other.zone);
+                if known.is_none_or(|known| round_trip < known) {
+                    round_trips.set(&one.zone, &other.zone, round_trip);
+                }
+            }
+        }
+    }
+}
+
+/// A node whose disk is nearly full hands its leaderships over, and is to get none back before it has room.
+fn spare(cluster: &mut Cluster, told: &BTreeMap<NodeId, peer::PlacedResponse>) {
+    for (id, node) in &mut cluster.nodes {
+        let is_short = told.get(id).is_some_and(|placed| placed.short_of_space);
+        if is_short && node.health == Health::Healthy {
+            node.health = Health::Sick;
+        }
+    }
+}
+
+/// What the nodes told, by keyspace.
+fn put_together(
+    wanted: &[&Keyspace],
+    cluster: Cluster,
+    told: &BTreeMap<NodeId, peer::PlacedResponse>,
+) -> Observed {
+    let mut by_group: BTreeMap<u64, Vec<(NodeId, &peer::PlacedGroup)>> = BTreeMap::new();
+    for (node, placed) in told {
+        for group in &placed.groups {
+            by_group
+                .entry(group.group_id)
+                .or_default()
+                .push((*node, group));
+        }
+    }
+    let none = Vec::new();
+    let observations = wanted.iter().map(|keyspace| {
+        let of_group = by_group.get(&keyspace.group_id).unwrap_or(&none);
+        let mut seen = observation(keyspace, &cluster, of_group);
+        let is_short = |node: &&NodeId| told.get(node).is_some_and(|placed| placed.short_of_space);
+        let short = seen.voters.iter().filter(is_short).count();
+        // The system group may use the reserve of a disk.
+        if keyspace.group_id != SYSTEM_GROUP && short > 0 && 2 * short >= seen.voters.len() {
+            seen.writes_refused = Some(WritesRefused::DisksFull);
+        }
+        (keyspace.group_id, seen)
+    });
+    Observed {
+        keyspaces: observations.collect(),
+        cluster,
+    }
+}
+
+fn observation(
+    keyspace: &Keyspace,
+    cluster: &Cluster,
+    told: &[(NodeId, &peer::PlacedGroup)],
+) -> Observation {
+    let settings = keyspace.settings.clone().unwrap_or_default();
+    let spec = placement_spec::of(&keyspace.name, &settings, cluster);
+    let mut seen = Observation::new(spec, keyspace.voters.iter().copied());
+    seen.objectives = placement_spec::objectives(&settings);
+    seen.found_home = Some(keyspace.found_home.clone()).filter(|home| !home.is_empty());
+    for (node, group) in told {
+        if let Some(zone) = cluster.nodes.get(node).map(|node| &node.zone) {
+            *seen.writes_by_zone.entry(zone.clone()).or_default() += group.writes;
+        }
+    }
+    let leaders: Vec<_> = told.iter().filter(|(_, group)| group.leads).collect();
+    // Two that say so are an election just over: the next look knows more.
+    let [(leader, group)] = leaders[..] else {
+        return seen;
+    };
+    seen.leader = Some(*leader);
+    seen.voters = group.voters.iter().copied().collect();
+    seen.learners = group.learners.iter().copied().collect();
+    seen.changing = group.changing;
+    seen.writes_refused = group.over_quota.then_some(WritesRefused::OverQuota);
+    // The lag is out of date if the node does not run the group or does not hear the leader.
+    let runs = told
+        .iter()
+        .filter(|(_, group)| !group.elsewhere && !group.leader_is_silent);
+    let runs: BTreeSet<NodeId> = runs.map(|(node, _)| *node).collect();
+    let is_member = |node: &NodeId| seen.voters.contains(node) || seen.learners.contains(node);
+    let lags = group.lags.iter().map(|lag| (lag.node_id, lag.entries));
+    let lags = lags.filter(|(node, _)| is_member(node) && runs.contains(node));
+    seen.lag = lags.collect();
+    seen
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_placement::{Health, Node};
+
+    use super::*;
+
+    fn placed(groups: Vec<peer::PlacedGroup>) -> peer::PlacedResponse {
+        peer::PlacedResponse {
+            groups,
+            ..Default::default()
+        }
+    }
+
+    fn follows(group_id: u64, writes: u64) -> peer::PlacedGroup {
+        peer::PlacedGroup {
+            group_id,
+            writes,
+            ..Default::default()
+        }
+    }
+
+    fn leads(group_id: u64, lags: &[(NodeId, u64)]) -> peer::PlacedGroup {
+        let lags = lags.iter().map(|(node_id, entries)| peer::Lag {
+            node_id: *node_id,
+            entries: *entries,
+        });
+        peer::PlacedGroup {
+            leads: true,
+            voters: vec![1, 2, 3],
+            lags: lags.collect(),
+            ..follows(group_id, 10)
+        }
+    }
+
+    fn observed(told: &[(NodeId, peer::PlacedResponse)]) -> Observation {
+        let nodes = (1..=3).map(|id| {
+            let node = Node {
+                zone: format!("zone-{id}"),
+                health: Health::Healthy,
+            };
+            (id, node)
+        });
+        let cluster = Cluster {
+            nodes: nodes.collect(),
+            ..Default::default()
+        };
+        let keyspace = Keyspace {
+            name: "orders".into(),
+            group_id: 7,
+            voters: vec![1, 2, 3],
+            mod_revision: 3,
+            ..Default::default()
+        };
+        let told = told.iter().cloned().collect();
+        let mut seen = put_together(&[&keyspace], cluster, &told);
+        seen.keyspaces.remove(&7).expect("it is wanted")
+    }
+
+    #[test]
+    fn the_shortest_way_between_two_zones_counts_whoever_measured_it() {
+        let zones = [(1, "a"), (2, "b"), (3, "c"), (4, "c")].map(|(id, zone)| {
+            let (zone, health) = (zone.to_owned(), Health::Healthy);
+            (id, Node { zone, health })
+        });
+        let mut cluster = Cluster {
+            nodes: zones.into(),
+            ..Default::default()
+        };
+        let ms = Duration::from_millis;
+        cluster.round_trips.set("a", "b", ms(60));
+        let measured = |trips: &[(NodeId, u64)]| peer::PlacedResponse {
+            round_trips: trips
+                .iter()
+                .map(|(node_id, ms)| peer::RoundTrip {
+                    node_id: *node_id,
+                    round_trip_us: ms * 1_000,
+                })
+                .collect(),
+            ..Default::default()
+        };
+        let told = [
+            (2, measured(&[(1, 70), (3, 33), (4, 30), (9, 1)])),
+            (3, measured(&[(4, 1), (2, 31)])),
+        ];
+        measure(&mut cluster, &told.into());
+        let between = |one, other| cluster.round_trips.between(one, other);
+        assert_eq!(between("a", "b"), Some(ms(60)));
+        assert_eq!(between("b", "c"), Some(ms(30)));
+        assert_eq!(between("c", "c"), Some(ms(1)));
+        assert_eq!(between("a", "c"), None, "nobody has measured it");
+    }
+
+    #[test]
+    fn leader_and_lags_are_those_that_the_leader_tells_and_writes_those_of_all() {
+        let seen = observed(&[
+            (1, placed(vec![follows(7, 5), leads(8, &[])])),
+            (2, placed(vec![leads(7, &[(1, 0), (3, 40), (9, 1)])])),
+            (3, placed(vec![follows(7, 0)])),
+        ]);
+        assert_eq!(seen.leader, Some(2));
+        assert_eq!(seen.lag, [(1, 0), (3, 40)].into());
+        let writes = [("zone-1", 5), ("zone-2", 10), ("zone-3", 0)];
+        let writes = writes.map(|(zone, writes)| (zone.to_owned(), writes));
+        assert_eq!(seen.writes_by_zone, writes.into());
+    }
+
+    #[test]
+    fn who_does_not_run_the_group_has_no_lag_and_tells_of_its_writes() {
+        let elsewhere = peer::PlacedGroup {
+            elsewhere: true,
+            ..follows(7, 5)
+        };
+        let seen = observed(&[
+            (1, placed(vec![elsewhere])),
+            (2, placed(vec![leads(7, &[(1, 0), (3, 0)])])),
+        ]);
+        assert!(seen.lag.is_empty(), "{:?}", seen.lag);
+        assert_eq!(seen.writes_by_zone["zone-1"], 5);
+    }
+
+    #[test]
+    fn a_follower_that_does_not_hear_the_leader_has_no_lag() {
+        let cut_off = peer::PlacedGroup {
+            leader_is_silent: true,
+            ..follows(7, 0)
+        };
+        let seen = observed(&[
+            (1, placed(vec![leads(7, &[(2, 0), (3, 0)])])),
+            (2, placed(vec![cut_off])),
+            (3, placed(vec![follows(7, 0)])),
+        ]);
+        assert_eq!(seen.lag, [(3, 0)].into());
+    }
+
+    #[test]
+    fn writes_are_refused_when_no_quorum_has_disk_space() {
+        let short = peer::PlacedResponse {
+            short_of_space: true,
+            ..Default::default()
+        };
+        let told = [(1, short.clone()), (2, short)];
+        assert_eq!(observed(&told[..1]).writes_refused, None);
+        assert_eq!(
+            observed(&told).writes_refused,
+            Some(WritesRefused::DisksFull)
+        );
+    }
+
+    #[test]
+    fn a_node_without_room_is_spared_leaderships() {
+        let node = |health| Node {
+            zone: "a".to_owned(),
+            health,
+        };
+        let down = Health::Down {
+            since: Duration::ZERO,
+        };
+        let nodes = [(1, Health::Healthy), (2, Health::Healthy), (3, down)];
+        let mut cluster = Cluster {
+            nodes: nodes.map(|(id, health)| (id, node(health))).into(),
+            ..Default::default()
+        };
+        let short = peer::PlacedResponse {
+            short_of_space: true,
+            ..Default::default()
+        };
+        spare(&mut cluster, &[(1, short.clone()), (3, short)].into());
+        let health = cluster.nodes.values().map(|node| node.health);
+        assert!(health.eq([Health::Sick, Health::Healthy, down]));
+    }
+
+    #[test]
+    fn nobody_leads_whom_two_say_of_themselves_or_nobody() {
+        let none = observed(&[(1, placed(vec![follows(7, 5)]))]);
+        assert_eq!((none.leader, none.voters.len()), (None, 3));
+        let two = observed(&[
+            (1, placed(vec![leads(7, &[(2, 0)])])),
+            (2, placed(vec![leads(7, &[(1, 0)])])),
+        ]);
+        assert_eq!(two.leader, None);
+        assert!(two.lag.is_empty(), "a lag that is not known is no lag of 0");
+    }
+}

@@ -1,0 +1,367 @@
+//! Builds the placement reports for operators. Any node can serve them.
+//!
+//! ```text
+//!   overview, what_if   this node asks all others itself: it needs no leader and no quorum
+//!   explain             this node asks the controller, because only the controller knows what it waits for
+//! ```
+//!
+//! The list of keyspaces comes from this node's own replica. So reports work when the registry has lost its quorum,
+//! which is when operators need them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_consensus::raft::{NodeId, TransportError};
+use holdfast_placement::{
+    Cluster, Health, Home, Memory, Observation, Observed, Outlook, risks, what_if,
+};
+use holdfast_proto::{
+    peer,
+    v1::{
+        self, Explanation, Keyspace, KeyspaceOutlook, NodeHealth, OverviewResponse, PlacedKeyspace,
+        PlacedNode, ReplicaLag, SurvivalGoal, WhatIfResponse, WriteOutlook, ZoneDistance,
+    },
+};
+
+use super::{
+    PlacementPeers, is_placed,
+    local_view::{LocalView, explanation, micros},
+    observe::Observer,
+};
+use crate::limits;
+use holdfast_keyspace::{ChangeError, Registry, placement_spec};
+
+/// Why a question about placement has no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum ReportError {
+    /// The registry does not tell.
+    #[error(transparent)]
+    Registry(#[from] ChangeError),
+    /// The system group has no leader.
+    #[error(
+        "nobody leads the system group, so nobody decides about placement: see `holdfastctl status` for nodes that \
+         are down"
+    )]
+    NobodyDecides,
+    /// The node that decides did not answer.
+    #[error(
+        "node {node} decides about placement and did not answer within {} ms: {why}; ask again, for another one takes \
+         over if it is lost", limits::PLACED_WITHIN.as_millis()
+    )]
+    Silent {
+        /// That node.
+        node: NodeId,
+        /// What became of the question.
+        why: TransportError,
+    },
+    /// The node that decides does not know.
+    #[error("{0}; ask again in a second")]
+    NotYet(String),
+    /// What is to be lost is not there.
+    #[error("lost = {0}")]
+    NothingOfThatName(String),
+}
+
+/// Tells operators about placement.
+pub struct Reports {
+    /// This node.
+    pub node: NodeId,
+    /// What it knows itself.
+    pub here: Arc<LocalView>,
+    /// Which keyspaces there are.
+    pub registry: Arc<Registry>,
+    /// The other nodes.
+    pub peers: Arc<dyn PlacementPeers>,
+    /// Looks at them.
+    pub observer: Arc<Observer>,
+}
+
+/// All keyspaces, and what is seen of them.
+struct Look {
+    /// By name.
+    keyspaces: Vec<Keyspace>,
+    observed: Observed,
+}
+
+impl Look {
+    fn seen(&self, keyspace: &Keyspace) -> &Observation {
+        let seen = self.observed.keyspaces.get(&keyspace.group_id);
+        seen.expect("every keyspace was looked at")
+    }
+
+    /// What is at risk, by group.
+    fn risks(&self) -> BTreeMap<u64, Vec<String>> {
+        let mut by_group: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+        for risk in risks(&self.observed) {
+            by_group.entry(risk.keyspace).or_default().push(risk.what);
+        }
+        let cluster = &self.observed.cluster;
+        for keyspace in &self.keyspaces {
+            if !promises_anything(keyspace, cluster) {
+                let seen = self.seen(keyspace);
+                let mut risks = Vec::from_iter(seen.writes_refused.map(|why| why.to_string()));
+                if seen.leader.is_none() {
+                    risks.push("nobody leads it: writes wait".to_owned());
+                }
+                by_group.insert(keyspace.group_id, risks);
+            }
+        }
+        by_group
+    }
+}
+
+/// Whether a keyspace was ever to survive anything: one for which nobody has asked it survives what its voters can,
+/// and that is nothing where there are fewer than three.
+fn promises_anything(keyspace: &Keyspace, cluster: &Cluster) -> bool {
+    let asked = keyspace.settings.as_ref().map(|s| s.survive());
+    let is_asked = asked.is_some_and(|goal| goal != SurvivalGoal::Unspecified);
+    is_asked || cluster.nodes.len() >= 3
+}
+
+fn owner(keyspace: &Keyspace) -> String {
+    let settings = keyspace.settings.as_ref();
+    settings.map_or_else(String::new, |settings| settings.owner.clone())
+}
+
+impl Reports {
+    async fn look(&self) -> Result<Look, ReportError> {
+        let group = self.registry.system().ok_or(ChangeError::NotRunning)?;
+        let contents = self.registry.local(&group).map_err(ChangeError::from)?;
+        let mut keyspaces: Vec<Keyspace> = contents.keyspaces.values().cloned().collect();
+        keyspaces.push(self.registry.system_keyspace());
+        keyspaces.sort_by(|one, other| one.name.cmp(&other.name));
+        let wanted: Vec<&Keyspace> = keyspaces.iter().collect();
+        let mut observed = self
+            .observer
+            .observe(&wanted, self.here.keyspaces(), &*self.peers)
+            .await;
+        for keyspace in &keyspaces {
+            let seen = observed.keyspaces.get_mut(&keyspace.group_id);
+            if let Some(seen) = seen {
+                as_it_stands(seen, keyspace, &observed.cluster);
+            }
+        }
+        Ok(Look {
+            keyspaces,
+            observed,
+        })
+    }
+
+    /// Everything at a glance.
+    pub async fn overview(&self) -> Result<OverviewResponse, ReportError> {
+        let look = self.look().await?;
+        let mut risks = look.risks();
+        let keyspaces = look.keyspaces.iter().map(|keyspace| {
+            let risks = risks.remove(&keyspace.group_id).unwrap_or_default();
+            placed(keyspace, look.seen(keyspace), risks)
+        });
+        Ok(OverviewResponse {
+            node_id: self.node,
+            decided_by: self.decided_by().unwrap_or(0),
+            keyspaces: keyspaces.collect(),
+            nodes: nodes(&look.observed),
+            distances: distances(&look.observed.cluster),
+        })
+    }
+
+    /// The node that decides about placement, as this one knows it.
+    fn decided_by(&self) -> Option<NodeId> {
+        self.registry.system()?.proven_leader()
+    }
+
+    /// Why a keyspace is where it is.
+    pub async fn explain(&self, name: &str, deadline: Instant) -> Result<Explanation, ReportError> {
+        let keyspace = self.registry.describe(name, deadline).await?;
+        let owner = owner(&keyspace);
+        if !is_placed(&keyspace) {
+            let explained = self.explain_unplaced(&keyspace).await?;
+            return Ok(Explanation { owner, ..explained });
+        }
+        let node = self.decided_by().ok_or(ReportError::NobodyDecides)?;
+        let request = peer::ExplainRequest {
+            group_id: keyspace.group_id,
+        };
+        let answer = match node == self.node {
+            true => self.here.explain(&request),
+            false => {
+                let answer = self.peers.explain(node, request).await;
+                answer.map_err(|why| ReportError::Silent { node, why })?
+            }
+        };
+        match answer.explanation {
+            Some(explained) => Ok(Explanation { owner, ..explained }),
+            None => Err(ReportError::NotYet(answer.unknown_because)),
+        }
+    }
+
+    /// A keyspace of which nobody has asked anything, and which nobody moves.
+    async fn explain_unplaced(&self, keyspace: &Keyspace) -> Result<Explanation, ReportError> {
+        let look = self.look().await?;
+        let explained = explanation(&look.observed, &Memory::new(), keyspace.group_id);
+        let explained = explained.ok_or_else(|| ChangeError::Unknown(keyspace.name.clone()))?;
+        let mut risks = look.risks();
+        Ok(Explanation {
+            home: String::new(),
+            home_saw: String::new(),
+            wanted_leader: explained.leader,
+            leader_reason: "it is left where it is until one of its settings is altered".to_owned(),
+            voters: explained
+                .voters
+                .into_iter()
+                .map(|voter| v1::ExplainedVoter {
+                    reason: "every node votes in it".to_owned(),
+                    ..voter
+                })
+                .collect(),
+            joining: Vec::new(),
+            next: String::new(),
+            waits: Vec::new(),
+            risks: risks.remove(&keyspace.group_id).unwrap_or_default(),
+            ..explained
+        })
+    }
+
+    /// What would become of every keyspace without these zones and nodes.
+    pub async fn what_if(&self, lost: &[String]) -> Result<WhatIfResponse, ReportError> {
+        let roster = self.registry.members.now();
+        let zones: BTreeMap<NodeId, &str> = roster
+            .nodes()
+            .map(|member| (member.id, member.zone.as_str()))
+            .collect();
+        let lost = lost_nodes(lost, &zones).map_err(ReportError::NothingOfThatName)?;
+        let look = self.look().await?;
+        let mut outlooks = what_if(&look.observed, &BTreeSet::new(), &lost).keyspaces;
+        let keyspaces = look.keyspaces.iter().filter_map(|keyspace| {
+            let outlook = outlooks.remove(&keyspace.group_id)?;
+            Some(outlook_of(keyspace, outlook))
+        });
+        Ok(WhatIfResponse {
+            keyspaces: keyspaces.collect(),
+            lost_nodes: lost.into_iter().collect(),
+        })
+    }
+}
+
+/// Says what placement cannot see: the home on record of a keyspace that follows its writes, and for one of which
+/// nobody has asked what it must survive, what its voters can.
+fn as_it_stands(seen: &mut Observation, keyspace: &Keyspace, cluster: &Cluster) {
+    if seen.wish.home == Home::Auto && cluster.zones().contains(keyspace.found_home.as_str()) {
+        seen.wish.home = Home::Zone(keyspace.found_home.clone());
+    }
+    let asked = keyspace.settings.as_ref().map(|s| s.survive());
+    if asked.is_none_or(|goal| goal == SurvivalGoal::Unspecified) {
+        let voters: Vec<NodeId> = seen.voters.iter().copied().collect();
+        seen.wish.survive = placement_spec::goal_of_voters(&voters, cluster);
+    }
+}
+
+/// The nodes that are named: zones by name, nodes by id. Fails with what is wrong and what would be right.
+fn lost_nodes(
+    named: &[String],
+    zones: &BTreeMap<NodeId, &str>,
+) -> Result<BTreeSet<NodeId>, String> {
+    let mut lost = BTreeSet::new();
+    for name in named {
+        let in_zone = zones.iter().filter(|(_, zone)| *zone == name);
+        let mut found: BTreeSet<NodeId> = in_zone.map(|(node, _)| *node).collect();
+        let id = name.strip_prefix("node-").unwrap_or(name).parse().ok();
+        if found.is_empty() {
+            found.extend(id.filter(|id| zones.contains_key(id)));
+        }
+        if found.is_empty() {
+            let names: BTreeSet<&str> = zones.values().copied().collect();
+            let names: Vec<&str> = names.into_iter().collect();
+            let nodes: Vec<String> = zones.keys().map(NodeId::to_string).collect();
+            return Err(format!(
+                "{}: there is no such zone and no such node; zones are {}, nodes {}",
+                placement_spec::beginning(name),
+                names.join(", "),
+                nodes.join(", ")
+            ));
+        }
+        lost.append(&mut found);
+    }
+    Ok(lost)
+}
+
+fn placed(keyspace: &Keyspace, seen: &Observation, risks: Vec<String>) -> PlacedKeyspace {
+    let lags = seen.lag.iter().map(|(node_id, entries)| ReplicaLag {
+        node_id: *node_id,
+        entries: *entries,
+    });
+    PlacedKeyspace {
+        name: keyspace.name.clone(),
+        group_id: keyspace.group_id,
+        owner: owner(keyspace),
+        home: match &seen.wish.home {
+            Home::Zone(zone) => zone.clone(),
+            Home::Auto => String::new(),
+        },
+        leader: seen.leader.unwrap_or(0),
+        voters: seen.voters.iter().copied().collect(),
+        learners: seen.learners.iter().copied().collect(),
+        lags: lags.collect(),
+        risks,
+    }
+}
+
+fn nodes(observed: &Observed) -> Vec<PlacedNode> {
+    let cluster = &observed.cluster;
+    let keyspaces = observed.keyspaces.values();
+    let unreplicated: BTreeSet<NodeId> = keyspaces.flat_map(Observation::unreplicated).collect();
+    let nodes = cluster.nodes.iter().map(|(id, node)| {
+        let (health, down) = match node.health {
+            Health::Healthy if unreplicated.contains(id) => (NodeHealth::Sick, Duration::ZERO),
+            Health::Healthy => (NodeHealth::Healthy, Duration::ZERO),
+            Health::Sick => (NodeHealth::Sick, Duration::ZERO),
+            Health::Down { since } => (NodeHealth::Down, cluster.now.saturating_sub(since)),
+        };
+        PlacedNode {
+            id: *id,
+            zone: node.zone.clone(),
+            health: health.into(),
+            down_ms: micros(down) / 1_000,
+        }
+    });
+    nodes.collect()
+}
+
+fn distances(cluster: &Cluster) -> Vec<ZoneDistance> {
+    let zones: Vec<&str> = cluster.zones().into_iter().collect();
+    let pairs = zones.iter().enumerate();
+    let pairs = pairs.flat_map(|(at, zone)| zones[at..].iter().map(move |other| (*zone, *other)));
+    let measured = pairs.filter_map(|(zone, other)| {
+        let round_trip = cluster.round_trips.between(zone, other)?;
+        Some(ZoneDistance {
+            zone: zone.to_owned(),
+            other_zone: other.to_owned(),
+            round_trip_us: micros(round_trip),
+        })
+    });
+    measured.collect()
+}
+
+fn outlook_of(keyspace: &Keyspace, outlook: Outlook) -> KeyspaceOutlook {
+    let writes = outlook.write_latency.into_iter();
+    let writes = writes.map(|(zone, latency)| WriteOutlook {
+        zone,
+        now_us: latency.now.map(micros),
+        then_us: latency.then.map(micros),
+    });
+    KeyspaceOutlook {
+        name: outlook.name,
+        owner: owner(keyspace),
+        leader_now: outlook.leader_now.unwrap_or(0),
+        leader_then: outlook.leader_then.unwrap_or(0),
+        voters_left: outlook.voters_left.into_iter().collect(),
+        quorum: u32::try_from(outlook.quorum).unwrap_or(u32::MAX),
+        writes: writes.collect(),
+        broken: outlook.broken.iter().map(ToString::to_string).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

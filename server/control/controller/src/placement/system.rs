@@ -1,0 +1,257 @@
+//! Looks after the system group and the roster.
+//!
+//! Every member runs the system group, because it needs the registry. Placement chooses the voters, and all other
+//! members are learners. Placement removes learners that it does not want, so it sees only those that it has asked for.
+//!
+//! ```text
+//!   joins    roster ─▶ learner of system ─▶ placement gives it replicas
+//!   leaves   placement takes its replicas ─▶ learner of system only ─▶ not in system ─▶ not in the roster
+//! ```
+//!
+//! Each chore follows from the records alone, so any controller continues where another has stopped.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
+
+use holdfast_consensus::{group::Group, raft::NodeId};
+use holdfast_placement::{Action, Home, Observed};
+use holdfast_proto::{
+    peer::{self, change_members_request::Change},
+    v1::Roster,
+};
+use parking_lot::Mutex;
+
+use super::{Controller, is_placed};
+use crate::limits;
+use holdfast_keyspace::placement_history::Outcome;
+use holdfast_keyspace::{Contents, DEFAULT, SYSTEM_GROUP, events::Kind, roster::features};
+
+/// What a controller remembers about the system group.
+#[derive(Default)]
+pub(crate) struct SystemGroup {
+    /// The learners that placement wants to promote.
+    candidates: Mutex<BTreeSet<NodeId>>,
+    /// Held during a change of the group's members, because Raft allows one at a time.
+    changing: tokio::sync::Mutex<()>,
+}
+
+impl SystemGroup {
+    /// Makes the observation of the system group look like that of any keyspace.
+    pub(crate) fn prepare(&self, observed: &mut Observed) {
+        let candidates = self.candidates.lock();
+        if let Some(seen) = observed.keyspaces.get_mut(&SYSTEM_GROUP) {
+            seen.learners.retain(|node| candidates.contains(node));
+        }
+        settle_home(observed);
+    }
+
+    /// Notes a step of placement that was made. A step about a learner needs nothing else.
+    pub(crate) fn note(&self, action: &Action) {
+        let mut candidates = self.candidates.lock();
+        match action {
+            Action::AddLearner(node) => candidates.extend([node]),
+            Action::RemoveLearner(node) => candidates.retain(|other| other != node),
+            Action::ChangeVoters(_) => candidates.clear(),
+            Action::TransferLeader { .. } => {}
+        }
+    }
+}
+
+/// Gives the system group the zone with most of its voters as its home, so that an election moves no replica.
+pub(crate) fn settle_home(observed: &mut Observed) {
+    let Some(seen) = observed.keyspaces.get_mut(&SYSTEM_GROUP) else {
+        return;
+    };
+    let mut zones: BTreeMap<&str, (usize, bool)> = BTreeMap::new();
+    for voter in &seen.voters {
+        if let Some(node) = observed.cluster.nodes.get(voter) {
+            let (voters, leads) = zones.entry(&node.zone).or_default();
+            *voters += 1;
+            *leads |= seen.leader == Some(*voter);
+        }
+    }
+    if let Some((zone, _)) = zones.into_iter().max_by_key(|(_, rank)| *rank) {
+        seen.wish.home = Home::Zone(zone.to_owned());
+    }
+}
+
+/// A step that placement does not decide.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Chore {
+    /// Ends a change of the system group's voters that a former leader began.
+    EndChange,
+    /// Gives a member the system group.
+    AddLearner(NodeId),
+    /// Takes the system group from a departing member that has nothing else.
+    RemoveLearner(NodeId),
+    /// Removes a departing member that no group names from the roster.
+    Forget(NodeId),
+}
+
+/// The next chore. `observed` must include the system group with all its learners.
+pub(crate) fn next_chore(
+    roster: &Roster,
+    registry: &Contents,
+    observed: &Observed,
+) -> Option<Chore> {
+    let system = observed.keyspaces.get(&SYSTEM_GROUP)?;
+    if system.changing {
+        return Some(Chore::EndChange);
+    }
+    let is_in_system = |id| system.voters.contains(&id) || system.learners.contains(&id);
+    // A node that is down has not said which version it runs, so the leader would refuse it.
+    let mut joining = roster
+        .nodes()
+        .filter(|node| !node.is_departing() && !is_in_system(node.id));
+    if let Some(node) = joining.find(|node| observed.cluster.is_up(node.id)) {
+        return Some(Chore::AddLearner(node.id));
+    }
+    // Only its leader knows the members of a group for certain.
+    let is_unused = |id: &NodeId| {
+        registry.keyspaces.values().all(|keyspace| {
+            let seen = observed.keyspaces.get(&keyspace.group_id);
+            let seen = seen.filter(|seen| seen.leader.is_some() && !seen.changing);
+            !keyspace.voters.contains(id)
+                && !keyspace.learners.contains(id)
+                && seen.is_some_and(|seen| !seen.voters.contains(id) && !seen.learners.contains(id))
+        })
+    };
+    let departing = roster.members.iter().filter(|member| member.is_departing());
+    let id = departing
+        .map(|member| member.id)
+        .find(|id| !system.voters.contains(id) && is_unused(id))?;
+    Some(if is_in_system(id) {
+        Chore::RemoveLearner(id)
+    } else {
+        Chore::Forget(id)
+    })
+}
+
+impl Controller {
+    /// Writes the records that a young cluster lacks: its roster, and `default` once placement is to look after it.
+    pub(super) async fn write_missing_records(&self, registry: &Contents) {
+        let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
+        let roster = self.registry.members.now();
+        let written = if registry.roster.is_none() && roster.has_feature(features::MEMBERS) {
+            self.registry
+                .write_roster((*roster).clone(), 0, deadline)
+                .await
+                .map(drop)
+        } else if roster.has_changed
+            && registry
+                .keyspaces
+                .get(DEFAULT)
+                .is_some_and(|default| !is_placed(default))
+        {
+            self.registry
+                .alter(DEFAULT, |_, _| Ok(()), deadline)
+                .await
+                .map(drop)
+        } else {
+            Ok(())
+        };
+        if let Err(error) = written {
+            tracing::debug!(%error, "a record of the system keyspace is not written yet");
+        }
+    }
+
+    /// Performs a chore. The next pass finds it again if it fails.
+    pub(super) async fn do_chore(&self, state: &SystemGroup, system: &Group, chore: Chore) {
+        let done = match chore {
+            Chore::EndChange => {
+                self.change_system(state, system, Change::End(peer::EndOfChange {}))
+                    .await
+            }
+            Chore::AddLearner(node) => match self.new_member(node) {
+                Ok(member) => {
+                    self.change_system(state, system, Change::AddLearner(member))
+                        .await
+                }
+                Err(why) => Err(why),
+            },
+            Chore::RemoveLearner(node) => {
+                self.change_system(state, system, Change::RemoveLearner(node))
+                    .await
+            }
+            Chore::Forget(node) => self.forget(system, node).await,
+        };
+        if let Err(why) = done {
+            tracing::debug!(
+                ?chore,
+                why,
+                "the members of the system group are not changed yet"
+            );
+        }
+    }
+
+    async fn forget(&self, system: &Group, node: NodeId) -> Result<(), String> {
+        let registry = self.registry.local(system).map_err(|e| e.to_string())?;
+        let Some((mut roster, revision)) = registry.roster.clone() else {
+            return Ok(());
+        };
+        // An operator may have cancelled the removal since it was observed.
+        let Some(at) = roster
+            .members
+            .iter()
+            .position(|m| m.id == node && m.is_departing())
+        else {
+            return Ok(());
+        };
+        let member = roster.members.remove(at);
+        let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
+        let written = self.registry.write_roster(roster, revision, deadline).await;
+        if written.map_err(|e| e.to_string())? {
+            let text = format!("member {node} is removed: no keyspace has a replica on it");
+            tracing::info!("{text}");
+            self.registry.events.record(Kind::Member, member.name, text);
+        }
+        Ok(())
+    }
+
+    /// Performs a step of placement for the system group, whose voters were `seen`.
+    pub(super) async fn place_system(
+        &self,
+        state: &SystemGroup,
+        system: &Group,
+        seen: &BTreeSet<NodeId>,
+        action: &Action,
+    ) -> Outcome {
+        match action {
+            Action::AddLearner(_) | Action::RemoveLearner(_) => {}
+            Action::TransferLeader { from, to } => {
+                return self.hand_over(SYSTEM_GROUP, *from, *to).await;
+            }
+            Action::ChangeVoters(_) if !system.status().voters.iter().eq(seen) => {
+                return Outcome::Failed("the voters have changed meanwhile".to_owned());
+            }
+            Action::ChangeVoters(voters) => {
+                let node_ids = voters.iter().copied().collect();
+                let change = Change::NewVoters(peer::NewVoters { node_ids });
+                if let Err(why) = self.change_system(state, system, change).await {
+                    return Outcome::Failed(why);
+                }
+            }
+        }
+        state.note(action);
+        Outcome::Done
+    }
+
+    async fn change_system(
+        &self,
+        state: &SystemGroup,
+        system: &Group,
+        change: Change,
+    ) -> Result<(), String> {
+        let _changing = state.changing.lock().await;
+        let status = system.status();
+        let request = peer::ChangeMembersRequest {
+            group_id: SYSTEM_GROUP,
+            voters: status.voters,
+            learners: status.learners,
+            change: Some(change),
+        };
+        self.ask_leader(self.node, request).await
+    }
+}

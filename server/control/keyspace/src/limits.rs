@@ -1,0 +1,63 @@
+//! Bounds of keyspaces and of the records in the registry.
+//!
+//! Each comment says what happens at the bound: the producer waits, the request is refused, or the work is cut into
+//! batches.
+
+use std::time::Duration;
+
+pub(crate) use holdfast_consensus::limits::REQUEST_TIMEOUT_DEFAULT;
+pub(crate) use holdfast_host::limits::SICK_AFTER;
+
+// ---- names and settings -------------------------------------------------------------------------
+
+/// Characters in the name of a keyspace (RFC 1035, 2.3.4). Beyond: refused.
+pub const KEYSPACE_NAME_CHARACTERS_MAX: usize = 63;
+/// Characters in the owner of a keyspace: enough for one line. Beyond: refused.
+pub const KEYSPACE_OWNER_CHARACTERS_MAX: usize = 256;
+/// Characters in a zone that a keyspace names. Beyond: refused.
+pub const KEYSPACE_ZONE_CHARACTERS_MAX: usize = 256;
+/// Zones in the failover order of a keyspace. Beyond: refused.
+pub const KEYSPACE_FAILOVER_ZONES_MAX: usize = 32;
+/// Voters of a keyspace. More would slow writes down and add no safety. Beyond: refused.
+pub const KEYSPACE_REPLICAS_MAX: u32 = 9;
+
+// ---- compaction ---------------------------------------------------------------------------------
+
+/// Interval between two checks for keyspaces that are due for automatic compaction.
+pub const AUTO_COMPACTION_TICK: Duration = Duration::from_secs(1);
+/// Shortest interval between two automatic compactions of a keyspace that keeps a number of revisions.
+pub const AUTO_COMPACTION_BY_REVISION_EVERY: Duration = Duration::from_secs(10);
+/// Automatic compactions of a keyspace per retention period.
+pub const AUTO_COMPACTIONS_PER_PERIOD: u32 = 10;
+/// Automatic compactions that a node proposes concurrently. At the bound: wait.
+pub const AUTO_COMPACTIONS_RUNNING_MAX: usize = 16;
+
+// ---- starting groups and changing members -------------------------------------------------------
+
+/// Longest wait of the reconciler for starting groups. Groups that are requested meanwhile start together. At the
+/// bound: the starts continue in the background.
+pub const GROUP_STARTS_AWAITED_MAX: Duration = Duration::from_secs(1);
+/// Longest wait for a membership change. At the bound: the change continues, and the next pass sees its result.
+pub const MEMBERS_CHANGE_MAX: Duration = Duration::from_secs(10);
+
+// ---- members and events -------------------------------------------------------------------------
+
+/// Members of a cluster, without former ids that are being replaced. Beyond: refused.
+pub const MEMBERS_MAX: usize = 32;
+/// Characters in the URL of a member. Beyond: refused.
+pub const MEMBER_URL_CHARACTERS_MAX: usize = 300;
+/// Events in the history. At the bound: the oldest are removed.
+pub const EVENTS_MAX: usize = 1_000;
+/// Events of a node that wait to be written. At the bound: the oldest stay only in the node's log.
+pub const EVENTS_QUEUED_MAX: usize = 100;
+/// Characters in the text of an event. At the bound: it is cut.
+pub const EVENT_CHARACTERS_MAX: usize = 1_000;
+/// Elections that a node records one by one in each interval. Beyond: they share one event.
+pub const ELECTION_EVENTS_MAX: usize = 3;
+/// Interval in which a node looks for elections and suspicions, and writes its events.
+pub const EVENTS_INTERVAL: Duration = Duration::from_millis(500);
+
+// ---- placement ----------------------------------------------------------------------------------
+
+/// Placement decisions in the history. At the bound: the oldest are removed.
+pub const PLACEMENT_RECORDS_MAX: usize = 1000;

@@ -1,0 +1,211 @@
+//! The load of the last seconds: each node reports its own, and the node that was asked adds them up.
+
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    sync::Arc,
+    time::Instant,
+};
+
+use holdfast_archiver::Archived;
+use holdfast_consensus::{group::Group, raft::GroupId};
+use holdfast_keyspace::{Keyspaces, SYSTEM_GROUP};
+use holdfast_proto::v1::{
+    ActivityResponse, BackupState, KeyspaceActivity, KeyspaceState, Load, NodeActivity,
+};
+use parking_lot::Mutex;
+
+use crate::{
+    Monitor, limits,
+    traffic::{Counts, Sample},
+};
+
+/// The latest samples of one node.
+#[derive(Default)]
+pub(crate) struct Recent {
+    ticks: Mutex<VecDeque<Tick>>,
+    /// Held while the sizes are read, so that many consoles share one reading.
+    sizes: tokio::sync::Mutex<Option<(Instant, HashMap<GroupId, u64>)>>,
+}
+
+struct Tick {
+    at: Instant,
+    samples: Vec<Sample>,
+    /// The number and the total seconds of all syncs of the log so far.
+    syncs: (u64, f64),
+}
+
+/// What the ticks of the window add up to.
+#[derive(Default)]
+struct Window {
+    seconds: f64,
+    counts: HashMap<GroupId, Counts>,
+    sync_us: u64,
+}
+
+impl Recent {
+    pub fn add(&self, samples: Vec<Sample>, keyspaces: &Keyspaces) {
+        let system = keyspaces.by_id(SYSTEM_GROUP);
+        let syncs = system.map(|group| group.log().sync_durations().totals());
+        let (at, syncs) = (Instant::now(), syncs.unwrap_or_default());
+        let mut ticks = self.ticks.lock();
+        ticks.retain(|tick| at - tick.at <= limits::LOAD_WINDOW);
+        ticks.push_back(Tick { at, samples, syncs });
+    }
+
+    fn window(&self) -> Window {
+        let ticks = self.ticks.lock();
+        let (Some(first), Some(last)) = (ticks.front(), ticks.back()) else {
+            return Window::default();
+        };
+        let mut counts = HashMap::<GroupId, Counts>::new();
+        // The samples of the first tick are from before the window.
+        for sample in ticks.iter().skip(1).flat_map(|tick| &tick.samples) {
+            let sum = counts.entry(sample.meter.group).or_default();
+            sum.add(&sample.counts);
+        }
+        let syncs = last.syncs.0.saturating_sub(first.syncs.0).max(1);
+        Window {
+            seconds: (last.at - first.at).as_secs_f64(),
+            counts,
+            sync_us: ((last.syncs.1 - first.syncs.1) * 1e6) as u64 / syncs,
+        }
+    }
+
+    async fn sizes(&self, groups: &[Arc<Group>]) -> HashMap<GroupId, u64> {
+        let mut cached = self.sizes.lock().await;
+        let fresh = cached.take_if(|(at, _)| at.elapsed() < limits::SIZE_AGE_MAX);
+        let (at, mut sizes) = fresh.unwrap_or_else(|| (Instant::now(), HashMap::new()));
+        let missing = groups.iter().filter(|it| !sizes.contains_key(&it.id()));
+        let missing: Vec<_> = missing.cloned().collect();
+        let read = tokio::task::spawn_blocking(move || {
+            let size =
+                |it: &Arc<Group>| Some((it.id(), it.raft().shared().store().size_bytes().ok()?));
+            missing.iter().filter_map(size).collect::<Vec<_>>()
+        });
+        sizes.extend(read.await.unwrap_or_default());
+        *cached = Some((at, sizes.clone()));
+        sizes
+    }
+}
+
+fn load(counts: &Counts, seconds: f64) -> Option<Load> {
+    let requests = counts.requests();
+    (requests > 0).then(|| Load {
+        reads_per_second: requests.saturating_sub(counts.writes) as f64 / seconds,
+        writes_per_second: counts.writes as f64 / seconds,
+        failures_per_second: counts.tally.failed as f64 / seconds,
+        mean_us: counts.total_us / requests,
+        longest_us: counts.longest_us,
+    })
+}
+
+fn add_load(sum: &mut Load, load: &Load) {
+    let rate = |it: &Load| it.reads_per_second + it.writes_per_second;
+    let busy_us = sum.mean_us as f64 * rate(sum) + load.mean_us as f64 * rate(load);
+    sum.reads_per_second += load.reads_per_second;
+    sum.writes_per_second += load.writes_per_second;
+    sum.failures_per_second += load.failures_per_second;
+    sum.mean_us = (busy_us / rate(sum)) as u64;
+    sum.longest_us = sum.longest_us.max(load.longest_us);
+}
+
+fn backup_state(archived: &Archived) -> BackupState {
+    BackupState {
+        revision: archived.revision,
+        lag_ms: archived.lag.as_millis() as u64,
+        written_at_ms: archived.written_at_ms,
+        is_behind: archived.is_behind,
+        error: archived.error.clone().unwrap_or_default(),
+        history: archived.history.clone(),
+        verified_at_ms: archived.verified_at_ms,
+        verified_revision: archived.verified_revision,
+        is_unverified: archived.is_unverified,
+        is_scheduled: archived.is_scheduled,
+    }
+}
+
+impl Monitor {
+    /// The load of this node, with its connections or with its keyspaces.
+    pub async fn own_activity(&self, of_clients: bool) -> NodeActivity {
+        let window = self.recent.window();
+        let mut all = Counts::default();
+        window.counts.values().for_each(|counts| all.add(counts));
+        let mut activity = NodeActivity {
+            has_answered: true,
+            load: load(&all, window.seconds),
+            sync_us: window.sync_us,
+            connection_count: self.clients.count() as u64,
+            writes_backups: self.sources.backups.failures().is_some(),
+            ..Default::default()
+        };
+        if of_clients {
+            activity.connections = self.clients.busiest(&self.traffic.meters());
+        } else {
+            activity.keyspaces = self.own_keyspaces(&window).await;
+        }
+        activity
+    }
+
+    async fn own_keyspaces(&self, window: &Window) -> Vec<KeyspaceActivity> {
+        let mut states = self.led_keyspaces().await;
+        let watch_streams = self.clients.watch_streams_by_group();
+        let meters = self.traffic.meters();
+        let all = meters.iter().map(|meter| KeyspaceActivity {
+            name: meter.keyspace.clone(),
+            settings: None,
+            load: (window.counts.get(&meter.group)).and_then(|it| load(it, window.seconds)),
+            watch_streams: watch_streams.get(&meter.group).copied().unwrap_or(0),
+            state: states.remove(&meter.group),
+        });
+        let has_news =
+            |it: &KeyspaceActivity| it.load.is_some() || it.state.is_some() || it.watch_streams > 0;
+        all.filter(has_news).collect()
+    }
+
+    async fn led_keyspaces(&self) -> HashMap<GroupId, KeyspaceState> {
+        let mut led = self.sources.keyspaces.served();
+        led.retain(|group| group.proven_leader() == Some(self.sources.node));
+        let sizes = self.recent.sizes(&led).await;
+        let archived = self.sources.backups.archived();
+        let archived: HashMap<_, _> = archived.iter().map(|it| (&*it.keyspace, it)).collect();
+        let states = led.iter().map(|group| {
+            let state = KeyspaceState {
+                revision: group.read().0.revisions.current,
+                bytes: sizes.get(&group.id()).copied().unwrap_or(0),
+                leases: group.lease_count().unwrap_or(0) as u64,
+                backup: archived.get(group.keyspace()).copied().map(backup_state),
+            };
+            (group.id(), state)
+        });
+        states.collect()
+    }
+
+    /// Adds up the reports of all nodes.
+    pub fn cluster_activity(&self, mut nodes: Vec<NodeActivity>) -> ActivityResponse {
+        let contents = self.sources.registry.known().unwrap_or_default();
+        let serving = contents.keyspaces.iter().filter(|(_, it)| !it.is_staged);
+        let sums = serving.map(|(name, keyspace)| {
+            let sum = KeyspaceActivity {
+                name: name.clone(),
+                settings: keyspace.settings.clone(),
+                ..Default::default()
+            };
+            (name.as_str(), sum)
+        });
+        let mut sums: BTreeMap<_, _> = sums.collect();
+        for part in nodes.iter_mut().flat_map(|it| it.keyspaces.drain(..)) {
+            let Some(sum) = sums.get_mut(part.name.as_str()) else {
+                continue;
+            };
+            if let Some(load) = &part.load {
+                add_load(sum.load.get_or_insert_default(), load);
+            }
+            sum.watch_streams += part.watch_streams;
+            sum.state = part.state.or(sum.state.take());
+        }
+        ActivityResponse {
+            nodes,
+            keyspaces: sums.into_values().collect(),
+        }
+    }
+}

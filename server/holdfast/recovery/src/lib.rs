@@ -1,0 +1,305 @@
+//! Recovers a cluster that has lost a quorum, from the data directories of its stopped survivors.
+//!
+//! ```text
+//!   survivors ─▶ the best replica of each group ─▶ Plan: what each keyspace may lose
+//!                                                    │ an operator confirms
+//!              new cluster id ─▶ the best replica becomes the only voter ─▶ the others will copy its state
+//! ```
+//!
+//! - A keyspace whose survivors are a quorum loses nothing, and its logs stay as they are.
+//! - Any other keyspace keeps the longest log. It continues far above the revisions that may be lost, so no revision
+//!   is used twice, and watchers get a compaction error.
+//! - The group `system` always gets one voter, because the new records must be in its log.
+//! - Planning changes no file. An interrupted recovery is safe to repeat.
+
+mod error;
+mod new_members;
+mod registry;
+mod replay;
+mod survivor;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
+
+use holdfast_consensus::raft::{
+    GroupId, NodeId, Voter,
+    offline::{self, Replica},
+};
+use holdfast_keyspace::{SYSTEM, SYSTEM_GROUP, revisions::Clock};
+use holdfast_proto::{
+    command::{Command, Restore, Settings, command::Op},
+    v1::Roster,
+};
+use holdfast_wal::LogPos;
+
+pub use self::{
+    error::RecoveryError,
+    registry::{Loss, Outcome},
+};
+use self::{replay::Replay, survivor::Survivor};
+
+/// Revisions that a keyspace skips if the revision clock is no bound for it. At 100,000 writes per second, they last
+/// for hours.
+const SKIPPED_REVISIONS: i64 = 1_000_000_000;
+/// Terms that it skips. Clients discard an answer whose term is lower than one that they have seen.
+const SKIPPED_TERMS: u64 = 1_000;
+
+/// A recovery that is ready to run. The directories stay locked while it lives.
+pub struct Plan {
+    survivors: Vec<Survivor>,
+    takeovers: Vec<Takeover>,
+    roster: Roster,
+    /// The id of the cluster before the recovery.
+    pub former_cluster_id: u64,
+    /// The names of the members that are not among the survivors.
+    pub lost_members: Vec<String>,
+    /// What becomes of each keyspace, by name.
+    pub outcomes: Vec<Outcome>,
+}
+
+/// A group that gets one voter.
+struct Takeover {
+    group: GroupId,
+    voter: NodeId,
+    commands: Vec<Command>,
+}
+
+/// The replica of a group with the longest log.
+struct Best<'a> {
+    survivor: &'a Survivor,
+    replica: Replica,
+    /// The survivors are a quorum, so the replica has every acknowledged write.
+    is_complete: bool,
+}
+
+async fn best_replica(
+    survivors: &[Survivor],
+    group: GroupId,
+) -> Result<Option<Best<'_>>, RecoveryError> {
+    let mut replicas = Vec::new();
+    for survivor in survivors.iter().filter(|survivor| survivor.holds(group)) {
+        replicas.extend(
+            survivor
+                .replica(group)
+                .await?
+                .map(|replica| (survivor, replica)),
+        );
+    }
+    let trusted = replicas
+        .iter()
+        .filter(|(survivor, _)| !survivor.node.was_refused);
+    let trusted: BTreeSet<NodeId> = trusted.map(|(survivor, _)| survivor.node.node_id).collect();
+    let best = replicas
+        .into_iter()
+        .max_by_key(|(_, replica)| (replica.last.term, replica.last.index, replica.committed));
+    Ok(best.map(|(survivor, replica)| {
+        let is_quorum = |voters: &holdfast_consensus::raft::Voters| {
+            voters.is_quorum(|node| trusted.contains(&node))
+        };
+        Best {
+            survivor,
+            is_complete: !replica.voters.is_empty() && replica.voters.iter().all(is_quorum),
+            replica,
+        }
+    }))
+}
+
+fn command(op: Op) -> Command {
+    Command {
+        op: Some(op),
+        ..Command::default()
+    }
+}
+
+/// The commands that make a keyspace continue at `revision`.
+fn skip_to(revision: i64) -> Vec<Command> {
+    let settings = Settings {
+        version: holdfast_mvcc::RESTORE,
+        ..Settings::default()
+    };
+    let skip = Restore {
+        revision,
+        only_skip: true,
+        ..Restore::default()
+    };
+    [Op::SetSettings(settings), Op::Restore(skip)]
+        .map(command)
+        .into()
+}
+
+impl Plan {
+    /// Reads the directories of all survivors. `progress` gets the name of each before it is read.
+    pub async fn make(
+        dirs: &[PathBuf],
+        mut progress: impl FnMut(&PathBuf),
+    ) -> Result<Self, RecoveryError> {
+        let mut survivors = Vec::new();
+        for dir in dirs {
+            progress(dir);
+            survivors.push(Survivor::open(dir)?);
+        }
+        survivor::check_one_cluster(&survivors)?;
+        let system = best_replica(&survivors, SYSTEM_GROUP)
+            .await?
+            .ok_or(RecoveryError::NoRegistry)?;
+        let (records, _) = Replay::run(system.survivor, SYSTEM_GROUP, &system.replica)?;
+        let mut records = registry::Records::new(records);
+        let former = new_members::former(
+            &survivors,
+            records.read(&[])?.recorded_roster(),
+            &system.replica.nodes,
+        );
+        let (roster, lost_members) = new_members::recovered(&former, &survivors)?;
+        let (mut takeovers, mut outcomes) = (Vec::new(), Vec::new());
+        for mut keyspace in records.keyspaces(&former.founders, &survivors)? {
+            let group = keyspace.group_id;
+            let loss = match best_replica(&survivors, group).await? {
+                None => Loss::Everything,
+                Some(best) if best.is_complete => Loss::Nothing,
+                Some(Best {
+                    survivor, replica, ..
+                }) => {
+                    let (replayed, safe) = Replay::run(survivor, group, &replica)?;
+                    let (voter, kept) = (survivor.node.node_id, replayed.revisions().current);
+                    let continues_at = Clock::now().above_lost(kept, 0, SKIPPED_REVISIONS);
+                    takeovers.push(Takeover {
+                        group,
+                        voter,
+                        commands: skip_to(continues_at),
+                    });
+                    keyspace.voters = vec![voter];
+                    keyspace.learners = holders(&survivors, group)
+                        .filter(|id| *id != voter)
+                        .collect();
+                    Loss::After {
+                        safe,
+                        kept,
+                        continues_at,
+                    }
+                }
+            };
+            records.settle(&keyspace, loss, &former.founders)?;
+            outcomes.push(Outcome {
+                keyspace: keyspace.name,
+                loss,
+            });
+        }
+        let loss = if system.is_complete {
+            Loss::Nothing
+        } else {
+            Loss::LatestSettings
+        };
+        outcomes.push(Outcome {
+            keyspace: SYSTEM.to_owned(),
+            loss,
+        });
+        let voter = system.survivor.node.node_id;
+        let commands = records.finish(&roster, &survivors, &outcomes)?;
+        takeovers.push(Takeover {
+            group: SYSTEM_GROUP,
+            voter,
+            commands,
+        });
+        Ok(Self {
+            survivors,
+            takeovers,
+            roster,
+            former_cluster_id: former.cluster_id,
+            lost_members,
+            outcomes,
+        })
+    }
+
+    /// Changes the directories. Returns the new cluster id.
+    pub async fn run(mut self) -> Result<u64, RecoveryError> {
+        let former: BTreeSet<u64> = self
+            .survivors
+            .iter()
+            .flat_map(|survivor| survivor.node.founding_ids.clone())
+            .collect();
+        let former = Vec::from_iter(former);
+        // The ids come first. After that, no changed log can ever meet a node of the former cluster.
+        let founding_id = self.roster.cluster_id;
+        for survivor in &mut self.survivors {
+            survivor
+                .node
+                .refound(&survivor.dir, founding_id, &former, &self.roster)
+                .map_err(survivor.failed())?;
+            survivor.use_real_log()?;
+        }
+        for takeover in &self.takeovers {
+            self.take_over(takeover).await?;
+        }
+        self.survivors
+            .iter()
+            .for_each(|survivor| survivor.log.close());
+        Ok(self.roster.cluster_id)
+    }
+
+    async fn take_over(
+        &self,
+        Takeover {
+            group,
+            voter,
+            commands,
+        }: &Takeover,
+    ) -> Result<(), RecoveryError> {
+        let (group, voter) = (*group, *voter);
+        let mut after = LogPos { term: 0, index: 0 };
+        for survivor in self
+            .survivors
+            .iter()
+            .filter(|survivor| survivor.log.groups().contains(&group))
+        {
+            let extent = offline::extent(&survivor.group_log(group)?).map_err(survivor.failed())?;
+            after = LogPos {
+                term: after.term.max(extent.term + SKIPPED_TERMS),
+                index: after.index.max(extent.index),
+            };
+        }
+        let members =
+            holders(&self.survivors, group).filter_map(|id| self.roster.member(id).cloned());
+        let nodes: BTreeMap<NodeId, Voter> = members
+            .map(|m| {
+                (
+                    m.id,
+                    Voter {
+                        zone: m.zone,
+                        peer_url: m.peer_url,
+                        client_url: m.client_url,
+                    },
+                )
+            })
+            .collect();
+        let (best, others): (Vec<&Survivor>, Vec<&Survivor>) = self
+            .survivors
+            .iter()
+            .filter(|survivor| survivor.holds(group))
+            .partition(|survivor| survivor.node.node_id == voter);
+        let best = best
+            .first()
+            .expect("the plan chose a survivor that holds the group");
+        let replica = best
+            .replica(group)
+            .await?
+            .ok_or_else(|| best.failed()("its log has changed"))?;
+        let last = offline::take_over(&replica, after, voter, nodes, commands)
+            .await
+            .map_err(best.failed())?;
+        for other in others {
+            offline::follow(&other.group_log(group)?, voter, last)
+                .await
+                .map_err(other.failed())?;
+        }
+        Ok(())
+    }
+}
+
+fn holders(survivors: &[Survivor], group: GroupId) -> impl Iterator<Item = NodeId> {
+    let holders = survivors
+        .iter()
+        .filter(move |survivor| survivor.holds(group));
+    holders.map(|survivor| survivor.node.node_id)
+}

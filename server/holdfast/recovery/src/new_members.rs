@@ -1,0 +1,103 @@
+//! Derives the members of the recovered cluster from those of the former one.
+
+use std::collections::BTreeMap;
+
+use holdfast_consensus::raft::{NodeId, Voter};
+use holdfast_keyspace::roster::{changes::default_name, features};
+use holdfast_proto::v1::{Member, MemberState, Roster};
+
+use crate::{error::RecoveryError, survivor::Survivor};
+
+/// Ids that are skipped, because the lost nodes may have given out some that no survivor knows.
+const SKIPPED_IDS: u64 = 100;
+
+/// The newest roster that any survivor knows. A cluster without one has the `nodes` of its system group.
+pub(crate) fn former(
+    survivors: &[Survivor],
+    recorded: Option<&Roster>,
+    nodes: &BTreeMap<NodeId, Voter>,
+) -> Roster {
+    let known = survivors
+        .iter()
+        .flat_map(|survivor| &survivor.node.roster)
+        .chain(recorded);
+    known
+        .max_by_key(|roster| roster.version)
+        .cloned()
+        .unwrap_or_else(|| {
+            let members = nodes.iter().map(|(&id, node)| Member {
+                id,
+                first_id: id,
+                name: default_name(id),
+                zone: node.zone.clone(),
+                peer_url: node.peer_url.clone(),
+                client_url: node.client_url.clone(),
+                ..Member::default()
+            });
+            Roster {
+                cluster_id: survivors
+                    .first()
+                    .map_or(0, |survivor| survivor.node.founding_ids[0]),
+                members: members.collect(),
+                next_id: nodes.keys().last().map_or(1, |id| id + 1),
+                founders: nodes.keys().copied().collect(),
+                ..Roster::default()
+            }
+        })
+}
+
+/// The roster of the recovered cluster, and the names of the lost members.
+///
+/// A lost member's id is never used again. A new id is reserved for its address, so the machine heals if it returns.
+pub(crate) fn recovered(
+    former: &Roster,
+    survivors: &[Survivor],
+) -> Result<(Roster, Vec<String>), RecoveryError> {
+    if let Some(stranger) = survivors
+        .iter()
+        .find(|survivor| former.node(survivor.node.node_id).is_none())
+    {
+        return Err(RecoveryError::NoMember(stranger.dir.clone()));
+    }
+    let mut roster = Roster {
+        cluster_id: rand::random_range(1..=u64::MAX),
+        version: former.version + 1,
+        next_id: former.next_id + SKIPPED_IDS,
+        features: if former.has_feature(features::AUTH) {
+            features::known()
+        } else {
+            features::names()
+        },
+        has_changed: true,
+        former_cluster_ids: [&former.former_cluster_ids[..], &[former.cluster_id]].concat(),
+        ..former.clone()
+    };
+    holdfast_planted::planted!(RecoveryKeepsClusterId => roster.cluster_id = former.cluster_id);
+    let mut reserved = Vec::new();
+    for member in roster
+        .members
+        .iter_mut()
+        .filter(|member| member.has_started())
+    {
+        if let Some(survivor) = survivors
+            .iter()
+            .find(|survivor| survivor.node.node_id == member.id)
+        {
+            member.incarnation = survivor.node.incarnation;
+            continue;
+        }
+        if !member.is_departing() {
+            reserved.push(Member {
+                id: roster.next_id,
+                client_url: String::new(),
+                incarnation: 0,
+                ..member.clone()
+            });
+            roster.next_id += 1;
+        }
+        member.set_state(MemberState::Replaced);
+    }
+    let names = reserved.iter().map(|member| member.name.clone()).collect();
+    roster.members.append(&mut reserved);
+    Ok((roster, names))
+}

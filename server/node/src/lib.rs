@@ -1,0 +1,24 @@
+//! The Holdfast node as a library. The program `holdfast` and its tests are built on it.
+//!
+//! This crate has the client API, and the node that puts all parts together. Only the
+//! configuration, the node, its exit codes and its bounds are public.
+
+#[cfg(feature = "internals")]
+pub mod internals;
+pub mod limits;
+pub mod stop;
+
+mod descriptors;
+mod node;
+
+pub use holdfast_api::build;
+pub use holdfast_config as config;
+pub use holdfast_host::exit;
+pub use holdfast_keyspace::{DEFAULT as DEFAULT_KEYSPACE, SYSTEM as SYSTEM_KEYSPACE, SYSTEM_GROUP};
+#[cfg(feature = "planted-bugs")]
+pub use holdfast_planted as planted;
+
+pub use self::{
+    descriptors::raise as raise_open_files,
+    node::{Node, NodeFailure, StartError, StoppedNode},
+};

@@ -1,0 +1,479 @@
+//! The node: creates and connects all parts at the start, and stops them at shutdown.
+//!
+//! ```text
+//!   start     data directory (lock) ─▶ detector ─▶ peer server ─▶ client server ─▶ log, state ─▶ groups
+//!                                                                   introductions ─────────────────┘ let it vote
+//!   shutdown  hand over leaderships ─▶ client server ─▶ groups ─▶ detector ─▶ peer server ─▶ state ─▶ log
+//! ```
+//!
+//! The servers listen before the groups run. Peers need an answer to their introductions, and clients get a clear
+//! refusal instead of a closed port. At shutdown, each part stops before the parts that it depends on. Clients are
+//! served until another node leads, and groups stop before their storage does.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::future::BoxFuture;
+use holdfast_access::Tokens;
+use holdfast_archiver::{BackupError, Backups, Recipients};
+use holdfast_config::Config;
+use holdfast_consensus::{
+    group::{Failover, Group, HandOverError, MemberVersions},
+    raft::{GroupId, VersionCache},
+};
+use holdfast_controller::{
+    membership::Membership,
+    placement::{local_view::LocalView, observe::Observer, reports::Reports},
+};
+use holdfast_detector::{Detector, Suspicions, Watched};
+use holdfast_host::{Cause, StallMonitor, disk_space::DiskSpace};
+use holdfast_integrity::Integrity;
+use holdfast_keyspace::{
+    Keyspaces, Registry,
+    roster::{Members, features},
+};
+use holdfast_monitor::{Monitor, Sources, traces::Traces};
+use holdfast_net::{Serving, tls::NodeTls};
+use holdfast_store::state::Database;
+use holdfast_transport::{
+    Gate, GrpcTransport, Participation, PeerPort, PeerServer, Sender, leader_poll,
+    reachability::{Heard, watch},
+    recognition::DetectorTrust,
+    roster_exchange::Gossip,
+    trust::Trust,
+};
+use holdfast_wal::Log;
+use parking_lot::{Mutex, RwLock};
+use tokio::{sync::watch, task::JoinHandle};
+
+use crate::{descriptors, limits, stop::Step};
+use holdfast_api::{
+    Access, AccessError, Forwarder, ServiceContext, WatchBudget, serve_clients, serve_forwarded,
+};
+
+mod admission;
+mod assigned;
+mod conflicts;
+mod disk_space;
+mod error;
+mod follow_roster;
+mod founding;
+mod groups;
+mod joining;
+mod leaving;
+mod lifecycle;
+mod lost_files;
+mod opening;
+mod quarantine;
+mod refusals;
+mod rejoin;
+mod renaming;
+mod starting;
+mod stop_tasks;
+mod stopped;
+mod stopping;
+mod surroundings;
+
+pub use self::error::{NodeFailure, StartError};
+pub use self::stopped::StoppedNode;
+use self::{assigned::Assigned, error::RunError, groups::OpenState, starting::Starts};
+
+/// A running node.
+pub struct Node {
+    context: Arc<ServiceContext>,
+    clients: Serving,
+    peers: Serving,
+    /// Asks peers what they lead, and tells the log which of them can be reached.
+    watching: JoinHandle<()>,
+    /// Tells the stall_monitor that the event loop runs.
+    beating: JoinHandle<()>,
+    /// Stopped once the groups are: then it says goodbye, and peers know that this node leads nothing.
+    detector: Detector,
+    /// Sees to it that groups are led.
+    failing_over: JoinHandle<()>,
+    /// Takes the node into its cluster, and keeps it there while the members change.
+    joining: JoinHandle<()>,
+    inner: Arc<Inner>,
+}
+
+/// What the task that joins the cluster shares with the node.
+struct Inner {
+    context: Arc<ServiceContext>,
+    transport: Arc<GrpcTransport>,
+    versions: Arc<MemberVersions>,
+    views: watch::Receiver<Arc<Suspicions>>,
+    failover: Arc<Failover>,
+    /// Open while the node may vote and acknowledge.
+    gate: Arc<Gate>,
+    /// Kept to be closed last: everything above writes to it.
+    log: Mutex<Option<Log>>,
+    database: Mutex<Option<Database>>,
+    /// The states of groups that run, wait, or are about to.
+    states: Mutex<BTreeMap<GroupId, OpenState>>,
+    /// Which groups there are, for whoever changes that; taken before `states`.
+    owned: lifecycle::Changing,
+    starts: Starts,
+    room: Arc<DiskSpace>,
+    newest: Arc<VersionCache>,
+    failed: watch::Sender<Option<NodeFailure>>,
+    /// Why the node needs a new member id, once it does.
+    loss: watch::Sender<Option<String>>,
+    /// What the parts of this node are doing.
+    stall_monitor: Arc<StallMonitor>,
+}
+
+impl Node {
+    /// Starts a node. It answers at once and takes part in its cluster as soon as it may.
+    // An `async fn` is compiled in the crate that polls it. The box keeps the program from compiling
+    // most of this crate a second time.
+    #[inline(never)]
+    pub fn start(config: Config) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::assemble(config))
+    }
+
+    /// Reads the certificates and keys that a configuration names. It changes nothing.
+    pub fn check(config: &Config) -> Result<(), StartError> {
+        NodeTls::load(config)?.check()?;
+        Tokens::load(&config.auth).map_err(AccessError::from)?;
+        Recipients::parse(config.backup.keys()).map_err(BackupError::from)?;
+        Ok(())
+    }
+
+    async fn assemble(mut config: Config) -> Result<Self, StartError> {
+        let tls = Arc::new(NodeTls::load(&config)?);
+        let data = Arc::new(admission::open_data_dir(&config, &tls).await?);
+        let members = Arc::new(Members::new(founding::roster_at_start(&config, &data)?));
+        let identity = data.identity();
+        // The cluster may have given the node another id than it was founded with.
+        config.node.id = identity.node_id;
+        let roster = members.now();
+        let gate = Arc::new(Gate::default());
+        let stays_out = Arc::new(RwLock::new(None));
+        let sender = Sender {
+            cluster_id: identity.founding_id,
+            node_id: identity.node_id,
+            incarnation: identity.incarnation,
+            process_id: rand::random_range(1..=u64::MAX),
+        };
+        let queue_max = config.limits.forward_queue_requests_max;
+        let trust = Trust::new(&tls, members.clone());
+        if let Some(problem) = trust.own_problem(identity.node_id) {
+            tracing::error!("{problem}");
+        }
+        let transport = Arc::new(GrpcTransport::new(
+            sender,
+            limits::PEER_CONNECT_MAX,
+            queue_max,
+            gate.clone(),
+            trust.clone(),
+        ));
+        transport.set_peers(follow_roster::connected_peers(&config, &roster))?;
+        let stall_monitor = Arc::new(StallMonitor::default());
+        let keyspaces = Arc::new(Keyspaces::default());
+        let peer_addr = config.node.peer_addr;
+        let registry = Arc::new(Registry::new(
+            identity.node_id,
+            keyspaces.clone(),
+            members.clone(),
+        ));
+        let recognition =
+            conflicts::recognition(&config, sender, &data, &registry, &keyspaces, &gate);
+        let detector_trust = DetectorTrust(trust.clone(), recognition.contacts.clone());
+        let watched = Watched {
+            cluster_id: identity.founding_id,
+            me: identity.node_id,
+            session: sender.process_id,
+            peers: follow_roster::watched_peers(&config, &roster),
+            trust: Some(Arc::new(detector_trust)),
+        };
+        let detector = Detector::start(watched, stall_monitor.clone())?;
+        let backups = Backups::new(&config.backup, keyspaces.clone(), registry.clone())?;
+        let here = LocalView::new(identity.node_id, keyspaces.clone(), detector.reporter());
+        let here = Arc::new(here);
+        let started = Instant::now();
+        let placement = Arc::new(Reports {
+            node: identity.node_id,
+            here: here.clone(),
+            registry: registry.clone(),
+            peers: transport.clone(),
+            observer: Arc::new(Observer {
+                node: identity.node_id,
+                config: config.placement.clone(),
+                members: members.clone(),
+                reporter: detector.reporter(),
+                started,
+            }),
+        });
+        let gossip = Arc::new(Gossip {
+            sender,
+            recognition,
+            former_founding_ids: identity.former_founding_ids.clone(),
+            is_superseded: watch::Sender::default(),
+            is_url_recorded: false.into(),
+            claim: watch::Sender::default(),
+            transport: transport.clone(),
+            membership: Arc::new(Membership {
+                cluster_name: config.cluster.name.clone(),
+                founding_id: identity.founding_id,
+                registry: registry.clone(),
+                placement: placement.clone(),
+            }),
+        });
+        let integrity = Integrity::open(identity.node_id, keyspaces.clone(), data.path());
+        let integrity = Arc::new(integrity.map_err(StartError::Quarantine)?);
+        let sources = Sources {
+            node: identity.node_id,
+            keyspaces: keyspaces.clone(),
+            registry: registry.clone(),
+            membership: gossip.membership.clone(),
+            reporter: detector.reporter(),
+            suspicions: detector.views(),
+            integrity: integrity.clone(),
+            backups: backups.clone(),
+        };
+        let context = Arc::new(ServiceContext {
+            integrity,
+            monitor: Arc::new(Monitor::new(sources, Traces::new(&config)?)),
+            access: Access::new(&config, registry.clone())?,
+            config,
+            data: data.clone(),
+            keyspaces,
+            stays_out: stays_out.clone(),
+            reporter: detector.reporter(),
+            stopping: watch::channel(false).0,
+            lifecycle: std::sync::OnceLock::new(),
+            registry,
+            placement,
+            membership: gossip.membership.clone(),
+            gossip: gossip.clone(),
+            started,
+            reads: Arc::default(),
+            metrics: Default::default(),
+            forwarder: Forwarder::new(transport.clone()),
+            watches: WatchBudget::default(),
+            backups,
+            tls: tls.clone(),
+        });
+        let participation = Participation {
+            gate: gate.clone(),
+            stays_out,
+        };
+        // The group `system`, and at the first start `default`.
+        let groups = 1 + Assigned::read(data.path())?.groups().count().max(1);
+        let shares = descriptors::take(&context.config, roster.nodes().count(), groups);
+        let versions = MemberVersions::new(identity.node_id);
+        versions.allow(features::state_version(&roster));
+        let heard = Arc::new(Heard::default());
+        let views = detector.views();
+        let reporter = detector.reporter();
+        let failover = Failover::new(
+            identity.node_id,
+            transport.clone(),
+            views.clone(),
+            Box::new(move || reporter.round_trips()),
+        );
+        let peer_server = PeerServer::new(
+            gossip,
+            here,
+            versions.clone(),
+            trust,
+            heard.clone(),
+            failover.clone(),
+            participation,
+        )
+        .with_traces(context.monitor.traces.clone());
+        let peers = serve_forwarded(PeerPort::new(peer_server), &context)
+            .serve(
+                peer_addr,
+                shares.peers_max,
+                tls.peers.clone(),
+                detector.doorway(),
+            )
+            .await?;
+        let clients = serve_clients(context.clone(), shares.clients_max).await?;
+        announce(&context);
+        let beating = holdfast_host::task::spawn(beat(stall_monitor.clone()));
+        let watching = holdfast_host::task::spawn({
+            let (transport, keyspaces) = (transport.clone(), context.keyspaces.clone());
+            let leaders = leader_poll::follow(identity.node_id, transport.clone(), keyspaces);
+            async move { tokio::join!(leaders, watch(transport, heard)).0 }
+        });
+        let failing_over = tokio::spawn(failover.clone().run());
+        let inner = Arc::new(Inner {
+            context: context.clone(),
+            transport,
+            versions,
+            views,
+            failover,
+            gate,
+            log: Mutex::new(None),
+            database: Mutex::default(),
+            states: Mutex::default(),
+            owned: lifecycle::Changing::default(),
+            starts: Starts::default(),
+            room: Arc::new(DiskSpace::new(context.config.storage.reserve_bytes)),
+            newest: Arc::default(),
+            failed: watch::channel(None).0,
+            loss: watch::channel(None).0,
+            stall_monitor,
+        });
+        let handle = lifecycle::Handle(Arc::downgrade(&inner));
+        context.set_lifecycle(Arc::new(handle));
+        let joining = holdfast_host::task::spawn({
+            let (inner, peer_list) = (inner.clone(), detector.peer_list());
+            async move {
+                tokio::join!(
+                    inner.clone().join(),
+                    inner.follow_members(peer_list),
+                    inner.rejoin_if_needed(),
+                    tls.follow_files(|| inner.transport.trust.client_warning()),
+                    inner.context.access.policies.follow(),
+                );
+            }
+        });
+        Ok(Self {
+            context,
+            clients,
+            peers,
+            watching,
+            beating,
+            detector,
+            failing_over,
+            joining,
+            inner,
+        })
+    }
+
+    /// Waits until the node meets an error that it cannot go on with, and tells it.
+    pub async fn failed(&self) -> NodeFailure {
+        let mut failed = self.inner.failed.subscribe();
+        match failed.wait_for(Option::is_some).await {
+            Ok(failure) => failure.clone().expect("waited for"),
+            Err(_) => unreachable!("the sender lives in `self`"),
+        }
+    }
+
+    /// Stops the node in good order: leaderships go to others first, requests under way are
+    /// answered, the state is made durable. Tells `step` what it is about to wait for.
+    pub fn shutdown(self, step: &watch::Sender<Step>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            step.send_replace(Step::HandOver);
+            self.joining.abort();
+            self.watching.abort();
+            let handover = Duration::from_millis(limits::HANDOVER_MS_MAX);
+            let deadline = Instant::now() + handover;
+            let groups = self.context.keyspaces.all();
+            futures_util::future::join_all(groups.iter().map(|group| leave(group, deadline))).await;
+            step.send_replace(Step::DrainClients);
+            self.failing_over.abort();
+            self.context.stopping.send_replace(true);
+            self.clients.stop(limits::DRAIN_MAX).await;
+            step.send_replace(Step::StopGroups);
+            // A change under way ends first; there is none afterwards.
+            *self.inner.owned.lock().await = None;
+            self.inner.starts.until_all_ended().await;
+            for group in self.context.keyspaces.take_all() {
+                group.raft().shutdown().await;
+            }
+            self.beating.abort();
+            self.inner.stall_monitor.beats_no_more();
+            tokio::task::block_in_place(|| self.detector.stop());
+            step.send_replace(Step::DrainPeers);
+            self.peers.stop(limits::PEER_DRAIN_MAX).await;
+            step.send_replace(Step::FlushState);
+            tokio::task::block_in_place(|| self.context.monitor.traces.stop());
+            if let Some(audit) = &self.context.access.audit {
+                tokio::task::block_in_place(|| audit.flush());
+            }
+            if let Err(e) = tokio::task::block_in_place(|| self.context.data.save_promises()) {
+                tracing::warn!(error = %e, "what peers have promised was not written down");
+            }
+            let states = std::mem::take(&mut *self.inner.states.lock());
+            // Together, so that they share the batch.
+            let open = states.values().filter(|open| !open.store.is_closed());
+            let flushed = open.map(|open| open.store.flush_at_rest());
+            for flushed in futures_util::future::join_all(flushed).await {
+                if let Err(e) = flushed {
+                    tracing::warn!(error = %e, "the last checkpoint was not made; the log has what it lacks");
+                }
+            }
+            step.send_replace(Step::CloseLog);
+            let log = self.inner.log.lock().take();
+            if let Some(log) = log {
+                // It waits for the disk; nothing else runs any more.
+                tokio::task::block_in_place(|| log.close());
+            }
+            step.send_replace(Step::Done);
+            tracing::info!("stopped");
+        })
+    }
+}
+
+/// Tells that the event loop runs, as long as it does.
+async fn beat(stall_monitor: Arc<StallMonitor>) {
+    let mut ticks = tokio::time::interval(limits::BEAT_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        stall_monitor.beats();
+    }
+}
+
+async fn leave(group: &Group, deadline: Instant) {
+    match group.hand_over(None, deadline).await {
+        Ok(leader) => tracing::info!(group = group.id(), leader, "leadership handed over"),
+        Err(HandOverError::NotLeader(_)) => {}
+        // An only voter has nobody to hand over to.
+        Err(HandOverError::NobodyReady(_)) if group.status().voters.len() == 1 => {}
+        Err(e) => tracing::warn!(group = group.id(), error = %e, "leadership not handed over"),
+    }
+}
+
+impl Inner {
+    fn fail(&self, e: &RunError) {
+        self.end(e.cause(), e.to_string());
+    }
+
+    /// The node cannot go on; the first reason is the one that is told.
+    fn end(&self, cause: Cause, why: String) {
+        self.end_with(NodeFailure {
+            cause,
+            why,
+            needs_restart: false,
+        });
+    }
+
+    fn end_with(&self, reason: NodeFailure) {
+        self.failed.send_if_modified(|failure| {
+            let first = failure.is_none();
+            failure.get_or_insert(reason);
+            first
+        });
+    }
+}
+
+/// Who this node is and where it listens: what an operator compares with the other nodes.
+fn announce(context: &ServiceContext) {
+    let config = &context.config;
+    let identity = context.data.identity();
+    tracing::info!(
+        node = identity.node_id,
+        zone = config.node.zone,
+        cluster = config.cluster.name,
+        cluster_id = format_args!("{:016x}", context.registry.members.cluster_id()),
+        incarnation = format_args!("{:016x}", identity.incarnation),
+        data_dir = %context.data.path().display(),
+        version = env!("CARGO_PKG_VERSION"),
+        "this node"
+    );
+    tracing::info!(
+        clients = %config.node.client_addr,
+        peers = %config.node.peer_addr,
+        known_to_clients_as = config.node.advertise_client_url,
+        known_to_peers_as = config.node.advertise_peer_url,
+        "listening"
+    );
+}

@@ -1,0 +1,237 @@
+//! Asks the cluster for a member id: for a new node, and for one whose data directory is of no use.
+//!
+//! The node asks every address that it knows at once, so a node that hangs delays nothing. All attempts name the same
+//! new incarnation, so the cluster gives one id however often it is asked.
+//!
+//! A new id sets the node's data aside. So the request says whose data that is, and only that cluster may admit the node.
+
+use std::time::Instant;
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use holdfast_config::{Config, Rejoin};
+use holdfast_identity::{Contents, DataDir, Identity, IdentityError, Session, replace_identity};
+use holdfast_keyspace::roster::changes::RuleError;
+use holdfast_net::tls::NodeTls;
+use holdfast_proto::v1::{FormerMember, JoinRequest, Member, Roster};
+use holdfast_transport::applying::{Contact, NoAdmission};
+
+use super::{StartError, founding::founding_id};
+use crate::limits;
+
+const UNKNOWN_DATA: &str = "the data directory holds data, and no intact file says of which cluster. Put the right data \
+     directory back; if it is lost, start with an empty one";
+
+/// Opens the data directory. A node that joins, or whose identity is lost, first gets one from the cluster.
+pub(super) async fn open_data_dir(config: &Config, tls: &NodeTls) -> Result<DataDir, StartError> {
+    let path = &config.node.data_dir;
+    let open = || {
+        DataDir::open(
+            path,
+            &config.cluster.name,
+            founding_id(config),
+            config.node.id,
+        )
+    };
+    let applicant = Applicant::new(config, tls);
+    let is_empty = Contents::read(path) == Contents::Nothing;
+    if !config.cluster.join.is_empty() && !DataDir::has_identity(path) && is_empty {
+        let _lock = DataDir::lock(path)?;
+        let identity = applicant
+            .until_admitted(None, None)
+            .await
+            .map_err(StartError::NotAdmitted)?;
+        replace_identity(path, identity)?;
+    }
+    let opened = open().and_then(|data| super::Assigned::read(path).map(|_| data));
+    let loss = match opened {
+        // It may be the only copy of another node's data.
+        Err(error) if error.is_misplaced() && !is_empty => return Err(error.into()),
+        Err(error) if error.is_loss() && config.node.rejoin == Rejoin::Auto => error,
+        opened => return Ok(opened?),
+    };
+    replace_lost_identity(&applicant, loss).await?;
+    Ok(open()?)
+}
+
+async fn replace_lost_identity(
+    applicant: &Applicant<'_>,
+    loss: IdentityError,
+) -> Result<(), IdentityError> {
+    let config = applicant.config;
+    if applicant.contacts.is_empty() {
+        return Err(loss);
+    }
+    tracing::warn!("{loss}. This node asks the cluster for a new member id");
+    let _lock = DataDir::lock(&config.node.data_dir)?;
+    let former = FormerMember {
+        id: config.node.id,
+        founding_id: founding_id(config),
+        reason: loss.to_string(),
+        ..FormerMember::default()
+    };
+    let deadline = Instant::now() + limits::REJOIN_AFTER_DAMAGE_MAX;
+    match applicant.until_admitted(Some(former), Some(deadline)).await {
+        Ok(identity) => replace_identity(&config.node.data_dir, identity),
+        Err(why) => {
+            tracing::warn!(why, "this node gets no new member id");
+            Err(loss)
+        }
+    }
+}
+
+/// The result of asking all contacts once.
+pub(super) enum Answer {
+    /// The node has this identity from now on.
+    Admitted(Box<Identity>),
+    /// The cluster knows the node with its present data. These are the rosters of the nodes that say so.
+    NotNeeded(Vec<Roster>),
+    /// It may work later.
+    NotYet(String),
+    /// It does not work until an operator changes something.
+    Refused(String),
+}
+
+/// A node that asks for a member id.
+pub(super) struct Applicant<'a> {
+    config: &'a Config,
+    tls: &'a NodeTls,
+    incarnation: u64,
+    pub(super) contacts: Vec<Contact>,
+}
+
+impl<'a> Applicant<'a> {
+    /// It starts with the contacts that its configuration names.
+    pub(super) fn new(config: &'a Config, tls: &'a NodeTls) -> Self {
+        let urls = config.cluster.join.iter().cloned().map(Contact::Client);
+        Self {
+            config,
+            tls,
+            incarnation: rand::random_range(1..=u64::MAX),
+            contacts: urls
+                .chain(configured_peer_urls(config).map(Contact::Peer))
+                .collect(),
+        }
+    }
+
+    /// Asks until the node has an id. Fails with the reason after a refusal, or at the deadline.
+    async fn until_admitted(
+        &self,
+        former: Option<FormerMember>,
+        deadline: Option<Instant>,
+    ) -> Result<Identity, String> {
+        let mut logged = String::new();
+        loop {
+            let why = match self.ask(former.clone()).await {
+                Answer::Admitted(identity) => return Ok(*identity),
+                Answer::NotNeeded(_) => "the cluster gave no member id".to_owned(),
+                Answer::NotYet(why) => why,
+                Answer::Refused(why) => return Err(why),
+            };
+            if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+                return Err(why);
+            }
+            if logged != why {
+                tracing::warn!(why, "this node waits for a member id");
+                logged = why;
+            }
+            tokio::time::sleep(limits::JOIN_RETRY_INTERVAL).await;
+        }
+    }
+
+    /// The peer URLs that the contacts know for the other members. It never gets the node a new id.
+    pub(super) async fn find_peers(&self, identity: &Identity) -> Vec<String> {
+        let former = FormerMember {
+            id: identity.node_id,
+            founding_id: identity.founding_id,
+            incarnation: identity.incarnation,
+            ..FormerMember::default()
+        };
+        let Answer::NotNeeded(rosters) = self.send(Some(former), true).await else {
+            return Vec::new();
+        };
+        let members = rosters.iter().flat_map(Roster::nodes);
+        let peers = members.filter(|member| member.id != identity.node_id);
+        peers.map(|member| member.peer_url.clone()).collect()
+    }
+
+    /// Asks all contacts once.
+    pub(super) async fn ask(&self, mut former: Option<FormerMember>) -> Answer {
+        let node = &self.config.node;
+        match (&mut former, Contents::read(&node.data_dir)) {
+            (None, _) | (_, Contents::Nothing) => {}
+            (Some(former), Contents::OfCluster(id)) => former.cluster_id = id,
+            (Some(former), Contents::OfIncarnation(owner)) => former.log_incarnation = owner,
+            (Some(_), Contents::Unknown) => return Answer::Refused(UNKNOWN_DATA.to_owned()),
+        }
+        self.send(former, node.rejoin == Rejoin::Never).await
+    }
+
+    async fn send(&self, former: Option<FormerMember>, only_as_new: bool) -> Answer {
+        let cluster_of_data = former.as_ref().map_or(0, |former| former.cluster_id);
+        let (node, cluster_name) = (&self.config.node, &self.config.cluster.name);
+        let member = Member {
+            name: node.name.clone(),
+            zone: node.zone.clone(),
+            peer_url: node.advertise_peer_url.clone(),
+            client_url: node.advertise_client_url.clone(),
+            incarnation: self.incarnation,
+            ..Member::default()
+        };
+        let request = JoinRequest {
+            cluster_name: cluster_name.clone(),
+            member: Some(member),
+            former,
+            only_as_new,
+        };
+        let contacts = self.contacts.iter();
+        let mut asked: FuturesUnordered<_> = contacts
+            .map(|contact| contact.join(request.clone(), self.tls))
+            .collect();
+        let mut failures = Vec::new();
+        let mut rosters = Vec::new();
+        while let Some(answer) = asked.next().await {
+            let answer = match answer {
+                Ok(answer) => answer,
+                Err(failure) => {
+                    failures.push(failure);
+                    continue;
+                }
+            };
+            let roster = answer.roster.unwrap_or_default();
+            // An older program admits a node without looking at its data.
+            if cluster_of_data != 0 && !roster.continues(cluster_of_data) {
+                let (found, own) = (cluster_of_data, roster.cluster_id);
+                let why = RuleError::OtherCluster { found, own }.to_string();
+                failures.push(NoAdmission::Refused(why));
+                continue;
+            }
+            let (founding_id, id) = (answer.founding_id, answer.member_id);
+            match Identity::admitted(cluster_name, founding_id, id, roster.clone()) {
+                Some(mut identity) => {
+                    let sessions = answer.sessions.iter().map(|it| {
+                        let (number, nonce) = (it.number, it.nonce);
+                        (it.member_id, Session { number, nonce })
+                    });
+                    identity.inherited_sessions = sessions.collect();
+                    return Answer::Admitted(Box::new(identity));
+                }
+                None => rosters.push(roster),
+            }
+        }
+        if !rosters.is_empty() {
+            return Answer::NotNeeded(rosters);
+        }
+        match failures.into_iter().min() {
+            Some(NoAdmission::Refused(why)) => Answer::Refused(why),
+            Some(NoAdmission::NotYet(why) | NoAdmission::Unreachable(why)) => Answer::NotYet(why),
+            None => Answer::Refused("this node knows no other node".to_owned()),
+        }
+    }
+}
+
+/// Where the configuration says that the other founders are.
+pub(super) fn configured_peer_urls(config: &Config) -> impl Iterator<Item = String> {
+    let members = config.cluster.members.iter();
+    let others = members.filter(|member| member.peer_url != config.node.advertise_peer_url);
+    others.map(|member| config.node.route(member.id, &member.peer_url).to_owned())
+}

@@ -1,0 +1,248 @@
+//! Stops a group while the node runs, and starts it again.
+//!
+//! The process continues, so nothing of the first start may remain when the second begins.
+//!
+//! ```text
+//!   started ─▶ hand over ─▶ no requests ─▶ consensus ─▶ state machine ─▶ state ─▶ log
+//!                                           ended        ended            closed,  all that was
+//!                                                                         at rest  accepted is on disk
+//! ```
+//!
+//! No step is aborted, because a half-stopped group can neither run nor start. A stop that takes longer than
+//! [`limits::GROUP_CHANGE_MAX`] continues in the background, and the caller is told what it waits for.
+//!
+//! A stop lasts only as long as this process: the group starts again with the node. Peers are still told how much data
+//! the node has of a stopped group.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_consensus::raft::GroupId;
+use holdfast_keyspace::{Assignment, LifecycleError};
+use tokio::{sync::watch, task::JoinSet};
+
+use super::{
+    Inner,
+    error::{RunError, failed},
+    leave,
+    lifecycle::Owned,
+    stop_tasks::{Step, Stop, Stops},
+    surroundings::Surroundings,
+};
+use crate::limits;
+
+fn stopping() -> LifecycleError {
+    LifecycleError::NotRunning("it stops".into())
+}
+
+impl Inner {
+    /// Stops groups side by side.
+    pub(super) async fn stop_assigned(
+        self: &Arc<Self>,
+        groups: Vec<GroupId>,
+    ) -> Result<(), LifecycleError> {
+        let owned = &mut *self.change().await?;
+        owned.check_known(&groups)?;
+        for &id in &groups {
+            self.begin_stop(owned, id);
+        }
+        let deadline = Instant::now() + limits::GROUP_CHANGE_MAX;
+        let mut first = Ok(());
+        for &id in &groups {
+            first = first.and(self.until_stopped(&mut owned.stops, id, deadline).await);
+        }
+        first
+    }
+
+    fn begin_stop(self: &Arc<Self>, owned: &mut Owned, id: GroupId) {
+        if !owned.stops.0.contains_key(&id) && self.is_in_use(id) {
+            let (steps, step) = watch::channel(Step::Start);
+            let stopped = self.clone().stop(id, owned.surroundings.clone(), steps);
+            let task = Some(holdfast_host::task::spawn(stopped));
+            owned.stops.0.insert(id, Stop { step, task });
+        }
+    }
+
+    /// Stops a quarantined group, which may be `system`, and starts it again. The start waits for a new state for as
+    /// long as it takes.
+    pub(super) async fn restart_if_quarantined(
+        self: &Arc<Self>,
+        id: GroupId,
+    ) -> Result<(), LifecycleError> {
+        let mut owned = self.change_and_start().await?;
+        let is_quarantined = self.context.integrity.quarantined.contains(id);
+        let Some(group) = self.context.keyspaces.by_id(id).filter(|_| is_quarantined) else {
+            return Ok(());
+        };
+        let assignment = owned.assigned.get(id).cloned().unwrap_or(Assignment {
+            id,
+            keyspace: group.keyspace().to_owned(),
+            voters: group.status().voters,
+            restored_revision: 0,
+        });
+        drop(group);
+        self.begin_stop(&mut owned, id);
+        loop {
+            let deadline = Instant::now() + limits::GROUP_CHANGE_MAX;
+            match self.until_stopped(&mut owned.stops, id, deadline).await {
+                Err(LifecycleError::Stopping { .. }) => {}
+                stopped => break stopped?,
+            }
+        }
+        let starting = self.start_all(&owned.surroundings, vec![assignment], None);
+        drop(owned);
+        self.until_running(starting).await
+    }
+
+    /// Starts groups that were stopped, side by side.
+    pub(super) async fn start_assigned(
+        self: &Arc<Self>,
+        groups: Vec<GroupId>,
+    ) -> Result<(), LifecycleError> {
+        let mut owned = self.change_and_start().await?;
+        owned.check_known(&groups)?;
+        let deadline = Instant::now() + limits::GROUP_CHANGE_MAX;
+        for &id in &groups {
+            self.until_stopped(&mut owned.stops, id, deadline).await?;
+        }
+        let stopped = owned.assigned.groups().filter(|group| {
+            groups.contains(&group.id)
+                && self.context.keyspaces.by_id(group.id).is_none()
+                && !self.starts.is_starting(group.id)
+        });
+        let stopped: Vec<Assignment> = stopped.cloned().collect();
+        let starting = self.start_at_run_time(&owned.surroundings, stopped);
+        drop(owned);
+        self.until_running(starting).await
+    }
+
+    /// Starts groups that do not run. Whoever changes the groups next finds them starting.
+    pub(super) fn start_at_run_time(
+        self: &Arc<Self>,
+        surroundings: &Arc<Surroundings>,
+        groups: Vec<Assignment>,
+    ) -> JoinSet<Result<(), RunError>> {
+        let until = Instant::now() + limits::GROUP_CHANGE_MAX;
+        self.start_all(surroundings, groups, Some(until))
+    }
+
+    /// Returns when each group runs or cannot.
+    pub(super) async fn until_running(
+        &self,
+        mut starting: JoinSet<Result<(), RunError>>,
+    ) -> Result<(), LifecycleError> {
+        let mut first = Ok(());
+        // All of them to their end: a start that is broken off leaves something running. That is no matter
+        // when the node stops.
+        let all = async {
+            while let Some(started) = starting.join_next().await {
+                let started = started.map_err(|e| RunError::Panicked(e.to_string()));
+                let started = started.flatten();
+                first = std::mem::replace(&mut first, Ok(())).and(started);
+            }
+        };
+        tokio::select! {
+            () = all => first.map_err(failed),
+            () = self.node_stops() => Err(stopping()),
+        }
+    }
+
+    /// Resolves when the node stops: it waits for a change under way, which therefore waits for nothing else.
+    async fn node_stops(&self) {
+        let mut stopping = self.context.stopping.subscribe();
+        // The sender lives in `self`.
+        let _ = stopping.wait_for(|stopping| *stopping).await;
+    }
+
+    /// [`Stops::until_done`], or until the node stops.
+    pub(super) async fn until_stopped(
+        &self,
+        stops: &mut Stops,
+        id: GroupId,
+        deadline: Instant,
+    ) -> Result<(), LifecycleError> {
+        tokio::select! {
+            biased;
+            done = stops.until_done(id, deadline) => done,
+            () = self.node_stops() => Err(stopping()),
+        }
+    }
+
+    /// Waits until a group is not starting any more, or until the node stops.
+    pub(super) async fn until_started(
+        &self,
+        id: GroupId,
+        deadline: Instant,
+    ) -> Result<(), LifecycleError> {
+        tokio::select! {
+            biased;
+            () = self.starts.until_ended(id) => Ok(()),
+            () = self.node_stops() => Err(stopping()),
+            () = tokio::time::sleep_until(deadline.into()) => Err(LifecycleError::Stopping {
+                id,
+                waits_for: Step::Start.to_string(),
+            }),
+        }
+    }
+
+    /// Whether a group runs or is about to, or its state is open.
+    pub(super) fn is_in_use(&self, id: GroupId) -> bool {
+        let states = self.states.lock();
+        let open = states.get(&id).is_some_and(|open| !open.store.is_closed());
+        open || self.starts.is_starting(id) || self.context.keyspaces.by_id(id).is_some()
+    }
+
+    async fn stop(
+        self: Arc<Self>,
+        id: GroupId,
+        surroundings: Arc<Surroundings>,
+        steps: watch::Sender<Step>,
+    ) -> Result<(), String> {
+        self.starts.until_ended(id).await;
+        steps.send_replace(Step::HandOver);
+        if let Some(group) = self.context.keyspaces.by_id(id) {
+            let handover = Duration::from_millis(limits::HANDOVER_MS_MAX);
+            leave(&group, Instant::now() + handover).await;
+        }
+        let group = self.context.keyspaces.stop(id);
+        if let Some(group) = &group {
+            steps.send_replace(Step::Consensus);
+            group.raft().shutdown().await;
+            steps.send_replace(Step::Machine);
+            // What was committed is applied, and whoever proposed it is answered, unless that takes long.
+            let ended = group.raft().machine_ended();
+            let _ = tokio::time::timeout(limits::MACHINE_END_MAX, ended).await;
+            group.raft().leave_log();
+        }
+        steps.send_replace(Step::State);
+        // It stays among the states: it knows how far the memory of the group goes.
+        let store = {
+            let states = self.states.lock();
+            let open = states.get(&id);
+            open.inspect(|open| open.watching.abort())
+                .map(|open| open.store.clone())
+        };
+        // Whatever became of it, the rest has to end before the group may start again.
+        let closed = match store {
+            Some(store) => store.close().await.map_err(|e| e.to_string()),
+            None => Ok(()),
+        };
+        if let Some(group) = &group {
+            steps.send_replace(Step::Machine);
+            group.raft().machine_ended().await;
+            steps.send_replace(Step::Receiving);
+            group.raft().receives_nothing().await;
+        }
+        steps.send_replace(Step::Log);
+        let log = surroundings.log.group(id).map_err(|e| e.to_string())?;
+        log.settle().await.map_err(|e| e.to_string())?;
+        closed?;
+        tracing::info!(group = id, "group stopped");
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,98 @@
+//! The pure state machine of a keyspace.
+//!
+//! Every replica of a keyspace applies the same commands in the same order to this machine, so
+//! everything it computes follows from the state and the command alone: there is no clock, no
+//! randomness and no I/O in this crate, and it knows neither consensus nor storage. It reads
+//! ordered bytes through [`Reader`] and returns what to write.
+//!
+//! ```text
+//!   Command ──▶ StateMachine::apply ──▶ Applied { answer, writes (events) }
+//!                      │ reads                               │ made readable by the caller
+//!                      ▼                                     ▼     before the next apply
+//!                   Reader ◀───────────────────────────── store
+//!                      ▲ reads beside apply, at the published Revisions
+//!   range · read_txn · hash · snapshot_versions · collect_garbage
+//! ```
+//!
+//! The semantics are those of etcd v3: one revision for each transaction that changes something,
+//! numbered within it from sub-revision 0; deterministic errors are answers. Where etcd's
+//! documentation is silent, its source decided, and a comment says so.
+//!
+//! # Byte layout
+//!
+//! The first byte of a record's key names its family. Numbers are big-endian, varints are LEB128.
+//!
+//! | key | value |
+//! | --- | --- |
+//! | `10 00` | `01` (format), current revision (8), compact revision (8) |
+//! | `10 01` | number of clients evicted from the retry table (8) |
+//! | `10 02` | encoded `Settings`; none in a state of version 1 |
+//! | `10 10` | revision at which an unfinished restore will continue (8) |
+//! | `20` escape(user key) !main (8) !sub (8) | flags (1: bit 0 tombstone); unless a tombstone: create revision, version, lease (varints), value |
+//! | `30` main (8) sub (8) | kind (1: 0 put, 1 delete), user key |
+//! | `40` escape(client id) `FF` | index at which the client registered (varint) |
+//! | `40` escape(client id) slot (1) | seq, applied index, uncertain through (varints), kind (1: 0 answer, 1 not kept), encoded answer or revision (varint) |
+//! | `50` lease id (8) | time to live, log index of the grant, remaining time at the last checkpoint (varints) |
+//! | `60` lease id (8) user key | main (8), sub (8) of the last put of the key with this lease |
+//!
+//! `escape` maps `00` to `00 FF` and appends `00 01`, which keeps the order of keys and makes no
+//! key the prefix of another. Revisions are stored inverted in family `20`: the newest version of
+//! a key is the first record at or after its prefix. Family `00` belongs to the caller.
+
+mod attachment;
+mod census;
+mod compare;
+mod deferred;
+pub mod digest;
+mod error;
+mod execution;
+mod gc;
+mod hash;
+mod history;
+mod key;
+mod lease;
+mod live;
+mod machine;
+pub mod memory;
+mod meta;
+mod pending;
+#[doc(hidden)]
+mod planted;
+mod range;
+mod reader;
+mod record;
+mod restore;
+mod retained;
+mod retry;
+pub mod validate;
+mod version;
+mod write;
+mod written_keys;
+
+pub use attachment::{is_small_lease, lease_keys};
+pub use census::{Sample, estimate_sizes, prefix_span, sizes};
+pub use deferred::Deferred;
+pub use error::{Corrupt, ReadError, StateError};
+pub use execution::{TXN_LEVELS_MAX, is_read_only, read_txn};
+pub use gc::{GcCursor, GcStep, collect_garbage};
+pub use hash::hash;
+pub use history::{Change, History};
+pub use key::{
+    REVISION_BYTES, Revision, split_version_key, version_prefix, versions_at, versions_span,
+};
+pub use lease::{
+    LEASE_TTL_SECONDS_MAX, LEASE_TTL_SECONDS_MIN, Lease, lease, lease_written, leases, leases_span,
+};
+pub use machine::{Applied, StateMachine};
+pub use meta::{RESTORED_REVISION_MAX, REVISIONS, Revisions};
+pub use range::{Listing, range};
+pub use reader::{Reader, gaps::Gaps, key_counts::KeyCounts};
+pub use record::{Counters, Newest, version_written};
+pub use retained::{snapshot_versions, unversioned};
+pub use retry::{ANSWER_BYTES_MAX, CLIENT_ID_BYTES_MAX, Limits, SLOTS_PER_CLIENT};
+pub use version::{
+    BATCHES, LEASES, REGISTRATION, RESTORE, Unknown, VERSION, decode, decode_entry, encode_entry,
+    needed, should_share,
+};
+pub use write::Write;
+pub use written_keys::likely_written;
