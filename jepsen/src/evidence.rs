@@ -1,4 +1,4 @@
-//! What a run leaves behind for readers: history, results, report.
+//! The output of a run: history, results and report.
 //!
 //! ```text
 //!  History ──┬───────────────────────────────▶ history.edn    for Knossos and Elle
@@ -8,8 +8,8 @@
 //!  Results of many runs ──▶ Scoreboard ──────▶ terminal, Markdown, HTML, JSON
 //! ```
 //!
-//! `history.jsonl` is written by the [`Recorder`](crate::history::jsonl::Recorder) while the run
-//! goes on; everything here can be made again from it and the findings.
+//! The [`Recorder`](crate::history::jsonl::Recorder) writes `history.jsonl` during the run. All other files can be
+//! regenerated from that history and the checkers' findings.
 
 pub mod availability;
 pub mod compare;
@@ -38,8 +38,8 @@ pub use results::{Results, Run};
 
 use crate::history::{History, edn, keyspace_name};
 
-/// Writes `history.edn`, `results.json` and `report.html` into a directory that exists, over those
-/// that are there. Of several keyspaces each has a history of its own.
+/// Writes `history.edn`, `results.json` and `report.html` into an existing directory, and overwrites older files. A run
+/// with several keyspaces gets one EDN history per keyspace.
 ///
 /// # Errors
 ///
@@ -50,8 +50,8 @@ pub fn write_all(dir: &Path, history: &History, results: &Results) -> io::Result
     fs::write(dir.join("report.html"), report::render(history, results))
 }
 
-/// Writes a history in Jepsen's form, over the file that is there. That of each keyspace that a run has made goes to a file
-/// of its own, with the name of the keyspace behind that of the file: Jepsen's checkers know no keyspaces.
+/// Writes a history in Jepsen's EDN format, and overwrites an older file. Jepsen's checkers do not support keyspaces,
+/// so each keyspace that the run created goes to a separate file, named `FILE-KEYSPACE`.
 ///
 /// # Errors
 ///

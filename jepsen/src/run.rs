@@ -1,14 +1,14 @@
-//! One run: a workload against a cluster under nemeses, and what came of it.
+//! Executes one run: applies a workload to a cluster while nemeses inject faults, and records the outcome.
 //!
 //! ```text
 //!  setup ─▶ load ───────────────────────────────▶ stop ─▶ last writes ─▶ final reads ─▶ states ─▶ verdict
 //!             └─▶ nemeses: break, heal, break, heal … ─▶ heal all
 //! ```
 //!
-//! - The load goes on while everything is healed, so that the recovery is seen by clients.
-//! - The last writes, the final reads and the states of the nodes are taken when nothing is broken any more; a node
-//!   that does not come back then, or takes no write, is a finding, not an error of the harness.
-//! - Whatever happens, the cluster is shut down by the caller and the history is on disk.
+//! - The load continues while faults are healed, so that clients observe the recovery.
+//! - The last writes, the final reads and the node states are taken after all faults are healed. A node that then stays
+//!   down or refuses writes is a finding, not an error of the harness.
+//! - In every case, the history is on disk and the caller shuts the cluster down.
 
 pub(crate) mod backup;
 mod clients;
@@ -51,102 +51,102 @@ use crate::{
     workload::{Settings, Workload},
 };
 
-/// Share of the time of a run, in the end, in which nothing is broken any more.
+/// The fraction of a run's duration, at its end, that is free of faults.
 const CALM_SHARE: f64 = 0.15;
-/// Bounds of that time.
+/// Minimum and maximum length of the fault-free period at the end of a run.
 const CALM: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
-/// How long a question of the final phase may take, retries included.
+/// Timeout of one request before or after the load, including retries.
 const FINAL_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long the final reads may take together; as long as the load if that was longer, since reading everything once
-/// takes less than writing it.
+/// Time limit for all final reads. A longer load raises the limit to its own duration, because reading everything once
+/// is faster than writing it.
 const FINAL_READS_WITHIN: Duration = Duration::from_secs(300);
-/// How long all nodes have to serve again, and then to agree, after everything was healed.
+/// After healing, the time limit for all nodes to serve again, and also the limit for their states to converge.
 const RECOVERY_PATIENCE: Duration = Duration::from_secs(45);
-/// Moves of replicas after which the nodes are asked again what they hold. A cluster must come to rest.
+/// How often the final comparison of node states restarts because a replica has moved. Placement must settle.
 const MOVES_MAX: usize = 20;
-/// Time between two judgements while a run goes on.
+/// Interval of the checks during a run, with `--stop-when-invalid`.
 const JUDGE_EVERY: Duration = Duration::from_secs(2);
-/// How long a search may take then.
+/// Time limit for a checker's search in each check during a run.
 const JUDGE_LIMIT: Duration = Duration::from_secs(5);
-/// Final reads that are made at the same time.
+/// Number of concurrent final readers per keyspace in a cluster of three nodes.
 const FINAL_READERS: usize = 6;
 
-/// What a run does.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// What clients ask.
+    /// The main workload and its parameters.
     pub settings: Settings,
-    /// Workloads whose clients run beside those of the settings.
+    /// Additional workloads that run concurrently with the main one.
     pub beside: Vec<Workload>,
-    /// Keyspaces that are made for the load; none if it goes to the one that clients reach who name none.
+    /// The keyspaces to create for the load. Empty means that the load uses the default keyspace.
     pub keyspaces: Vec<Keyspace>,
-    /// What is broken.
+    /// The nemeses that inject faults. They run concurrently.
     pub nemeses: Vec<Nemesis>,
-    /// Played instead of nemeses. The load lasts as long as it takes.
+    /// A fixed sequence of faults that replaces the nemeses. The load lasts until the sequence ends.
     pub incident: Option<Incident>,
     /// Duration of the load.
     pub time: Duration,
-    /// Operations per second of all workers together; 0 for as many as are answered.
+    /// Total operations per second of all workers. 0 means no limit.
     pub rate: f64,
-    /// Time between two faults of a nemesis, on average.
+    /// Average time between two faults of one nemesis.
     pub interval: Duration,
-    /// Time for which a fault is held, on average.
+    /// Average duration of a fault.
     pub hold: Duration,
-    /// Most nodes that nemeses may take at the same time.
+    /// Maximum number of nodes that nemeses may take down at the same time.
     pub blast_radius: BlastRadius,
-    /// Judge while it goes on, and end as soon as something is wrong.
+    /// If true, the history is checked during the run, and the run ends at the first anomaly.
     pub stop_when_invalid: bool,
-    /// Bytes that the log of each node may take on its disk.
+    /// The run passes only if each node's Raft log stays within this size on disk.
     pub log_bytes_max: Option<u64>,
-    /// A node must get a snapshot, or the run has not shown what it is for.
+    /// If true, the run passes only if some node received a snapshot.
     pub needs_snapshot: bool,
-    /// Where `history.jsonl` goes.
+    /// The directory for `history.jsonl`.
     pub dir: PathBuf,
-    /// Before every key of this run.
+    /// The prefix of every key that this run writes.
     pub prefix: String,
-    /// Where it says what it waits for.
+    /// Receives the current step of the run, for the progress line.
     pub stage: Stage,
 }
 
-/// What a run saw.
+/// Everything that a run recorded, before it is checked.
 pub struct Observed {
-    /// What happened.
+    /// All client operations and fault events.
     pub history: History,
-    /// What else its verdict rests on.
+    /// The other inputs of the verdict, such as the final node states.
     pub aftermath: Aftermath,
-    /// The keyspaces that were made, with those who voted in them in the end.
+    /// The keyspaces that the run created, with their final voters.
     pub keyspaces: Vec<Keyspace>,
-    /// Who led when.
+    /// The leader changes during the run.
     pub leaders: Leaders,
 }
 
-/// Why a run could not be made.
+/// A failure of the harness that prevented a run.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// A file of the run.
+    /// A file of the run could not be written.
     #[error("{path}: {error}")]
     File {
         /// Path of the file.
         path: PathBuf,
-        /// What happened.
+        /// The underlying I/O error.
         error: std::io::Error,
     },
-    /// A client could not be made.
-    #[error("a client cannot be made: {0}")]
+    /// A client could not be created.
+    #[error("cannot create a client: {0}")]
     Client(#[from] holdfast_client::Error),
-    /// A client that repeats requests cannot be made.
-    #[error("a client that repeats requests cannot be made: {0}")]
+    /// The client that duplicates requests could not be created.
+    #[error("cannot create the client that duplicates requests: {0}")]
     Repeater(tonic::transport::Error),
     /// The address of a node cannot be used.
     #[error("the address of a node cannot be used: {0}")]
     Address(tonic::transport::Error),
-    /// What must be there before the load could not be written.
+    /// The cluster or the initial data could not be prepared for the load.
     #[error("the setup of the workload failed: {0}")]
     Setup(String),
-    /// Keyspaces were asked for, and not made: none of them is there.
+    /// The requested keyspaces could not be created. Those that were created have been dropped, if possible.
     #[error("--keyspaces: {0}")]
     Keyspaces(String),
-    /// A worker or a nemesis panicked: a fault of the harness.
+    /// A worker or a nemesis panicked, which is a bug in the harness.
     #[error("a task of the harness failed: {0}")]
     Task(#[from] tokio::task::JoinError),
 }
@@ -155,18 +155,18 @@ pub enum RunError {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ended {
     TimeIsUp,
-    /// Something is wrong already; there is nothing more to learn.
+    /// A checker found an anomaly during the run, so there is no need to continue.
     Invalid,
     Interrupted,
 }
 
-/// Waits until the checkers find something wrong in what has happened so far.
+/// Checks the growing history periodically, and returns at the first anomaly.
 async fn first_anomaly(recorder: &Recorder, active: &ActiveFaults) {
     loop {
         sleep(JUDGE_EVERY).await;
         let events = recorder.with_events(<[_]>::to_vec);
         let findings = spawn_blocking(move || judge(&History { events }, None, JUDGE_LIMIT)).await;
-        // A judge that panics is met again at the end of the run, and told there.
+        // Ignore a panic of a checker here. The final check will hit it again and report it.
         let findings = findings.unwrap_or_default();
         let is_invalid = findings.iter().any(|f| f.verdict == Verdict::Invalid);
         if is_invalid || !active.healing().anomalies.is_empty() {
@@ -175,11 +175,11 @@ async fn first_anomaly(recorder: &Recorder, active: &ActiveFaults) {
     }
 }
 
-/// Runs a workload against a cluster that serves. `interrupted` ends the load early, and heals.
+/// Runs a workload against a running cluster. `interrupted` ends the load early. Faults are healed in either case.
 ///
 /// # Errors
 ///
-/// The harness could not do its work. What the cluster did wrong is no error here.
+/// Fails if the harness could not do its work. Wrong behaviour of the cluster is not an error here.
 pub async fn run(
     options: &Options,
     cluster: Arc<dyn Cluster>,
@@ -191,7 +191,7 @@ pub async fn run(
     let is_holdfast = target == Target::Holdfast.to_string();
     if !options.keyspaces.is_empty() && !is_holdfast {
         return Err(RunError::Keyspaces(format!(
-            "{target} has no keyspaces, only Holdfast does; without the option the store is asked as it is"
+            "{target} has no keyspaces, only Holdfast does; omit the option to test it without keyspaces"
         )));
     }
     let asked = options.keyspaces.iter().map(|keyspace| keyspace.id);
@@ -223,7 +223,7 @@ pub async fn run(
         let led = leaders::until_all_are_led(observer).await;
         led.map_err(RunError::Setup)?;
     }
-    // Clients that repeat their requests name it in the metadata, every one of them.
+    // Only stock clients select their keyspace by host name. In a workload with retries, all clients use metadata.
     if !options.settings.workload.retries() {
         keyspaces::are_named_by_host(&options.keyspaces, &nodes, observer).await?;
     }
@@ -248,10 +248,10 @@ pub async fn run(
         clients.knows_retry_ids,
         load_stopped.clone(),
     ));
-    let mut torment = JoinSet::new();
+    let mut nemesis_tasks = JoinSet::new();
     for (number, nemesis) in options.nemeses.iter().enumerate() {
         let stop = nemeses_stopped.clone();
-        torment.spawn(schedule::torment(
+        nemesis_tasks.spawn(schedule::torment(
             shared.clone(),
             nemesis.clone(),
             number as u64,
@@ -277,7 +277,7 @@ pub async fn run(
         _ = interrupted.wait_for(|yes| *yes) => Ended::Interrupted,
     };
     stop_nemeses.send_replace(true);
-    while let Some(ended) = torment.join_next().await {
+    while let Some(ended) = nemesis_tasks.join_next().await {
         ended?;
     }
     let healed = shared.active.heal_all().await;
@@ -303,7 +303,7 @@ pub async fn run(
     if let Some(footprint) = footprint {
         shortcomings.extend(footprint.finish().await?);
     }
-    // One that ended early had no time for it.
+    // A run that ended early may not have had time for a snapshot.
     if options.needs_snapshot && ended == Ended::TimeIsUp {
         shortcomings.extend(snapshots::lacking(&cluster).await?);
     }
@@ -317,7 +317,7 @@ pub async fn run(
         .filter(|node| !out.contains_key(&node.id))
         .cloned()
         .collect();
-    let last_looks = async {
+    let final_checks = async {
         options.stage.enter("waiting until all nodes serve");
         let absent = clients.recovered(&shared.active, &taking_part).await;
         options.stage.enter("writing once more through every node");
@@ -325,17 +325,17 @@ pub async fn run(
         let refusals = refusals.await?;
         options.stage.enter("reading everything once more");
         let unread = clients.read_finally(&taking_part, &absent).await?;
-        options.stage.enter("waiting until all nodes hold the same");
+        options.stage.enter("waiting until all nodes converge");
         let holders = || Holders::now(&shared.active, &keyspaces_at_first, &taking_part);
         let mut held = holders().await;
         let mut states = Vec::new();
-        // What is still broken by our hand says nothing against a node.
+        // If the harness failed to heal a fault, a node's state is no evidence against that node.
         if healed.is_ok() {
-            // Placement may move a replica while its node is asked for it. Then the new voters are asked.
+            // Placement may move a replica while its state is being queried. In that case, query the new voters.
             for moves in 0.. {
                 held = tokio::select! {
-                    told = clients.states(&shared.active, &taking_part, &absent, &held) => {
-                        states = told;
+                    reported = clients.states(&shared.active, &taking_part, &absent, &held) => {
+                        states = reported;
                         break;
                     }
                     moved = held.until_moved(holders), if moves < MOVES_MAX => moved,
@@ -354,7 +354,7 @@ pub async fn run(
     };
     let states = match ended {
         Ended::TimeIsUp => tokio::select! {
-            states = last_looks => Some(states?),
+            states = final_checks => Some(states?),
             _ = interrupted.wait_for(|yes| *yes) => None,
         },
         Ended::Invalid => Some(unseen()),

@@ -1,6 +1,6 @@
-//! What the faults of a run cost its clients: time without writes, and rates and latencies.
+//! Measures availability during a run: time without successful writes, request rates and latencies.
 //!
-//! Times are nanoseconds; points in time count from the begin of the run.
+//! Times are in nanoseconds. Timestamps count from the start of the run.
 //!
 //! ```text
 //!         Begin     Broken                    Heal   Healed      end of the window
@@ -8,13 +8,16 @@
 //!               ╰────── longest gap: RTO ─╯            ╰─ grace ───╯
 //! ```
 //!
-//! - Only time in which a quorum existed counts: no store writes without one. Time without a quorum
-//!   ends a gap and stands apart. A quorum exists while more than half of the nodes are not taken by
-//!   a fault, from its begin until it is healed, or until it is broken where it gives them back by then;
-//!   starting up counts to the recovery. A node that stays out for good after that counts as one that is there.
-//! - A gap belongs to one fault: of those in whose windows it lies, the one that began nearest to its
-//!   begin.
-//! - The longest of all gaps, whole and whosever, is the RTO of the run.
+//! A gap is a period in which no write succeeded.
+//!
+//! - Only time with a quorum counts, because no store can write without one. Loss of quorum ends a gap, and is reported
+//!   separately.
+//! - A quorum exists while faults leave more than half of the nodes available. A node is unavailable from the fault's
+//!   `Begin` until `Healed`, or until `Broken` if the fault has restored the node by then. A node's startup counts as
+//!   recovery time. A node that never rejoins after that still counts as available.
+//! - Each gap is attributed to one fault. If it lies in several windows, the fault that began closest to the start of
+//!   the gap is chosen.
+//! - The RTO of the run is the longest gap, not cut off at the end of a window, and whether or not a fault owns it.
 
 mod outages;
 mod quorum;
@@ -29,109 +32,108 @@ use super::{
 };
 use crate::history::{History, Kind, NodeId, Phase};
 
-/// How long after healing a gap is still put down to the fault, unless another fault begins or the
-/// load ends before.
+/// For this long after a fault is healed, a gap in writes is still attributed to it. The period ends earlier if another
+/// fault begins or the load ends.
 pub const GRACE_NS: u64 = 5_000_000_000;
 
-/// What one fault did.
+/// The timeline of one fault, and its effect on writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultReport {
-    /// Its number in the run.
+    /// Sequence number of the fault within the run.
     pub fault: u64,
     /// Name of the nemesis.
     pub nemesis: String,
-    /// Nodes that were hit.
+    /// The nodes that the fault targeted.
     pub nodes: Vec<NodeId>,
-    /// When it began to break something.
+    /// When injection began.
     pub begin_ns: u64,
-    /// When it was broken; `None` if it was skipped or failed.
+    /// When injection finished. `None` if the fault was skipped or failed.
     pub broken_ns: Option<u64>,
-    /// When it began to heal.
+    /// When healing began.
     pub heal_ns: Option<u64>,
-    /// When it was whole again.
+    /// When healing finished.
     pub healed_ns: Option<u64>,
-    /// Why it was skipped.
+    /// The reason, if the fault was skipped.
     pub skipped: Option<String>,
-    /// What the harness could not do.
+    /// The error, if the harness failed to inject or heal the fault.
     pub error: Option<String>,
-    /// What was seen of its effect from outside.
+    /// The observation that confirmed that the fault took effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen: Option<String>,
-    /// Why its effect could not be seen from outside.
+    /// The reason why the harness could not observe whether the fault took effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unseen: Option<String>,
-    /// How it was seen to have no effect: it was not made.
+    /// The observation that showed that the fault had no effect. Such a fault does not count as applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disproved: Option<String>,
-    /// What happened, in order, in the nemesis's words.
+    /// The steps that the nemesis reported, in order.
     pub steps: Vec<String>,
-    /// Until when its effect was measured.
+    /// End of the window in which gaps in writes are attributed to this fault.
     pub window_end_ns: u64,
-    /// The longest time within the window in which a quorum existed and no write succeeded, of those
-    /// that are this fault's. `None` if the fault was not made, or no write was under way in the
-    /// window.
+    /// The longest period attributed to this fault in which a quorum existed but no write succeeded. `None` if the
+    /// fault was not applied, or no write was in progress during its window.
     pub rto_ns: Option<u64>,
-    /// No write ended the longest gap within the window: it lasted at least so long.
+    /// True if `rto_ns` is only a lower bound, because no successful write ended that gap within the fault's window.
     pub rto_open: bool,
-    /// From `broken_ns` until the first success of a write that was invoked after it.
+    /// Time from the injection of the fault until the first success of a write that started after it.
     pub first_write_ns: Option<u64>,
 }
 
 impl FaultReport {
-    /// Whether it was really made.
+    /// Returns true if the fault was injected and was not shown to have no effect.
     pub fn applied(&self) -> bool {
         self.broken_ns.is_some() && self.disproved.is_none()
     }
 }
 
-/// Counts, rate and latency of one kind of operation. Latencies are of those that were *ok*.
+/// Counts, rate and latency of one kind of operation. Latencies cover only successful operations.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OperationReport {
-    /// Invoked.
+    /// Number of operations that were started.
     pub invoked: u64,
-    /// Took effect.
+    /// Number of operations that succeeded.
     pub ok: u64,
-    /// Did not.
+    /// Number of operations that definitely had no effect.
     pub fail: u64,
-    /// Of those, how many a correct store refuses: a comparison that does not hold, a conflict.
+    /// Number of failures that a correct store also produces: a failed comparison or a conflict.
     #[serde(default)]
     pub refused: u64,
-    /// Outcome not known, or never seen.
+    /// Number of operations whose outcome is unknown, or that never completed.
     pub info: u64,
-    /// *ok* a second, over the whole load.
+    /// Successful operations per second, averaged over the whole load phase.
     pub ok_per_second: f64,
-    /// Median.
+    /// Median latency.
     pub p50_ns: Option<u64>,
-    /// 99 % were no slower.
+    /// 99th percentile of the latency.
     pub p99_ns: Option<u64>,
-    /// Slowest.
+    /// Highest latency.
     pub max_ns: Option<u64>,
 }
 
-/// What clients saw of a run.
+/// The availability that clients observed during a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Availability {
-    /// From the first invocation to the last event of the load; the final reads are left out.
+    /// Duration of the load phase, from its first invocation to its last event. It excludes the final reads.
     pub load_ns: u64,
-    /// By name of the operation; the final reads are left out.
+    /// Statistics by operation name. They exclude the final reads.
     pub operations: BTreeMap<String, OperationReport>,
-    /// Errors of the load by their kind: requests that failed, and those of unknown outcome.
+    /// Failed requests and requests with unknown outcome during the load phase, by kind of error.
     #[serde(default)]
     pub errors: BTreeMap<String, ErrorReport>,
-    /// By number.
+    /// One report per fault, sorted by fault number.
     pub faults: Vec<FaultReport>,
-    /// Median of the times without writes of the faults that were made.
+    /// Median, over the applied faults, of the time without successful writes.
     pub rto_p50_ns: Option<u64>,
-    /// The longest time of the load in which a quorum existed and no write succeeded; `None` if
-    /// nothing was broken or no write was under way.
+    /// The longest period of the load phase in which a quorum existed but no write succeeded. `None` if no fault was
+    /// applied or no write was in progress.
     pub rto_max_ns: Option<u64>,
-    /// Time of the load in which so many nodes were taken by faults that there was no quorum.
+    /// Total time of the load phase in which faults left the cluster without a quorum.
     #[serde(default)]
     pub without_quorum_ns: u64,
 }
 
 impl Availability {
-    /// Measures the history of a cluster of so many nodes.
+    /// Computes availability from a history. `nodes` is the size of the cluster.
     pub fn of(history: &History, nodes: usize) -> Self {
         let spans = super::span::spans(history);
         let load: Vec<&Span<'_>> = spans.iter().filter(|span| span.is_load()).collect();
@@ -159,8 +161,8 @@ impl Availability {
 }
 
 impl Availability {
-    /// Takes over the times without writes of several keyspaces, each measured by itself: of each fault that of the
-    /// keyspace which it hurt most. All of them together hide that one has no leader.
+    /// Replaces each fault's recovery time with that of its worst-affected keyspace. `parts` has one measurement per
+    /// keyspace. A combined measurement would hide that a single keyspace has no leader.
     pub(super) fn take_the_worst_of(&mut self, parts: &[Availability]) {
         for fault in &mut self.faults {
             let same = parts.iter().flat_map(|part| &part.faults);
@@ -203,7 +205,7 @@ fn operations(load: &[&Span<'_>], load_ns: u64) -> BTreeMap<String, OperationRep
             report.p99_ns = quantile(&latencies, 0.99);
             report.max_ns = latencies.last().copied();
             if load_ns > 0 {
-                // Three decimals: more would say nothing, and would not survive JSON.
+                // Round to three decimals. More digits are meaningless, and would not survive a JSON round trip.
                 let rate = report.ok as f64 * 1e9 / load_ns as f64;
                 report.ok_per_second = (rate * 1e3).round() / 1e3;
             }
@@ -255,7 +257,7 @@ fn faults(history: &History, load: &[&Span<'_>], load_end: u64) -> Vec<FaultRepo
         }
     }
     let mut reports: Vec<FaultReport> = reports.into_values().collect();
-    // A fault that was skipped or had no effect changes nothing, so it ends nobody's window.
+    // A fault that was skipped or had no effect does not end the window of an earlier fault.
     let begins: Vec<u64> = reports
         .iter()
         .filter(|report| report.skipped.is_none() && report.disproved.is_none())
@@ -278,7 +280,7 @@ impl FaultReport {
         let mut end = load_end;
         if let Some(healed) = self.healed_ns {
             end = end.min(healed + GRACE_NS);
-            // Only one that begins after this one healed: faults may overlap.
+            // Faults may overlap, so only a fault that begins after this one has healed ends the window.
             let next = begins.iter().filter(|&&next| next > healed).min();
             end = end.min(next.copied().unwrap_or(u64::MAX));
         }
@@ -295,12 +297,12 @@ impl FaultReport {
         let under_way = writes
             .iter()
             .any(|span| span.invoked_at < end && span.completed_at.unwrap_or(u64::MAX) > begin);
-        // What is its own of the outages is found out when all windows are known.
+        // `outages::attribute` fills in the real value once all windows are known.
         self.rto_ns = (begin < end && under_way).then_some(0);
     }
 }
 
-/// The value that a share of a sorted list does not exceed (nearest rank).
+/// Returns a quantile of a sorted list, by the nearest-rank method. `share` is between 0 and 1.
 pub(super) fn quantile(sorted: &[u64], share: f64) -> Option<u64> {
     let rank = (share * sorted.len() as f64).ceil() as usize;
     sorted.get(rank.saturating_sub(1)).copied()

@@ -1,7 +1,7 @@
-//! Two runs side by side: a Holdfast and an etcd, or before and after a change.
+//! Compares two runs, such as Holdfast and etcd, or before and after a change.
 //!
-//! Two runs can be compared if they asked the same: the same workload, seed and nemeses. Other options
-//! that differ may explain a difference, and are told.
+//! Runs are comparable if they have the same workload, seed and nemeses. Other options that differ produce a warning,
+//! because they may explain a difference in the results.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
@@ -13,36 +13,36 @@ use super::{
     page::{badge, count, duration, duration_or_dash, page, verdict_word},
 };
 
-/// Options that name where a run was, not what it did.
-const PLACES: [&str; 3] = ["bin", "target", "cluster-file"];
+/// Options that only select the server under test. A difference in them causes no warning.
+const TARGET_OPTIONS: [&str; 3] = ["bin", "target", "cluster-file"];
 
 /// Why two runs cannot be compared.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("these runs did not ask the same, so their figures say nothing about each other: {0}")]
+#[error("these runs cannot be compared, because their settings differ: {0}")]
 pub struct Incomparable(String);
 
-/// A line: what it is, and its value in each run.
+/// A row of the comparison: a label, and its value in each run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Row {
     what: String,
     values: [String; 2],
 }
 
-/// Two runs that asked the same.
+/// A side-by-side comparison of two runs with the same workload, seed and nemeses.
 #[derive(Clone, Debug)]
 pub struct Comparison<'a> {
     runs: [&'a Results; 2],
     warnings: Vec<String>,
-    /// Headline and lines.
+    /// The sections of the table, each with its heading and rows.
     parts: Vec<(&'static str, Vec<Row>)>,
 }
 
 impl<'a> Comparison<'a> {
-    /// Puts two runs side by side.
+    /// Builds the comparison of two runs.
     ///
     /// # Errors
     ///
-    /// They differ in workload, seed or nemeses.
+    /// Fails if the runs differ in workload, seed or nemeses.
     pub fn of(first: &'a Results, second: &'a Results) -> Result<Self, Incomparable> {
         let (a, b) = (&first.run, &second.run);
         let mut differ = Vec::new();
@@ -70,7 +70,7 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// The comparison as text, in three columns.
+    /// Renders the comparison as plain text in three columns.
     pub fn text(&self) -> String {
         let names = self.names();
         let rows = self.parts.iter().flat_map(|(_, rows)| rows);
@@ -98,7 +98,7 @@ impl<'a> Comparison<'a> {
         text
     }
 
-    /// The comparison as a page.
+    /// Renders the comparison as a self-contained HTML page.
     pub fn html(&self) -> String {
         let run = &self.runs[0].run;
         let names = self.names();
@@ -135,7 +135,7 @@ impl<'a> Comparison<'a> {
         )
     }
 
-    /// What tells the two apart.
+    /// Returns the column titles of the two runs, such as `A: holdfast`.
     fn names(&self) -> [String; 2] {
         let of = |number: usize| {
             let cluster = &self.runs[number].run.cluster;
@@ -163,7 +163,7 @@ fn warnings(runs: [&Results; 2]) -> Vec<String> {
     };
     let mut warnings: Vec<String> = names
         .into_iter()
-        .filter(|name| !PLACES.contains(&name.as_str()) && !name.starts_with("node "))
+        .filter(|name| !TARGET_OPTIONS.contains(&name.as_str()) && !name.starts_with("node "))
         .filter(|name| value(0, name) != value(1, name))
         .map(|name| {
             format!(
@@ -201,7 +201,9 @@ fn outcome(runs: [&Results; 2]) -> Vec<Row> {
         row("time without a quorum", runs, |run| {
             duration(run.availability.without_quorum_ns)
         }),
-        row("faults made", runs, |run| count(run.faults.total.applied)),
+        row("faults applied", runs, |run| {
+            count(run.faults.total.applied)
+        }),
         row("operations ok per second", runs, |run| {
             let rates = run.availability.operations.values();
             format!("{:.1}", rates.map(|op| op.ok_per_second).sum::<f64>())
@@ -249,7 +251,8 @@ fn errors(runs: [&Results; 2]) -> Vec<Row> {
     kinds.into_iter().map(of).collect()
 }
 
-/// By number: the seed draws the same faults in the same order, as far as both runs came.
+/// Returns one row per fault number. Numbers match across the runs, because the same seed produces the same faults in
+/// the same order.
 fn faults(runs: [&Results; 2]) -> Vec<Row> {
     let numbers: BTreeSet<u64> = runs
         .iter()
@@ -266,7 +269,7 @@ fn faults(runs: [&Results; 2]) -> Vec<Row> {
         let what = format!("{number} {}", names.join(" / "));
         row(what, runs, |run| match find(run, number) {
             None => "–".to_owned(),
-            Some(fault) if !fault.applied() => "not made".to_owned(),
+            Some(fault) if !fault.applied() => "not applied".to_owned(),
             Some(fault) => {
                 let open = if fault.rto_open { "≥ " } else { "" };
                 format!("{open}{}", duration_or_dash(fault.rto_ns))

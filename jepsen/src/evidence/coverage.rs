@@ -1,4 +1,4 @@
-//! Checks that clients were active during the faults. Otherwise a run proves nothing about them.
+//! Checks that clients were active during the faults. Otherwise the run proves nothing about those faults.
 //!
 //! Failed and unanswered operations count, because a correct cluster without a quorum answers none.
 //! The limits are low, so that a slow machine still meets them.
@@ -6,7 +6,7 @@
 use super::{availability::FaultReport, span::spans};
 use crate::history::History;
 
-/// Operations that must overlap the faults of a run. A run with more faults needs one per fault.
+/// Minimum number of operations that must overlap a fault. A run with more faults than this needs one per fault.
 const OPERATIONS_MIN: usize = 10;
 
 /// Returns the reason for an *unknown* verdict if too few operations overlapped the faults.
@@ -22,7 +22,7 @@ pub(crate) fn shortfall(history: &History, faults: &[FaultReport]) -> Option<Str
     )
 }
 
-/// Faults and operations are pairs of start and end times.
+/// Describes the shortfall if too few operations overlap the faults. Both are given as (start, end) times.
 fn compare(faults: &[(u64, u64)], operations: impl Iterator<Item = (u64, u64)>) -> Option<String> {
     let needed = OPERATIONS_MIN.max(faults.len());
     let overlaps =

@@ -1,4 +1,4 @@
-//! Errors by their kind: what went wrong, without where and how often it did.
+//! Groups request errors by kind. The kind of an error is its message without addresses and numbers.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +7,25 @@ use serde::{Deserialize, Serialize};
 use super::span::Span;
 use crate::history::Kind;
 
-/// Letters of a kind of error.
+/// Maximum length of an error kind, in characters.
 const LETTERS_MAX: usize = 100;
-/// Kinds that are told apart; the rest is one.
+/// Maximum number of distinct error kinds. Further kinds are counted together.
 const KINDS_MAX: usize = 40;
-/// The kind of those that are not told apart.
+/// The shared name of all error kinds beyond `KINDS_MAX`.
 const OTHERS: &str = "others";
-/// What the client adds to an error whose effect it does not know.
+/// The start of the suffix that the client adds to an error if the outcome of the request is unknown.
 const EFFECT: &str = " (effect unknown";
 
 /// How many requests ended with an error of one kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorReport {
-    /// Had no effect.
+    /// Number of requests that definitely had no effect.
     pub fail: u64,
-    /// May have had one.
+    /// Number of requests whose outcome is unknown.
     pub info: u64,
 }
 
-/// Errors of the load. What a correct store refuses is none.
+/// Counts the errors of the load phase by kind. Expected refusals, such as a failed comparison, are not errors.
 pub fn errors(load: &[&Span<'_>]) -> BTreeMap<String, ErrorReport> {
     let mut errors: BTreeMap<String, ErrorReport> = BTreeMap::new();
     for span in load.iter().filter(|span| !span.is_refused()) {
@@ -46,12 +46,12 @@ pub fn errors(load: &[&Span<'_>]) -> BTreeMap<String, ErrorReport> {
     errors
 }
 
-/// An error without the address and the numbers in it.
+/// Returns an error message without its addresses, and with `#` in place of each number.
 fn kind(error: &str) -> String {
     let error = error.split(EFFECT).next().unwrap_or(error);
     let mut kind = String::new();
     let mut rest = error;
-    // Addresses stand in brackets.
+    // The client puts the address in square brackets.
     while let Some((before, after)) = rest.split_once(" [http") {
         kind.push_str(before);
         rest = after.split_once(']').map_or("", |(_, rest)| rest);
@@ -81,7 +81,7 @@ mod tests {
         workload::store::REFUSALS,
     };
 
-    /// A compare-and-set of its own process that fails for this reason.
+    /// Returns the events of a compare-and-set that fails with the given error.
     fn failed(process: u64, error: &str) -> [Event; 2] {
         let event = |index, kind, error: Option<&str>| Event {
             index,
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn where_and_how_long_are_no_part_of_a_kind() {
+    fn a_kind_omits_addresses_and_numbers() {
         for (error, expected) in [
             (
                 "etcdserver: request timed out [http://127.0.0.1:25914] (effect unknown: the request \

@@ -1,16 +1,16 @@
-//! What a run expects besides a correct store, and whether it was so: that nobody who can lead is deposed,
-//! that whoever cannot is replaced soon, that no request fails.
+//! Checks the extra expectations of a scenario: no healthy leader is deposed, a failed leader is replaced quickly, and
+//! no request fails.
 //!
-//! Most faults may cost an election or a request, so a scenario says where they must not ([`Expected`]).
+//! Most faults may legitimately cause an election or a failed request. So each scenario opts in with [`Expected`].
 //!
 //! ```text
 //!   leader A, term 3 ──────────── A, term 4 ─────▶   deposed: nothing was wrong with A
 //!   leader A, term 3 ── A killed ── B, term 4 ───▶   replaced
 //! ```
 //!
-//! - Every term counts: an election that the same node wins, and one that nobody wins, are elections.
-//! - Which leaders a fault may cost their leadership stands with the faults
-//!   ([`may_depose`](crate::nemesis::radius::may_depose)); it excuses no election that deposes another.
+//! - Every new term counts as an election, even if the same node wins or no node wins.
+//! - [`may_depose`](crate::nemesis::radius::may_depose) defines which leaders a fault may depose. The fault does not
+//!   excuse the loss of any other leader.
 //! - `unaffected` checks that the loss of a zone does not affect the keyspaces of other zones.
 
 mod unaffected;
@@ -30,12 +30,12 @@ use crate::{
 
 const NAME: &str = "expected";
 
-/// How long after an election it may be seen: nodes are asked four times a second, and one that does not
-/// answer is waited for.
+/// The longest delay between an election and its observation. The harness polls four times per second, and waits for
+/// nodes that do not answer.
 const SEEN_WITHIN_NS: u64 = 2_000_000_000;
 
 impl Expected {
-    /// Judges a run by it; `None` if nothing is expected.
+    /// Checks a run against these expectations. Returns `None` if none is set.
     pub(super) fn judge(
         self,
         run: &Run,
@@ -47,18 +47,18 @@ impl Expected {
         }
         let faults = &availability.faults;
         let nodes = run.nodes.len() as u64;
-        let (mut anomalies, mut told) = (Vec::new(), Vec::new());
+        let (mut anomalies, mut summaries) = (Vec::new(), Vec::new());
         if self.steady {
             if run.groups.is_empty() {
-                let why = "nobody told who leads the groups";
+                let why = "no node reported the leaders of the groups";
                 return Some(Finding::unknown(NAME, 0, why));
             }
             let elections = elections(&run.groups);
             let (excused, deposed): (Vec<_>, Vec<_>) = elections
                 .into_iter()
                 .partition(|election| election.is_excused(faults, nodes));
-            told.push(format!(
-                "{} elections after faults, {} without",
+            summaries.push(format!(
+                "{} elections explained by faults, {} unexplained",
                 excused.len(),
                 deposed.len()
             ));
@@ -71,7 +71,7 @@ impl Expected {
             let before = anomalies.len();
             anomalies.extend(failed.map(|span| unanswered(span)));
             let count = anomalies.len() - before;
-            told.push(format!("{count} of {} requests failed", load.len()));
+            summaries.push(format!("{count} of {} requests failed", load.len()));
         }
         if let Some(bound_ms) = self.replaced_within_ms {
             let replaced: Vec<&FaultReport> = faults
@@ -83,10 +83,10 @@ impl Expected {
             let ms = |ns: Option<u64>| {
                 ns.map_or("never".to_owned(), |ns| format!("{} ms", ns / 1_000_000))
             };
-            told.push(match replaced.len() {
-                0 => "no fault took nodes and left a majority".to_owned(),
+            summaries.push(match replaced.len() {
+                0 => "no fault took nodes down while leaving a majority".to_owned(),
                 count => format!(
-                    "after {count} faults that took nodes a write succeeded again after {} (median), {} \
+                    "after {count} faults that took nodes down, a write succeeded again after {} (median), {} \
                      (worst)",
                     ms(quantile(&times, 0.5)),
                     ms(times.last().copied())
@@ -100,26 +100,26 @@ impl Expected {
         }
         if let Some(bound_ms) = self.unhurt_within_ms {
             match unaffected::judge(run, &load, faults, bound_ms) {
-                Ok((summary, hurt)) => {
-                    told.push(summary);
-                    anomalies.extend(hurt);
+                Ok((summary, affected)) => {
+                    summaries.push(summary);
+                    anomalies.extend(affected);
                 }
                 Err(why) if anomalies.is_empty() => return Some(Finding::unknown(NAME, 0, why)),
-                Err(why) => told.push(why),
+                Err(why) => summaries.push(why),
             }
         }
         Some(Finding::new(
             NAME,
             load.len() as u64,
-            told.join("; "),
+            summaries.join("; "),
             anomalies,
         ))
     }
 }
 
-/// Terms of a group that passed between two looks.
+/// An increase of a group's term between two polls.
 struct Election<'a> {
-    /// Who had led last.
+    /// The last known leader before the election.
     leader: Option<NodeId>,
     before: &'a GroupLeadership,
     after: &'a GroupLeadership,
@@ -147,7 +147,8 @@ fn elections(groups: &[GroupLeadership]) -> Vec<Election<'_>> {
 }
 
 impl Election<'_> {
-    /// Whether a fault had taken who led, or moves leaders.
+    /// Returns true if an active fault explains the election: it affected the old leader, or it moves leaders on
+    /// purpose.
     fn is_excused(&self, faults: &[FaultReport], nodes: u64) -> bool {
         let mut there = faults.iter().filter(|fault| {
             let until = fault.healed_ns.map_or(u64::MAX, |at| at + SEEN_WITHIN_NS);
@@ -160,10 +161,10 @@ impl Election<'_> {
         let GroupLeadership { group, led } = self.after;
         let by = led
             .leader
-            .map_or("nobody".to_owned(), |node| format!("node {node}"));
+            .map_or("no node".to_owned(), |node| format!("node {node}"));
         let whom = self
             .leader
-            .map_or("whoever led".to_owned(), |node| format!("node {node}"));
+            .map_or("unknown".to_owned(), |node| format!("node {node}"));
         let there: Vec<String> = faults
             .iter()
             .filter(|fault| fault.applied() && fault.begin_ns <= led.at_ns)
@@ -171,17 +172,17 @@ impl Election<'_> {
             .map(|fault| format!("{} ({})", fault.fault, fault.nemesis))
             .collect();
         let there = match there.as_slice() {
-            [] => "No fault was there.".to_owned(),
+            [] => "No fault was active.".to_owned(),
             some => format!(
-                "Faults that were there and take no leader of it: {}.",
+                "Active faults that do not affect this leader: {}.",
                 some.join(", ")
             ),
         };
         Anomaly {
             name: "deposed".to_owned(),
             explanation: format!(
-                "Group {group} went from term {} to term {}, led by {by}, as was seen {:.3} s into the run. \
-                 {whom} led before and no fault had taken it. {there}",
+                "Group {group} went from term {} to term {}, led by {by}, as observed {:.3} s into the run. \
+                 The previous leader ({whom}) was not hit by a fault. {there}",
                 self.before.led.term,
                 led.term,
                 led.at_ns as f64 / 1e9,
@@ -192,7 +193,7 @@ impl Election<'_> {
     }
 }
 
-/// Whether a fault takes nodes and leaves enough for a quorum.
+/// Returns true if a fault takes at least one node down but leaves a quorum.
 fn leaves_a_majority(fault: &FaultReport, nodes: u64) -> bool {
     let taken = taken_by_name(&fault.nemesis, &fault.nodes, nodes).len() as u64;
     taken > 0 && nodes - taken.min(nodes) > nodes / 2
@@ -206,8 +207,8 @@ fn replaced_late(fault: &FaultReport, bound_ms: u64) -> Anomaly {
     Anomaly {
         name: "replaced-late".to_owned(),
         explanation: format!(
-            "Fault {} ({}) took nodes {:?} and left a majority. The first write that was begun after it \
-             succeeded {after}; {bound_ms} ms are expected.",
+            "Fault {} ({}) took down nodes {:?} and left a majority. The first write that started after it \
+             succeeded {after}; the limit is {bound_ms} ms.",
             fault.fault, fault.nemesis, fault.nodes
         ),
         events: Vec::new(),
@@ -228,7 +229,7 @@ fn unanswered(span: &Span<'_>) -> Anomaly {
             name(span.op()),
             span.invoke.node,
             span.outcome(),
-            error.unwrap_or("nothing came back")
+            error.unwrap_or("no response")
         ),
         events: [Some(span.invoked), span.completed]
             .into_iter()

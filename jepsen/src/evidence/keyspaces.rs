@@ -1,7 +1,7 @@
-//! Keyspaces that a run has made, and what each of them went through.
+//! The keyspaces that a run creates, and the measurements for each.
 //!
-//! A run may spread its load over several keyspaces with homes in different zones. Each is judged by itself, since
-//! nothing is atomic across them; what is told of the whole run is the worst of them.
+//! A run may spread its load over several keyspaces with different home zones. Each is judged separately, because no
+//! operation is atomic across keyspaces. The run reports the worst result.
 
 use std::collections::BTreeMap;
 
@@ -18,25 +18,25 @@ use crate::{
     history::{History, KeyspaceId, Kind, NodeId, keyspace_name},
 };
 
-/// A keyspace of a run.
+/// A keyspace that the harness creates for a run, with its placement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keyspace {
-    /// Its number in the history.
+    /// The number that identifies this keyspace in the history.
     pub id: KeyspaceId,
-    /// Its name in the cluster.
+    /// The name of the keyspace in the cluster, such as `jepsen-1`.
     pub name: String,
-    /// Zone that leads it while nothing is broken.
+    /// The zone that holds the leader while no fault is active.
     pub home: String,
-    /// Nodes that voted in it when it was asked last; empty before the load.
+    /// The voters at the most recent query. Empty before the load starts.
     #[serde(default)]
     pub voters: Vec<NodeId>,
-    /// Nodes that voted in it when the load began; empty if it was not asked then and in the end.
+    /// The voters when the load began. Empty unless the voters were queried both then and at the end.
     #[serde(default)]
     pub voters_before: Vec<NodeId>,
 }
 
 impl Keyspace {
-    /// So many keyspaces, at home in the zones of these nodes in turn.
+    /// Plans `count` keyspaces, and assigns their home zones round-robin over the zones of `nodes`.
     pub fn planned(count: u64, nodes: &[Node]) -> Vec<Self> {
         let zones = zones(nodes);
         let homes = zones.iter().cycle().take(count as usize);
@@ -51,7 +51,7 @@ impl Keyspace {
         planned.collect()
     }
 
-    /// Nodes that voted in it at the beginning of the load and in the end.
+    /// Returns the nodes that were voters both at the start and at the end of the load.
     pub fn lasting_voters(&self) -> Vec<NodeId> {
         let voters = self.voters.iter().copied();
         voters
@@ -60,33 +60,33 @@ impl Keyspace {
     }
 }
 
-/// What clients saw of one keyspace.
+/// Request counts, latencies, recovery times and lost writes of one keyspace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyspaceReport {
-    /// Its number in the history.
+    /// The number that identifies this keyspace in the history.
     pub id: KeyspaceId,
-    /// Requests of the load.
+    /// Number of requests during the load phase.
     pub invoked: u64,
-    /// Of those, how many were answered, with what a correct store refuses.
+    /// Number of requests that succeeded or got an expected refusal, such as a failed comparison.
     pub answered: u64,
-    /// Median of the requests that were *ok*.
+    /// Median latency of the successful requests.
     pub p50_ns: Option<u64>,
-    /// 99 % of them were no slower.
+    /// 99th percentile of the latency of the successful requests.
     pub p99_ns: Option<u64>,
-    /// The slowest of them.
+    /// Highest latency of a successful request.
     pub max_ns: Option<u64>,
     /// The longest time without writes while a quorum existed.
     pub rto_max_ns: Option<u64>,
-    /// Time without writes by fault, of those that were made.
+    /// Time without successful writes for each applied fault, by fault number.
     pub rto_ns: BTreeMap<u64, u64>,
-    /// Acknowledged writes that are gone.
+    /// Number of acknowledged writes that were lost.
     pub lost: u64,
-    /// What that number is worth.
+    /// Whether `lost` is exact, a lower bound, or unknown.
     pub lost_certainty: Certainty,
 }
 
 impl KeyspaceReport {
-    /// Of a keyspace, from the history of it alone.
+    /// Builds the report from a history that contains only this keyspace.
     pub(super) fn of(
         id: KeyspaceId,
         history: &History,
@@ -118,18 +118,18 @@ impl KeyspaceReport {
     }
 }
 
-/// What a run cost its clients.
+/// The availability and the data loss of a run.
 pub(super) struct Measured {
-    /// All in all: of each fault what the keyspace saw that it hurt most.
+    /// Figures for the whole run. Each fault has the recovery time of its worst-affected keyspace.
     pub(super) availability: Availability,
-    /// All in all.
+    /// Lost writes of all keyspaces together.
     pub(super) loss: Loss,
-    /// Of each keyspace; empty if the run has made none.
+    /// One report per keyspace. Empty if the run created none.
     pub(super) keyspaces: Vec<KeyspaceReport>,
 }
 
 impl Measured {
-    /// Of a cluster of so many nodes, with what they held in the end and what the checkers found.
+    /// Measures a run. `nodes` is the size of the cluster, and `states` are the final states of its nodes.
     pub(super) fn of(
         history: &History,
         nodes: usize,
@@ -175,9 +175,10 @@ const LOSSES: [&str; 6] = [
     "lost-transfer",
 ];
 
-/// What was counted, seen together with what the checkers found: none is gone where nothing is wrong
-/// and everything was read in the end, and where something is wrong that could not be counted, none
-/// is not the answer.
+/// Refines a count of zero lost writes with the checkers' findings.
+///
+/// Zero is exact if there is no anomaly and all final reads succeeded. If there is an anomaly, the loss becomes "at
+/// least one" or unknown.
 fn settled<'a>(mut loss: Loss, findings: impl Iterator<Item = &'a Finding> + Clone) -> Loss {
     let mut anomalies = findings.flat_map(|finding| &finding.anomalies);
     if loss.count > 0 || loss.certainty == Certainty::Exact {

@@ -1,26 +1,26 @@
-//! Who led when, as the nodes said.
+//! Records of leader changes, as the nodes reported them.
 
 use serde::{Deserialize, Serialize};
 
 use crate::history::NodeId;
 
-/// From a moment on until the next one.
+/// The leader and term from one point in time until the next record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leadership {
     /// Nanoseconds since the run began.
     pub at_ns: u64,
-    /// Who led; `None` if no node said so.
+    /// The leader, or `None` if no node reported one.
     pub leader: Option<NodeId>,
-    /// In which term.
+    /// The Raft term that the nodes reported.
     pub term: u64,
 }
 
-/// The same of one group of many. Only Holdfast tells.
+/// A leadership record of one Raft group among several. Only Holdfast reports these.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupLeadership {
-    /// Keyspace of the group.
+    /// Name of the group's keyspace.
     pub group: String,
-    /// Who led it from when on.
+    /// The leader, its term, and the time of the observation.
     #[serde(flatten)]
     pub led: Leadership,
 }

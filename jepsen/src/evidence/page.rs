@@ -1,13 +1,13 @@
-//! The shell of every page, and how figures are spelled on it.
+//! The HTML frame of all report pages, and the formatting of numbers and times.
 //!
-//! A page is one file: style inside, no script, nothing from the network. What is put into it is
-//! escaped by the templates ([`maud`]); only the style, which is part of the program, is not.
+//! A page is a single file with inline style. It has no script and loads nothing from the network. The templates
+//! ([`maud`]) escape all content except the built-in style sheet.
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::checker::Verdict;
 
-/// A page with a title.
+/// Wraps `body` in a complete HTML document.
 pub fn page(title: &str, body: &Markup) -> String {
     html! {
         (DOCTYPE)
@@ -25,7 +25,7 @@ pub fn page(title: &str, body: &Markup) -> String {
     .into_string()
 }
 
-/// The word for a verdict, which is also its class in the style.
+/// Returns the name of a verdict, which is also its CSS class.
 pub fn verdict_word(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Valid => "valid",
@@ -34,13 +34,13 @@ pub fn verdict_word(verdict: Verdict) -> &'static str {
     }
 }
 
-/// A verdict as a small coloured sign.
+/// Renders a verdict as a small coloured label.
 pub fn badge(verdict: Verdict) -> Markup {
     let word = verdict_word(verdict);
     html! { span class={ "badge " (word) } { (word) } }
 }
 
-/// A length of time with three digits and a fitting unit: `870 µs`, `12.3 ms`, `4.07 s`, `12 min 5 s`.
+/// Formats a duration with three digits and a suitable unit: `870 µs`, `12.3 ms`, `4.07 s`, `12 min 5 s`.
 pub fn duration(ns: u64) -> String {
     let seconds = ns as f64 / 1e9;
     let (value, unit) = match ns {
@@ -67,18 +67,17 @@ pub fn duration(ns: u64) -> String {
     format!("{value:.digits$} {unit}")
 }
 
-/// A duration that may be missing.
+/// Formats a duration like [`duration`], or returns a dash if there is none.
 pub fn duration_or_dash(ns: Option<u64>) -> String {
     ns.map_or_else(|| "–".to_owned(), duration)
 }
 
-/// A point in time of the run, in seconds: `12.345 s`.
+/// Formats a time since the start of the run, in seconds: `12.345 s`.
 pub fn at(ns: u64) -> String {
     format!("{:.3} s", ns as f64 / 1e9)
 }
 
-/// The time of day, UTC, of a point in time of a run that began so many milliseconds after 1970; `None`
-/// if that is not known.
+/// Formats a time in the run as the UTC time of day. Returns `None` if `began_unix_ms` is 0, which means unknown.
 pub fn clock(began_unix_ms: u64, ns: u64) -> Option<String> {
     let ms = began_unix_ms.checked_add(ns / 1_000_000)?;
     let seconds = ms / 1_000 % 86_400;
@@ -86,7 +85,7 @@ pub fn clock(began_unix_ms: u64, ns: u64) -> Option<String> {
     (began_unix_ms > 0).then(|| format!("{hours:02}:{minutes:02}:{seconds:02} UTC"))
 }
 
-/// A number with its thousands set apart: `1 234 567`, by spaces that do not break.
+/// Formats a number with non-breaking spaces between groups of three digits: `1 234 567`.
 pub fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -99,9 +98,9 @@ pub fn count(number: u64) -> String {
     text
 }
 
-/// A coordinate, rounded to a tenth of a pixel.
+/// Rounds a coordinate to a tenth of a pixel.
 pub fn px(value: f64) -> f64 {
-    // Adding zero makes -0 to 0.
+    // Adding zero turns -0 into 0.
     (value * 10.0).round() / 10.0 + 0.0
 }
 

@@ -1,5 +1,5 @@
-//! Live progress of a run on stderr: one line that is drawn again and again in a terminal, else a
-//! plain line every few seconds.
+//! Shows the progress of a run on stderr. In a terminal, one line is redrawn. Otherwise a plain line is printed every
+//! few seconds.
 
 use std::{
     io::IsTerminal,
@@ -20,17 +20,17 @@ use crate::{
     terminal,
 };
 
-/// How often the line in a terminal is drawn.
+/// How often the progress line is redrawn in a terminal.
 const DRAW_INTERVAL: Duration = Duration::from_millis(200);
-/// How often a plain line is written.
+/// How often a progress line is printed if stderr is not a terminal.
 const PLAIN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What a run waits for when its load is over.
+/// The current step of a run after its load phase, shown in the progress line.
 #[derive(Clone, Debug, Default)]
 pub struct Stage(Arc<Mutex<Option<&'static str>>>);
 
 impl Stage {
-    /// Says what is waited for now.
+    /// Sets the description of the current step.
     pub fn enter(&self, what: &'static str) {
         *self.0.lock() = Some(what);
     }
@@ -40,14 +40,14 @@ impl Stage {
     }
 }
 
-/// Shows how a run goes on until it is dropped.
+/// Shows the progress of a run until this value is dropped.
 pub struct Progress {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
 struct Shared {
-    /// Hidden where stderr is not a terminal.
+    /// The progress line. It is hidden if stderr is not a terminal.
     bar: ProgressBar,
     plain: bool,
     name: String,
@@ -57,18 +57,18 @@ struct Shared {
     wake: Condvar,
 }
 
-/// What a line is made of.
+/// The data for one progress line.
 struct Moment {
     elapsed: Duration,
     counts: Counts,
-    /// Completions a second since the line before.
+    /// Completed operations per second, over about the last second.
     rate: f64,
     faults: Vec<FaultEvent>,
     stage: Option<&'static str>,
 }
 
 impl Progress {
-    /// Begins to show a run that is to last `total`, under a name such as `register, kill`.
+    /// Starts showing progress. `total` is the planned duration, and `name` is a label such as `register, kill`.
     pub fn start(name: &str, recorder: Arc<Recorder>, total: Duration, stage: Stage) -> Self {
         let plain = !std::io::stderr().is_terminal();
         let bar = if plain {
@@ -93,12 +93,12 @@ impl Progress {
                 let shared = Arc::clone(&shared);
                 move || shared.show(&recorder)
             })
-            // A run goes on without its progress.
+            // If the thread cannot start, the run continues without a progress display.
             .ok();
         Self { shared, thread }
     }
 
-    /// Writes a line above the progress.
+    /// Prints a message above the progress line.
     pub fn say(&self, line: &str) {
         if self.shared.plain {
             terminal::note(line);
@@ -113,7 +113,7 @@ impl Drop for Progress {
         *self.shared.stopped.lock() = true;
         self.shared.wake.notify_all();
         if let Some(thread) = self.thread.take() {
-            // A panic in it has been printed already, and costs the run nothing.
+            // A panic of the progress thread has already been printed, and does not affect the run.
             let _ = thread.join();
         }
         self.shared.bar.finish_and_clear();
@@ -151,7 +151,7 @@ impl Shared {
     }
 }
 
-/// Completions a second, over about the last second.
+/// Measures completed operations per second, over about the last second.
 struct Rate {
     since: Instant,
     completed: u64,
@@ -242,11 +242,11 @@ mod tests {
         );
         moment.faults = vec![];
         let stage = Stage::default();
-        stage.enter("waiting until all nodes hold the same");
+        stage.enter("waiting until all nodes converge");
         moment.stage = stage.now();
         assert_eq!(
             line("register", total, &moment),
-            "register 12/60 s  42 ops/s  100 ok, 7 fail, 3 info  waiting until all nodes hold the same"
+            "register 12/60 s  42 ops/s  100 ok, 7 fail, 3 info  waiting until all nodes converge"
         );
         moment.stage = None;
         assert_eq!(
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_with_its_owner() {
+    fn dropping_the_progress_stops_its_thread() {
         let dir = tempfile::tempdir().unwrap();
         let recorder = Arc::new(Recorder::create(&dir.path().join("history.jsonl")).unwrap());
         let progress = Progress::start(
@@ -289,7 +289,7 @@ mod tests {
         );
         progress.say("begun");
         drop(progress);
-        // The thread had the only other hold on it.
+        // The progress thread held the only other reference to the recorder.
         assert_eq!(Arc::strong_count(&recorder), 1);
     }
 }

@@ -1,5 +1,5 @@
-//! The report of a run for people: one page with the verdict, what was broken when, what it cost,
-//! and every anomaly with its proof.
+//! The HTML report of a run: the verdict, a timeline of faults, their effect on clients, and every anomaly with its
+//! evidence.
 //!
 //! The page needs no script and no network, and stays small however long the history is.
 
@@ -22,12 +22,12 @@ use crate::{
     history::History,
 };
 
-/// Letters of an explanation that are shown at once.
+/// Number of characters of an anomaly's explanation that are visible before it is expanded.
 const BRIEF_LETTERS_MAX: usize = 240;
-/// Events in the table of an anomaly.
+/// Maximum number of rows in the event table of an anomaly.
 const EVENTS_MAX: usize = 60;
 
-/// The page. It depends on the history and the results alone.
+/// Renders the report. The output depends only on the history and the results.
 pub fn render(history: &History, results: &Results) -> String {
     let spans = spans(history);
     // Watches and locks wait on purpose. Their times would hide the latency of the load.
@@ -48,7 +48,7 @@ pub fn render(history: &History, results: &Results) -> String {
         (banner(history, results))
         h2 { "Over time" }
         (plot(&lanes::timeline(&axis, &keyspaces::led(run), faults, &marks(history, results))))
-        @if faults.is_empty() { p { "Nothing was broken." } }
+        @if faults.is_empty() { p { "No fault was injected." } }
         (anomalies(history, results, &spans))
         h2 { "Details" }
         @if !results.keyspaces_seen.is_empty() {
@@ -68,17 +68,17 @@ pub fn render(history: &History, results: &Results) -> String {
     page(&title, &body)
 }
 
-/// A plot that keeps its size where the page is narrow, and scrolls.
+/// Wraps a plot so that it scrolls, instead of shrinking, on a narrow page.
 fn plot(svg: &Markup) -> Markup {
     html! { div class="scroll" { (svg) } }
 }
 
-/// What is there on demand.
+/// Renders a collapsible section.
 fn folded(name: &str, open: bool, body: &Markup) -> Markup {
     html! { details class="part" open[open] { summary { (name) } (body) } }
 }
 
-/// Anomalies on the time axis.
+/// Returns one timeline marker per anomaly.
 fn marks(history: &History, results: &Results) -> Vec<lanes::Mark> {
     let anomalies = results
         .findings
@@ -94,7 +94,7 @@ fn marks(history: &History, results: &Results) -> Vec<lanes::Mark> {
         .collect()
 }
 
-/// The beginning of a long text, up to the end of a word, if it is long.
+/// Shortens a long text at a word boundary. Returns `None` if the text is short enough.
 fn brief(text: &str) -> Option<String> {
     if text.chars().count() <= BRIEF_LETTERS_MAX {
         return None;
@@ -174,8 +174,8 @@ fn banner(history: &History, results: &Results) -> Markup {
             dl class="facts" {
                 (fact("Operations", &count(total)))
                 (fact("Checked", &count(results.checked())))
-                (fact("Faults made", &count(faults.applied)))
-                @if faults.applied > 0 { (fact("seen from outside", &count(faults.seen))) }
+                (fact("Faults applied", &count(faults.applied)))
+                @if faults.applied > 0 { (fact("with confirmed effect", &count(faults.seen))) }
                 @if faults.disproved > 0 { (fact("without effect", &count(faults.disproved))) }
                 @if faults.skipped > 0 { (fact("skipped", &count(faults.skipped))) }
                 (fact("RTO, median", &duration_or_dash(availability.rto_p50_ns)))
@@ -190,7 +190,7 @@ fn banner(history: &History, results: &Results) -> Markup {
     }
 }
 
-/// The worst verdict on the backups of all keyspaces, and how many restores it rests on.
+/// Formats the worst backup verdict of all keyspaces, with the number of restores that were checked.
 fn backup_words(findings: &[Finding]) -> Option<String> {
     let findings = findings.iter().filter(|it| it.checker == backup::NAME);
     let verdict = findings.clone().map(|it| it.verdict).max()?;
@@ -234,7 +234,7 @@ fn what_was_run(results: &Results) -> Markup {
 
 fn checkers(findings: &[Finding]) -> Markup {
     if findings.is_empty() {
-        return html! { p { "No checker looked at the history." } };
+        return html! { p { "No checker ran on the history." } };
     }
     html! {
         div class="scroll" { table {
@@ -281,18 +281,18 @@ fn events(anomaly: &Anomaly, history: &History, began_unix_ms: u64) -> Markup {
 fn fault_table(faults: &[FaultReport], began_unix_ms: u64) -> Markup {
     html! {
         p class="faint" {
-            "What a fault does is looked at from outside: a process that ended closes its connections, one that hangs "
-            "answers nothing while others do, a node that is cut off answers no linearizable read. A fault without "
-            "effect was not made; where none shows outside, the reason is given. "
-            "Time without writes: the longest time in which a quorum existed and no write succeeded, from the begin of "
-            "the fault until 5 s after it was healed, or until the next fault or the end of the load. Of faults that "
-            "overlap, it is told of the one that began nearest to it. Time without a quorum is not part of it. "
-            "≥: no write had succeeded when that time was over. First write: from the moment at which it was broken to "
+            "The harness confirms each fault by observation: a stopped process closes its connections, a hung process "
+            "does not answer while others do, and an isolated node answers no linearizable read. A fault without "
+            "effect does not count as applied. If the effect cannot be observed, the reason is given. "
+            "Time without writes: the longest time in which a quorum existed and no write succeeded, from the start of "
+            "the fault until 5 s after it was healed, or until the next fault or the end of the load. If faults "
+            "overlap, a gap belongs to the one that began closest to it. Time without a quorum is excluded. "
+            "≥: no write had succeeded by the end of that window. First write: from the injection of the fault to "
             "the first success of a write that was sent after it."
         }
         div class="scroll" { table {
             tr {
-                th class="n" { "#" } th { "Nemesis" } th { "Nodes" } th class="n" { "Begun" } th class="n" { "Broken for" }
+                th class="n" { "#" } th { "Nemesis" } th { "Nodes" } th class="n" { "Started" } th class="n" { "Broken for" }
                 th class="n" { "Time without writes" } th class="n" { "First write" } th { "What happened" }
             }
             @for fault in faults {
@@ -312,7 +312,7 @@ fn fault_table(faults: &[FaultReport], began_unix_ms: u64) -> Markup {
                     td class="n" { (duration_or_dash(fault.first_write_ns)) }
                     td class="any" {
                         @if let Some(error) = &fault.error { strong { "Error: " } (error) }
-                        @else if let Some(how) = &fault.disproved { strong { "Not made, no effect: " } (how) }
+                        @else if let Some(how) = &fault.disproved { strong { "Not applied, no effect: " } (how) }
                         @else if let Some(why) = &fault.skipped { span class="faint" { "Skipped: " (why) } }
                         @else { (fault.steps.join("; ")) }
                     }
@@ -353,8 +353,8 @@ fn operations(results: &Results) -> Markup {
             }
         } }
         p class="faint" {
-            "Refused: a comparison that did not hold, or a conflict, as a correct store answers; fail: no effect for another "
-            "reason; info: nobody knows. Latencies are of the operations that were ok. The final reads are left out. The load lasted "
+            "Refused: a failed comparison or a conflict, which a correct store also returns; fail: no effect for another "
+            "reason; info: outcome unknown. Latencies cover successful operations. The final reads are excluded. The load lasted "
             (duration(results.availability.load_ns)) "; the history has " (count(results.events)) " events."
         }
     }

@@ -1,8 +1,7 @@
-//! The outcome of a run for programs: `results.json`.
+//! The machine-readable outcome of a run: `results.json`.
 //!
-//! A run passes only if every checker says *valid* and the run was worth judging: something was
-//! done, the faults that were asked for were made and healed, and the history is whole. Each reason
-//! against a pass is given in words.
+//! A run passes only if every checker reports *valid* and the run was meaningful: some operations succeeded, the
+//! requested faults were applied and healed, and the history is complete. The results list every reason against a pass.
 
 use std::{
     collections::BTreeMap,
@@ -33,75 +32,74 @@ use crate::{
 /// Version of the format of `results.json`.
 pub const FORMAT: u32 = 1;
 
-/// How many faults came to what.
+/// Numbers of faults by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultCounts {
-    /// Were made.
+    /// Faults that were injected, except those that were shown to have no effect.
     pub applied: u64,
-    /// Faults whose effect was seen from outside.
+    /// Applied faults whose effect the harness confirmed by observation.
     #[serde(default)]
     pub seen: u64,
-    /// Had no effect, as seen from outside; they do not count as made.
+    /// Faults that were observed to have no effect. They do not count as applied.
     #[serde(default)]
     pub disproved: u64,
-    /// Could not be made; nothing was done.
+    /// Faults that were not attempted, because they were not possible.
     pub skipped: u64,
-    /// Went wrong.
+    /// Faults during which the harness reported an error.
     pub failed: u64,
 }
 
-/// Faults of a run in numbers.
+/// The fault counts of a run, in total and per nemesis.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultSummary {
-    /// All of them.
+    /// Counts over all nemeses.
     pub total: FaultCounts,
-    /// By name of the nemesis.
+    /// Counts by the name of the nemesis.
     pub by_nemesis: BTreeMap<String, FaultCounts>,
 }
 
 /// The outcome of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Results {
-    /// [`FORMAT`].
+    /// Version of the file format; see [`FORMAT`].
     pub format: u32,
     /// Version of the harness.
     pub harness: String,
-    /// All in all.
+    /// The overall verdict of the run.
     pub verdict: Verdict,
-    /// What the process exits with: 0 valid, 1 invalid, 2 unknown.
+    /// Exit code of the harness: 0 valid, 1 invalid, 2 unknown.
     pub exit_code: i32,
-    /// Why it is not a pass; empty if it is one.
+    /// The reasons why the run did not pass. Empty if it passed.
     pub reasons: Vec<String>,
-    /// What was run.
+    /// The workload, the options and the cluster of the run.
     #[serde(flatten)]
     pub run: Run,
-    /// Nodes that could not take part any more, and why.
+    /// Nodes that were no longer part of the cluster at the end, each with the reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub out: BTreeMap<NodeId, String>,
-    /// What the harness could not do, which is among the reasons.
+    /// Steps of the run that the harness could not complete. They also appear in `reasons`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shortcomings: Vec<String>,
-    /// How long each healing took, and which rules about members were broken.
+    /// How long each automatic repair of the cluster took, and which membership rules were violated.
     #[serde(default, skip_serializing_if = "HealingLog::is_empty")]
     pub healing: HealingLog,
-    /// Nodes that ended without a replica of the default keyspace, if the load went there.
+    /// Nodes that had no replica of the default keyspace at the end. Empty if the load used other keyspaces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forwarders: Vec<NodeId>,
-    /// Events in the history. A `history.jsonl` with fewer was cut off.
+    /// Number of events in the history. A `history.jsonl` with fewer events is truncated.
     pub events: u64,
-    /// One for each checker.
+    /// The result of each checker.
     pub findings: Vec<Finding>,
-    /// Acknowledged writes that are gone: the measured RPO. What the number is worth stands in
-    /// `loss`.
+    /// Number of acknowledged writes that were lost: the measured RPO. `loss` says whether the number is exact.
     pub lost: u64,
-    /// The lost writes, with the certainty of their number and its proof.
+    /// Details of the lost writes: the certainty of their count, and the events that prove the loss.
     #[serde(default)]
     pub loss: Loss,
-    /// Faults in numbers.
+    /// How many faults were applied, skipped or failed.
     pub faults: FaultSummary,
-    /// What clients saw.
+    /// Request rates, latencies and recovery times, as clients observed them.
     pub availability: Availability,
-    /// What they saw of each keyspace that was made for the load.
+    /// Statistics for each keyspace that the run created.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keyspaces_seen: Vec<KeyspaceReport>,
 }
@@ -112,7 +110,7 @@ impl Results {
         Self::with_states(run, history, &[], findings)
     }
 
-    /// Results of a run whose nodes were asked afterwards what they hold.
+    /// Judges a run by its history, the findings of its checkers, and the final states of its nodes.
     pub fn with_states(
         run: Run,
         history: &History,
@@ -145,30 +143,29 @@ impl Results {
             availability,
             keyspaces_seen: keyspaces,
         };
-        let mut doubts = results.doubts();
-        doubts.extend(silent_in_the_end(history));
+        let mut reasons = results.reasons_against_pass();
+        reasons.extend(failed_final_reads(history));
         if let Err(malformed) = history.operations() {
-            doubts.push(format!("the history is malformed: {malformed}"));
+            reasons.push(format!("the history is malformed: {malformed}"));
         }
-        results.judge(doubts);
+        results.judge(reasons);
         results
     }
 
-    /// Adds a reason why nothing can be concluded, such as an error of the harness: *valid* becomes
-    /// *unknown*, *invalid* stays.
-    pub fn doubt(&mut self, reason: impl Into<String>) {
+    /// Adds a reason against a pass, such as an error of the harness. *Valid* becomes *unknown*, and *invalid* stays.
+    pub fn add_reason(&mut self, reason: impl Into<String>) {
         self.judge(vec![reason.into()]);
     }
 
-    /// All in all: *invalid* if a checker says so; else *unknown* if a checker says so or there is
-    /// a reason against a pass; else *valid*.
+    /// Returns *invalid* if any checker reports it. Otherwise returns *unknown* if a checker reports that or there is a
+    /// reason against a pass, and else *valid*.
     pub fn verdict(&self) -> Verdict {
         self.verdict
     }
 
-    fn judge(&mut self, doubts: Vec<String>) {
+    fn judge(&mut self, reasons: Vec<String>) {
         let worst = self.findings.iter().map(|finding| finding.verdict).max();
-        self.reasons.extend(doubts);
+        self.reasons.extend(reasons);
         self.verdict = match worst {
             Some(Verdict::Invalid) => Verdict::Invalid,
             Some(Verdict::Valid) if self.reasons.is_empty() => Verdict::Valid,
@@ -177,16 +174,18 @@ impl Results {
         self.exit_code = exit_code(self.verdict);
     }
 
-    fn doubts(&self) -> Vec<String> {
-        let mut doubts = Vec::new();
+    fn reasons_against_pass(&self) -> Vec<String> {
+        let mut reasons = Vec::new();
         if self.findings.is_empty() {
-            doubts.push("no checker looked at the history".to_owned());
+            reasons.push("no checker ran on the history".to_owned());
         }
         for finding in &self.findings {
             match finding.verdict {
                 Verdict::Valid => {}
-                Verdict::Unknown => doubts.push(format!("{}: {}", finding.name(), finding.summary)),
-                Verdict::Invalid => doubts.push(format!(
+                Verdict::Unknown => {
+                    reasons.push(format!("{}: {}", finding.name(), finding.summary))
+                }
+                Verdict::Invalid => reasons.push(format!(
                     "{}: {} found",
                     finding.name(),
                     anomalies_words(finding.anomalies_found)
@@ -194,7 +193,7 @@ impl Results {
             }
         }
         if self.availability.operations.values().all(|op| op.ok == 0) {
-            doubts.push("no operation of the load succeeded".to_owned());
+            reasons.push("no operation of the load succeeded".to_owned());
         }
         let faults = &self.availability.faults;
         let first_skip = |wanted: Option<&str>| {
@@ -206,8 +205,8 @@ impl Results {
                 .unwrap_or_default()
         };
         if !self.run.nemeses.is_empty() && self.faults.total.applied == 0 {
-            doubts.push(format!(
-                "faults were asked for ({}) and none was made{}",
+            reasons.push(format!(
+                "faults were requested ({}) but none was applied{}",
                 self.run.nemeses.join(", "),
                 first_skip(None)
             ));
@@ -216,8 +215,8 @@ impl Results {
                 if let Some(counts) = self.faults.by_nemesis.get(name)
                     && counts.applied == 0
                 {
-                    doubts.push(format!(
-                        "{name} was asked for and never made{}",
+                    reasons.push(format!(
+                        "{name} was requested but never applied{}",
                         first_skip(Some(name))
                     ));
                 }
@@ -225,26 +224,26 @@ impl Results {
         }
         for fault in faults {
             if let Some(error) = &fault.error {
-                doubts.push(format!(
-                    "fault {} ({}) went wrong: {error}",
+                reasons.push(format!(
+                    "fault {} ({}) failed: {error}",
                     fault.fault, fault.nemesis
                 ));
             } else if fault.applied() && fault.healed_ns.is_none() {
-                doubts.push(format!(
+                reasons.push(format!(
                     "fault {} ({}) was never healed",
                     fault.fault, fault.nemesis
                 ));
             }
         }
-        doubts
+        reasons
     }
 
-    /// How many acknowledged writes are gone, in words that tell a bound from a number.
+    /// Formats the number of lost writes, and shows whether it is exact or a lower bound.
     pub fn lost_words(&self) -> String {
         lost_words(self.lost, self.loss.certainty)
     }
 
-    /// Operations that were checked: those of the checker that looked at most.
+    /// Returns the largest number of operations that any one checker examined.
     pub fn checked(&self) -> u64 {
         self.findings
             .iter()
@@ -312,8 +311,9 @@ impl FaultSummary {
     }
 }
 
-/// Nodes, keyspaces and reads of which no final read succeeded, in words: what is there in the end was not seen.
-fn silent_in_the_end(history: &History) -> Vec<String> {
+/// Returns one message for each node and keyspace without a successful final read, and one for reads that no node
+/// answered. The final state is unknown in these cases.
+fn failed_final_reads(history: &History) -> Vec<String> {
     let mut nodes: BTreeMap<NodeId, bool> = BTreeMap::new();
     let mut keyspaces: BTreeMap<KeyspaceId, bool> = BTreeMap::new();
     let mut reads: BTreeMap<(KeyspaceId, String), bool> = BTreeMap::new();
@@ -329,10 +329,10 @@ fn silent_in_the_end(history: &History) -> Vec<String> {
             *reads.entry(read).or_default() |= succeeded;
         }
     }
-    // Where a keyspace or all nodes are silent, each single read would say the same once more.
+    // If no read of a keyspace succeeded, it is reported as a whole. Do not also list each of its reads.
     reads.retain(|(keyspace, _), succeeded| !*succeeded && keyspaces[keyspace]);
     let unanswered = unanswered(&reads.into_keys().collect::<Vec<_>>());
-    // Where there is one keyspace only, it is silent if all nodes are.
+    // The default keyspace needs no message: if none of its reads succeeded, every node is already reported.
     keyspaces.remove(&0);
     let nodes = nodes.into_iter().filter(|(_, succeeded)| !succeeded);
     let nodes = nodes.map(|(node, _)| format!("no final read through node {node} succeeded"));
@@ -342,10 +342,10 @@ fn silent_in_the_end(history: &History) -> Vec<String> {
     nodes.chain(keyspaces).chain(unanswered).collect()
 }
 
-/// Final reads that a doubt names one by one.
+/// Maximum number of unanswered final reads that a message lists.
 const READS_NAMED_MAX: usize = 5;
 
-/// The doubt that some final reads were answered by no node.
+/// Returns a message that lists the final reads which no node answered, or `None` if there are none.
 fn unanswered(reads: &[(KeyspaceId, String)]) -> Option<String> {
     let named = reads.iter().take(READS_NAMED_MAX);
     let named = named.map(|(keyspace, read)| match keyspace {
@@ -361,7 +361,7 @@ fn unanswered(reads: &[(KeyspaceId, String)]) -> Option<String> {
     (!reads.is_empty()).then(|| format!("no node answered these final reads: {named}{more}"))
 }
 
-/// A number of lost writes, in words that tell a bound from a number.
+/// Formats a number of lost writes, and shows whether it is exact or a lower bound.
 pub(super) fn lost_words(lost: u64, certainty: Certainty) -> String {
     match (certainty, lost) {
         (Certainty::Exact, _) => count(lost),
@@ -371,7 +371,7 @@ pub(super) fn lost_words(lost: u64, certainty: Certainty) -> String {
     }
 }
 
-/// What the process exits with.
+/// Returns the exit code for a verdict: 0 valid, 1 invalid, 2 unknown.
 pub fn exit_code(verdict: Verdict) -> i32 {
     match verdict {
         Verdict::Valid => 0,

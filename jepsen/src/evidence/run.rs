@@ -12,67 +12,67 @@ use super::{
 };
 use crate::cluster::{Description, Node};
 
-/// What was run: all that does not follow from the history.
+/// Everything about a run that cannot be derived from its history.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Run {
     /// Name of the workload.
     pub workload: String,
-    /// Names of the nemeses that were asked for; empty if nothing was to be broken.
+    /// Names of the requested nemeses. Empty for a run without faults.
     pub nemeses: Vec<String>,
-    /// Options as they were in force, by name.
+    /// The effective command-line options, by name.
     pub options: BTreeMap<String, String>,
-    /// Seed of all generators.
+    /// Seed of all random generators.
     pub seed: u64,
-    /// Command line that runs it again, quoted for a shell.
+    /// The command line that repeats the run, quoted for a shell.
     pub command: String,
-    /// What the cluster was.
+    /// The kind of cluster, and the name and version of its server.
     pub cluster: Description,
-    /// Its nodes.
+    /// The nodes of the cluster, with their zones and addresses.
     pub nodes: Vec<Node>,
-    /// When it began, in the form of RFC 3339.
+    /// Start time of the run, in RFC 3339 format.
     pub started_at: String,
-    /// From the begin of the run to its end, checkers left out.
+    /// Duration of the run, excluding the time of the checkers.
     pub duration_seconds: f64,
-    /// When the history began: milliseconds since 1970; 0 if that is not known.
+    /// Wall-clock time at which the history began, or 0 if that is unknown.
     #[serde(default)]
     pub began_unix_ms: u64,
-    /// Keyspaces that were made for the load; empty if it went to the one that clients reach who name none.
+    /// The keyspaces that the run created. Empty if the load used the default keyspace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keyspaces: Vec<Keyspace>,
-    /// Who led when, as the nodes said.
+    /// The leader changes of the default keyspace, as the nodes reported them.
     #[serde(default)]
     pub leaders: Vec<Leadership>,
-    /// Who led each group when, as the nodes said that can tell.
+    /// The leader changes of every Raft group. Empty if the server does not report groups.
     #[serde(default)]
     pub groups: Vec<GroupLeadership>,
-    /// What was expected besides a correct store.
+    /// The scenario's extra conditions for a pass.
     #[serde(default)]
     pub expected: Expected,
-    /// The nodes wrote a continuous backup, which must restore what the history says.
+    /// True if the nodes wrote a continuous backup. Its restores must then match the history.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backup: bool,
 }
 
-/// What a scenario expects.
+/// Conditions for a pass in addition to correctness, such as stable leaders or a limit on failover time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expected {
-    /// No group elects, unless a fault took its leader.
+    /// If true, a group may hold an election only if a fault hit its leader.
     #[serde(default)]
     pub steady: bool,
-    /// No request fails, and of none is the outcome unknown. What a correct store refuses has not failed.
+    /// If true, no request may fail or have an unknown outcome. Expected refusals, such as a failed comparison, are
+    /// allowed.
     #[serde(default)]
     pub answered: bool,
-    /// Milliseconds within which a write succeeds again that was begun after a fault had taken nodes and
-    /// left a majority.
+    /// After a fault that takes nodes down but leaves a majority, a new write must succeed within this time.
     #[serde(default)]
     pub replaced_within_ms: Option<u64>,
-    /// Milliseconds by which a request may take longer than before, of a keyspace whose home and quorum no fault touches;
-    /// and none of them fails. Needs keyspaces with homes.
+    /// Requests to a keyspace whose home zone and quorum are unaffected must succeed, and may take at most this much
+    /// longer than before the first fault. Requires keyspaces with home zones.
     #[serde(default)]
     pub unhurt_within_ms: Option<u64>,
 }
 
-/// How the bounds are spelled, before their times.
+/// The command-line prefixes of the expectations that take a time.
 const REPLACED_WITHIN: &str = "replaced-within=";
 const UNAFFECTED_WITHIN: &str = "unhurt-within=";
 

@@ -1,5 +1,5 @@
-//! Many runs side by side: for the terminal, for a repository (Markdown), as a page, and for
-//! programs (`scoreboard.json`).
+//! The scoreboard of a suite, with one row per run. It is rendered for the terminal, as Markdown, as HTML, and as
+//! `scoreboard.json`.
 
 use std::{
     fs, io,
@@ -18,47 +18,46 @@ use super::{
 };
 use crate::checker::{Verdict, loss::Certainty};
 
-/// One run.
+/// The summary of one run on the scoreboard.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Row {
     /// Name of the scenario in its suite.
     pub scenario: String,
     /// Name of the workload.
     pub workload: String,
-    /// Names of the nemeses, joined by commas; empty if nothing was broken.
+    /// Names of the nemeses, joined by commas. Empty for a run without faults.
     pub nemesis: String,
-    /// The outcome.
+    /// The verdict that the run reached.
     pub verdict: Verdict,
-    /// The outcome that the suite asks for: *valid*, but for runs against planted bugs.
+    /// The verdict that the suite requires. It is *valid*, except for runs against planted bugs.
     pub expected: Verdict,
-    /// Operations that were checked.
+    /// Number of operations that were checked.
     pub checked: u64,
-    /// Faults that were made.
+    /// Number of faults that were injected and not shown to be without effect.
     pub faults_applied: u64,
-    /// Faults that could not be made.
+    /// Number of faults that were not attempted, because they were not possible.
     pub faults_skipped: u64,
-    /// Median time without writes of a fault, in nanoseconds.
+    /// Median over all faults of the time without successful writes.
     pub rto_p50_ns: Option<u64>,
-    /// Longest time without writes of a fault, in nanoseconds.
+    /// The longest time without successful writes while a quorum existed.
     pub rto_max_ns: Option<u64>,
-    /// Acknowledged writes that are gone.
+    /// Number of acknowledged writes that were lost.
     pub lost: u64,
-    /// What that number is worth.
+    /// Whether `lost` is exact, a lower bound, or unknown.
     #[serde(default)]
     pub lost_certainty: Certainty,
     /// How long the run took, in seconds.
     pub duration_seconds: f64,
     /// Seed of the run.
     pub seed: u64,
-    /// Directory of the run.
+    /// The directory that holds the run's history and report.
     pub dir: PathBuf,
-    /// Why it is not a pass, or what else to say; may be empty.
+    /// The reason why the run did not pass, or another remark. May be empty.
     pub note: String,
 }
 
 impl Row {
-    /// The row of a run that ended with results. A run that is not *valid* has its first reason for
-    /// a note.
+    /// Builds the row of a finished run. If the run is not *valid*, its first reason becomes the note.
     pub fn new(scenario: &str, expected: Verdict, results: &Results, dir: &Path) -> Self {
         Self {
             scenario: scenario.to_owned(),
@@ -80,12 +79,12 @@ impl Row {
         }
     }
 
-    /// Whether the outcome is the one that the suite asks for.
+    /// Returns true if the verdict is the one that the suite requires.
     pub fn passed(&self) -> bool {
         self.verdict == self.expected
     }
 
-    /// The verdict, and what was expected if that is another.
+    /// Formats the verdict, followed by the expected verdict if they differ.
     fn verdict_words(&self) -> String {
         let word = verdict_word(self.verdict);
         if self.passed() {
@@ -106,8 +105,7 @@ impl Row {
         }
     }
 
-    /// The last part of the directory: where it lies on the machine that ran the suite is of no
-    /// use to readers elsewhere.
+    /// Returns the last component of the run's directory. The full path is of no use on other machines.
     fn dir_name(&self) -> String {
         self.dir.file_name().map_or_else(
             || self.dir.display().to_string(),
@@ -119,7 +117,7 @@ impl Row {
         duration((self.duration_seconds.max(0.0) * 1e9) as u64)
     }
 
-    /// The cells that all forms share, in the order of [`HEADS`].
+    /// Returns the cells for all output formats, in the order of [`HEADS`].
     fn cells(&self) -> [String; 12] {
         [
             self.scenario.clone(),
@@ -142,7 +140,7 @@ impl Row {
     }
 }
 
-/// Heads of the columns, and whether they are figures.
+/// The column headings, each with a flag that is true for numeric columns.
 const HEADS: [(&str, bool); 12] = [
     ("Scenario", false),
     ("Workload", false),
@@ -158,31 +156,31 @@ const HEADS: [(&str, bool); 12] = [
     ("Directory", false),
 ];
 
-/// The runs of a suite.
+/// The results of all runs of a suite.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Scoreboard {
     /// Name of the suite.
     pub suite: String,
-    /// When it began, in the form of RFC 3339.
+    /// Start time of the suite, in RFC 3339 format.
     pub started_at: String,
-    /// The program that was tested: its version, size and age; empty if it is not known.
+    /// Version, size and build time of the server under test. Empty if unknown.
     #[serde(default)]
     pub tested: String,
-    /// Commit of the source of the harness; empty if it is not known.
+    /// Git commit of the harness. Empty if unknown.
     pub commit: String,
-    /// Size of the machine, in words: `2 cores, 24 GiB`.
+    /// Size of the machine, such as `2 cores, 24 GiB`.
     pub machine: String,
-    /// In the order in which they ran.
+    /// One row per run, in the order of execution.
     pub rows: Vec<Row>,
 }
 
 impl Scoreboard {
-    /// Whether every run came out as expected, and there was one.
+    /// Returns true if there is at least one run, and every run has its expected verdict.
     pub fn passed(&self) -> bool {
         !self.rows.is_empty() && self.rows.iter().all(Row::passed)
     }
 
-    /// Counts and sums in one line.
+    /// Returns the totals of all runs in one line.
     pub fn summary(&self) -> String {
         let passed = self.rows.iter().filter(|row| row.passed()).count();
         let checked: u64 = self.rows.iter().map(|row| row.checked).sum();
@@ -190,7 +188,7 @@ impl Scoreboard {
         let seconds: f64 = self.rows.iter().map(|row| row.duration_seconds).sum();
         let longest = self.rows.iter().filter_map(|row| row.rto_max_ns).max();
         format!(
-            "{passed} of {} runs as expected; {} operations checked, {} faults made, longest time without writes {}, writes lost: {}; {} in all",
+            "{passed} of {} runs as expected; {} operations checked, {} faults applied, longest time without writes {}, writes lost: {}; {} in all",
             self.rows.len(),
             count(checked),
             count(faults),
@@ -200,13 +198,14 @@ impl Scoreboard {
         )
     }
 
-    /// The losses of all runs together: a bound if one of them is a bound.
+    /// Formats the total of lost writes. It is a lower bound unless the count of every run is exact.
     fn lost_words(&self) -> String {
         let lost = self.rows.iter().map(|row| row.lost).sum();
         let exact = |row: &Row| row.lost_certainty == Certainty::Exact;
-        let certainty = match self.rows.iter().all(exact) {
-            true => Certainty::Exact,
-            false => Certainty::AtLeast,
+        let certainty = if self.rows.iter().all(exact) {
+            Certainty::Exact
+        } else {
+            Certainty::AtLeast
         };
         lost_words(lost, certainty)
     }
@@ -225,13 +224,13 @@ impl Scoreboard {
         parts.join(" · ")
     }
 
-    /// A table as wide as the terminal, with the notes below it.
+    /// Renders a table that fits the terminal's width, followed by the notes.
     pub fn terminal(&self) -> String {
         let mut table = Table::new();
         table.load_style(presets::UTF8_HORIZONTAL_ONLY);
         table.style_mut().row_separator = LineStyle::none();
         table.set_content_arrangement(comfy_table::ContentArrangement::Dynamic);
-        // The directories are told in the notes, where they matter.
+        // Omit the directory column. Each note includes the directory of its run.
         let shown = HEADS.len() - 1;
         table.set_header(HEADS[..shown].iter().map(|(head, _)| *head));
         for row in &self.rows {
@@ -272,7 +271,7 @@ impl Scoreboard {
         text
     }
 
-    /// For a repository: a heading with date, commit and machine, the table, the notes.
+    /// Renders Markdown: a heading with date, commit and machine, then the table and the notes.
     pub fn markdown(&self) -> String {
         let line = |cells: &mut dyn Iterator<Item = String>| {
             let cells: Vec<String> = cells.collect();
@@ -311,8 +310,7 @@ impl Scoreboard {
         text
     }
 
-    /// A page in the style of the reports. Each run links to its report, relative to `base`, the
-    /// directory of the page, where it can.
+    /// Renders an HTML page. Each run links to its report, if possible relative to `base`, the directory of the page.
     pub fn html(&self, base: &Path) -> String {
         let figures = |figure: bool| if figure { "n" } else { "any" };
         let body = html! {
@@ -368,7 +366,7 @@ impl Scoreboard {
     }
 }
 
-/// Text that a cell of a Markdown table shows as it is.
+/// Escapes text so that it appears literally in a Markdown table cell.
 fn markdown_escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {

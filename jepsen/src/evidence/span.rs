@@ -1,9 +1,8 @@
-//! Operations as a reader sees them: from the invocation to the completion, *info* included, and in
-//! words.
+//! Pairs each invocation with its completion, and describes operations for reports.
 //!
-//! [`History::operations`] serves the checkers, for whom an unknown outcome has no end and a
-//! malformed history no meaning. Here the end that the harness saw matters, and a malformed history
-//! must still be shown.
+//! Checkers use [`History::operations`] instead. That function gives an operation with unknown outcome no end time, and
+//! rejects a malformed history. Reports need the end time that the harness observed, and must also show a malformed
+//! history.
 
 use std::collections::HashMap;
 
@@ -15,60 +14,59 @@ use crate::{
 /// An operation from its invocation to its completion.
 #[derive(Clone, Copy, Debug)]
 pub struct Span<'a> {
-    /// The invocation.
+    /// The event that started the operation.
     pub invoke: &'a ClientEvent,
-    /// Index of the invocation.
+    /// Position of the invocation in the history.
     pub invoked: u64,
-    /// Nanoseconds since the run began.
+    /// Time of the invocation, in nanoseconds since the run began.
     pub invoked_at: u64,
     /// The completion, if the harness saw one.
     pub completion: Option<&'a ClientEvent>,
-    /// Index of the completion.
+    /// Position of the completion in the history.
     pub completed: Option<u64>,
-    /// Nanoseconds since the run began.
+    /// Time of the completion, in nanoseconds since the run began.
     pub completed_at: Option<u64>,
 }
 
 impl Span<'_> {
-    /// How it ended; never [`Kind::Invoke`].
+    /// Returns how the operation ended. Without a completion, the outcome is unknown. Never returns [`Kind::Invoke`].
     pub fn kind(&self) -> Kind {
         self.completion.map_or(Kind::Info, |event| event.kind)
     }
 
-    /// It did not take effect because the store held something else than was asked for: what a correct
-    /// store does, and no error.
+    /// Returns true if the operation failed in a way that a correct store allows, such as a failed comparison.
     pub fn is_refused(&self) -> bool {
         let error = self.completion.and_then(|event| event.error.as_deref());
         self.kind() == Kind::Fail && error.is_some_and(|error| REFUSALS.contains(&error))
     }
 
-    /// The word for how it ended, which is also its class in the style.
+    /// Returns `ok`, `refused`, `fail` or `info`. The word is also a CSS class.
     pub fn outcome(&self) -> &'static str {
-        match self.is_refused() {
-            true => "refused",
-            false => kind_word(self.kind()),
+        if self.is_refused() {
+            "refused"
+        } else {
+            kind_word(self.kind())
         }
     }
 
-    /// Whether it counts for availability. Final reads do not. Nor do the calls of watches, leases and locks, which
-    /// wait on purpose and go on after the load.
+    /// Returns true if the operation counts for availability. Final reads do not. Calls of watches, leases and locks do
+    /// not either, because they wait on purpose and continue after the load.
     pub fn is_load(&self) -> bool {
         !self.invoke.last && !matches!(self.op(), Op::Coordinate(_))
     }
 
-    /// What was asked.
+    /// Returns the operation that the client requested.
     pub fn op(&self) -> &Op {
         &self.invoke.op
     }
 
-    /// Nanoseconds from the invocation to the completion.
+    /// Returns the nanoseconds from invocation to completion, or `None` without a completion.
     pub fn latency(&self) -> Option<u64> {
         Some(self.completed_at?.saturating_sub(self.invoked_at))
     }
 }
 
-/// The spans of a history, in the order of their invocations. Completions without an invocation
-/// are left out.
+/// Returns the spans of a history in order of invocation. Completions without an invocation are ignored.
 pub fn spans(history: &History) -> Vec<Span<'_>> {
     let mut spans: Vec<Span<'_>> = Vec::with_capacity(history.events.len() / 2);
     let mut open: HashMap<u64, usize> = HashMap::new();
@@ -96,7 +94,7 @@ pub fn spans(history: &History) -> Vec<Span<'_>> {
     spans
 }
 
-/// Name of the operation, as in the history's JSON.
+/// Returns the name of an operation, as in the history's JSON.
 pub fn name(op: &Op) -> &'static str {
     match op {
         Op::Read {
@@ -120,7 +118,7 @@ pub fn name(op: &Op) -> &'static str {
     }
 }
 
-/// Whether the operation is one of the load that changes the store when it takes effect.
+/// Returns true for operations that modify the store, except the calls of watches, leases and locks.
 pub fn is_write(op: &Op) -> bool {
     match op {
         Op::Write { .. }
@@ -140,7 +138,7 @@ pub fn is_write(op: &Op) -> bool {
     }
 }
 
-/// The word for a kind of event.
+/// Returns Jepsen's name for a kind of event: `invoke`, `ok`, `fail` or `info`.
 pub fn kind_word(kind: Kind) -> &'static str {
     match kind {
         Kind::Invoke => "invoke",
@@ -150,13 +148,13 @@ pub fn kind_word(kind: Kind) -> &'static str {
     }
 }
 
-/// Nodes as `n1 n3`.
+/// Formats node ids as `n1 n3`.
 pub fn node_words(nodes: &[NodeId]) -> String {
     let nodes: Vec<String> = nodes.iter().map(|node| format!("n{node}")).collect();
     nodes.join(" ")
 }
 
-/// What was asked, in few words.
+/// Describes a request briefly, such as `write 5 = 10`.
 pub fn asked(op: &Op) -> String {
     match op {
         Op::Read {
@@ -182,7 +180,7 @@ pub fn asked(op: &Op) -> String {
     }
 }
 
-/// What an event says beyond the question: the answer and the error. Empty if it says nothing.
+/// Describes the response and the error of an event. Returns an empty string if it has neither.
 pub fn answered(event: &ClientEvent) -> String {
     let mut words = Vec::new();
     if let Some(reply) = &event.reply {
@@ -216,7 +214,7 @@ pub fn answered(event: &ClientEvent) -> String {
     words.join(", ")
 }
 
-/// The operation with its answer, short enough for a drawing.
+/// Describes an operation and its response, briefly enough for a label in a drawing.
 pub fn drawn(span: &Span<'_>) -> String {
     let op = span.op();
     let reply = span.completion.and_then(|event| event.reply.as_ref());
@@ -287,7 +285,7 @@ fn version_words(version: &Version) -> String {
     )
 }
 
-/// The items that a long list is shown with: from both ends, since lists grow at their end.
+/// Maximum number of list items to show. A longer list shows both ends, because new items are at its end.
 const ITEMS_MAX: usize = 24;
 
 fn elided<T>(items: &[T], words: impl Fn(&T) -> String) -> String {

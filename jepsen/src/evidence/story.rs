@@ -1,4 +1,4 @@
-//! A run in one sentence: what was lost, how much, after which fault, and what proves it.
+//! Summarizes a run in one sentence: what was lost or wrong, after which fault, and which events prove it.
 
 use super::{
     Results,
@@ -11,16 +11,16 @@ use crate::{
     history::History,
 };
 
-/// Events that are named as proof.
+/// Maximum number of events that the sentence cites as proof.
 const EVENTS_MAX: usize = 4;
 
-/// The sentence.
+/// Returns the one-sentence summary that opens the report.
 pub fn tell(history: &History, results: &Results) -> String {
     match results.verdict {
         Verdict::Valid => valid(results),
         Verdict::Unknown => {
             let why = results.reasons.first();
-            let why = why.map_or("no checker came to an end", String::as_str);
+            let why = why.map_or("no checker finished", String::as_str);
             format!("Nothing can be concluded: {why}.")
         }
         Verdict::Invalid => invalid(history, results),
@@ -38,7 +38,7 @@ fn valid(results: &Results) -> String {
         format!("; at most {} passed without a write", duration(ns))
     });
     let checked = count(results.checked());
-    format!("Nothing is wrong: {checked} operations were checked {faults}{outage}.")
+    format!("No anomaly was found: {checked} operations were checked {faults}{outage}.")
 }
 
 fn invalid(history: &History, results: &Results) -> String {
@@ -59,7 +59,7 @@ fn invalid(history: &History, results: &Results) -> String {
             _ => ("writes", "are"),
         };
         let number = count(loss.count);
-        let what = format!("{least}{number} acknowledged {writes} {are} gone{revisions}");
+        let what = format!("{least}{number} acknowledged {writes} {are} lost{revisions}");
         (what, loss.events.clone())
     } else {
         let found: u64 = results.findings.iter().map(|f| f.anomalies_found).sum();
@@ -77,7 +77,7 @@ fn invalid(history: &History, results: &Results) -> String {
                 anomaly.name,
                 finding.name()
             ),
-            None => "The history is wrong".to_owned(),
+            None => "The history is invalid".to_owned(),
         };
         (what, Vec::new())
     };
@@ -103,7 +103,7 @@ fn invalid(history: &History, results: &Results) -> String {
     format!("{what}{after}{proved}.")
 }
 
-/// The anomaly that showed first.
+/// Returns the anomaly that became visible earliest, with its finding.
 fn first_anomaly<'a>(
     history: &History,
     results: &'a Results,
@@ -115,7 +115,7 @@ fn first_anomaly<'a>(
     all.min_by_key(|(_, anomaly)| shown_at(history, anomaly).unwrap_or(u64::MAX))
 }
 
-/// When an anomaly showed: at the last of its events.
+/// Returns the time at which an anomaly became visible, which is the time of its last event.
 pub fn shown_at(history: &History, anomaly: &Anomaly) -> Option<u64> {
     times(history, &anomaly.events).max()
 }
@@ -125,13 +125,13 @@ fn times<'a>(history: &'a History, events: &'a [u64]) -> impl Iterator<Item = u6
     events.iter().filter_map(event).map(|event| event.time)
 }
 
-/// The fault that is nearest to blame: the last one that had begun when the proof was complete, of those
-/// that were in force in the meantime if there are any.
+/// Describes the fault that most likely caused an anomaly. This is the latest fault that began before the last event in
+/// `proof`. Faults that were active during those events are preferred.
 fn after(history: &History, results: &Results, proof: &[u64]) -> String {
     let applied = results.availability.faults.iter();
     let made: Vec<&FaultReport> = applied.filter(|fault| fault.applied()).collect();
     if made.is_empty() {
-        return ", and no fault was made".to_owned();
+        return ", and no fault was applied".to_owned();
     }
     let from = times(history, proof).min().unwrap_or(0);
     let to = times(history, proof).max().unwrap_or(u64::MAX);
@@ -142,16 +142,17 @@ fn after(history: &History, results: &Results, proof: &[u64]) -> String {
     };
     let nearest = latest(from).or_else(|| latest(0));
     let Some(fault) = nearest else {
-        return ", before any fault was made".to_owned();
+        return ", before any fault was applied".to_owned();
     };
-    let nodes = match fault.nodes.is_empty() {
-        true => String::new(),
-        false => format!(" of {}", node_words(&fault.nodes)),
+    let nodes = if fault.nodes.is_empty() {
+        String::new()
+    } else {
+        format!(" of {}", node_words(&fault.nodes))
     };
     let clock = clock(results.run.began_unix_ms, fault.begin_ns);
     let clock = clock.map_or_else(String::new, |clock| format!(", {clock}"));
     format!(
-        ", after fault {}, {}{nodes} (begun at {}{clock})",
+        ", after fault {}, {}{nodes} (started at {}{clock})",
         fault.fault,
         fault.nemesis,
         at(fault.begin_ns)

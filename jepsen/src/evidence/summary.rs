@@ -1,4 +1,4 @@
-//! A verdict for the terminal.
+//! Formats the results of a run for the terminal.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -8,10 +8,10 @@ use super::{
 };
 use crate::checker::{Finding, Verdict, loss::Certainty};
 
-/// Anomalies of one checker that are spelled out.
+/// Maximum number of anomalies printed per checker.
 const ANOMALIES_SHOWN: usize = 3;
 
-/// The verdict on a run, what each checker says, and why it is not a pass.
+/// Formats each checker's finding, the fault counts, the reasons against a pass, and the verdict.
 pub fn of_results(results: &Results) -> String {
     let mut text = of_findings(&results.findings);
     let mut line = |words: String| {
@@ -20,7 +20,7 @@ pub fn of_results(results: &Results) -> String {
     };
     let faults = &results.faults.total;
     line(format!(
-        "faults: {} made, of which {} were seen from outside; {} had no effect; {} skipped; lost: {}",
+        "faults: {} applied, {} of them confirmed by observation; {} had no effect; {} skipped; lost: {}",
         faults.applied,
         faults.seen,
         faults.disproved,
@@ -29,7 +29,7 @@ pub fn of_results(results: &Results) -> String {
     ));
     if !results.loss.open.is_empty() && results.loss.certainty != Certainty::Exact {
         line(format!(
-            "    how much was lost is open: {}",
+            "    the exact loss is unknown: {}",
             results.loss.open
         ));
     }
@@ -50,13 +50,13 @@ pub fn of_results(results: &Results) -> String {
     text
 }
 
-/// What was not seen of faults from outside, or seen not to be there: one line for each nemesis.
+/// Returns one line for each nemesis with a fault that had no effect, or whose effect could not be observed.
 fn notable(results: &Results) -> BTreeMap<&str, String> {
     let mut notable = BTreeMap::new();
     for fault in &results.availability.faults {
         let what = match (&fault.disproved, &fault.unseen) {
             (Some(how), _) => format!("no effect: {how}"),
-            (None, Some(why)) => format!("not seen from outside: {why}"),
+            (None, Some(why)) => format!("effect not observed: {why}"),
             (None, None) => continue,
         };
         notable.entry(fault.nemesis.as_str()).or_insert(what);
@@ -64,12 +64,12 @@ fn notable(results: &Results) -> BTreeMap<&str, String> {
     notable
 }
 
-/// The verdict in a line.
+/// Formats the final line of the output, such as `verdict: valid`.
 pub fn verdict(verdict: Verdict) -> String {
     format!("verdict: {}", verdict_word(verdict))
 }
 
-/// What each checker says.
+/// Formats each checker's verdict, its summary and its first anomalies.
 pub fn of_findings(findings: &[Finding]) -> String {
     let mut text = String::new();
     let mut line = |words: std::fmt::Arguments<'_>| {

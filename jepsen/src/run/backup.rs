@@ -43,21 +43,21 @@ use crate::{
     workload::store::Store,
 };
 
-/// The archive, in the directory of a run.
+/// Name of the subdirectory of a run that holds the backup archive.
 pub const ARCHIVE: &str = "backup";
-/// The cluster that gets the restores, in the directory of a run.
+/// Name of the subdirectory of a run for the cluster into which backups are restored.
 pub const RESTORED: &str = "restored";
 
-/// The flag for the time between two bases.
+/// The server flag for the time between two base backups.
 const BASE_INTERVAL_FLAG: &str = "--backup-interval-ms";
-/// Short, so that bases are written during faults. A restore still needs several sets of changes.
+/// Short, so that base backups are written during faults. A restore still has to apply several sets of changes.
 const BASE_INTERVAL_MS: u64 = 10_000;
 /// How long one call of `holdfastctl` may take.
 const COMMAND_WITHIN: Duration = Duration::from_secs(300);
 /// Time between two listings of the archive.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Why the harness could not restore or read. It says nothing against the backup.
+/// A failure of the harness while it restored or read a backup. It is no evidence against the backup.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
     #[error("the cluster for the restores does not start: {0}")]
@@ -68,7 +68,7 @@ pub(super) enum Error {
     Read(#[from] holdfast_client::Error),
 }
 
-/// The arguments with which a node backs up into the directory of its run.
+/// Returns the server arguments that make a node write its backup into the run's directory.
 pub(super) fn server_arguments(scenario: &Scenario, dir: &Path) -> Result<Vec<String>, String> {
     if !scenario.backup {
         return Ok(Vec::new());
@@ -84,7 +84,7 @@ pub(super) fn server_arguments(scenario: &Scenario, dir: &Path) -> Result<Vec<St
     Ok(arguments)
 }
 
-/// Fails before the load if the restores after it could not be made.
+/// Checks that `holdfastctl` can be run. The restores need it, and a failure is better found before the load.
 pub(super) async fn find_holdfastctl(cluster: &dyn Cluster) -> Result<(), String> {
     let ran = programs::holdfastctl(cluster)
         .arg("--version")
@@ -97,7 +97,7 @@ pub(super) async fn find_holdfastctl(cluster: &dyn Cluster) -> Result<(), String
     })
 }
 
-/// Restores each keyspace of the load. `states` is what the `nodes` under test hold after the faults.
+/// Restores each keyspace of the load from the backup. `states` are the final states of the `nodes` under test.
 pub(super) async fn restore_all(
     scenario: &Scenario,
     options: &Options,
@@ -127,13 +127,13 @@ pub(super) async fn restore_all(
         for keyspace in keyspaces {
             let mut states: Vec<&NodeState> = states.iter().collect();
             states.retain(|state| state.keyspace == keyspace && state.error.is_none());
-            // No replica has answered, which the checker `convergence` reports.
-            let Some(newest) = states.iter().max_by_key(|state| state.revision) else {
+            // Skip a keyspace for which no replica answered. The `convergence` checker reports that.
+            let Some(latest) = states.iter().max_by_key(|state| state.revision) else {
                 continue;
             };
-            let live = nodes.iter().filter(|node| node.id == newest.node);
+            let live = nodes.iter().filter(|node| node.id == latest.node);
             let restorer = Restorer::new(options, &cluster, keyspace, live)?;
-            backups.push(restorer.restore_all(newest).await?);
+            backups.push(restorer.restore_all(latest).await?);
         }
         Ok(backups)
     };
@@ -142,7 +142,7 @@ pub(super) async fn restore_all(
     restored
 }
 
-/// What `restore --list` prints.
+/// The JSON output of `restore --list`.
 #[derive(Deserialize)]
 struct Listing {
     backups: Vec<Listed>,
@@ -155,7 +155,7 @@ struct Listed {
     period: Period,
 }
 
-/// What a restore of one keyspace prints.
+/// The JSON output of a restore of one keyspace.
 #[derive(Deserialize)]
 struct Report {
     keyspaces: [Reported; 1],
@@ -239,7 +239,8 @@ impl<'a> Restorer<'a> {
         command
     }
 
-    /// Waits until the archive has this revision. If it never does, the restore of the newest state shows that.
+    /// Waits until the archive contains `revision`, and returns the periods that it covers. A timeout is no error here,
+    /// because the restore of the latest state will reveal the gap.
     async fn periods_through(&self, revision: i64) -> Result<Vec<Period>, Error> {
         let deadline = Instant::now() + RECOVERY_PATIENCE;
         loop {
@@ -269,7 +270,7 @@ impl<'a> Restorer<'a> {
             Ok(report) => report.keyspaces,
             Err(error) => return Ok(Err(error)),
         };
-        // Restored leases run out within seconds. The first revision still has their keys.
+        // Restored leases expire within seconds. So read at the first revision, which still has their keys.
         let copy = connect(self.cluster.nodes(), &name)?;
         let keys = contents::read(&copy, reported.revision).await?;
         let revision = reported.backup_revision;
@@ -298,7 +299,7 @@ impl<'a> Restorer<'a> {
     }
 }
 
-/// Runs `holdfastctl`. Returns what it has printed, or its error message.
+/// Runs `holdfastctl`. Returns its parsed JSON output, or its error message.
 async fn output<T: DeserializeOwned>(command: &mut Command) -> Result<Result<T, String>, Error> {
     let output = timeout(COMMAND_WITHIN, command.output()).await;
     let output =
@@ -312,9 +313,9 @@ async fn output<T: DeserializeOwned>(command: &mut Command) -> Result<Result<T, 
     printed.map_err(|error| Error::Command(format!("prints unexpected JSON: {error}")))
 }
 
-/// Different revisions that the archive offers, all before `newest`.
-fn random_revisions(periods: &[Period], newest: i64, seed: u64) -> Vec<i64> {
-    let offered = (1..newest).filter(|revision| periods.iter().any(|it| it.has(*revision)));
+/// Picks distinct random revisions that the archive covers, all before `latest`.
+fn random_revisions(periods: &[Period], latest: i64, seed: u64) -> Vec<i64> {
+    let offered = (1..latest).filter(|revision| periods.iter().any(|it| it.has(*revision)));
     let offered: Vec<i64> = offered.collect();
     let chosen = offered.sample(&mut StdRng::seed_from_u64(seed), RANDOM_RESTORES);
     let mut chosen: Vec<i64> = chosen.copied().collect();
@@ -322,7 +323,8 @@ fn random_revisions(periods: &[Period], newest: i64, seed: u64) -> Vec<i64> {
     chosen
 }
 
-/// The history that an operator must name. `None` if the keyspace has only one.
+/// Returns the value for `--history` that selects the requested revision. Returns `None` if the archive has only one
+/// history of the keyspace.
 fn history_of(periods: &[Period], asked: Option<i64>) -> Option<&str> {
     let fitting = periods.iter();
     let fitting = fitting.filter(|period| asked.is_none_or(|revision| period.has(revision)));

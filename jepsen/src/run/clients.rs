@@ -1,9 +1,9 @@
-//! Creates the clients of a run: the workers that make the load, and the clients with long timeouts that send
-//! the requests before and after the load.
+//! Creates the clients of a run: the workers that generate the load, and the clients with long timeouts that send the
+//! requests before and after the load.
 //!
 //! ```text
-//!   one keyspace          worker n ─▶ node n, node after node
-//!   keyspaces of the run  worker n ─▶ keyspace n, keyspace after keyspace; of its workers the next ─▶ the next zone
+//!   one keyspace          workers go round-robin to the nodes
+//!   several keyspaces     workers go round-robin to the keyspaces, and within each keyspace to the zones
 //! ```
 //!
 //! With enough workers, every keyspace gets requests from every zone and from every kind of client.
@@ -35,22 +35,22 @@ pub(super) struct Clients<'a> {
     pub(super) nodes: &'a [Node],
     pub(super) recorder: &'a Arc<Recorder>,
     pub(super) processes: &'a Arc<Processes>,
-    /// The store promises that a request under a retry id takes effect once.
+    /// True if the server guarantees that a request with a retry id takes effect only once.
     pub(super) knows_retry_ids: bool,
 }
 
-/// Where a worker stands.
-struct Post<'a> {
+/// The node and keyspace that a worker is assigned to.
+struct Assignment<'a> {
     node: &'a Node,
     keyspace: Option<&'a Keyspace>,
-    /// Its number among those that ask the same keyspace, counted from 0.
+    /// The worker's index among the workers of the same keyspace, from 0.
     rank: u64,
-    /// How many those are.
-    colleagues: u64,
+    /// Number of workers that use the same keyspace, including this one.
+    group_size: u64,
 }
 
-impl<'a> Post<'a> {
-    /// The post of worker `number` of so many.
+impl<'a> Assignment<'a> {
+    /// Assigns worker `number`, out of `workers`, to a node and a keyspace.
     fn of(number: u64, workers: u64, nodes: &'a [Node], keyspaces: &'a [Keyspace]) -> Self {
         let count = keyspaces.len() as u64;
         if count == 0 {
@@ -58,7 +58,7 @@ impl<'a> Post<'a> {
                 node: &nodes[number as usize % nodes.len()],
                 keyspace: None,
                 rank: number,
-                colleagues: workers,
+                group_size: workers,
             };
         }
         let (rank, of) = (number / count, number % count);
@@ -69,7 +69,7 @@ impl<'a> Post<'a> {
             node: there[rank as usize / zones.len() % there.len()],
             keyspace: Some(&keyspaces[of as usize]),
             rank,
-            colleagues: (workers - of).div_ceil(count),
+            group_size: (workers - of).div_ceil(count),
         }
     }
 }
@@ -84,7 +84,7 @@ impl Clients<'_> {
         }
     }
 
-    /// The keyspaces that are asked: those of the run, or the one that clients reach who name none.
+    /// Returns the keyspaces that the load uses. `None` stands for the default keyspace.
     pub(super) fn asked(&self) -> Vec<Option<&Keyspace>> {
         match self.options.keyspaces.as_slice() {
             [] => vec![None],
@@ -92,32 +92,34 @@ impl Clients<'_> {
         }
     }
 
-    /// The n-th worker, and what it asks: bound to one node, unless its workload is about finding one that answers.
-    /// Every second one is a stock client, or repeats what was answered already.
+    /// Creates worker `number` and its generator of operations.
+    ///
+    /// A worker is bound to one node, unless its workload retries on other nodes. Every second worker is a stock etcd
+    /// client or, in a workload with retries, sends duplicates of answered requests.
     pub(super) fn worker(&self, number: u64) -> Result<(Worker, Generator), RunError> {
         let settings = &self.options.settings;
         let keyspaces = &self.options.keyspaces;
-        let post = Post::of(number, settings.concurrency, self.nodes, keyspaces);
-        let bound = (!settings.workload.retries()).then_some(post.node);
-        // With an even number of nodes the same ones would be asked by stock clients in every round.
+        let assignment = Assignment::of(number, settings.concurrency, self.nodes, keyspaces);
+        let bound = (!settings.workload.retries()).then_some(assignment.node);
+        // With an even number of nodes, alternate per round. Otherwise stock clients would always use the same nodes.
         let nodes = self.nodes.len() as u64;
-        let rounds = post.rank / nodes * u64::from(nodes.is_multiple_of(2));
-        let odd = (post.rank + rounds) % 2 == 1;
+        let rounds = assignment.rank / nodes * u64::from(nodes.is_multiple_of(2));
+        let odd = (assignment.rank + rounds) % 2 == 1;
         let asks = Asks {
             node: bound,
-            keyspace: post.keyspace,
+            keyspace: assignment.keyspace,
             stock: odd && !settings.workload.retries(),
         };
         let mut store = self.store(client(self.nodes, asks, settings)?);
         if odd && self.knows_retry_ids && settings.workload.retries() {
             let endpoints: Vec<String> = self.nodes.iter().map(|n| n.endpoint.clone()).collect();
             let seed = settings.seed ^ (number << 32);
-            let name = post.keyspace.map(|keyspace| keyspace.name.as_str());
+            let name = assignment.keyspace.map(|keyspace| keyspace.name.as_str());
             let repeater = Repeater::new(&endpoints, name, seed, settings.timeout);
             let repeater = repeater.map_err(RunError::Repeater)?;
             store.repeater = Some(Arc::new(Mutex::new(repeater)));
         }
-        let keyspace = post.keyspace.map_or(0, |keyspace| keyspace.id);
+        let keyspace = assignment.keyspace.map_or(0, |keyspace| keyspace.id);
         let worker = Worker {
             process: number,
             node: bound.map_or(0, |node| node.id),
@@ -126,16 +128,16 @@ impl Clients<'_> {
             recorder: self.recorder.clone(),
             processes: self.processes.clone(),
         };
-        // What is drawn for one keyspace is a workload of its own.
+        // Each keyspace gets an independent workload, with its own seed and number of workers.
         let drawn = Settings {
-            concurrency: post.colleagues,
+            concurrency: assignment.group_size,
             seed: settings.seed.wrapping_add(keyspace << 32),
             ..settings.clone()
         };
-        Ok((worker, Generator::new(&drawn, post.rank)))
+        Ok((worker, Generator::new(&drawn, assignment.rank)))
     }
 
-    /// A worker that asks one node with patience, or any if none is given.
+    /// Creates a worker with a long timeout. It uses `node`, or any node if that is `None`.
     fn patient(
         &self,
         node: Option<&Node>,
@@ -176,7 +178,7 @@ impl Clients<'_> {
         Ok(())
     }
 
-    /// Waits until all nodes serve. Returns those that do not, and why.
+    /// Waits until all nodes serve. Returns the nodes that do not, each with the reason.
     pub(super) async fn recovered(
         &self,
         active: &ActiveFaults,
@@ -198,8 +200,8 @@ impl Clients<'_> {
         absent
     }
 
-    /// Reads everything that was touched, through the nodes that serve. Returns how many reads were left when the time
-    /// for it was up.
+    /// Reads every key that the load used, through each node that serves. Returns the number of reads that were not
+    /// started before the deadline.
     pub(super) async fn read_finally(
         &self,
         nodes: &[Node],
@@ -237,7 +239,7 @@ impl Clients<'_> {
         Ok(left)
     }
 
-    /// What was asked of a keyspace so far.
+    /// Returns all operations that have been invoked on a keyspace so far.
     fn used(&self, keyspace: KeyspaceId) -> Vec<Op> {
         self.recorder.with_events(|events| {
             let ops = events.iter().filter_map(|event| match &event.what {
@@ -252,7 +254,7 @@ impl Clients<'_> {
         })
     }
 
-    /// What the nodes hold of each keyspace that they are to hold, and why those say nothing that are `absent`.
+    /// Returns the final state of every replica. An `absent` node gets a state that contains its error.
     pub(super) async fn states(
         &self,
         active: &ActiveFaults,
@@ -286,7 +288,7 @@ impl Clients<'_> {
     }
 }
 
-/// Makes final reads one after the other, and none after the deadline. Returns how many were left.
+/// Executes final reads in sequence until the deadline. Returns the number of reads that were not started.
 async fn read_all(mut worker: Worker, reads: &[Op], deadline: Instant) -> usize {
     for (done, read) in reads.iter().enumerate() {
         if Instant::now() >= deadline {
@@ -297,8 +299,8 @@ async fn read_all(mut worker: Worker, reads: &[Op], deadline: Instant) -> usize 
     0
 }
 
-/// Why nodes say nothing that are `absent`: in each keyspace that they are to hold, and where that is none, in the first
-/// one, as a node that does not come back is told in any case.
+/// Returns an error state for each replica on an `absent` node. A node without replicas is listed under the first
+/// keyspace, because a node that does not return must always be reported.
 fn states_of_absent(
     absent: &BTreeMap<NodeId, String>,
     holders: &[(KeyspaceId, Vec<NodeId>)],
@@ -343,29 +345,39 @@ mod tests {
         let nodes = nodes(6, 3);
         let keyspaces = Keyspace::planned(3, &nodes);
         let workers = 18;
-        let posts = (0..workers).map(|number| Post::of(number, workers, &nodes, &keyspaces));
-        let posts: Vec<Post<'_>> = posts.collect();
-        let asked: BTreeSet<(KeyspaceId, NodeId)> = posts
+        let assignments =
+            (0..workers).map(|number| Assignment::of(number, workers, &nodes, &keyspaces));
+        let assignments: Vec<Assignment<'_>> = assignments.collect();
+        let asked: BTreeSet<(KeyspaceId, NodeId)> = assignments
             .iter()
-            .map(|post| (post.keyspace.unwrap().id, post.node.id))
+            .map(|assignment| (assignment.keyspace.unwrap().id, assignment.node.id))
             .collect();
         assert_eq!(asked.len(), 18);
-        assert!(posts.iter().all(|post| post.colleagues == 6));
-        let first_nine: BTreeSet<(KeyspaceId, &str)> = posts[..9]
+        assert!(
+            assignments
+                .iter()
+                .all(|assignment| assignment.group_size == 6)
+        );
+        let first_nine: BTreeSet<(KeyspaceId, &str)> = assignments[..9]
             .iter()
-            .map(|post| (post.keyspace.unwrap().id, post.node.zone.as_str()))
+            .map(|assignment| {
+                (
+                    assignment.keyspace.unwrap().id,
+                    assignment.node.zone.as_str(),
+                )
+            })
             .collect();
         assert_eq!(first_nine.len(), 9);
     }
 
     #[test]
-    fn a_node_that_is_absent_is_told_whether_it_holds_a_keyspace_or_not() {
+    fn an_absent_node_is_reported_even_without_a_replica() {
         let absent = [(5, "ended".to_owned()), (6, "ended".to_owned())].into();
         let holders = [(1, vec![1, 2, 3, 4, 5]), (2, vec![2, 3, 5])];
-        let told = states_of_absent(&absent, &holders);
-        assert!(told.iter().all(|state| state.error.is_some()));
-        let told = told.iter().map(|state| (state.node, state.keyspace));
-        assert_eq!(told.collect::<Vec<_>>(), [(5, 1), (5, 2), (6, 1)]);
+        let states = states_of_absent(&absent, &holders);
+        assert!(states.iter().all(|state| state.error.is_some()));
+        let states = states.iter().map(|state| (state.node, state.keyspace));
+        assert_eq!(states.collect::<Vec<_>>(), [(5, 1), (5, 2), (6, 1)]);
     }
 
     #[tokio::test]
@@ -373,7 +385,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let recorder = Recorder::create(&dir.path().join("history.jsonl")).unwrap();
         let recorder = Arc::new(recorder);
-        // Nobody listens there.
+        // No server listens on this port.
         let client = holdfast_client::Client::builder().endpoints(["127.0.0.1:1"]);
         let worker = Worker {
             process: 1,
@@ -399,13 +411,13 @@ mod tests {
         let keyspaces = Keyspace::planned(3, &nodes);
         let mut ranks: BTreeMap<KeyspaceId, Vec<(u64, u64)>> = BTreeMap::new();
         for number in 0..10 {
-            let post = Post::of(number, 10, &nodes, &keyspaces);
-            let of = ranks.entry(post.keyspace.unwrap().id).or_default();
-            of.push((post.rank, post.colleagues));
+            let assignment = Assignment::of(number, 10, &nodes, &keyspaces);
+            let of = ranks.entry(assignment.keyspace.unwrap().id).or_default();
+            of.push((assignment.rank, assignment.group_size));
         }
         assert_eq!(ranks[&1], [(0, 4), (1, 4), (2, 4), (3, 4)]);
         assert_eq!(ranks[&3], [(0, 3), (1, 3), (2, 3)]);
-        let alone = Post::of(4, 10, &nodes, &[]);
-        assert_eq!((alone.node.id, alone.rank, alone.colleagues), (2, 4, 10));
+        let alone = Assignment::of(4, 10, &nodes, &[]);
+        assert_eq!((alone.node.id, alone.rank, alone.group_size), (2, 4, 10));
     }
 }

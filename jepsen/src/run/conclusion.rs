@@ -1,8 +1,11 @@
-//! From what a run saw to its verdict, the first time and whenever it is judged again.
+//! Derives the verdict of a run from its recorded data, both at the end of the run and for `check`.
 //!
-//! What a verdict rests on besides the history is kept in the directory of the run: what was run
-//! (`run.json`, from the beginning), what the nodes held afterwards (`states.json`), what its backup
-//! restored (`restores.json`), and, in `results.json`, which nodes were out and why the run can be no pass.
+//! The run's directory keeps all inputs of the verdict besides the history:
+//!
+//! - `run.json`: the description of the run, written at its start.
+//! - `states.json`: the final states of the nodes.
+//! - `restores.json`: the contents of the restored backups.
+//! - `results.json`: the nodes that left the cluster, and the steps that the harness could not complete.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,27 +25,27 @@ use crate::{
 
 /// File with the states of the nodes after a run.
 pub const STATES: &str = "states.json";
-/// File with what the backup of a run has restored.
+/// File with the contents of the backups that a run restored.
 pub const RESTORES: &str = "restores.json";
-/// File with what was run.
+/// File with the description of a run: its workload, options and cluster.
 pub const RUN: &str = "run.json";
-/// File with the outcome.
+/// File with the verdict and the measurements of a run.
 pub const RESULTS: &str = "results.json";
 
-/// What is known of a run besides its history.
+/// The inputs of a run's verdict other than its history.
 #[derive(Clone, Debug, Default)]
 pub struct Aftermath {
-    /// What the nodes held in the end; empty if they were not asked.
+    /// The final state of each replica. Empty if the nodes were not queried.
     pub states: Vec<NodeState>,
-    /// Nodes that could not take part any more, and why.
+    /// Nodes that were no longer part of the cluster at the end, each with the reason.
     pub out: BTreeMap<NodeId, String>,
-    /// Why the run can be no pass, whatever the checkers say.
+    /// Reasons why the run cannot pass, regardless of the checkers' findings.
     pub shortcomings: Vec<String>,
-    /// What was seen of changes of members.
+    /// The observed membership changes, and any rules that they violated.
     pub healing: HealingLog,
-    /// Nodes without a replica of the default keyspace, if the load went there.
+    /// Nodes without a replica of the default keyspace. Empty if the load used other keyspaces.
     pub forwarders: Vec<NodeId>,
-    /// What the backup has restored; empty if the run has none, or ended early.
+    /// The restored backups. Empty if the run had no backup or ended early.
     pub backups: Vec<Backup>,
 }
 
@@ -55,7 +58,7 @@ fn judge_backup(history: &History, keyspace: KeyspaceId, backups: &[Backup]) -> 
     }
 }
 
-/// Judges a run. A search gives up after `limit`.
+/// Runs all checkers and returns the results. A checker's search gives up after `limit`.
 pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) -> Results {
     let Aftermath {
         states,
@@ -73,9 +76,10 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
         let holders = nodes.iter().filter(|node| keyspace.voters.contains(node));
         (keyspace.id, holders.copied().collect())
     };
-    let nodes: BTreeMap<_, _> = match run.keyspaces.is_empty() {
-        true => [(0, nodes)].into(),
-        false => run.keyspaces.iter().map(holding).collect(),
+    let nodes: BTreeMap<_, _> = if run.keyspaces.is_empty() {
+        [(0, nodes)].into()
+    } else {
+        run.keyspaces.iter().map(holding).collect()
     };
     let lasting = |keyspace: &Keyspace| (keyspace.id, keyspace.lasting_voters());
     let mut replicas: BTreeMap<_, _> = run.keyspaces.iter().map(lasting).collect();
@@ -94,10 +98,10 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
     }
     let mut results = Results::with_states(run, history, &states, findings);
     for shortcoming in &shortcomings {
-        results.doubt(shortcoming);
+        results.add_reason(shortcoming);
     }
     for name in results.run.nemeses.clone() {
-        // A name of another version of this program says nothing of what it stood for.
+        // Skip a nemesis name from another version of the harness, because its faults are unknown.
         let faults = Nemesis::parse_list(&name).unwrap_or_default();
         let faults = faults.iter().flat_map(|nemesis| &nemesis.faults);
         let applied: Vec<u64> = faults
@@ -105,11 +109,13 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
             .map(|counts| counts.map_or(0, |counts| counts.applied))
             .collect();
         if !applied.is_empty() && applied.iter().all(|applied| *applied == 0) {
-            results.doubt(format!("{name} was asked for and nothing of it was done"));
+            results.add_reason(format!(
+                "{name} was requested but none of its faults was applied"
+            ));
         }
     }
     if let Some(reason) = coverage::shortfall(history, &results.availability.faults) {
-        results.doubt(reason);
+        results.add_reason(reason);
     }
     for (node, why) in &out {
         let key = format!("node {node} was out");
@@ -122,12 +128,11 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
     results
 }
 
-/// Judges a run again, of which `dir` holds what it left. `cut_off` says that a history with fewer
-/// events than there were is judged all the same.
+/// Judges a finished run again from the files in `dir`. If `cut_off` is true, a truncated history is accepted.
 ///
 /// # Errors
 ///
-/// A file is there and cannot be read, or the history has fewer events than there were.
+/// Fails if an existing file cannot be read, or if the history is truncated and `cut_off` is false.
 pub fn draw_again(
     dir: &Path,
     history: &History,
@@ -158,7 +163,7 @@ pub fn draw_again(
             before.events
         );
         if !cut_off {
-            let short = format!("{short}; --truncated judges what there is");
+            let short = format!("{short}; use --truncated to check the part that exists");
             return Err(io::Error::new(io::ErrorKind::InvalidData, short));
         }
         aftermath.shortcomings.push(short);
@@ -166,7 +171,7 @@ pub fn draw_again(
     Ok(draw(before.run, history, aftermath, limit))
 }
 
-/// What a history tells of what was run.
+/// Reconstructs the description of a run from its history, for when `run.json` is missing.
 fn described_by(history: &History) -> Run {
     let mut nodes = BTreeSet::new();
     let mut nemeses = BTreeSet::new();
@@ -230,7 +235,7 @@ pub(super) fn write_json(path: &Path, content: &impl serde::Serialize) -> io::Re
     fs::write(path, json)
 }
 
-/// Reads such a file; `None` if it is not there.
+/// Reads a JSON file of a run. Returns `None` if the file does not exist.
 fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     let named = |kind, error: &dyn std::fmt::Display| {
         io::Error::new(kind, format!("{}: {error}", path.display()))

@@ -1,8 +1,8 @@
 //! The clients of the workloads `watch`, `lease` and `lock`. They run beside the workers of a run.
 //!
 //! Each keyspace gets three clients of each kind, on different nodes, and one watcher per node. Two more watchers
-//! change their node: one on purpose, and one when `holdfast-client` fails over. After the load has stopped, the
-//! watchers catch up and the leases run out. So no revision is made while the nodes are compared.
+//! switch nodes: one on purpose, and one when `holdfast-client` fails over. After the load has stopped, the watchers
+//! catch up and the leases expire. So the revision does not change while the nodes are compared.
 
 mod lease;
 mod lock;
@@ -35,31 +35,31 @@ use crate::{
     },
 };
 
-/// Clients of each kind in a keyspace.
+/// Number of clients per workload and keyspace.
 const CLIENTS: usize = 3;
 /// How long the clients may take to finish after the load has stopped.
 const FINISH_WITHIN: Duration = Duration::from_secs(45);
-/// The numbers that one client draws are this far apart. A keyspace has fewer clients.
+/// The step between the ids that one client generates. Ids are unique because a keyspace has fewer clients than this.
 const NUMBER_STEP: u64 = 1_000;
 
-/// The tasks of the running clients. One that could not finish says why.
+/// The tasks of the running clients. A task returns an error if its client could not finish.
 pub(super) type Tasks = JoinSet<Result<(), String>>;
 
-/// One client. It asks one node at a time.
+/// A client of the watch, lease or lock workload. It uses one node at a time.
 struct Caller {
     worker: Worker,
     services: Vec<(NodeId, Service)>,
     /// Position in `services` of the node in use.
     at: usize,
     rng: StdRng,
-    /// The number that it drew last.
+    /// The last id that this client generated.
     number: u64,
     stop: Receiver<bool>,
-    /// When it noticed that the load has stopped.
+    /// When this client noticed that the load had stopped.
     stopped_at: Option<Instant>,
 }
 
-/// Starts the clients of those workloads of a run that have their own.
+/// Starts the clients of the watch, lease and lock workloads that the run includes.
 pub(super) fn start(clients: &Clients<'_>, stop: &Receiver<bool>) -> Result<Tasks, RunError> {
     let settings = &clients.options.settings;
     let wanted =
@@ -71,7 +71,7 @@ pub(super) fn start(clients: &Clients<'_>, stop: &Receiver<bool>) -> Result<Task
             workload.default_keys()
         }
     };
-    // With more keyspaces, each client writes less often. So the load of a run stays the same.
+    // With more keyspaces, each client writes less often, so that the total load stays the same.
     let slowdown = clients.asked().len() as u32;
     let nodes = clients.nodes.len();
     let mut tasks = Tasks::new();
@@ -137,7 +137,7 @@ pub(super) fn start(clients: &Clients<'_>, stop: &Receiver<bool>) -> Result<Task
     Ok(tasks)
 }
 
-/// The connections of a keyspace to each node. Its clients share them, because a node may accept only a few.
+/// Connects to each node for one keyspace. Its clients share these connections, because a node may accept only a few.
 fn connect(
     clients: &Clients<'_>,
     keyspace: Option<&Keyspace>,
@@ -162,7 +162,7 @@ fn connect(
     clients.nodes.iter().map(connect).collect()
 }
 
-/// Waits for the clients after the load has stopped. Returns why some could not finish.
+/// Waits for the clients after the load has stopped. Returns the errors of those that could not finish.
 pub(super) async fn finish(tasks: &mut Tasks, stage: &Stage) -> Result<BTreeSet<String>, RunError> {
     if !tasks.is_empty() {
         stage.enter("waiting until watches catch up and leases end");
@@ -206,7 +206,7 @@ impl Caller {
         }
     }
 
-    /// Makes a call and records it. Returns the completion.
+    /// Executes a call and records it in the history. Returns the completion event.
     async fn call(&mut self, call: Call) -> ClientEvent {
         let op = Op::Coordinate(call.clone());
         self.worker.invoke(&op, false);
@@ -219,20 +219,20 @@ impl Caller {
         completion
     }
 
-    /// Goes on with the next node.
+    /// Closes the open watch and switches to the next node.
     fn move_on(&mut self) {
         self.services[self.at].1.close_watch();
         self.at = (self.at + 1) % self.services.len();
         self.worker.node = self.services[self.at].0;
     }
 
-    /// A number that no other call of this keyspace has used.
+    /// Returns an id that no other call in this keyspace has used.
     fn fresh(&mut self) -> u64 {
         self.number += NUMBER_STEP;
         self.number
     }
 
-    /// A random time between two numbers of milliseconds.
+    /// Returns a random duration between `from` and `to` milliseconds.
     fn millis(&mut self, from: u64, to: u64) -> Duration {
         Duration::from_millis(self.rng.random_range(from..to))
     }
@@ -248,13 +248,13 @@ impl Caller {
         self.is_stopped() && self.stopped_at.is_some_and(|at| at.elapsed() > time)
     }
 
-    /// Whether the time to finish is over.
+    /// Returns true if the load stopped more than `FINISH_WITHIN` ago.
     fn is_late(&mut self) -> bool {
         self.is_stopped_for(FINISH_WITHIN)
     }
 }
 
-/// The answer in a completion, if it has one.
+/// Returns the response to a watch, lease or lock call, if the completion has one.
 fn answer(completion: &ClientEvent) -> Option<&Answer> {
     match &completion.reply.as_ref()?.data {
         Data::Call(answer) => Some(answer),

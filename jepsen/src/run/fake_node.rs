@@ -1,6 +1,7 @@
-//! What the tests of a run ask: one node that can do part of what a node can.
+//! A fake node for unit tests of the run logic.
 //!
-//! It answers every read, refuses every write, and makes keyspaces without ever saying so.
+//! It answers every read and refuses every write. It creates keyspaces, but returns an error instead of confirming
+//! them.
 
 use std::sync::{
     Arc,
@@ -30,12 +31,12 @@ use tonic::{
 
 use crate::{cluster::Node, history::NodeId};
 
-/// Names of the keyspaces that are there.
+/// Names of the keyspaces that exist on the fake node.
 type Names = Arc<Mutex<Vec<String>>>;
-/// How many have been made.
+/// Number of keyspaces created so far, including dropped ones.
 type Made = Arc<AtomicU64>;
 
-/// A node that runs as long as this lives.
+/// A fake gRPC server, which stops when this value is dropped.
 pub(super) struct FakeNode {
     pub(super) node: Node,
     pub(super) keyspaces: Names,
@@ -77,7 +78,7 @@ impl Drop for FakeNode {
     }
 }
 
-/// Answers reads, and takes no writes.
+/// A KV service that answers reads and refuses writes, as with a full disk.
 struct Full;
 
 fn full<T>() -> Result<Response<T>, Status> {
@@ -125,7 +126,7 @@ impl Kv for Full {
     }
 }
 
-/// Makes keyspaces, and loses the answers.
+/// A keyspace service that creates a keyspace and then returns an error, as if the response were lost.
 struct Silent(Names, Made);
 
 #[tonic::async_trait]

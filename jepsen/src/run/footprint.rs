@@ -1,7 +1,7 @@
-//! How much of their disks the logs of the nodes take during a run.
+//! Tracks the disk usage of each node's Raft log during a run.
 //!
-//! A store that promises to keep so much of its log and no more must keep to that when one node hangs,
-//! lags, or says nothing: what grows without end ends on a full disk of a healthy node.
+//! A store must keep its log within the configured limit even when one node hangs or lags. Otherwise the log grows
+//! until the disk of a healthy node is full.
 
 use std::{collections::BTreeMap, fs, io, path::Path, sync::Arc, time::Duration};
 
@@ -9,12 +9,11 @@ use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{cluster::Cluster, history::NodeId};
 
-/// Time between two looks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Directories in which nodes of the known kinds keep their logs.
+/// The log directories of Holdfast and etcd, relative to the data directory.
 const LOGS: [&str; 2] = ["log", "member/wal"];
 
-/// Looks at the logs of all nodes until it is finished.
+/// A background task that records the largest log size of each node.
 pub(super) struct Footprint {
     bytes_max: u64,
     stop: watch::Sender<bool>,
@@ -22,7 +21,7 @@ pub(super) struct Footprint {
 }
 
 impl Footprint {
-    /// Begins to look. Nodes whose files the harness cannot get at are left out.
+    /// Starts measuring. Nodes whose files the harness cannot access are skipped.
     pub(super) fn watch(cluster: Arc<dyn Cluster>, bytes_max: u64) -> Self {
         let (stop, mut stopped) = watch::channel(false);
         let task = tokio::spawn(async move {
@@ -46,7 +45,7 @@ impl Footprint {
         }
     }
 
-    /// Ends, and tells which logs were too large.
+    /// Stops measuring. Returns a message for each log that exceeded the limit, or one if no log could be measured.
     pub(super) async fn finish(self) -> Result<Vec<String>, tokio::task::JoinError> {
         self.stop.send_replace(true);
         let most = self.task.await?;
@@ -73,7 +72,7 @@ fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// Bytes of the files of a log; `None` where there is none.
+/// Returns the total size of a node's log files, or `None` if it has no readable log directory.
 fn log_bytes(data_dir: &Path) -> Option<u64> {
     let logs = LOGS.iter().map(|log| data_dir.join(log));
     let log = logs.into_iter().find(|log| log.is_dir())?;
@@ -81,7 +80,7 @@ fn log_bytes(data_dir: &Path) -> Option<u64> {
         .ok()?
         .map(|entry| match entry?.metadata() {
             Ok(file) => Ok(file.len()),
-            // Purged between the two calls.
+            // The node deleted the segment after the directory was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
             Err(error) => Err(error),
         });
@@ -104,11 +103,11 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_too_large_is_told_and_so_is_one_that_nobody_saw() {
+    fn oversized_and_unmeasured_logs_are_reported() {
         let most = BTreeMap::from([(1, 3 << 20), (2, 1 << 20)]);
-        let told = too_large(&most, 2 << 20);
+        let messages = too_large(&most, 2 << 20);
         assert_eq!(
-            told,
+            messages,
             ["the log of node 1 took 3.0 MiB, and 2.0 MiB are allowed"]
         );
         assert!(too_large(&most, 4 << 20).is_empty());

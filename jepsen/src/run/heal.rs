@@ -1,10 +1,10 @@
-//! `holdfast-jepsen heal`: mends what a harness has left broken that could not mend it itself, from the
-//! [`journal`]s in the directories of its runs.
+//! `holdfast-jepsen heal`: undoes the faults that a killed harness left behind, using the [`journal`] in each run's
+//! directory.
 //!
-//! - What a run that goes on has broken is left to it.
-//! - A node that answers is not started a second time; a process is ended only if it is the one that was
-//!   started, and not the next one of its id.
-//! - What was mended is noted, so that mending again does nothing.
+//! - The faults of a run that is still in progress are not touched.
+//! - A node that answers is not started again. A process is killed only if it is the recorded one, and not a later
+//!   process with the same id.
+//! - Each repair is recorded in the journal, so a second `heal` does nothing.
 
 use std::{
     fs, io,
@@ -19,29 +19,27 @@ use crate::{
     journal::{self, JOURNAL, Journal, Open, Remedy},
 };
 
-/// Directories of runs below the one that is named: a suite has one for each scenario, and one for each
-/// seed in that.
+/// How many directory levels are searched for journals. A suite has one level for scenarios and one for seeds.
 const DEPTH_MAX: usize = 3;
-/// How long a node may take to say how it is.
+/// Timeout of a status request to a node.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
-/// How long a node that was mended may take to answer.
+/// How long a repaired node may take to answer again.
 const COMES_BACK_WITHIN: Duration = Duration::from_secs(30);
-/// How long a process may take to end that was killed.
+/// How long a process may take to exit after SIGKILL.
 const ENDS_WITHIN: Duration = Duration::from_secs(30);
-/// Time between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What came of it, in words.
+/// The outcome of `heal`, as messages for the user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Healed {
-    /// What is whole again.
+    /// One message for each fault that was undone.
     pub mended: Vec<String>,
-    /// What is not, and why.
+    /// One message for each fault that remains, with the reason.
     pub left: Vec<String>,
 }
 
-/// Mends what the journals in `dir` and below it say is broken, and takes away the networks of harnesses
-/// that are gone.
+/// Undoes the open faults in all journals in and below `dir`. Also removes the network namespaces of harness processes
+/// that no longer exist.
 ///
 /// # Errors
 ///
@@ -53,19 +51,17 @@ pub async fn heal(dir: &Path) -> io::Result<Healed> {
     }
     match netns::take_away_left() {
         Ok(names) => {
-            let taken = names
-                .iter()
-                .map(|name| format!("network {name}: taken away"));
+            let taken = names.iter().map(|name| format!("network {name}: removed"));
             healed.mended.extend(taken);
         }
-        Err(error) => healed
-            .left
-            .push(format!("networks of a run that is gone: {error}")),
+        Err(error) => healed.left.push(format!(
+            "cannot remove the networks of an earlier run: {error}"
+        )),
     }
     Ok(healed)
 }
 
-/// Directories with a journal, this one first.
+/// Returns the directories in and below `dir` that contain a journal, parents first.
 fn journals(dir: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     if dir.join(JOURNAL).is_file() {
@@ -77,7 +73,7 @@ fn journals(dir: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     let mut below = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        // What a node stores is large, and its own affair.
+        // Skip the data directories of nodes. They are large and contain no journal.
         let stored = entry.file_name().to_string_lossy().starts_with("node-");
         if entry.file_type()?.is_dir() && !stored {
             below.push(entry.path());
@@ -104,7 +100,7 @@ async fn heal_one(dir: &Path, healed: &mut Healed) -> io::Result<()> {
         return Ok(());
     }
     let journal = Journal::open(dir)?;
-    // What was broken last is mended first.
+    // Undo the faults in reverse order of injection.
     for open in left.open.iter().rev() {
         match mend(open).await {
             Ok(how) => {
@@ -117,7 +113,7 @@ async fn heal_one(dir: &Path, healed: &mut Healed) -> io::Result<()> {
     Ok(())
 }
 
-/// How it was mended, or why it could not be.
+/// Undoes one journaled fault. Returns a description of the repair, or the reason why it failed.
 pub(crate) async fn mend(open: &Open) -> Result<String, String> {
     match &open.remedy {
         Remedy::Command {
@@ -144,7 +140,7 @@ pub(crate) async fn mend(open: &Open) -> Result<String, String> {
                 .map(|()| format!("mended by `{name}`, and it answers"))
                 .map_err(|()| {
                     format!(
-                        "`{name}` has succeeded, and it does not answer at {direct} within \
+                        "`{name}` succeeded, but the node does not answer at {direct} within \
                          {COMES_BACK_WITHIN:?}"
                     )
                 })
@@ -157,7 +153,7 @@ pub(crate) async fn mend(open: &Open) -> Result<String, String> {
             let deadline = Instant::now() + ENDS_WITHIN;
             while process.runs() {
                 if Instant::now() >= deadline {
-                    return Err(format!("it lives on {ENDS_WITHIN:?} after SIGKILL"));
+                    return Err(format!("it is still running {ENDS_WITHIN:?} after SIGKILL"));
                 }
                 sleep(POLL_INTERVAL).await;
             }
@@ -177,7 +173,7 @@ async fn comes_back(direct: &str) -> Result<(), ()> {
     Ok(())
 }
 
-/// Whether a node says of itself how it is.
+/// Returns true if the node answers a status request.
 async fn answers(direct: &str) -> bool {
     let client = crate::tls::client()
         .endpoints([direct])

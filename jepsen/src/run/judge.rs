@@ -1,4 +1,4 @@
-//! Which checkers look at a history.
+//! Selects the checkers that apply to a history, and runs them.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::{
     history::{History, KeyspaceId, NodeId, Op, What, call::Call},
 };
 
-/// What a history is made of, and so which checkers have something to say.
+/// The kinds of operations in a history. They determine which checkers run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Contents {
     registers: bool,
@@ -58,19 +58,20 @@ impl Contents {
     }
 }
 
-/// What the nodes were asked when all was over.
+/// The state of the cluster at the end of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Afterwards<'a> {
-    /// What they said; empty if they were not asked.
+    /// The final state of each replica. Empty if the nodes were not queried.
     pub states: &'a [NodeState],
     /// The nodes that should have answered, by keyspace.
     pub nodes: &'a BTreeMap<KeyspaceId, Vec<NodeId>>,
-    /// The nodes that had a replica all the time, by keyspace. One that is not here has a replica on every node.
+    /// The nodes that had a replica throughout the run, by keyspace. If the default keyspace is missing here, it had a
+    /// replica on every node.
     pub replicas: &'a BTreeMap<KeyspaceId, Vec<NodeId>>,
 }
 
-/// Judges a history with every checker that has something to say about it, and, of a run that is
-/// over, the states of the nodes. Each keyspace is judged by itself. A search gives up after `limit`.
+/// Runs every applicable checker on a history, separately for each keyspace. For a finished run, also compares the
+/// final node states. A checker's search gives up after `limit`.
 pub fn judge(
     history: &History,
     afterwards: Option<Afterwards<'_>>,
@@ -130,7 +131,7 @@ fn judge_one(
         let replicas = afterwards.and_then(|afterwards| afterwards.replicas.get(&keyspace));
         let had_replica = |node: NodeId| match replicas {
             Some(nodes) => nodes.contains(&node),
-            // Before the end of a run nobody knows it of the keyspaces that the run has made.
+            // For keyspaces that the run created, the replicas are unknown until the run has ended.
             None => keyspace == 0,
         };
         findings.push(stale::check_where(history, had_replica));
@@ -155,7 +156,7 @@ mod tests {
         workload::store::UNREADABLE,
     };
 
-    /// Recorded histories as those of keyspaces 1 and on of one run, by time.
+    /// Merges recorded histories in time order into one run. They become keyspaces 1, 2, and so on.
     fn woven(names: &[&str]) -> History {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/revision");
         let mut events: Vec<Event> = Vec::new();
@@ -219,11 +220,11 @@ mod tests {
     fn each_keyspace_is_judged_by_itself_and_proved_by_its_own_events() {
         let good = "good-simulated-register.jsonl";
         let limit = Duration::from_secs(5);
-        // The same revisions twice: no single store can have answered like that.
+        // Both keyspaces have the same revisions. This is valid only if they are checked separately.
         let history = woven(&[good, good]);
         let findings = judge(&history, None, limit);
         for finding in &findings {
-            // Some checkers find nothing of theirs in it, and say so.
+            // A checker that finds no operations of its kind may report `Unknown`.
             assert_ne!(finding.verdict, Verdict::Invalid, "{finding:?}");
         }
         let asked: Vec<_> = findings.iter().map(Finding::name).collect();

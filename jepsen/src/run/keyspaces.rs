@@ -1,4 +1,4 @@
-//! Keyspaces that a run makes for its load, at home in the zones of the cluster in turn.
+//! Creates, queries and drops the keyspaces of a run. Their home zones are assigned round-robin.
 
 use std::{
     collections::BTreeMap,
@@ -16,16 +16,15 @@ use crate::{
     nemesis::{ActiveFaults, Observer},
 };
 
-/// How long making a keyspace may take, and dropping one.
+/// Timeout for creating or dropping a keyspace.
 const MADE_WITHIN: Duration = Duration::from_secs(20);
-/// How long all of them may take to be led from home before the load: longer than a leadership that was won
-/// elsewhere takes to return.
+/// Before the load, how long to wait until every leader is in its home zone. It exceeds the time that a leader elected
+/// elsewhere needs to move home.
 const HOME_WITHIN: Duration = Duration::from_secs(40);
-/// How long a node may take to answer for a keyspace that was named by the host.
+/// How long a node may take to serve a request that selects its keyspace by host name.
 const NAMED_WITHIN: Duration = Duration::from_secs(5);
-/// Written to a keyspace by its name, and read by its host. No client of the load knows this key.
+/// A marker key that is written by keyspace name and read back by host name. The load never uses it.
 const MARK: &str = "jepsen-named-by-host";
-/// Time between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 fn operator(nodes: &[Node]) -> Result<Client, Error> {
@@ -36,11 +35,11 @@ fn operator(nodes: &[Node]) -> Result<Client, Error> {
         .connect_lazy()
 }
 
-/// Makes the keyspaces, and waits until each is led from home.
+/// Creates the keyspaces, and waits until each has its leader in its home zone.
 ///
 /// # Errors
 ///
-/// The cluster refused one ([`RunError::Keyspaces`]), or one is not led from home in time.
+/// Fails if the cluster refuses a keyspace ([`RunError::Keyspaces`]), or a leader does not move home in time.
 pub(super) async fn make(
     keyspaces: &[Keyspace],
     nodes: &[Node],
@@ -57,44 +56,45 @@ pub(super) async fn make(
             ..Default::default()
         };
         if let Err(error) = operator.create_keyspace(name, settings).await {
-            // One of this name may be somebody else's; those before it are not.
+            // Drop only the keyspaces created so far. The one that failed may already exist and belong to another user.
             let dropped = drop_all(&keyspaces[..made], nodes).await;
             let mut left = dropped.map_or_else(
-                |e| format!("; those made before it are left, for they cannot be dropped: {e}"),
+                |e| format!("; the keyspaces created before it remain, because they cannot be dropped: {e}"),
                 |()| String::new(),
             );
-            // One that was never written to can be dropped without force, and nobody loses anything by it.
+            // The keyspace may have been created. A drop without force is safe: it removes only an unused keyspace.
             if error.effect() == Effect::Unknown
                 && let Err(e) = operator.drop_keyspace(name, name, false).await
             {
-                left += &format!(
-                    "; {name} may be there all the same, look for it and drop it by hand: {e}"
-                );
+                left +=
+                    &format!("; {name} may have been created; if it exists, drop it by hand: {e}");
             }
-            let why = format!("keyspace {name} at home in {home}: {error}{left}");
+            let why = format!("keyspace {name} with home zone {home}: {error}{left}");
             return Err(RunError::Keyspaces(why));
         }
         crate::users::admit_load(&operator.keyspace(name)?).await?;
     }
     let begun = Instant::now();
-    while let Some(astray) = astray(keyspaces, nodes, &observer.leaders_of_groups().await) {
+    while let Some(misplaced) = misplaced(keyspaces, nodes, &observer.leaders_of_groups().await) {
         if begun.elapsed() > HOME_WITHIN {
-            return Err(RunError::Setup(format!("{astray}, after {HOME_WITHIN:?}")));
+            return Err(RunError::Setup(format!(
+                "{misplaced}, after {HOME_WITHIN:?}"
+            )));
         }
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// Makes sure that the nodes take a host for the name of a keyspace. Where their domains are others than that of stock
-/// clients, those would all write into the keyspace that clients reach who name none.
+/// Verifies that the nodes select a keyspace by the request's host name. If their keyspace domains do not match, all
+/// stock clients would write to the default keyspace.
 ///
-/// A keyspace that exists is asked for, through the nodes that have it. Whether a node answers by mistake for one that it
-/// lacks is left to the checkers.
+/// This tests only an existing keyspace, through its voters. The checkers detect a node that wrongly answers for a
+/// keyspace of which it has no replica.
 ///
 /// # Errors
 ///
-/// A node that has a replica does not ([`RunError::Setup`]).
+/// Fails with [`RunError::Setup`] if a voter does not serve the keyspace under its host name.
 pub(super) async fn are_named_by_host(
     keyspaces: &[Keyspace],
     nodes: &[Node],
@@ -140,8 +140,8 @@ pub(super) async fn are_named_by_host(
     Ok(())
 }
 
-/// A keyspace that is not led from home, in words.
-fn astray(
+/// Describes the first keyspace whose leader is missing or outside its home zone, if there is one.
+fn misplaced(
     keyspaces: &[Keyspace],
     nodes: &[Node],
     leaders: &BTreeMap<String, (Option<NodeId>, u64)>,
@@ -152,7 +152,7 @@ fn astray(
         match leader {
             Some(node) if node.zone == *home => None,
             Some(node) => Some(format!(
-                "keyspace {name} is at home in {home} and led from {}",
+                "keyspace {name} has home zone {home}, but its leader is in {}",
                 node.zone
             )),
             None => Some(format!("keyspace {name} has no leader")),
@@ -160,14 +160,14 @@ fn astray(
     })
 }
 
-/// The same keyspaces with those who vote in them now, and those who did when they were asked before. Nobody votes, as far
-/// as is known, in those that cannot be asked about.
+/// Returns the keyspaces with their current voters, and with the previous ones in `voters_before`. A keyspace that
+/// cannot be queried gets no voters.
 pub(super) async fn with_voters(
     keyspaces: &[Keyspace],
     nodes: &[Node],
     observer: &Observer,
 ) -> Vec<Keyspace> {
-    // They may have moved: then a node of the beginning would be asked for what it does not have.
+    // Do not keep the old voters. Replicas may have moved, and a node would be queried for data that it lacks.
     let unknown = |keyspace: &Keyspace| Keyspace {
         voters: Vec::new(),
         ..keyspace.clone()
@@ -193,7 +193,8 @@ pub(super) async fn with_voters(
 pub(super) struct Holders {
     /// The keyspaces of the run, with their voters.
     pub(super) keyspaces: Vec<Keyspace>,
-    /// Nodes without a replica of the default keyspace, if the load went there. They only forward requests.
+    /// Nodes without a replica of the default keyspace, which only forward requests. Empty if the load used other
+    /// keyspaces.
     pub(super) forwarders: Vec<NodeId>,
 }
 
@@ -213,7 +214,8 @@ impl Holders {
         }
     }
 
-    /// Asks with `now` until a replica has moved. A keyspace whose voters are not known has not moved.
+    /// Polls `now` until a replica has moved, and returns the new placement. Ignores polls in which the voters of a
+    /// keyspace are unknown.
     pub(super) async fn until_moved<F: Future<Output = Self>>(&self, now: impl Fn() -> F) -> Self {
         loop {
             sleep(POLL_INTERVAL).await;
@@ -225,11 +227,11 @@ impl Holders {
     }
 }
 
-/// Drops them with all their data, from a cluster that stays.
+/// Drops the keyspaces with all their data.
 ///
 /// # Errors
 ///
-/// One is left.
+/// Fails at the first keyspace that cannot be dropped.
 pub(super) async fn drop_all(keyspaces: &[Keyspace], nodes: &[Node]) -> Result<(), Error> {
     if keyspaces.is_empty() {
         return Ok(());
@@ -247,7 +249,7 @@ mod tests {
     use crate::run::fake_node::FakeNode;
 
     #[tokio::test]
-    async fn a_keyspace_is_not_left_although_nobody_said_that_it_was_made() {
+    async fn a_keyspace_is_dropped_if_its_creation_has_an_unknown_outcome() {
         let fake = FakeNode::start(1).await;
         let nodes = [fake.node.clone()];
         let keyspaces = Keyspace::planned(2, &nodes);
@@ -259,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_keyspace_is_astray_until_its_home_leads_it() {
+    fn a_keyspace_is_misplaced_until_its_home_leads_it() {
         let nodes = [(1, "zone-a"), (2, "zone-b")].map(|(id, zone)| Node {
             id,
             zone: zone.to_owned(),
@@ -267,20 +269,20 @@ mod tests {
             direct: String::new(),
         });
         let keyspaces = Keyspace::planned(2, &nodes);
-        let astray = |leaders: &[(&str, Option<NodeId>)]| {
+        let misplaced = |leaders: &[(&str, Option<NodeId>)]| {
             let leaders = leaders
                 .iter()
                 .map(|(name, led)| (name.to_string(), (*led, 1)));
-            astray(&keyspaces, &nodes, &leaders.collect())
+            misplaced(&keyspaces, &nodes, &leaders.collect())
         };
-        assert!(astray(&[]).unwrap().contains("jepsen-1 has no leader"));
-        let elsewhere = astray(&[("jepsen-1", Some(1)), ("jepsen-2", Some(1))]).unwrap();
+        assert!(misplaced(&[]).unwrap().contains("jepsen-1 has no leader"));
+        let elsewhere = misplaced(&[("jepsen-1", Some(1)), ("jepsen-2", Some(1))]).unwrap();
         assert!(
-            elsewhere.contains("jepsen-2 is at home in zone-b and led from zone-a"),
+            elsewhere.contains("jepsen-2 has home zone zone-b, but its leader is in zone-a"),
             "{elsewhere}"
         );
         assert_eq!(
-            astray(&[("jepsen-1", Some(1)), ("jepsen-2", Some(2))]),
+            misplaced(&[("jepsen-1", Some(1)), ("jepsen-2", Some(2))]),
             None
         );
     }

@@ -1,4 +1,4 @@
-//! Asks again and again who leads: for the timeline of the report, and for what is expected of leaders.
+//! Polls the nodes for their leaders. The report's timeline and the `steady` expectation use the result.
 
 use std::{
     collections::BTreeMap,
@@ -17,28 +17,28 @@ use crate::{
     nemesis::Observer,
 };
 
-/// Time between two questions.
+/// Interval at which the nodes are polled for their leaders.
 const ASK_EVERY: Duration = Duration::from_millis(250);
-/// How long the groups of a cluster that serves may be without a leader before a run.
+/// Before the load, how long to wait until every group has a leader.
 const LED_WITHIN: Duration = Duration::from_secs(30);
-/// Changes that are kept: more than any page shows.
+/// Maximum number of recorded leader changes. It is more than a report can show.
 const CHANGES_MAX: usize = 10_000;
 
-/// Who led when.
+/// The leader changes that were observed during a run.
 #[derive(Default)]
 pub struct Leaders {
-    /// The keyspace that clients reach.
+    /// Leader changes of the default keyspace.
     pub all: Vec<Leadership>,
-    /// Each group, in the order in which changes were seen.
+    /// Leader changes of all Raft groups, in the order of observation.
     pub of_groups: Vec<GroupLeadership>,
 }
 
-/// Waits until each group that the nodes know has a leader: a new cluster serves as soon as the keyspace of the
-/// clients is led, and the first election of another group is none that a run is to judge.
+/// Waits until every group has a leader. A new cluster serves as soon as the default keyspace has one. The first
+/// election of another group must not be counted against the run.
 ///
 /// # Errors
 ///
-/// Half a minute was not enough; says for which groups.
+/// Fails after 30 seconds, and names the groups without a leader.
 pub(super) async fn until_all_are_led(observer: &Observer) -> Result<(), String> {
     let begun = Instant::now();
     loop {
@@ -53,18 +53,18 @@ pub(super) async fn until_all_are_led(observer: &Observer) -> Result<(), String>
     }
 }
 
-/// What is missing until all groups are led.
+/// Describes the groups that have no leader. Returns `None` if all have one.
 fn missing(groups: &BTreeMap<String, (Option<NodeId>, u64)>) -> Option<String> {
     let leaderless = groups.iter().filter(|(_, (leader, _))| leader.is_none());
     let names: Vec<&str> = leaderless.map(|(name, _)| name.as_str()).collect();
-    match names.is_empty() {
-        true if groups.is_empty() => Some("no node tells who leads its groups".into()),
-        true => None,
-        false => Some(format!("no leader of {}", names.join(", "))),
+    if groups.is_empty() {
+        Some("no node reports the leaders of its groups".into())
+    } else {
+        (!names.is_empty()).then(|| format!("no leader of {}", names.join(", ")))
     }
 }
 
-/// Notes each change until `stop` says so. Groups are asked for where the nodes know them.
+/// Records every leader change until `stop` is set. If `knows_groups` is true, also records those of each group.
 pub(super) async fn watch_leaders(
     observer: Observer,
     recorder: Arc<Recorder>,
@@ -74,11 +74,11 @@ pub(super) async fn watch_leaders(
     let mut leaders = Leaders::default();
     let mut latest: BTreeMap<String, (Option<NodeId>, u64)> = BTreeMap::new();
     loop {
-        let said = observer.leadership().await;
+        let reported = observer.leadership().await;
         let now = Leadership {
             at_ns: elapsed_ns(&recorder),
-            leader: said.map(|(leader, _)| leader),
-            term: said.map_or(0, |(_, term)| term),
+            leader: reported.map(|(leader, _)| leader),
+            term: reported.map_or(0, |(_, term)| term),
         };
         let changes = &mut leaders.all;
         let same = |last: &Leadership| (last.leader, last.term) == (now.leader, now.term);
@@ -86,13 +86,13 @@ pub(super) async fn watch_leaders(
             changes.push(now);
         }
         if knows_groups {
-            let said = observer.leaders_of_groups().await;
+            let reported = observer.leaders_of_groups().await;
             let at_ns = elapsed_ns(&recorder);
-            for (group, now) in said {
+            for (group, now) in reported {
                 note(&mut leaders.of_groups, &mut latest, group, now, at_ns);
             }
         }
-        // A sender that is gone is an order to stop, too.
+        // A dropped sender also stops the loop.
         if timeout(ASK_EVERY, stop.wait_for(|stopped| *stopped))
             .await
             .is_ok()
@@ -106,8 +106,8 @@ fn elapsed_ns(recorder: &Recorder) -> u64 {
     u64::try_from(recorder.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Notes what was said of a group, if it is new. That the nodes which know most do not answer takes no term
-/// back.
+/// Records a group's leader and term if they have changed. An older term is ignored: it only means that the nodes with
+/// the latest term did not answer.
 fn note(
     changes: &mut Vec<GroupLeadership>,
     latest: &mut BTreeMap<String, (Option<NodeId>, u64)>,
@@ -116,8 +116,8 @@ fn note(
     at_ns: u64,
 ) {
     let known = latest.get(&group).copied();
-    let is_news = known.is_none_or(|known| term >= known.1 && known != (leader, term));
-    if is_news && changes.len() < CHANGES_MAX {
+    let has_changed = known.is_none_or(|known| term >= known.1 && known != (leader, term));
+    if has_changed && changes.len() < CHANGES_MAX {
         latest.insert(group.clone(), (leader, term));
         let led = Leadership {
             at_ns,
@@ -134,9 +134,11 @@ mod tests {
 
     #[test]
     fn all_are_led_when_each_that_is_known_has_a_leader() {
-        let groups = |said: &[(&str, Option<NodeId>)]| {
-            let said = said.iter().map(|(name, led)| (name.to_string(), (*led, 1)));
-            missing(&said.collect())
+        let groups = |reported: &[(&str, Option<NodeId>)]| {
+            let reported = reported
+                .iter()
+                .map(|(name, led)| (name.to_string(), (*led, 1)));
+            missing(&reported.collect())
         };
         assert_eq!(groups(&[("default", Some(2)), ("system", Some(1))]), None);
         assert_eq!(
@@ -149,14 +151,14 @@ mod tests {
     #[test]
     fn changes_are_noted_and_no_term_goes_back() {
         let (mut changes, mut latest) = (Vec::new(), BTreeMap::new());
-        let said = [
+        let reported = [
             (Some(1), 3),
             (Some(1), 3),
             (None, 3),
             (None, 2),
             (Some(2), 4),
         ];
-        for (at_ns, now) in said.into_iter().enumerate() {
+        for (at_ns, now) in reported.into_iter().enumerate() {
             let group = "default".to_owned();
             note(&mut changes, &mut latest, group, now, at_ns as u64);
         }

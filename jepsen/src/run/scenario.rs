@@ -1,5 +1,5 @@
-//! A run as it is asked for: on the command line, by a suite, or by the command that a report
-//! prints to run it again.
+//! The definition of a run. It comes from the command line or from a suite, and can be printed as a command that
+//! repeats the run.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::{
     workload::Workload,
 };
 
-/// Longest time that a run or a part of it may be given.
+/// Upper limit for every duration option.
 const TIME_MAX: Duration = Duration::from_secs(7 * 86_400);
 
 /// Where the nodes run.
@@ -36,13 +36,13 @@ impl ClusterKind {
     }
 }
 
-/// One run.
+/// The command-line options of one run: workload, faults, cluster and conditions for a pass.
 #[derive(Args, Clone, Debug)]
 pub struct Scenario {
     /// What the clients do; see `holdfast-jepsen list`
     #[arg(long, value_name = "NAME", default_value = "register")]
     pub workload: Workload,
-    /// Workloads that run beside it, separated by commas: watch, lease, lock
+    /// Additional workloads that run at the same time, separated by commas: watch, lease, lock
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = parse_beside)]
     pub beside: Vec<Workload>,
     /// Faults to inject, separated by commas, or `none`; see `holdfast-jepsen list`
@@ -113,7 +113,7 @@ pub struct Scenario {
     /// Number of zones [default: one per node]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     pub zones: Option<u64>,
-    /// More nodes, which the nemesis `join` starts: the zone of each, such as zone-a,zone-b. Holdfast only
+    /// Zones of the spare nodes that the nemesis `join` starts, such as zone-a,zone-b. Holdfast only
     #[arg(long, value_name = "ZONES", value_delimiter = ',')]
     pub spares: Vec<String>,
     /// Number of keyspaces to create, with home zones spread over all zones. Each is used from every zone
@@ -169,7 +169,7 @@ impl Default for Scenario {
 }
 
 impl Scenario {
-    /// The same scenario, with the cluster and the duration that its incident needs.
+    /// Returns a copy of the scenario with the cluster layout and the duration that its incident needs.
     pub fn laid_out(&self) -> Self {
         let Some(layout) = self.incident.map(Incident::layout) else {
             return self.clone();
@@ -184,11 +184,11 @@ impl Scenario {
         }
     }
 
-    /// The arguments that every node gets in addition to its addresses.
+    /// Returns the arguments that every node gets in addition to its addresses.
     pub fn server_arguments(&self) -> Vec<String> {
         let of_incident = self.incident.map(|_| Incident::server_arguments());
         let of_incident = of_incident.into_iter().flatten();
-        // Each client of the load signs in, and the run is not about the cost of that.
+        // Use cheap password hashing. Every client signs in, and the run does not measure that cost.
         let of_users = self.has_users().then(|| "--bcrypt-cost=4".to_owned());
         of_incident
             .chain(of_users)
@@ -201,30 +201,30 @@ impl Scenario {
         crate::users::are_wanted() || self.incident == Some(Incident::PermissionEnds)
     }
 
-    /// What is done to the cluster, for people.
+    /// Returns the name of the incident, or the list of nemeses, for display.
     pub fn faults(&self) -> String {
         let incident = self.incident.map(|incident| incident.to_string());
         incident.unwrap_or_else(|| self.nemesis.clone())
     }
 
-    /// The nemeses by name.
+    /// Parses the `--nemesis` list.
     pub fn nemeses(&self) -> Vec<Nemesis> {
         Nemesis::parse_list(&self.nemesis).expect("the list was checked when it was given")
     }
 
-    /// Whether the power of a node may be cut: then what it writes and does not sync is recorded.
+    /// Returns true if a nemesis simulates power cuts. The unsynced writes of each node must then be tracked.
     pub fn cuts_power(&self) -> bool {
         let nemeses = self.nemeses();
         let mut faults = nemeses.iter().flat_map(|nemesis| &nemesis.faults);
         faults.any(|fault| fault.cuts_power())
     }
 
-    /// Keys in use at the same time.
+    /// Returns the number of keys in use at a time: `--keys`, or the workload's default.
     pub fn keys(&self) -> u64 {
         self.keys.unwrap_or(self.workload.default_keys())
     }
 
-    /// Arguments of `holdfast-jepsen` that run this again, the seed included.
+    /// Returns the arguments of `holdfast-jepsen` that repeat this run, including the seed.
     pub fn arguments(&self, seed: u64) -> Vec<String> {
         let mut args = vec!["run".to_owned()];
         let mut flag = |name: &str, value: String| args.push(format!("--{name}={value}"));
@@ -303,7 +303,7 @@ impl Scenario {
         args
     }
 
-    /// The command that runs this again, for a shell.
+    /// Returns the shell command that repeats this run.
     pub fn command(&self, seed: u64) -> String {
         let tls = crate::tls::own_flags().into_iter();
         let tls = tls.map(|word| word.to_string_lossy().into_owned());
@@ -318,7 +318,7 @@ impl Scenario {
     }
 }
 
-/// A word as a POSIX shell reads it.
+/// Quotes a word for a POSIX shell, if necessary.
 fn quote(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_=./,:+@%".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
@@ -327,7 +327,7 @@ fn quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-/// A time with its unit, such as `500ms`, `60s` or `5m`: more than zero, a week at most.
+/// Parses a duration such as `500ms`, `60s` or `5m`. It must be above zero and at most one week.
 pub fn parse_time(text: &str) -> Result<Duration, String> {
     match humantime::parse_duration(text) {
         Ok(time) if !time.is_zero() && time <= TIME_MAX => Ok(time),
@@ -340,7 +340,7 @@ pub fn parse_time(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// A time as the command line reads it.
+/// Formats a duration so that the command line accepts it, such as `1m30s`.
 pub fn spell_time(time: Duration) -> String {
     let spelled = humantime::format_duration(time).to_string();
     spelled.replace(' ', "")

@@ -1,5 +1,5 @@
-//! One run from its scenario to its verdict: makes the directory, starts the cluster, runs, judges,
-//! writes the evidence, and leaves nothing running.
+//! Drives one run from scenario to verdict. It creates the directory, starts the cluster, runs the load, checks the
+//! history, writes the report, and stops everything that it started.
 
 use std::{
     collections::BTreeMap,
@@ -39,12 +39,12 @@ use crate::{
     workload::Settings,
 };
 
-/// How long removing the keys of a run from an existing cluster may take.
+/// Timeout for removing a run's keys from an existing cluster.
 const REMOVED_WITHIN: Duration = Duration::from_secs(10);
 /// File with the events of a run.
 pub const HISTORY: &str = "history.jsonl";
 
-/// Why a run came to no verdict.
+/// A failure that prevented a run from reaching a verdict.
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
     /// The directory of the run cannot be used.
@@ -52,28 +52,28 @@ pub enum SessionError {
     Directory {
         /// Path of the directory.
         path: PathBuf,
-        /// What happened.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// The directory holds a run already.
+    /// The output directory already contains a run.
     #[error("{0} holds a run already; give another --out")]
     Occupied(PathBuf),
     /// The cluster could not be started or reached.
     #[error("{0}")]
     Cluster(String),
-    /// The run broke off.
+    /// The harness failed during the run.
     #[error(transparent)]
     Run(#[from] RunError),
-    /// The judges broke off: a fault of the harness.
+    /// The task that runs the checkers failed, which is a bug in the harness.
     #[error("judging failed: {0}")]
     Judge(#[from] tokio::task::JoinError),
 }
 
-/// Runs a scenario in `dir`, which must not hold a run, and writes its evidence there.
+/// Runs a scenario, and writes its history and report to `dir`. The directory must not contain another run.
 ///
 /// # Errors
 ///
-/// No verdict was reached. The cluster is shut down, and what was seen until then is in `dir`.
+/// Fails if no verdict was reached. The cluster is still shut down, and `dir` has the data recorded so far.
 pub async fn run_scenario(
     scenario: &Scenario,
     seed: u64,
@@ -102,7 +102,7 @@ pub async fn run_scenario(
         observe(scenario, seed, &dir, &cluster, interrupted, started).await
     };
     let concluded = AssertUnwindSafe(observed).catch_unwind().await;
-    // A mistake of the harness is no reason to leave a cluster broken either.
+    // Shut the cluster down even if the harness has panicked, so that no fault remains.
     cluster.shut_down().await;
     concluded.unwrap_or_else(|panic| resume_unwind(panic))
 }
@@ -147,7 +147,7 @@ async fn observe(
         log_bytes_max: scenario.log_mib_max.map(|mib| mib << 20),
         needs_snapshot: scenario.needs_snapshot,
         dir: dir.to_owned(),
-        // Another run against the same cluster, even with the same seed, has other keys.
+        // The start time makes the keys differ from those of other runs on this cluster, even with the same seed.
         prefix: format!("jepsen/{:x}", unix_millis(started)),
         stage: Stage::default(),
     };
@@ -192,13 +192,14 @@ async fn observe(
     if scenario.cluster == ClusterKind::Existing && has_written {
         options.stage.enter("removing the keys of this run");
         let nodes = cluster.nodes();
-        let removed = match options.keyspaces.is_empty() {
-            true => remove_keys(&options.prefix, nodes)
+        let removed = if options.keyspaces.is_empty() {
+            remove_keys(&options.prefix, nodes)
                 .await
-                .map_err(|error| format!("{error}; remove {}/ by hand", options.prefix)),
-            false => keyspaces::drop_all(&options.keyspaces, nodes)
+                .map_err(|error| format!("{error}; remove {}/ by hand", options.prefix))
+        } else {
+            keyspaces::drop_all(&options.keyspaces, nodes)
                 .await
-                .map_err(|error| format!("{error}; drop its keyspaces by hand")),
+                .map_err(|error| format!("{error}; drop its keyspaces by hand"))
         };
         if let Err(left) = removed {
             terminal::note(format_args!(
@@ -233,7 +234,7 @@ async fn observe(
     .await?
 }
 
-/// Restores the backup, if the run has one and has reached its end.
+/// Restores the backup, if the run has one and was not ended early.
 async fn restore(
     scenario: &Scenario,
     options: &Options,
@@ -257,8 +258,7 @@ async fn restore(
     }
 }
 
-/// Removes what a run has written to a cluster that was there before and stays. No judge looks at it
-/// any more.
+/// Deletes a run's keys from an existing cluster. The checkers no longer need them.
 async fn remove_keys(prefix: &str, nodes: &[Node]) -> Result<(), holdfast_client::Error> {
     let client = crate::tls::client()
         .endpoints(nodes.iter().map(|node| &node.endpoint))
@@ -269,7 +269,7 @@ async fn remove_keys(prefix: &str, nodes: &[Node]) -> Result<(), holdfast_client
     Ok(())
 }
 
-/// Starts the cluster of a scenario, or reaches the one that is there.
+/// Starts the cluster of a scenario, or connects to the existing one.
 async fn start(
     scenario: &Scenario,
     seed: u64,
@@ -317,8 +317,9 @@ async fn start(
                 power_cuts: scenario.cuts_power(),
             };
             let topology = Topology::from_environment().map_err(|e| fault(&e))?;
-            let topology =
-                topology.ok_or_else(|| fault(&"this process is in no network of its own"))?;
+            let topology = topology.ok_or_else(|| {
+                fault(&"this process is not in a network namespace of the harness")
+            })?;
             let cluster = NetnsCluster::attach(topology, options).await;
             Arc::new(cluster.map_err(|e| fault(&e))?)
         }

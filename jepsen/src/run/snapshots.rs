@@ -1,5 +1,5 @@
-//! Whether a node got a snapshot, where a run is made to show what comes of that: a log that is as short as one
-//! hopes purges nothing if the load was too slow, and the run has then shown nothing.
+//! Checks that a node received a snapshot, for runs that test snapshots. If the load is too slow, even a short log is
+//! never purged, and the run proves nothing.
 
 use std::{
     fs::File,
@@ -10,10 +10,10 @@ use std::{
 
 use crate::cluster::Cluster;
 
-/// What a node of Holdfast says once it has one.
+/// The message that a Holdfast node logs after it has installed a snapshot.
 const INSTALLED: &str = "snapshot installed";
 
-/// Why it cannot be said that a node got a snapshot; `None` if one did.
+/// Returns the reason if the nodes' logs show no installed snapshot, and `None` if they show one.
 pub(super) async fn lacking(
     cluster: &Arc<dyn Cluster>,
 ) -> Result<Option<String>, tokio::task::JoinError> {
@@ -23,17 +23,17 @@ pub(super) async fn lacking(
         [] => {
             Some("whether a node got a snapshot cannot be told without the nodes' logs".to_owned())
         }
-        logs if logs.iter().any(|log| tells_of_one(log)) => None,
+        logs if logs.iter().any(|log| mentions_snapshot(log)) => None,
         _ => Some("no node got a snapshot".to_owned()),
     })
     .await
 }
 
-fn tells_of_one(log: &Path) -> bool {
+fn mentions_snapshot(log: &Path) -> bool {
     let lines = File::open(log).map(|log| BufReader::new(log).split(b'\n'));
     let lines = lines.into_iter().flatten().map_while(Result::ok);
     let mut lines = lines.map(|line| String::from_utf8_lossy(&line).contains(INSTALLED));
-    lines.any(|tells| tells)
+    lines.any(|found| found)
 }
 
 #[cfg(test)]
@@ -46,14 +46,14 @@ mod tests {
     fn a_snapshot_counts_once_it_is_installed() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("node-1.log");
-        assert!(!tells_of_one(&log), "there is no log");
+        assert!(!mentions_snapshot(&log), "there is no log");
         fs::write(
             &log,
             "\u{fffd} INFO installing a snapshot group=2 index=7\n",
         )
         .unwrap();
-        assert!(!tells_of_one(&log));
+        assert!(!mentions_snapshot(&log));
         fs::write(&log, b"\xff\nINFO snapshot installed group=2 index=7\n").unwrap();
-        assert!(tells_of_one(&log));
+        assert!(mentions_snapshot(&log));
     }
 }

@@ -1,4 +1,4 @@
-//! The clients of a run: each asks one thing after the other and tells what it saw.
+//! The workers of a run. Each sends one operation at a time, and records it in the history.
 
 use std::{
     sync::{
@@ -24,46 +24,45 @@ use crate::{
     },
 };
 
-/// Pause after a request that reached nobody, so that a dead node is not asked in a busy loop.
+/// Pause after a request that reached no node, so that a dead node is not retried in a busy loop.
 pub(super) const UNAVAILABLE_PAUSE: Duration = Duration::from_millis(200);
 
-/// Domain below which the host of a request names a keyspace, where a node is not told another.
+/// The server's default keyspace domain. A request to the host `NAME.localhost` selects the keyspace `NAME`.
 pub(super) const DOMAIN: &str = "localhost";
 
-/// Numbers of processes. One that does not know its outcome is done, and its worker goes on as
-/// another.
+/// Allocates Jepsen process numbers. After an operation with unknown outcome, a worker continues under a new number.
 pub struct Processes(AtomicU64);
 
 impl Processes {
-    /// Numbers after those of the first workers.
+    /// Creates an allocator that starts at `workers`, because the initial workers use the lower numbers.
     pub fn after(workers: u64) -> Self {
         Self(AtomicU64::new(workers))
     }
 
-    /// A number that nobody has.
+    /// Returns an unused process number.
     pub fn fresh(&self) -> u64 {
         self.0.fetch_add(1, Ordering::Relaxed)
     }
 }
 
-/// One client with its place in the history.
+/// A client that executes operations and records them in the history.
 pub struct Worker {
-    /// Its present process.
+    /// The worker's current process number in the history.
     pub process: u64,
-    /// Node that it talks to; 0 for any.
+    /// The node that the worker is bound to, or 0 for any node.
     pub node: NodeId,
-    /// Keyspace that it asks.
+    /// The keyspace that the worker uses, or 0 for the default one.
     pub keyspace: KeyspaceId,
-    /// Carries operations out.
+    /// Executes the operations against the cluster.
     pub store: Store,
-    /// Where events go.
+    /// Writes the worker's events to the history.
     pub recorder: Arc<Recorder>,
-    /// Where its next process number comes from.
+    /// Supplies a new process number after an operation with unknown outcome.
     pub processes: Arc<Processes>,
 }
 
 impl Worker {
-    /// Asks one thing and records both events. Returns the completion.
+    /// Executes one operation, and records its invocation and completion. Returns the completion.
     pub async fn ask(&mut self, op: &Op, last: bool) -> ClientEvent {
         self.asked(op, last).await.0
     }
@@ -108,15 +107,15 @@ impl Worker {
         completion
     }
 
-    /// Works until `stop` says so. `every` is the time between the beginnings of two operations;
-    /// zero for as fast as answers come.
+    /// Executes generated operations until `stop` is set. `every` is the time between the starts of two operations.
+    /// Zero means no rate limit.
     pub async fn work(
         mut self,
         mut generator: Generator,
         every: Duration,
         mut stop: watch::Receiver<bool>,
     ) {
-        // Workers do not all begin at once.
+        // Stagger the workers, so that they do not all start at once.
         let mut next = Instant::now() + every.mul_f64((self.process % 16) as f64 / 16.0);
         while !*stop.borrow() {
             if !every.is_zero() {
@@ -124,7 +123,7 @@ impl Worker {
                     () = sleep_until(next) => {}
                     _ = stop.wait_for(|stopped| *stopped) => return,
                 }
-                // After a stall the rate goes on; what was missed is not made up for.
+                // After a stall, continue at the normal rate. Do not send a burst to catch up.
                 next = (next + every).max(Instant::now());
             }
             let op = generator.draw();
@@ -140,28 +139,30 @@ impl Worker {
     }
 }
 
-/// What the client of a worker is like.
+/// The configuration of a worker's client.
 #[derive(Clone, Copy, Debug)]
 pub struct Asks<'a> {
-    /// The node that it is bound to: it makes each request once, so that the history shows what a request did. One that
-    /// is not bound goes to any node and repeats what is safe to repeat.
+    /// The node to bind to. A bound client never retries, so the history shows the effect of each request. An unbound
+    /// client uses any node, and retries when that is safe.
     pub node: Option<&'a Node>,
-    /// The keyspace that it asks, if the run has made some.
+    /// The keyspace to use, or `None` for the default one.
     pub keyspace: Option<&'a Keyspace>,
-    /// It sends no retry ids, as the clients of etcd, and names its keyspace by the host that it asks.
+    /// If true, the client behaves like a stock etcd client: it sends no retry ids, and selects its keyspace by host
+    /// name.
     pub stock: bool,
 }
 
-/// The client of a worker.
+/// Builds the client of a worker. It connects on first use.
 pub fn client(nodes: &[Node], asks: Asks<'_>, settings: &Settings) -> Result<Client, Error> {
     let mut builder = crate::users::as_load(crate::tls::client())
         .discover(false)
         .retry_ids(!asks.stock)
         .timeout(settings.timeout);
     if let Some(Keyspace { name, .. }) = asks.keyspace {
-        builder = match asks.stock {
-            true => builder.authority(format!("{name}.{DOMAIN}")),
-            false => builder.keyspace(name),
+        builder = if asks.stock {
+            builder.authority(format!("{name}.{DOMAIN}"))
+        } else {
+            builder.keyspace(name)
         };
     }
     match asks.node {

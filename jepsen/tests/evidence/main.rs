@@ -1,4 +1,4 @@
-//! What a run leaves behind, from the recorder to the page, for a made-up run.
+//! Tests of a run's output files, from the recorder to the HTML report, on a synthetic run.
 
 mod sample;
 
@@ -12,13 +12,13 @@ use holdfast_jepsen::{
 
 const SEED: u64 = 7;
 
-/// The page of a history is kept in cargo's directory for such files, to be looked at.
+/// Saves a page in cargo's temporary directory for tests, so that a developer can open it.
 fn keep(name: &str, page: &str) {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
     fs::write(dir.join(name), page).expect("cargo made its directory");
 }
 
-/// A page loads nothing: no script, no address in an attribute but places on the page itself.
+/// Asserts that a page has no script and loads no external resource.
 fn assert_self_contained(page: &str) {
     for forbidden in [
         "<script", "<link", "<img", "<iframe", "@import", "http://", "https://", "//cdn",
@@ -33,7 +33,7 @@ fn assert_self_contained(page: &str) {
     }
 }
 
-/// Every element that is opened is closed, in order.
+/// Asserts that all HTML elements are closed and correctly nested.
 fn assert_balanced(page: &str) {
     let mut open = Vec::new();
     let mut rest = page;
@@ -104,7 +104,7 @@ fn a_run_leaves_its_files() {
     }
 }
 
-/// Where a text is in a page.
+/// Returns the byte offset of `text` in `page`. Panics if it is missing.
 fn place(page: &str, text: &str) -> usize {
     page.find(text)
         .unwrap_or_else(|| panic!("{text} is not there"))
@@ -118,7 +118,7 @@ fn an_invalid_report_tells_its_story_first() {
     let page = report::render(&sample, &results);
     let sentence = story::tell(&sample, &results);
     for part in [
-        "At least 1 acknowledged write is gone",
+        "At least 1 acknowledged write is lost",
         "after fault",
         "proved by event",
     ] {
@@ -136,11 +136,11 @@ fn an_invalid_report_tells_its_story_first() {
     ];
     let places = order.map(|text| place(&page, text));
     assert!(places.is_sorted(), "{places:?}");
-    // What follows the timeline is folded.
+    // In the report of an invalid run, the detail sections are collapsed.
     let after = &page[place(&page, "Drawing and events")..];
     assert!(!after.contains("<details class=\"part\" open>"));
     assert!(page.contains(" UTC"));
-    // A valid one shows its figures.
+    // In the report of a valid run, the sections with figures are expanded.
     let valid = sample::valid_findings();
     let results = Results::new(sample::run(SEED), &sample, valid);
     let page = report::render(&sample, &results);
@@ -189,7 +189,7 @@ fn time_without_writes_is_the_outage() {
     {
         assert_eq!(fault.nemesis, nemesis);
         let rto = fault.rto_ns.unwrap() as f64 / 1e9;
-        // A write may be answered up to 40 ms later than it could, and writes are 20 ms apart.
+        // The tolerance covers up to 40 ms of extra latency, and the 20 ms between writes.
         assert!(
             (outage..outage + 0.35).contains(&rto),
             "fault {}: {rto} s for {outage} s",
@@ -218,7 +218,7 @@ fn the_page_of_a_long_history_stays_small() {
     assert_self_contained(&page);
 }
 
-/// An hour with a fault every ten seconds: labels that would lie on others are left out.
+/// Renders one hour with a fault every ten seconds. Labels that would overlap must be omitted.
 #[test]
 fn labels_of_many_faults_do_not_overlap() {
     println!("seed {SEED}");
@@ -246,7 +246,7 @@ fn labels_of_many_faults_do_not_overlap() {
             labels += 1;
         }
     }
-    // Two plots with two rows of numbers.
+    // Each of the two plots must have two rows with more than 20 labels each.
     assert!(labels > 2 * 2 * 20, "{labels}");
 }
 
@@ -260,7 +260,7 @@ fn a_run_without_anything_has_a_page() {
     assert_eq!(results.verdict(), Verdict::Unknown);
     let page = report::render(&empty, &results);
     assert_balanced(&page);
-    assert!(page.contains("no checker looked at the history"));
+    assert!(page.contains("no checker ran on the history"));
     let mut words = page.split(|c: char| !c.is_alphanumeric());
     assert!(!words.any(|word| word == "NaN" || word == "inf"));
 }

@@ -1,5 +1,5 @@
-//! A made-up run, seeded: clients on registers, faults with outages of known length, and anomalies
-//! that name its events.
+//! A synthetic, seeded run: register operations, faults with outages of known length, and anomalies that refer to its
+//! events.
 
 use holdfast_jepsen::{
     checker::{Anomaly, Edge, Finding, Verdict},
@@ -12,10 +12,9 @@ use holdfast_jepsen::{
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-/// Nanoseconds of a second.
 const SECOND: u64 = 1_000_000_000;
 
-/// A fault: begin, until when no write succeeds, and healing, in seconds.
+/// The sample's faults as (nemesis, start time, length of the write outage, healing time). Times are in seconds.
 pub const OUTAGES: [(&str, u64, f64, u64); 5] = [
     ("kill-leader", 8, 1.6, 14),
     ("partition-majority-ring", 20, 0.7, 26),
@@ -24,7 +23,7 @@ pub const OUTAGES: [(&str, u64, f64, u64); 5] = [
     ("kill-leader", 51, 1.1, 55),
 ];
 
-/// A history of about so many operations in a minute.
+/// Generates a history of one minute with approximately the given number of operations.
 pub fn history(seed: u64, operations: usize) -> History {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut events: Vec<(u64, What)> = Vec::new();
@@ -114,7 +113,7 @@ pub fn history(seed: u64, operations: usize) -> History {
     in_order(events)
 }
 
-/// A write a second, and so many faults, one every ten seconds, of six nemeses in turn.
+/// Generates a history with one write per second and one fault every ten seconds. The faults cycle through six nemeses.
 pub fn long_history(faults: u64) -> History {
     let nemeses = [
         "kill-leader",
@@ -161,7 +160,7 @@ pub fn long_history(faults: u64) -> History {
     in_order(events)
 }
 
-/// Gives events their order and their indices.
+/// Sorts events by time and numbers them.
 fn in_order(mut events: Vec<(u64, What)>) -> History {
     events.sort_by_key(|event| event.0);
     let events = events.into_iter().zip(0..);
@@ -180,7 +179,7 @@ fn operation(rng: &mut StdRng, value: i64) -> (Op, Reply) {
         modified: value,
         version: 4,
     };
-    // Without revisions nothing can be counted: what was lost is what the findings say.
+    // With revision 0, lost writes cannot be counted from the history. So only the findings determine the loss.
     let reply = |data| Reply { revision: 0, data };
     match rng.random_range(0..10) {
         0..4 => (
@@ -212,7 +211,7 @@ fn fault(nemesis: &str, fault: u64, phase: Phase, nodes: Vec<u64>, detail: &str)
     })
 }
 
-/// Transactions of processes 1000 to 1003 whose reads contradict each other.
+/// Adds transactions of processes 1000 to 1003 whose reads contradict each other.
 fn transactions(events: &mut Vec<(u64, What)>) {
     let append = |key, value| Step::Append { key, value };
     let read = |key| Step::Read { key };
@@ -283,7 +282,7 @@ fn transactions(events: &mut Vec<(u64, What)>) {
     }
 }
 
-/// Findings that name events of the history.
+/// Returns sample findings whose anomalies refer to events of the history.
 pub fn findings(history: &History) -> Vec<Finding> {
     let txns: Vec<_> = history
         .operations()
@@ -378,7 +377,7 @@ pub fn findings(history: &History) -> Vec<Finding> {
     ]
 }
 
-/// What was run, as a runner would tell it.
+/// Returns the description of the sample run.
 pub fn run(seed: u64) -> Run {
     Run {
         workload: "register".to_owned(),
@@ -432,7 +431,7 @@ pub fn run(seed: u64) -> Run {
     }
 }
 
-/// A checker that has found nothing.
+/// Returns the finding of one checker without anomalies.
 pub fn valid_findings() -> Vec<Finding> {
     vec![Finding::new("revision", 6_000, "nothing found", Vec::new())]
 }

@@ -1,21 +1,23 @@
-//! Times in which a quorum existed and no write succeeded, and whose they are.
+//! Finds the periods in which a quorum existed but no write succeeded, and attributes each to a fault.
 
 use super::{FaultReport, Span, is_write};
 use crate::history::Kind;
 
-/// A time without a successful write and with a quorum.
+/// A period with a quorum but without a successful write.
 #[derive(Clone, Copy, Debug)]
 struct Outage {
     from: u64,
     to: u64,
-    /// A write succeeded at its end.
+    /// True if a successful write ended the outage.
     ended: bool,
-    /// The fault whose it is, by position, and how far from its begin that began.
+    /// The fault that the outage is attributed to: the distance between their start times, and the fault's index.
     owner: Option<(u64, usize)>,
 }
 
-/// Gives each outage of the load to one fault, and notes the longest of each. Returns the longest of
-/// all, from the begin of the fault whose it is, if anything was broken.
+/// Attributes each outage to at most one fault, and stores each fault's longest outage in its report.
+///
+/// Returns the longest outage of the run, counted from the start of its fault at the earliest. Returns `None` if no
+/// fault was measured.
 pub(super) fn attribute(
     faults: &mut [FaultReport],
     load: &[&Span<'_>],
@@ -58,7 +60,7 @@ pub(super) fn attribute(
     faults.iter().any(measured).then_some(longest)
 }
 
-/// The times between successes, without those that had no quorum.
+/// Returns the intervals between successful writes, excluding the time without a quorum.
 fn outages(
     successes: &[u64],
     without_quorum: &[(u64, u64)],

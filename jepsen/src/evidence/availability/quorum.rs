@@ -1,10 +1,10 @@
-//! When faults took so many nodes that there was no quorum.
+//! Computes the periods in which faults left the cluster without a quorum. A fault makes nodes unavailable as follows:
 //!
 //! ```text
 //!                        Begin                         Broken           Healed
-//!   nodes that it names    ┣━━━━━━━━━━━━━━━━━━━━━━━━━━━━━┿━━━━━━━━━━━━━━━━┫
-//!   others that it takes   ┣━━━━━━━━━━━━━━━━━━━━━━━━━━━━━┫
-//!   a minority that lags               ┣━━━━━━━━━━━━━━━━━┫   while the leader is gone too
+//!   its target nodes       ┣━━━━━━━━━━━━━━━━━━━━━━━━━━━━━┿━━━━━━━━━━━━━━━━┫
+//!   other nodes it stops   ┣━━━━━━━━━━━━━━━━━━━━━━━━━━━━━┫
+//!   a minority that lags               ┣━━━━━━━━━━━━━━━━━┫   while the leader is also down
 //! ```
 
 use std::collections::BTreeMap;
@@ -15,17 +15,21 @@ use crate::{
     nemesis::radius::{lagging_by_name, taken_by_name},
 };
 
-/// A node that a fault takes, since when and until when.
+/// A node that a fault makes unavailable, with the start and end time.
 type Taken = (NodeId, u64, u64);
 
-/// What a fault takes of a cluster of so many nodes, in a run that ends then.
+/// Returns when a fault makes each node unavailable. `nodes` is the size of the cluster, and `end` is the end of the
+/// run.
 fn taken(report: &FaultReport, nodes: u64, end: u64) -> Vec<Taken> {
     let healed = report.healed_ns.unwrap_or(end);
     let broken = report.broken_ns.unwrap_or(healed);
     let named = taken_by_name(&report.nemesis, &report.nodes, nodes).into_iter();
-    let named = named.map(|node| match report.nodes.contains(&node) {
-        true => (node, report.begin_ns, healed),
-        false => (node, report.begin_ns, broken),
+    let named = named.map(|node| {
+        if report.nodes.contains(&node) {
+            (node, report.begin_ns, healed)
+        } else {
+            (node, report.begin_ns, broken)
+        }
     });
     let (lagging, time) = lagging_by_name(&report.nemesis, &report.nodes, nodes);
     let since = broken.saturating_sub(time.as_nanos() as u64);
@@ -33,7 +37,7 @@ fn taken(report: &FaultReport, nodes: u64, end: u64) -> Vec<Taken> {
     named.chain(lagging).collect()
 }
 
-/// When there was no quorum, in order, within some time.
+/// Returns the periods without a quorum between `start` and `end`, in time order.
 pub(super) fn without_quorum(
     faults: &[FaultReport],
     nodes: u64,
@@ -46,7 +50,7 @@ pub(super) fn without_quorum(
             changes.push((to.clamp(start, end), node, false));
         }
     }
-    // A node that one fault gives back and another takes at the same time stays taken.
+    // If one fault ends on a node just as another begins, the node stays unavailable.
     changes.sort_unstable_by_key(|&(at, node, taken)| (at, !taken, node));
     let mut taken: BTreeMap<NodeId, u32> = BTreeMap::new();
     let mut since = None;

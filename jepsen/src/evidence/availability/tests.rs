@@ -1,4 +1,4 @@
-//! Hand-made histories with gaps of known length.
+//! Tests of the availability figures, on synthetic histories with write gaps of known length.
 
 use super::*;
 use crate::history::{ClientEvent, Data, Event, FaultEvent, Op, Reply, What};
@@ -10,7 +10,7 @@ const MS: u64 = 1_000_000;
 struct Timeline(Vec<(u64, What)>);
 
 impl Timeline {
-    /// An operation of a process of its own, since `from` until `to`.
+    /// Adds an operation on a new process. It starts at `from` ms and ends at `to` ms, if `to` is given.
     fn op(mut self, op: &Op, from: u64, to: Option<u64>, kind: Kind) -> Self {
         let process = self.0.len() as u64;
         let mut push = |at, kind| {
@@ -33,7 +33,7 @@ impl Timeline {
         self
     }
 
-    /// Writes that take 1 ms each and end at these times.
+    /// Adds one successful write of 1 ms for each end time in `ends`.
     fn writes(self, ends: impl IntoIterator<Item = u64>) -> Self {
         ends.into_iter().fold(self, |timeline, end| {
             timeline.op(&write(end), end - 1, Some(end), Kind::Ok)
@@ -98,7 +98,7 @@ fn the_longest_gap_counts_from_the_begin() {
         .writes((2_410..=9_000).step_by(10))
         .measure();
     let fault = &measured.faults[0];
-    // From the last success after the begin, at 1,010, to the next one, at 2,410.
+    // The gap runs from the last successful write, at 1,010 ms, to the next one, at 2,410 ms.
     assert_eq!(fault.rto_ns, Some(1_400 * MS));
     assert_eq!(fault.first_write_ns, Some((2_410 - 1_020) * MS));
     assert_eq!(fault.window_end_ns, 8_100 * MS);
@@ -107,7 +107,7 @@ fn the_longest_gap_counts_from_the_begin() {
     assert_eq!(fault.steps, ["Begin", "Broken", "Heal", "Healed"]);
     assert_eq!(measured.rto_max_ns, Some(1_400 * MS));
 
-    // No success after the begin: the gap is counted from the begin, not from the success before.
+    // The last successful write precedes the fault, so the gap is counted from the start of the fault.
     let measured = Timeline::default()
         .writes([500])
         .fault(1, &whole(1_000, 1_020, 3_000, 3_100))
@@ -136,7 +136,7 @@ fn only_writes_that_succeed_end_a_gap() {
             Some(1_500),
             Kind::Ok,
         )
-        // Begun before it was broken: it ends the gap, but is not the first write after.
+        // This write began before the fault was injected. It ends the gap, but does not count for `first_write_ns`.
         .op(&write(3), 1_005, Some(1_700), Kind::Ok)
         .writes((1_750..=9_000).step_by(10))
         .measure();
@@ -156,12 +156,12 @@ fn the_window_ends_with_the_grace_the_next_fault_or_the_load() {
         .fault(1, &whole(1_000, 1_001, 2_000, 2_001))
         .fault(2, &whole(4_000, 4_001, 5_000, 5_001));
     assert_eq!(end(two), 4_000);
-    // A fault that begins before this one has healed does not end its window.
+    // A fault that begins before the first one has healed does not end the first one's window.
     let overlapping = steady()
         .fault(1, &whole(1_000, 1_001, 2_000, 2_001))
         .fault(2, &whole(1_500, 1_501, 5_000, 5_001));
     assert_eq!(end(overlapping), 7_001);
-    // Nor does one that was skipped.
+    // A skipped fault does not end the window of the earlier fault.
     let skipped = steady()
         .fault(1, &whole(1_000, 1_001, 2_000, 2_001))
         .fault(2, &[(4_000, Phase::Begin), (4_000, Phase::Skipped)]);
@@ -197,7 +197,7 @@ fn nothing_is_measured_without_a_fault_or_without_writes() {
     assert_eq!(skipped.faults[0].skipped.as_deref(), Some("Skipped"));
     assert!(!skipped.faults[0].applied());
     assert_eq!((skipped.faults[0].rto_ns, skipped.rto_max_ns), (None, None));
-    // A fault that has had no effect costs nothing, and ends nobody's window.
+    // A fault without effect has no RTO, and does not end the window of the earlier fault.
     let nothing = [
         (4_000, Phase::Begin),
         (4_001, Phase::Broken),
@@ -272,12 +272,12 @@ fn final_reads_are_no_part_of_the_load() {
     assert_eq!(measured.operations.keys().collect::<Vec<_>>(), ["write"]);
 }
 
-/// One fault that takes these nodes.
+/// Adds a `kill-leader` fault on the given nodes.
 fn kill(timeline: Timeline, fault: u64, nodes: &[NodeId], phases: &[(u64, Phase)]) -> Timeline {
     make("kill-leader", timeline, fault, nodes, phases)
 }
 
-/// One fault of this name that hits these nodes.
+/// Adds a fault of the given nemesis on the given nodes.
 fn make(
     nemesis: &str,
     timeline: Timeline,
@@ -298,8 +298,8 @@ fn make(
 }
 
 #[test]
-fn time_without_a_quorum_stands_apart() {
-    // Two of three nodes are down for 4 s. They write again 600 ms after they are back.
+fn time_without_a_quorum_is_reported_separately() {
+    // Two of three nodes are down for 4 s. Writes succeed again 600 ms after the nodes return.
     let timeline = Timeline::default().writes((10..=1_000).step_by(10));
     let timeline = kill(timeline, 1, &[1, 3], &whole(1_005, 1_020, 5_000, 5_005));
     let measured = timeline.writes((5_605..=12_000).step_by(10)).measure();
@@ -307,26 +307,26 @@ fn time_without_a_quorum_stands_apart() {
     assert_eq!(measured.faults[0].rto_ns, Some(600 * MS));
     assert!(!measured.faults[0].rto_open);
     assert_eq!(measured.without_quorum_ns, 4_000 * MS);
-    // The same with one of them down is an outage that can be survived.
+    // With only one node down, a quorum exists, so the whole gap counts as recovery time.
     let timeline = Timeline::default().writes((10..=1_000).step_by(10));
     let timeline = kill(timeline, 1, &[3], &whole(1_005, 1_020, 5_000, 5_005));
     let measured = timeline.writes((5_605..=12_000).step_by(10)).measure();
     assert_eq!(measured.rto_max_ns, Some(4_600 * MS));
     assert_eq!(measured.without_quorum_ns, 0);
-    // Two faults together take what neither takes alone.
+    // Two overlapping faults on different nodes cause a loss of quorum together.
     let timeline = Timeline::default().writes((10..=1_000).step_by(10));
     let timeline = kill(timeline, 1, &[3], &whole(1_005, 1_020, 5_000, 5_005));
     let timeline = kill(timeline, 2, &[1], &whole(1_205, 1_220, 3_000, 3_005));
     let measured = timeline.writes((3_105..=12_000).step_by(10)).measure();
     assert_eq!(measured.without_quorum_ns, 1_800 * MS);
-    // 200 ms until the second fault, 100 ms when it is healed.
+    // The gap lasts 200 ms before the second fault, and 100 ms after that fault is healed.
     assert_eq!(measured.faults[0].rto_ns, Some(200 * MS));
     assert!(measured.faults[0].rto_open);
     assert_eq!(measured.rto_max_ns, Some(200 * MS));
 }
 
-/// Writes stop when the fault begins, and go on so many milliseconds after it began. Returns the time without writes, and
-/// that without a quorum.
+/// Simulates writes that stop when the fault begins and resume `after` ms later. Returns the time without writes and
+/// the time without a quorum, in milliseconds.
 fn stopped(nemesis: &str, nodes: &[NodeId], phases: [u64; 4], after: u64) -> (u64, u64) {
     let [begin, broken, heal, healed] = phases;
     let timeline = Timeline::default().writes((10..=begin).step_by(10));
@@ -349,7 +349,7 @@ fn nodes_that_are_restarted_in_turn_leave_a_quorum() {
 #[test]
 fn nodes_that_are_back_when_a_fault_is_broken_are_a_quorum_again() {
     for nemesis in ["lose-log", "old-copy-follower"] {
-        // All but node 2 are back after 4 s, and it takes them 700 ms more to write.
+        // All nodes except node 2 return after 4 s. The first write succeeds 700 ms later.
         let measured = stopped(nemesis, &[2], [1_000, 5_000, 9_000, 9_001], 4_700);
         assert_eq!(measured, (700, 4_000), "{nemesis}");
     }
@@ -357,7 +357,8 @@ fn nodes_that_are_back_when_a_fault_is_broken_are_a_quorum_again() {
 
 #[test]
 fn a_leader_that_goes_while_a_minority_is_paused_leaves_no_quorum() {
-    // The leader goes 1,900 ms after the begin, the minority 2,600 ms later, and 500 ms later somebody writes.
+    // The leader stops 1,900 ms after the fault begins. The minority resumes 2,600 ms later. A write succeeds after
+    // another 500 ms.
     let phases = [1_000, 5_500, 9_000, 9_100];
     let (rto, without) = stopped("lagging-candidate", &[3], phases, 5_000);
     assert_eq!((rto, without), (1_900, 2_600));
@@ -365,7 +366,7 @@ fn a_leader_that_goes_while_a_minority_is_paused_leaves_no_quorum() {
 
 #[test]
 fn an_outage_belongs_to_one_fault() {
-    // The second fault begins while the first one still holds, and stops the writes.
+    // The second fault begins while the first one is still active, and stops the writes.
     let timeline = Timeline::default().writes((10..=2_000).step_by(10));
     let timeline = kill(timeline, 1, &[1], &whole(1_000, 1_010, 6_000, 6_010));
     let timeline = kill(timeline, 2, &[1], &whole(2_005, 2_010, 5_000, 5_010));
@@ -380,7 +381,7 @@ fn an_outage_belongs_to_one_fault() {
 fn an_outage_outside_of_all_windows_counts_for_the_run() {
     let timeline = Timeline::default().writes((10..=9_000).step_by(10));
     let timeline = kill(timeline, 1, &[1], &whole(1_000, 1_010, 2_000, 2_010));
-    // The window ends at 7,010; for no reason there is no write from 9,000 to 9,900.
+    // The fault's window ends at 7,010 ms. An unrelated gap in writes follows from 9,000 to 9,900 ms.
     let measured = timeline.writes((9_900..=14_000).step_by(10)).measure();
     assert_eq!(measured.faults[0].rto_ns, Some(10 * MS));
     assert_eq!(measured.rto_max_ns, Some(900 * MS));

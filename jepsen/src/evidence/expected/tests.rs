@@ -1,4 +1,4 @@
-//! What is expected is judged, and what is not as it should be is found.
+//! Tests that each expectation accepts a good run and reports a violation.
 
 use super::*;
 use crate::{
@@ -76,7 +76,7 @@ fn event(history: &mut History, seconds: f64, what: What) {
     });
 }
 
-/// The events in the order of their times, with a write in the beginning and in the end.
+/// Adds a write at the start and at the end, then sorts and numbers the events.
 fn complete(mut history: History) -> History {
     write(&mut history, (0.0, 0.01), Kind::Ok, None);
     write(&mut history, (19.9, 20.0), Kind::Ok, None);
@@ -117,7 +117,7 @@ fn run(expected: Expected, groups: Vec<GroupLeadership>) -> Run {
     }
 }
 
-/// Verdict and names of the anomalies of a whole run.
+/// Judges a run, and returns its verdict and the names of its anomalies.
 fn judged(
     expected: Expected,
     groups: Vec<GroupLeadership>,
@@ -144,7 +144,7 @@ fn a_leader_that_nothing_was_wrong_with_must_not_be_deposed() {
     assert_eq!(judged(STEADY, quiet(), History::default()), valid());
     for after in [
         led("default", 9.0, 2, 4),
-        // An election that the same node wins, and one that nobody wins.
+        // A new term counts even if the same node wins, or no node wins.
         led("default", 9.0, 1, 4),
         led("default", 9.0, None, 4),
         led("system", 9.0, 3, 2),
@@ -166,7 +166,7 @@ fn that_the_leader_is_not_known_for_a_while_is_no_election() {
     assert_eq!(judged(STEADY, groups, History::default()), valid());
 }
 
-/// What becomes of an election at 5.3 s that deposes node 1, beside a fault from 5 to 9 s.
+/// Judges a run in which node 1 loses leadership at 5.3 s, while the given fault is active from 5 s to 9 s.
 fn beside(nemesis: &str, nodes: &[NodeId]) -> (Verdict, Vec<String>) {
     let mut history = History::default();
     fault(&mut history, nemesis, nodes, (5.0, 9.0));
@@ -219,7 +219,7 @@ fn a_fault_excuses_nothing_after_its_end_or_before_its_begin() {
 }
 
 #[test]
-fn who_replaced_a_dead_leader_is_as_safe_as_that_one_was() {
+fn the_successor_of_a_dead_leader_must_not_be_deposed() {
     let mut history = History::default();
     fault(&mut history, "kill-leader-silently", &[1], (5.0, 9.0));
     let groups = vec![
@@ -231,7 +231,7 @@ fn who_replaced_a_dead_leader_is_as_safe_as_that_one_was() {
 }
 
 #[test]
-fn nobody_who_tells_leaders_is_no_pass() {
+fn the_verdict_is_unknown_if_no_node_reports_leaders() {
     let (verdict, anomalies) = judged(STEADY, Vec::new(), History::default());
     assert_eq!((verdict, anomalies.len()), (Verdict::Unknown, 0));
 }
@@ -263,7 +263,7 @@ fn a_leader_must_be_replaced_in_time() {
     let first_write = |nemesis: &str, nodes: &[NodeId], at: f64| {
         let mut history = History::default();
         fault(&mut history, nemesis, nodes, (5.0, 15.0));
-        // One that was under way says nothing.
+        // A write that began before the fault does not count as recovery.
         write(&mut history, (4.9, 5.2), Kind::Ok, None);
         write(&mut history, (5.1, at), Kind::Ok, None);
         judged(within, Vec::new(), history)
@@ -271,12 +271,12 @@ fn a_leader_must_be_replaced_in_time() {
     let silently = "kill-leader-silently";
     assert_eq!(first_write(silently, &[1], 6.9), valid());
     assert_eq!(first_write(silently, &[1], 7.1), invalid("replaced-late"));
-    // Without a majority nothing is replaced.
+    // The time limit does not apply to a fault that leaves no majority.
     assert_eq!(first_write("kill-majority", &[1, 2], 7.1), valid());
 }
 
 #[test]
-fn what_is_expected_is_spelled_as_it_is_read() {
+fn expectations_round_trip_through_text() {
     for text in [
         "nothing",
         "steady",

@@ -5,12 +5,12 @@
 //!                                          ├──────▶ judged afterwards: all keyspaces, also while leaders move home
 //! ```
 //!
-//! - A fault touches the zones of the nodes that it hits, until five seconds after it was healed ([`GRACE_NS`]). A later
-//!   fault does not shorten that time. Faults that overlap in time touch their zones together.
-//! - A keyspace is touched if its home is touched, or its leader at the start of the first of those faults, or so many
-//!   voters that the others are no quorum. A keyspace that had no leader at that start is not judged.
-//! - A request of the load is judged if neither its keyspace nor the zone of its node is touched. Requests of a client
-//!   that may use any node are not judged, because they may have gone to a lost node.
+//! - A fault affects the zones of its target nodes, until five seconds after it was healed ([`GRACE_NS`]). A later
+//!   fault does not shorten that time. The affected zones of overlapping faults are combined.
+//! - A keyspace is affected if its home zone is, if its leader's zone at the start of the first of those faults is, or
+//!   if its remaining voters are no quorum. A keyspace that had no leader at that time is not judged.
+//! - A request is judged if neither its keyspace nor the zone of its node is affected. Requests of a client that may
+//!   use any node are not judged, because they may have gone to a lost node.
 //! - The baseline is the median latency of the same keyspace through the same node before the first fault of the run.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,14 +26,14 @@ use crate::{
     history::{KeyspaceId, Kind, NodeId},
 };
 
-/// What is told, and every request that was hurt.
+/// A summary line, and one anomaly for each request that failed or was too slow.
 type Judged = (String, Vec<Anomaly>);
 
-/// Judges all requests of a load.
+/// Checks that every request to an unaffected keyspace succeeded, at most `bound_ms` slower than the baseline.
 ///
 /// # Errors
 ///
-/// There was nothing to judge, for this reason.
+/// Returns the reason if no request could be judged.
 pub(super) fn judge(
     run: &Run,
     load: &[&Span<'_>],
@@ -41,13 +41,11 @@ pub(super) fn judge(
     bound_ms: u64,
 ) -> Result<Judged, String> {
     if run.keyspaces.is_empty() {
-        return Err(
-            "no keyspace has a home, so none is at home elsewhere (see --keyspaces)".into(),
-        );
+        return Err("no keyspace has a home zone (see --keyspaces)".into());
     }
     let faults: Vec<&FaultReport> = faults.iter().filter(|fault| fault.applied()).collect();
     let Some(first) = faults.iter().map(|fault| fault.begin_ns).min() else {
-        return Err("no fault was made, so nobody could be hurt by one".into());
+        return Err("no fault was applied, so there is nothing to check".into());
     };
     let before = before(load, first);
     let (mut anomalies, mut worst, mut during, mut whole) = (Vec::new(), 0, 0_u64, 0_u64);
@@ -59,7 +57,7 @@ pub(super) fn judge(
             continue;
         };
         let there = present(&faults, span);
-        if !is_untouched(run, keyspace, client.node, &there) {
+        if !is_unaffected(run, keyspace, client.node, &there) {
             continue;
         }
         *(if there.is_empty() {
@@ -71,32 +69,37 @@ pub(super) fn judge(
         let longer = span.latency().zip(usual);
         let longer = longer.map_or(0, |(latency, usual)| latency.saturating_sub(usual));
         if has_failed(span) {
-            anomalies.push(hurt("hurt-failed", span, keyspace, &there, String::new()));
+            anomalies.push(anomaly(
+                "hurt-failed",
+                span,
+                keyspace,
+                &there,
+                String::new(),
+            ));
         } else if longer > bound_ms * 1_000_000 {
             let took = format!(
-                " It took {} ms more than the median before the first fault, and {bound_ms} ms are expected.",
+                " It took {} ms more than the median before the first fault, and the limit is {bound_ms} ms.",
                 longer / 1_000_000
             );
-            anomalies.push(hurt("hurt-slow", span, keyspace, &there, took));
+            anomalies.push(anomaly("hurt-slow", span, keyspace, &there, took));
         }
         worst = worst.max(longer);
     }
     if during == 0 {
         return Err(
-            "no client of an untouched zone asked an untouched keyspace while a fault was there"
-                .into(),
+            "no client in an unaffected zone used an unaffected keyspace during a fault".into(),
         );
     }
-    let told = format!(
-        "{during} requests of keyspaces at home elsewhere during faults and {whole} while all was whole: {} hurt, at \
+    let summary = format!(
+        "{during} requests to keyspaces of other zones during faults and {whole} outside faults: {} affected, at \
          worst {} ms more than before",
         anomalies.len(),
         worst / 1_000_000
     );
-    Ok((told, anomalies))
+    Ok((summary, anomalies))
 }
 
-/// How long a keyspace usually took to answer through a node, before the first fault.
+/// Returns the median latency for each keyspace and node before the first fault.
 fn before(load: &[&Span<'_>], first_fault: u64) -> BTreeMap<(KeyspaceId, NodeId), u64> {
     let mut latencies: BTreeMap<(KeyspaceId, NodeId), Vec<u64>> = BTreeMap::new();
     for span in load.iter().filter(|span| span.kind() == Kind::Ok) {
@@ -114,7 +117,7 @@ fn before(load: &[&Span<'_>], first_fault: u64) -> BTreeMap<(KeyspaceId, NodeId)
     medians.collect()
 }
 
-/// The faults that were there while a request was.
+/// Returns the faults that overlapped a request in time, including their grace period.
 fn present<'a>(faults: &[&'a FaultReport], span: &Span<'_>) -> Vec<&'a FaultReport> {
     let ended = span.completed_at.unwrap_or(u64::MAX);
     let there = faults.iter().filter(|fault| {
@@ -124,8 +127,8 @@ fn present<'a>(faults: &[&'a FaultReport], span: &Span<'_>) -> Vec<&'a FaultRepo
     there.copied().collect()
 }
 
-/// Whether neither the keyspace nor who asks it through this node is touched by any of these faults.
-fn is_untouched(run: &Run, keyspace: &Keyspace, node: NodeId, faults: &[&FaultReport]) -> bool {
+/// Returns true if none of the faults affects the keyspace or the zone of `node`.
+fn is_unaffected(run: &Run, keyspace: &Keyspace, node: NodeId, faults: &[&FaultReport]) -> bool {
     let hit: BTreeSet<NodeId> = faults
         .iter()
         .flat_map(|f| f.nodes.iter().copied())
@@ -148,7 +151,7 @@ fn is_untouched(run: &Run, keyspace: &Keyspace, node: NodeId, faults: &[&FaultRe
         && left.count() > keyspace.voters.len() / 2
 }
 
-fn hurt(
+fn anomaly(
     kind: &str,
     span: &Span<'_>,
     keyspace: &Keyspace,
@@ -160,15 +163,18 @@ fn hurt(
         .map(|fault| format!("{} ({})", fault.fault, fault.nemesis))
         .collect();
     let there = match there.as_slice() {
-        [] => "Nothing was broken".to_owned(),
-        some => format!("Faults that touch neither were there: {}", some.join(", ")),
+        [] => "No fault was active".to_owned(),
+        some => format!(
+            "Active faults that affect neither the keyspace nor the node: {}",
+            some.join(", ")
+        ),
     };
     let error = span.completion.and_then(|event| event.error.as_deref());
     let error = error.map_or_else(String::new, |error| format!(": {error}"));
     Anomaly {
         name: kind.to_owned(),
         explanation: format!(
-            "A {} of keyspace {}, at home in {}, through node {} ended as {}{error}, {:.3} s into the run.{took} \
+            "A {} of keyspace {}, with home zone {}, through node {} ended as {}{error}, {:.3} s into the run.{took} \
              {there}.",
             name(span.op()),
             keyspace.name,

@@ -1,9 +1,8 @@
-//! An anomaly, drawn: operations as bars on the lanes of their processes, and the edges that
+//! Draws an anomaly as SVG. Each process has a lane, each operation is a bar, and arrows show the dependencies that
 //! contradict each other.
 //!
-//! The horizontal axis keeps the order of the events, not their distances: an anomaly may span
-//! microseconds and minutes. Every bar is as wide as its words, so that words never overlap, and a
-//! bar begins and ends left or right of another's begin and end as it was in time.
+//! The horizontal axis keeps the order of events but is not to scale, because an anomaly may span microseconds or
+//! minutes. Every bar is at least as wide as its label, so labels never overlap.
 //!
 //! ```text
 //!  process 3  ┌────────────┐        ┌──────────┐
@@ -29,25 +28,25 @@ use crate::{
     history::{FaultEvent, History, Kind, Op, What},
 };
 
-/// Operations that are drawn.
+/// Maximum number of operations in one drawing.
 const DRAWN_MAX: usize = 40;
-/// Letters of an operation in its bar.
+/// Maximum length of a bar's label, in characters.
 const LETTERS_MAX: usize = 56;
-/// Width of a letter in a bar, at most, on average.
+/// Estimated width of one character of a bar's label, in pixels. It errs on the wide side.
 const LETTER: f64 = 6.6;
-/// Where the lanes begin.
+/// The x coordinate at which the lanes begin.
 const LEFT: f64 = 100.0;
-/// Between an event and the next.
+/// Horizontal distance between consecutive events, in pixels.
 const GAP: f64 = 16.0;
-/// Narrowest drawing; wider ones scroll.
+/// Minimum width of a drawing, in pixels. Wider drawings scroll.
 const WIDTH_MIN: f64 = 700.0;
-/// Room for a point in time below the lanes.
+/// Width of a time label below the lanes, in pixels.
 const TIME_LABEL: f64 = 74.0;
-/// Height of a bar.
+/// Height of an operation's bar, in pixels.
 const BAR: f64 = 26.0;
-/// From a lane to the next; the edges live between.
+/// Vertical distance between lanes, in pixels. Arrows are drawn in the gap.
 const LANE: f64 = 84.0;
-/// Room above the first lane: labels of faults, and edges within the lane.
+/// Margin above the first lane, in pixels. It holds fault labels and arrows within that lane.
 const TOP: f64 = 62.0;
 
 struct Bar<'a> {
@@ -56,7 +55,7 @@ struct Bar<'a> {
     lane: usize,
     left: f64,
     right: f64,
-    /// No completion was seen: it may take effect at any later time.
+    /// True if the outcome is unknown, so the operation may take effect at any later time.
     open: bool,
 }
 
@@ -66,7 +65,7 @@ impl Bar<'_> {
     }
 }
 
-/// Draws the operations that an anomaly names. Empty if it names none.
+/// Draws the operations that an anomaly refers to. Returns empty markup if there are none.
 pub fn draw(anomaly: &Anomaly, history: &History, spans: &[Span<'_>]) -> Markup {
     let (mut bars, faults, left_out) = bars(anomaly, history, spans);
     if bars.is_empty() {
@@ -111,7 +110,7 @@ pub fn draw(anomaly: &Anomaly, history: &History, spans: &[Span<'_>]) -> Markup 
     }
 }
 
-/// Heads of the arrows, for all drawings of a page.
+/// Returns the SVG arrowhead definitions that all drawings on a page share.
 pub fn arrow_heads() -> Markup {
     html! {
         svg width="0" height="0" style="position:absolute" aria-hidden="true" {
@@ -126,8 +125,8 @@ pub fn arrow_heads() -> Markup {
     }
 }
 
-/// The operations to draw, in the order of their invocations, the faults among the events, and how
-/// many operations found no place.
+/// Selects what to draw. Returns the operations in order of invocation, the anomaly's fault events, and the number of
+/// operations omitted because of `DRAWN_MAX`.
 fn bars<'a>(
     anomaly: &Anomaly,
     history: &'a History,
@@ -137,7 +136,7 @@ fn bars<'a>(
     for edge in &anomaly.edges {
         named.extend([edge.from, edge.to]);
     }
-    // The ends of edges come first: without them the edges cannot be drawn.
+    // Prefer the operations that edges connect, because the edges cannot be drawn without them.
     let ends: BTreeSet<u64> = anomaly
         .edges
         .iter()
@@ -178,8 +177,8 @@ fn bars<'a>(
     (bars, faults, left_out)
 }
 
-/// Gives every bar its place; returns the places of the faults with their rows and words, and the
-/// width of the drawing.
+/// Sets the horizontal position of every bar. Returns each fault's x coordinate, label row and label, and the width of
+/// the drawing.
 fn lay_out(
     bars: &mut [Bar<'_>],
     faults: &[(u64, &FaultEvent)],
@@ -223,7 +222,7 @@ fn lay_out(
     for bar in bars.iter_mut().filter(|bar| bar.open) {
         bar.right = x;
     }
-    // A small drawing is pulled apart a little, to give the edges room.
+    // Stretch a small drawing a little, to leave space for the arrows.
     let pull = ((WIDTH_MIN - TIME_LABEL - LEFT) / (x - LEFT)).clamp(1.0, 1.6);
     let pulled = |x: f64| LEFT + (x - LEFT) * pull;
     let mut width = (pulled(x) + TIME_LABEL).max(WIDTH_MIN);
@@ -259,7 +258,7 @@ fn draw_bar(bar: &Bar<'_>) -> Markup {
                 @if !answer.is_empty() { ": " (answer) }
             }
             @if bar.open {
-                // No right end.
+                // The outcome is unknown, so the bar is open on the right.
                 path class="bar info" d={ "M" (px(bar.right)) " " (top) "H" (px(bar.left)) "v" (BAR) "H" (px(bar.right)) } {}
             } @else {
                 rect class={ "bar " (bar.span.outcome()) } x=(px(bar.left)) y=(top) width=(px(width)) height=(BAR) rx="3" {}
@@ -269,7 +268,7 @@ fn draw_bar(bar: &Bar<'_>) -> Markup {
     }
 }
 
-/// The time of the invocations, where there is room.
+/// Draws labels for the start and end times of the bars. Labels that would overlap are omitted.
 fn times(bars: &[Bar<'_>], bottom: f64) -> Markup {
     let mut marks: Vec<(f64, u64)> = bars
         .iter()
@@ -307,12 +306,12 @@ struct DrawnEdge {
 /// Left, top, right, bottom.
 type Rectangle = (f64, f64, f64, f64);
 
-/// The lower or the upper side of a bar.
+/// A bar's index, and whether its lower side (true) or its upper side (false) is meant.
 type Side = (usize, bool);
 
-/// Where an edge touches a side.
+/// A point at which an arrow attaches to a bar.
 struct Port {
-    /// Where the edge goes to or comes from, across.
+    /// The x coordinate of the middle of the bar at the arrow's other end.
     other: f64,
     edge: usize,
     leaves: bool,
@@ -343,14 +342,14 @@ fn edges(edges: &[Edge], bars: &[Bar<'_>]) -> Vec<DrawnEdge> {
                 .map(move |index| (index, number))
         })
         .collect();
-    // An edge leaves and enters at the sides of the bars that face each other; within a lane, above.
+    // An arrow connects the sides of two bars that face each other. Within one lane, it connects their upper sides.
     let ends: Vec<(&Edge, usize, usize)> = edges
         .iter()
         .filter_map(|edge| Some((edge, *by_index.get(&edge.from)?, *by_index.get(&edge.to)?)))
         .collect();
     let faces_down = |from: usize, to: usize| bars[to].lane > bars[from].lane;
     let middle = |bar: usize| f64::midpoint(bars[bar].left, bars[bar].right);
-    // Ports on a side, in the order of where their edges go, so that edges do not cross at a bar.
+    // Sort the attachment points on each side by the position of the other end, so that arrows do not cross.
     let mut ports: HashMap<Side, Vec<Port>> = HashMap::new();
     for (number, &(_, from, to)) in ends.iter().enumerate() {
         for (bar, other, leaves) in [(from, to, true), (to, from, false)] {
@@ -431,21 +430,21 @@ fn bezier(control: &[(f64, f64); 4], t: f64) -> (f64, f64) {
         })
 }
 
-/// Rows of the table of events: index, time, who, kind, words.
+/// One row in the event table of an anomaly.
 pub struct EventRow {
-    /// Index of the event.
+    /// Position of the event in the history.
     pub index: u64,
-    /// Its time.
+    /// Time since the start of the run.
     pub at_ns: u64,
-    /// The process, or the nemesis.
+    /// The client process or the fault that caused the event.
     pub who: String,
-    /// Kind or phase.
+    /// The kind of a client event, such as `ok`, or the phase of a fault.
     pub kind: String,
-    /// What was asked, done or answered.
+    /// A description of the request and its response, or of the fault's step.
     pub words: String,
 }
 
-/// The events that an anomaly names, in order, at most `rows_max`.
+/// Returns table rows for the first `rows_max` events of an anomaly.
 pub fn event_rows(anomaly: &Anomaly, history: &History, rows_max: usize) -> Vec<EventRow> {
     anomaly
         .events
@@ -463,7 +462,7 @@ pub fn event_rows(anomaly: &Anomaly, history: &History, rows_max: usize) -> Vec<
                 kind: kind_word(client.kind).to_owned(),
                 words: match answered(client) {
                     answer if answer.is_empty() => asked(&client.op),
-                    // The answer repeats the steps.
+                    // The answer to a transaction already contains its steps.
                     answer if matches!(client.op, Op::Txn { .. }) && client.reply.is_some() => {
                         answer
                     }

@@ -1,4 +1,4 @@
-//! Keyspaces side by side: where they are at home, who led them, and which fault hurt which.
+//! The report's section on keyspaces: their home zones, their leaders, and how each fault affected them.
 
 use maud::{Markup, html};
 
@@ -14,7 +14,7 @@ use crate::{
     history::keyspace_name,
 };
 
-/// The lanes of leaders: of each keyspace that the run has made, or of the one that clients reach who name none.
+/// Returns the timeline's leader lanes: one per keyspace of the run, or a single one for the default keyspace.
 pub(super) fn led(run: &Run) -> Vec<Led> {
     if run.keyspaces.is_empty() {
         return vec![("leader, term".to_owned(), run.leaders.clone())];
@@ -28,7 +28,7 @@ pub(super) fn led(run: &Run) -> Vec<Led> {
     run.keyspaces.iter().map(lane).collect()
 }
 
-/// What clients saw of each keyspace, and for how long each fault kept it from being written.
+/// Renders two tables: request statistics per keyspace, and the time without writes per fault and keyspace.
 pub(super) fn table(results: &Results) -> Markup {
     let seen = &results.keyspaces_seen;
     let made = |report: &KeyspaceReport| {

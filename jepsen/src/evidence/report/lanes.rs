@@ -1,4 +1,4 @@
-//! The timeline of a run: who led, what was broken, and where it went wrong, on one axis.
+//! Draws the timeline of a run: leaders, faults and anomalies on one time axis.
 
 use maud::{Markup, html};
 
@@ -10,18 +10,18 @@ use crate::evidence::{
     span::node_words,
 };
 
-/// An anomaly on the time axis.
+/// A marker for an anomaly on the timeline.
 pub struct Mark {
-    /// When it showed.
+    /// Time of the anomaly's last event, since the start of the run.
     pub at_ns: u64,
-    /// Its name.
+    /// The name of the anomaly, shown as a tooltip.
     pub words: String,
 }
 
-/// A lane of the timeline: what was led, and by whom when.
+/// A leader lane of the timeline: its label and its leader changes.
 pub type Led = (String, Vec<Leadership>);
 
-/// Leaders, faults as bars (one row for each nemesis, more if they overlap), and anomalies.
+/// Draws leaders, faults and anomalies. Each nemesis has one row of bars, or more if its faults overlap.
 pub fn timeline(
     axis: &TimeAxis,
     leaders: &[Led],
@@ -91,7 +91,7 @@ pub fn timeline(
     }
 }
 
-/// Who led, in which term, as far as a node said so.
+/// Draws one bar for each period in which the nodes reported the same leader and term.
 fn leader_lane(axis: &TimeAxis, leaders: &[Leadership], y: f64) -> Markup {
     html! {
         @for (number, now) in leaders.iter().enumerate() {
@@ -118,7 +118,7 @@ fn timeline_bar(
     y: f64,
 ) -> Markup {
     let left = axis.x(fault.begin_ns);
-    let room_until = next.map_or(WIDTH, |next| axis.x(next.begin_ns) - 4.0);
+    let free_until = next.map_or(WIDTH, |next| axis.x(next.begin_ns) - 4.0);
     let Some(broken) = fault.broken_ns.filter(|_| fault.applied()) else {
         return html! {
             circle class="fault-skip" cx=(px(left)) cy=(y + 11.0) r="4" {
@@ -127,8 +127,8 @@ fn timeline_bar(
                     (why_not(fault))
                 }
             }
-            @if left + 8.0 + 7.0 * LETTER <= room_until {
-                text class="faint" x=(px(left + 8.0)) y=(y + 15.0) { @if fault.skipped.is_some() { "skipped" } @else { "not made" } }
+            @if left + 8.0 + 7.0 * LETTER <= free_until {
+                text class="faint" x=(px(left + 8.0)) y=(y + 15.0) { @if fault.skipped.is_some() { "skipped" } @else { "no fault" } }
             }
         };
     };
@@ -143,7 +143,7 @@ fn timeline_bar(
     ];
     let label = labels
         .into_iter()
-        .find(|label| right + 4.0 + LETTER * label.chars().count() as f64 <= room_until);
+        .find(|label| right + 4.0 + LETTER * label.chars().count() as f64 <= free_until);
     html! {
         g {
             title { (fault_words(fault)) }
@@ -159,5 +159,5 @@ fn timeline_bar(
 fn why_not(fault: &FaultReport) -> &str {
     let reasons = [&fault.disproved, &fault.skipped, &fault.error];
     let reason = reasons.into_iter().find_map(|reason| reason.as_deref());
-    reason.unwrap_or("not made")
+    reason.unwrap_or("not applied")
 }

@@ -1,8 +1,7 @@
-//! Plots over the time of a run: latencies and rates. Both share the time axis and shade
-//! the same intervals.
+//! Plots of latency and request rate over time. Both use the same time axis and shade the periods with a fault.
 //!
-//! Their size does not grow with the history: points that fall on one cell of a grid are drawn once,
-//! and rates and quantiles are taken over at most [`BUCKETS_MAX`] buckets.
+//! Their size does not grow with the history. Points in the same grid cell are drawn once, and rates and quantiles use
+//! at most [`BUCKETS_MAX`] buckets.
 
 use std::{collections::HashSet, fmt::Write as _};
 
@@ -14,38 +13,38 @@ use crate::evidence::{
     span::{Span, node_words},
 };
 
-/// Width of the drawing area, in units of the drawing.
+/// Width of a plot, in SVG units.
 pub(super) const WIDTH: f64 = 1060.0;
-/// Where the time axis begins.
+/// The x coordinate of the start of the time axis.
 pub(super) const LEFT: f64 = 150.0;
-/// Where it ends.
+/// The x coordinate of the end of the time axis.
 const RIGHT: f64 = WIDTH - 10.0;
-/// Room above a plot: its title, and two rows of labels of faults.
+/// Margin above a plot, for its title and two rows of fault labels.
 const TOP: f64 = 54.0;
 /// Height of the latency and rate plots.
 const HEIGHT: f64 = 230.0;
 /// Height of one row of the timeline.
 pub(super) const ROW: f64 = 22.0;
-/// Room for the labels of the time axis.
+/// Margin below a plot, for the labels of the time axis.
 pub(super) const BOTTOM: f64 = 38.0;
-/// Edge of the cells of the scatter plot.
+/// Side length of a grid cell in the latency scatter plot.
 const CELL: f64 = 3.0;
-/// Width of a letter of the labels, at most, on average.
+/// Estimated width of one character of a label. It errs on the wide side.
 pub(super) const LETTER: f64 = 6.4;
-/// Buckets of rates and quantiles.
+/// Maximum number of time buckets for rates and quantiles.
 const BUCKETS_MAX: u64 = 200;
 
-/// How operations end; see [`Span::outcome`].
+/// The possible outcomes of an operation; see [`Span::outcome`].
 const OUTCOMES: [&str; 4] = ["ok", "refused", "fail", "info"];
 
-/// A fault, where and when.
+/// Describes a fault for a tooltip: its number, nemesis, nodes and times.
 pub(super) fn fault_words(fault: &FaultReport) -> String {
     let healed = fault.healed_ns.map_or_else(
         || "never healed".to_owned(),
         |ns| format!("healed at {}", at(ns)),
     );
     format!(
-        "{} {} {}: begun at {}, {healed}",
+        "{} {} {}: started at {}, {healed}",
         fault.fault,
         fault.nemesis,
         node_words(&fault.nodes),
@@ -60,7 +59,7 @@ pub struct TimeAxis {
 }
 
 impl TimeAxis {
-    /// From 0, which is so many milliseconds after 1970 if that is known, to the end of the history.
+    /// Creates an axis from 0 to `end_ns`. `began_unix_ms` is the wall-clock time at 0, or 0 if that is unknown.
     pub fn until(end_ns: u64, began_unix_ms: u64) -> Self {
         Self {
             end_ns: end_ns.max(1_000_000),
@@ -94,13 +93,13 @@ impl TimeAxis {
         }
     }
 
-    /// Shades the intervals in which something was broken, with labels above that do not overlap.
+    /// Shades the periods in which a fault was active, and labels them without overlaps.
     fn shade(&self, faults: &[FaultReport], bottom: f64) -> Markup {
         let applied: Vec<&FaultReport> = faults.iter().filter(|fault| fault.applied()).collect();
         let labels = self.labels(&applied, |fault| {
             format!("{} {}", fault.fault, fault.nemesis)
         });
-        // Where not all names find room, numbers say more.
+        // If the names of some faults do not fit, label all faults with their numbers instead.
         let labels = if labels.len() == applied.len() {
             labels
         } else {
@@ -120,7 +119,8 @@ impl TimeAxis {
         }
     }
 
-    /// Labels of faults that find room in one of two rows: left end, row, words.
+    /// Places fault labels in two rows, and omits those that do not fit. Returns the x coordinate, row and text of
+    /// each.
     fn labels(
         &self,
         faults: &[&FaultReport],
@@ -131,7 +131,7 @@ impl TimeAxis {
         for fault in faults {
             let label = words(fault);
             let width = LETTER * label.chars().count() as f64;
-            // At the right end a label ends where the axis does.
+            // Shift a label to the left if it would extend past the right edge.
             let left = self.x(fault.begin_ns).min(WIDTH - width);
             if let Some(row) = taken.iter().position(|taken| left >= *taken) {
                 taken[row] = left + width + 6.0;
@@ -141,7 +141,7 @@ impl TimeAxis {
         labels
     }
 
-    /// Buckets of equal length that cover the axis, no shorter than `shortest_ns`.
+    /// Returns the length of a time bucket for this axis, which is at least `shortest_ns`.
     fn bucket_ns(&self, shortest_ns: u64) -> u64 {
         self.end_ns.div_ceil(BUCKETS_MAX).max(shortest_ns)
     }
@@ -156,7 +156,7 @@ fn tick_words(ns: u64) -> String {
     }
 }
 
-/// The beginning of a text, of at most so many letters.
+/// Truncates a text to `letters_max` characters, including the final ellipsis.
 pub fn shortened(text: &str, letters_max: usize) -> String {
     if text.chars().count() <= letters_max {
         return text.to_owned();
@@ -166,8 +166,8 @@ pub fn shortened(text: &str, letters_max: usize) -> String {
     short
 }
 
-/// Latency of each operation at the time it completed, with the median and the 99th percentile of
-/// those that were *ok*.
+/// Plots the latency of each operation at its completion time, with lines for the median and the 99th percentile of the
+/// successful ones.
 pub fn latency(axis: &TimeAxis, spans: &[Span<'_>], faults: &[FaultReport]) -> Markup {
     let points: Vec<(&str, u64, u64)> = spans
         .iter()
@@ -182,7 +182,7 @@ pub fn latency(axis: &TimeAxis, spans: &[Span<'_>], faults: &[FaultReport]) -> M
         .map(|point| point.2)
         .max()
         .unwrap_or(1_000_000);
-    // Whole decades.
+    // Round the logarithmic axis outward to powers of ten.
     let low = (lowest as f64).log10().floor();
     let high = (highest as f64).log10().ceil().max(low + 1.0);
     let bottom = TOP + HEIGHT;
@@ -228,7 +228,7 @@ pub fn latency(axis: &TimeAxis, spans: &[Span<'_>], faults: &[FaultReport]) -> M
             let x = axis.x(bucket * number as u64 + bucket / 2);
             let y = px(y(ns as f64));
             match pen {
-                // A point without neighbours is a dot.
+                // The zero-length segment makes an isolated point visible as a dot.
                 'M' => write!(path, "M{} {y}h0", px(x)),
                 _ => write!(path, "L{} {y}", px(x)),
             }
@@ -265,7 +265,7 @@ fn decade_words(decade: i32) -> String {
         .replace(".0", "")
 }
 
-/// Completions a second, by outcome, stacked.
+/// Plots completed operations per second, stacked by outcome.
 pub fn rate(axis: &TimeAxis, spans: &[Span<'_>], faults: &[FaultReport]) -> Markup {
     let bucket = axis.bucket_ns(500_000_000);
     let seconds = bucket as f64 / 1e9;
@@ -287,7 +287,7 @@ pub fn rate(axis: &TimeAxis, spans: &[Span<'_>], faults: &[FaultReport]) -> Mark
     let top_value = (highest / step).ceil() * step;
     let bottom = TOP + HEIGHT;
     let y = |rate: f64| bottom - rate / top_value * HEIGHT;
-    // The area of one outcome lies on those before it.
+    // Each outcome's area is stacked on top of the previous outcomes.
     let area = |upto: usize| {
         let height =
             |counts: &[u64], kinds: usize| y(counts[..kinds].iter().sum::<u64>() as f64 / seconds);
@@ -332,7 +332,7 @@ pub fn rate(axis: &TimeAxis, spans: &[Span<'_>], faults: &[FaultReport]) -> Mark
     }
 }
 
-/// The smallest of 1, 2, 5 times a power of ten that is no less.
+/// Rounds `least` up to 1, 2 or 5 times a power of ten.
 fn round_step(least: f64) -> f64 {
     let power = 10f64.powf(least.max(0.25).log10().floor());
     [1.0, 2.0, 5.0, 10.0]

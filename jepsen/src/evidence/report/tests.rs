@@ -1,4 +1,4 @@
-//! What the parts of a report show. Whole pages are tested in `tests/evidence`.
+//! Tests of single parts of the report. Whole pages are tested in `tests/evidence`.
 
 use super::*;
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     history::{ClientEvent, Event, Kind, Op, What},
 };
 
-/// Operations of two processes: 1 writes, then 2 writes without an end.
+/// Returns a history in which a write of process 1 fails, and a write of process 2 never completes.
 fn history() -> History {
     let event = |index, process, kind, value| Event {
         index,
@@ -54,7 +54,7 @@ fn draw(anomaly: &Anomaly) -> String {
 
 #[test]
 fn operations_are_drawn_once_with_their_edges() {
-    // An operation is named by either of its events, or by an edge alone.
+    // An anomaly may refer to an operation by its invocation, by its completion, or only through an edge.
     let svg = draw(&anomaly(&[0, 1], &[(0, 2, "ww"), (2, 0, "a <label>")]));
     assert_eq!(svg.matches("write 5 = 10</text>").count(), 1, "{svg}");
     assert_eq!(svg.matches("write 5 = 11</text>").count(), 1);
@@ -74,7 +74,7 @@ fn an_anomaly_of_nothing_is_not_drawn() {
 }
 
 #[test]
-fn the_events_are_told_with_their_errors_escaped() {
+fn the_event_table_escapes_errors() {
     let text = events(&anomaly(&[0, 1, 77], &[]), &history(), 0).into_string();
     assert!(text.contains("write 5 = 10: &lt;script&gt;alert(1)&lt;/script&gt;"));
     assert_eq!(text.matches("<tr>").count(), 3);

@@ -1,4 +1,4 @@
-//! What makes a run a pass, and what does not.
+//! Tests of the conditions under which a run passes.
 
 use super::*;
 use crate::{
@@ -32,7 +32,7 @@ fn run(nemeses: &[&str]) -> Run {
     }
 }
 
-/// One successful write, and faults that go through these phases.
+/// Builds a history with one successful write, and faults that go through the given phases.
 fn history(faults: &[(&str, &[Phase])]) -> History {
     let mut whats: Vec<What> = [Kind::Invoke, Kind::Ok]
         .map(|kind| {
@@ -92,7 +92,7 @@ fn invalid() -> Finding {
     Finding::new("register", 12, "", vec![anomaly])
 }
 
-/// Verdict and reasons of a run.
+/// Judges a run, and returns its verdict and the reasons against a pass.
 fn judged(
     nemeses: &[&str],
     faults: &[(&str, &[Phase])],
@@ -125,16 +125,16 @@ fn a_run_whose_faults_were_not_made_is_no_pass() {
     assert_eq!(verdict, Verdict::Unknown);
     assert_eq!(
         reasons,
-        ["faults were asked for (kill, fill) and none was made (because Skipped)"]
+        ["faults were requested (kill, fill) but none was applied (because Skipped)"]
     );
     let both: &[(&str, &[Phase])] = &[("kill", MADE), ("fill", SKIPPED)];
     let (verdict, reasons) = judged(&["kill", "fill"], both, vec![valid()]);
     assert_eq!(verdict, Verdict::Unknown);
     assert_eq!(
         reasons,
-        ["fill was asked for and never made (because Skipped)"]
+        ["fill was requested but never applied (because Skipped)"]
     );
-    // Made, and seen to have no effect.
+    // A fault that was injected but had no effect does not count.
     let nothing: &[Phase] = &[
         Phase::Begin,
         Phase::Broken,
@@ -146,12 +146,12 @@ fn a_run_whose_faults_were_not_made_is_no_pass() {
     assert_eq!(verdict, Verdict::Unknown);
     assert_eq!(
         reasons,
-        ["faults were asked for (kill) and none was made (because Disproved)"]
+        ["faults were requested (kill) but none was applied (because Disproved)"]
     );
-    // Skipped once, made once.
+    // One applied fault is enough, even if another one of that nemesis was skipped.
     let twice: &[(&str, &[Phase])] = &[("kill", SKIPPED), ("kill", MADE)];
     assert_eq!(judged(&["kill"], twice, vec![valid()]).0, Verdict::Valid);
-    // It does not excuse what is invalid.
+    // An anomaly makes the run invalid, even if no fault was applied.
     let (verdict, _) = judged(&["kill"], &[], vec![invalid()]);
     assert_eq!(verdict, Verdict::Invalid);
 }
@@ -165,11 +165,11 @@ fn a_run_that_went_wrong_is_no_pass() {
     let failed: &[Phase] = &[Phase::Begin, Phase::Broken, Phase::Heal, Phase::Error];
     let (verdict, reasons) = judged(&["kill"], &[("kill", failed)], vec![valid()]);
     assert_eq!(verdict, Verdict::Unknown);
-    assert_eq!(reasons, ["fault 1 (kill) went wrong: because Error"]);
+    assert_eq!(reasons, ["fault 1 (kill) failed: because Error"]);
 
     let (verdict, reasons) = judged(&[], &[], vec![]);
     assert_eq!(verdict, Verdict::Unknown);
-    assert_eq!(reasons, ["no checker looked at the history"]);
+    assert_eq!(reasons, ["no checker ran on the history"]);
 
     let results = Results::new(run(&[]), &History::default(), vec![valid()]);
     assert_eq!(results.verdict(), Verdict::Unknown);
@@ -189,13 +189,13 @@ fn a_run_that_went_wrong_is_no_pass() {
 
     let mut results = Results::new(run(&[]), &history(&[]), vec![valid()]);
     assert_eq!(results.verdict(), Verdict::Valid);
-    results.doubt("the nodes did not come back");
+    results.add_reason("the nodes did not come back");
     assert_eq!(
         (results.verdict(), results.exit_code),
         (Verdict::Unknown, 2)
     );
     let mut results = Results::new(run(&[]), &history(&[]), vec![invalid()]);
-    results.doubt("the nodes did not come back");
+    results.add_reason("the nodes did not come back");
     assert_eq!(
         (results.verdict(), results.exit_code),
         (Verdict::Invalid, 1)
@@ -242,7 +242,7 @@ fn a_run_that_could_not_read_in_the_end_is_no_pass() {
     let (verdict, reasons) = read_by(&[(1, 1, ok), (2, 1, ok), (1, 2, fail), (2, 2, fail)]);
     assert_eq!(verdict, Verdict::Unknown);
     assert_eq!(reasons, ["no final read of keyspace jepsen-2 succeeded"]);
-    // One key is there, and what became of the other one nobody can tell.
+    // The final read of key 1 succeeds, but no node answers the read of key 2.
     let (verdict, reasons) = read_keys(&[
         (1, 0, 1, ok),
         (2, 0, 1, ok),
@@ -296,7 +296,7 @@ fn a_loss_is_a_number_a_bound_or_not_known() {
         assert_eq!(results.lost, results.loss.count);
         results.lost_words()
     };
-    // The load alone: a write at revision 7 after one at revision 9.
+    // Without final reads, the exact number of lost writes cannot be known.
     let mut history = history(&[]);
     assert_eq!(lost(&history, invalid()), "not known");
     let What::Client(client) = &mut history.events[1].what else {
@@ -324,7 +324,7 @@ fn a_loss_is_a_number_a_bound_or_not_known() {
         history.events.push(event);
     }
     assert_eq!(lost(&history, invalid()), "at least 1");
-    // Read when all is over: the second write is there, so the first one is not.
+    // The final read returns the second write, at revision 7. So exactly one write, at revision 9, is lost.
     for (index, kind) in [(4, Kind::Invoke), (5, Kind::Ok)] {
         let version = crate::history::Version {
             value: crate::history::Value::Number(2),

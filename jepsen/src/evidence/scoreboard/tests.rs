@@ -1,4 +1,4 @@
-//! The forms of a scoreboard.
+//! Tests of the scoreboard's output formats.
 
 use super::*;
 
@@ -51,7 +51,7 @@ fn markdown() {
         format!(
             "# Suite `quick`\n\n\
              2026-03-01T12:00:00Z · tested: holdfast 0.1.0 (holdfast, 7 bytes, of 2026-03-01T11:00:00Z) · harness at commit 0123abcd · 2 cores, 24 GiB\n\n\
-             1 of 2 runs as expected; 24{thin}690 operations checked, 14 faults made, \
+             1 of 2 runs as expected; 24{thin}690 operations checked, 14 faults applied, \
              longest time without writes 1.24 s, writes lost: at least 3; 2 min 3 s in all.\n\n\
              | Scenario | Workload | Nemesis | Verdict | Checked | Faults | RTO p50 | RTO max | Lost | Took | Seed | Directory |\n\
              | --- | --- | --- | --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | --- |\n\

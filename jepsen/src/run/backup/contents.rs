@@ -1,16 +1,16 @@
-//! Reads a whole keyspace at one revision, and compares two of them byte for byte.
+//! Reads a whole keyspace at one revision, and compares two keyspaces byte for byte.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use holdfast_client::{Client, Error, proto::mvccpb::KeyValue};
 
-/// Keys in one answer. A value of the load has up to 1 MB.
+/// Number of keys per page. It is small because a value may have up to 1 MB.
 const PAGE_KEYS: i64 = 50;
-/// Bytes of a value that a description shows.
+/// Maximum number of a value's bytes that a description shows.
 const SHOWN_BYTES_MAX: usize = 40;
 
-/// All keys at this revision, in order.
+/// Returns all keys at `revision`, in key order.
 pub(super) async fn read(client: &Client, revision: i64) -> Result<Vec<KeyValue>, Error> {
     let mut keys: Vec<KeyValue> = Vec::new();
     loop {
@@ -25,7 +25,7 @@ pub(super) async fn read(client: &Client, revision: i64) -> Result<Vec<KeyValue>
     }
 }
 
-/// A key with all that is stored for it.
+/// Describes a key with its value, revisions, version and lease.
 pub(super) fn describe(kv: &KeyValue) -> String {
     let shown = &kv.value[..kv.value.len().min(SHOWN_BYTES_MAX)];
     format!(
@@ -40,7 +40,7 @@ pub(super) fn describe(kv: &KeyValue) -> String {
     )
 }
 
-/// Describes each key that is not the same in both.
+/// Describes each key that differs between the restored and the live keyspace.
 pub(super) fn differences(restored: &[KeyValue], live: &[KeyValue]) -> Vec<String> {
     fn by_key(keys: &[KeyValue]) -> BTreeMap<&Bytes, &KeyValue> {
         keys.iter().map(|kv| (&kv.key, kv)).collect()

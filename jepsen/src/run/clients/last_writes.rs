@@ -1,8 +1,8 @@
 //! The writes that end a run: one to each keyspace through each node.
 //!
-//! A store may answer every read and have stopped taking writes, as one does whose disk was full and that goes on
-//! believing it. The final reads cannot tell it from one that is well. So a node has recovered only when it takes a
-//! write too. That is recorded like all others, and the final reads must show it.
+//! A store may answer every read but refuse all writes, for example if it still believes that its disk is full. The
+//! final reads cannot detect that. So a node counts as recovered only when it also accepts a write. That write is
+//! recorded in the history, and the final reads must return it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,14 +17,14 @@ use crate::{
     workload::{self, Settings},
 };
 
-/// Time between two tries.
+/// Pause between two attempts to write.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Why a keyspace took no write through a node.
+/// The reason why a write failed, by keyspace and node.
 pub(in crate::run) type Refusals = BTreeMap<(KeyspaceId, NodeId), String>;
 
 impl Clients<'_> {
-    /// Writes to each keyspace through each node that serves, again until it succeeds or `patience` is over.
+    /// Writes to each keyspace through each node that serves. Retries until the write succeeds or `patience` expires.
     pub(in crate::run) async fn write_finally(
         &self,
         nodes: &[Node],
@@ -43,7 +43,7 @@ impl Clients<'_> {
     }
 }
 
-/// Writes until it succeeds. Returns why it never did.
+/// Retries a write until it succeeds or `patience` expires. Returns the last error if it never succeeded.
 async fn refusal(
     mut worker: Worker,
     settings: &Settings,
@@ -67,7 +67,8 @@ async fn refusal(
     None
 }
 
-/// Puts the refusals beside what the nodes hold: a node that takes no write has not recovered, whatever it holds.
+/// Records each refused write as an error in the node's final state. A node that refuses writes has not recovered, even
+/// if its data is correct.
 pub(in crate::run) fn note(states: &mut Vec<NodeState>, refusals: Refusals) {
     for ((keyspace, node), why) in refusals {
         let of_node = |state: &&mut NodeState| (state.keyspace, state.node) == (keyspace, node);
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_told_of_a_node_that_holds_no_replica_too() {
+    fn a_refusal_is_reported_for_a_node_without_a_replica() {
         let mut states = Vec::new();
         note(&mut states, [((2, 5), "full".to_owned())].into());
         assert_eq!((states[0].keyspace, states[0].node), (2, 5));

@@ -1,7 +1,7 @@
 //! A client of the workload `lease`.
 //!
-//! It holds a few leases with keys. It renews each a few times, sometimes just as the lease ends. Then it abandons or
-//! revokes the lease. Between these steps it reads all leased keys, and tries to renew leases that are gone.
+//! The client holds a few leases with keys. It renews each a few times, sometimes just as the lease expires. Then it
+//! abandons or revokes the lease. Between these steps it reads all leased keys, and tries to renew expired leases.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -17,21 +17,21 @@ use crate::{
     workload::store::service::TTL_SECONDS,
 };
 
-/// Leases that a client still takes care of, at most.
+/// Maximum number of leases that a client keeps alive at the same time.
 const HELD_MAX: usize = 3;
-/// Leases that a client remembers after it has let them go, at most.
+/// Maximum number of abandoned or revoked leases that a client remembers, to try renewing them later.
 const RELEASED_MAX: usize = 20;
-/// How long a client goes on after the load, at most, if it has not renewed a lease yet.
+/// If a client has not renewed any lease yet, it continues for up to this long after the load.
 const OVERTIME: Duration = Duration::from_secs(5);
 
 struct Held {
     lease: u64,
-    /// When it is renewed or let go.
+    /// When the lease is next renewed, revoked or abandoned.
     due: Instant,
     renewals_left: u32,
 }
 
-/// Works until the load stops. Then waits until no leased key is left.
+/// Grants, renews and revokes leases until the load stops. Then waits until no leased key is left.
 pub(super) async fn run(mut caller: Caller) -> Result<(), String> {
     let mut held: Vec<Held> = Vec::new();
     let mut released: VecDeque<u64> = VecDeque::new();

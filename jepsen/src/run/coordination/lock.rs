@@ -1,7 +1,8 @@
 //! A client of the workload `lock`.
 //!
-//! In each round it takes a new lease, waits for a lock, and writes with its fencing token. It never renews the lease.
-//! Some holders do not release the lock. They write on after their lease has ended, until the store refuses them.
+//! In each round the client takes a new lease, waits for a lock, and writes with its fencing token. It never renews the
+//! lease. Some holders do not release the lock. They keep writing after their lease has expired, until the store
+//! refuses them.
 
 use std::time::Duration;
 
@@ -14,12 +15,12 @@ use crate::history::{
     call::{Answer, Call},
 };
 
-/// One in this many holders does not release its lock.
+/// On average, one in this number of lock holders keeps writing until its lease expires.
 const OVERSTAY_ONE_IN: u32 = 25;
-/// How long a client goes on after the load. So even a short run has rounds that no fault disturbs.
+/// How long a client continues after the load, so that even a short run has rounds without faults.
 const OVERTIME: Duration = Duration::from_secs(2);
 
-/// Takes locks until shortly after the load. Leaves no lease behind that could have a key.
+/// Takes locks until shortly after the load. Then revokes every lease that could still have a key.
 pub(super) async fn run(mut caller: Caller, locks: u64, slowdown: u32) -> Result<(), String> {
     // Leases that may still exist.
     let mut open = Vec::new();
@@ -64,13 +65,13 @@ async fn hold(caller: &mut Caller, lock: Key, lease: u64) {
         }
         sleep(caller.millis(0, 60)).await;
     }
-    // The other holders release the lock by revoking their lease.
+    // A holder that does not call `Unlock` releases the lock by revoking its lease.
     if caller.rng.random_ratio(3, 4) {
         caller.call(Call::Unlock { lease }).await;
     }
 }
 
-/// Revokes leases, so that their keys do not block the lock. Tries each node once, then returns to the first.
+/// Revokes leases, so that their keys do not block the lock. Tries each node once, and ends on the original node.
 async fn revoke_all(caller: &mut Caller, open: &mut Vec<u64>) {
     for _ in 0..caller.services.len() {
         while let Some(&lease) = open.last()

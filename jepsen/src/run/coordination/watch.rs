@@ -12,17 +12,17 @@ use crate::{
     workload::store::service::SILENT,
 };
 
-/// Keys that one change touches, at most.
+/// Maximum number of keys that one transaction changes.
 const CHANGED_KEYS_MAX: usize = 4;
-/// How far a roaming watcher goes back, at most, in revisions.
+/// Maximum number of revisions by which a roaming watcher rewinds its position.
 const REWIND_MAX: i64 = 500;
 
 /// How a watcher chooses its nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Style {
-    /// Keeps a watch for as long as it works, and resumes in the same place.
+    /// Keeps a watch open until it fails, then resumes it on the same node.
     Resident,
-    /// Changes the node about once a second. It resumes, goes back in history, or starts from now.
+    /// Switches nodes about once a second. It then resumes, rewinds to an older revision, or starts from now.
     Roaming,
 }
 
@@ -46,15 +46,15 @@ pub(super) async fn write(mut caller: Caller, keys: u64, slowdown: u32) -> Resul
     Ok(())
 }
 
-/// Opens one watch after the other, until one has caught up after the load.
+/// Follows the keys, and reopens the watch whenever it ends. Returns when a watch has caught up after the load.
 pub(super) async fn follow(mut caller: Caller, style: Style) -> Result<(), String> {
-    // The first revision that is still needed. 0 means from now.
+    // The next revision that the watcher needs. 0 means from now.
     let mut next = 0;
     while !caller.is_late() {
         if follow_one(&mut caller, style, &mut next).await {
             return Ok(());
         }
-        // After the load, a node that fails may be out for good.
+        // After the load, switch nodes on any failure, because the node may have left the cluster permanently.
         if caller.is_stopped() || style == Style::Roaming {
             caller.move_on();
         }

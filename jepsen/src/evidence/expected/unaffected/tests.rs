@@ -1,5 +1,5 @@
-//! Three zones of one node, three keyspaces at home in them, and zone 1 lost from 5 s to 8 s: what may not be is found,
-//! and nothing else.
+//! Tests of `unhurt-within`. The cluster has three zones with one node each, and one keyspace per home zone. In most
+//! tests, zone 1 is down from 5 s to 8 s.
 
 use super::*;
 use crate::{
@@ -17,12 +17,13 @@ const SECOND: f64 = 1e9;
 
 struct Story {
     events: Vec<(f64, What)>,
-    /// Who leads from when on; 0 for nobody.
+    /// Leader changes as (keyspace, time in seconds, leader). Leader 0 means none.
     leaders: Vec<(KeyspaceId, f64, NodeId)>,
 }
 
 impl Story {
-    /// Every keyspace is asked through every node ten times a second for 20 s, and answers in 5 ms. Each is led from home.
+    /// Builds 20 s without faults. Each keyspace gets ten requests per second through every node, answers in 5 ms, and
+    /// has its leader in its home zone.
     fn of_calm() -> Self {
         let mut story = Self {
             events: Vec::new(),
@@ -132,7 +133,7 @@ impl Story {
     }
 }
 
-/// Zone 1 is lost.
+/// Builds a run in which zone 1 is down from 5 s to 8 s.
 fn lost() -> Story {
     let mut story = Story::of_calm();
     story.fault(1, "zone-kill", &[1], (5.0, 8.0));
@@ -143,9 +144,9 @@ fn lost() -> Story {
 fn a_keyspace_of_another_zone_that_keeps_serving_is_unaffected() {
     let (verdict, names, summary) = lost().judged();
     assert_eq!((verdict, names.len()), (Verdict::Valid, 0), "{summary}");
-    // From two zones, two keyspaces, 8 s of the fault and of its window, ten times a second.
+    // 2 zones × 2 keyspaces × 8 s (fault and grace period) × 10 requests per second = 320.
     assert!(
-        summary.starts_with("320 requests of keyspaces"),
+        summary.starts_with("320 requests to keyspaces"),
         "{summary}"
     );
 }
@@ -157,7 +158,7 @@ fn a_request_that_fails_or_takes_too_long_elsewhere_is_found() {
         (0.01, Kind::Info, "hurt-failed"),
         (0.32, Kind::Ok, "hurt-slow"),
     ] {
-        // At the begin, in the middle, and when the zone comes back.
+        // Send the request at the start of the fault, in its middle, and after the zone has returned.
         for at in [4.95, 6.0, 8.5, 12.5] {
             let mut story = lost();
             story.asks(2, 3, at, took.max(if at < 5.0 { 0.1 } else { 0.0 }), kind);
@@ -172,9 +173,9 @@ fn a_request_that_fails_or_takes_too_long_elsewhere_is_found() {
 }
 
 #[test]
-fn what_is_lost_with_its_zone_may_be_hurt_and_what_is_a_little_slower_is_not() {
+fn failures_in_the_lost_zone_and_small_delays_are_allowed() {
     let mut story = lost();
-    // At home in the lost zone; asked through it; within the bound.
+    // Three allowed cases: the keyspace's home is lost, the client's node is lost, the delay is within the limit.
     story.asks(1, 2, 6.0, 1.0, Kind::Fail);
     story.asks(2, 1, 6.0, 1.0, Kind::Fail);
     story.asks(2, 3, 6.0, 0.3, Kind::Ok);
@@ -189,12 +190,12 @@ fn a_keyspace_that_was_led_from_the_lost_zone_is_touched_wherever_its_home_is() 
     story.leaders.push((2, 3.0, 1));
     story.asks(2, 3, 6.0, 1.0, Kind::Fail);
     assert_eq!(story.judged().0, Verdict::Valid);
-    // Nobody led it any more when the zone was lost.
+    // A keyspace that had no leader when the zone was lost is not judged.
     let mut story = lost();
     story.leaders.push((2, 4.0, 0));
     story.asks(2, 3, 6.0, 1.0, Kind::Fail);
     assert_eq!(story.judged().0, Verdict::Valid);
-    // Moved there while it was lost: that hurts, and is no excuse.
+    // A leader that moves into the lost zone during the fault does not excuse a failed request.
     let mut story = lost();
     story.leaders.push((2, 6.0, 1));
     story.asks(2, 3, 6.1, 1.0, Kind::Fail);
@@ -202,7 +203,7 @@ fn a_keyspace_that_was_led_from_the_lost_zone_is_touched_wherever_its_home_is() 
 }
 
 #[test]
-fn nobody_is_hurt_when_all_is_whole_and_leaders_go_home() {
+fn no_request_may_fail_while_leaders_return_home() {
     let mut story = lost();
     story.leaders.extend([(1, 5.5, 2), (1, 18.0, 1)]);
     story.asks(1, 2, 18.0, 1.0, Kind::Info);
@@ -215,7 +216,7 @@ fn faults_that_overlap_touch_their_zones_together() {
     let mut story = lost();
     story.fault(2, "zone-cut", &[2], (6.0, 7.0));
     story.asks(2, 3, 6.5, 1.0, Kind::Fail);
-    // Of the third keyspace no quorum is left.
+    // The two faults together leave keyspace 3 without a quorum.
     story.asks(3, 3, 6.5, 1.0, Kind::Fail);
     assert_eq!(story.judged().0, Verdict::Valid);
 }
@@ -228,22 +229,22 @@ fn a_zone_is_touched_for_a_while_after_it_is_back_whatever_is_lost_next() {
         story.fault(2, "zone-kill", &[2], (9.0, 12.0));
         story
     };
-    // Node 1 has only just come back, so node 3 alone may be no quorum.
+    // Node 1 has only just returned and node 2 is down, so a quorum may still be missing.
     let mut story = two();
     story.asks(3, 3, 9.2, 0.01, Kind::Fail);
     let (verdict, names, summary) = story.judged();
     assert_eq!(verdict, Verdict::Valid, "{names:?}: {summary}");
-    // Five seconds after it came back it has no excuse any more.
+    // Five seconds after node 1 has returned, a failed request is an anomaly.
     let mut story = two();
     story.asks(3, 3, 13.1, 0.01, Kind::Fail);
     assert_eq!(story.judged().0, Verdict::Invalid);
 }
 
 #[test]
-fn where_nothing_can_be_judged_nothing_is_said() {
+fn the_verdict_is_unknown_if_no_request_can_be_judged() {
     let (verdict, _, why) = Story::of_calm().judged();
     assert_eq!(verdict, Verdict::Unknown);
-    assert!(why.contains("no fault was made"), "{why}");
+    assert!(why.contains("no fault was applied"), "{why}");
     let mut story = Story::of_calm();
     story.fault(1, "kill-all", &[1, 2, 3], (5.0, 20.0));
     let (verdict, _, why) = story.judged();
