@@ -1,7 +1,7 @@
 //! The command line of `holdfast-jepsen`.
 //!
-//! Exit codes: 0 valid, 1 invalid, 2 unknown, or the harness could not do its work. A run that a signal
-//! interrupts heals, judges and writes what there is, and is *unknown* unless that is *invalid*.
+//! Exit codes: 0 valid, 1 invalid, 2 unknown or a failure of the harness. If a signal interrupts a run, the run heals
+//! its faults, checks the partial history and writes its report. Its verdict is then *unknown* or *invalid*.
 
 mod interruption;
 mod list;
@@ -39,7 +39,7 @@ use crate::{
 use anyhow::{Context, bail};
 use clap::{Parser, Subcommand};
 
-/// Exit code of everything that is no verdict.
+/// Exit code for errors of the harness itself.
 const EXIT_ERROR: u8 = 2;
 
 const AFTER_HELP: &str = "\
@@ -53,7 +53,7 @@ Exit codes:
   1  invalid: a checker found an anomaly
   2  unknown: the run proves nothing, or the harness failed";
 
-/// The samples are in the template because clap wraps all other text. A test runs them.
+/// The examples are in the template because clap wraps all other text. A test runs them.
 const HELP_TEMPLATE: &str = "\
 {about-with-newline}
 {usage-heading} {usage}
@@ -178,7 +178,7 @@ struct SuiteArgs {
     list: bool,
 }
 
-/// Reads the command line and does what it says.
+/// Parses the command line, runs the command and returns the exit code.
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
     match dispatch(cli) {
@@ -190,7 +190,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// An error with those of its causes that it does not tell itself.
+/// Formats an error, followed by each cause that its text does not already contain.
 fn with_causes(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
@@ -259,7 +259,7 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .context("no runtime for the harness")
+        .context("cannot start the async runtime")
 }
 
 fn drawn(seed: Option<u64>) -> u64 {
@@ -295,7 +295,9 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
     }
     if args.suite == Suite::Planted {
         if args.backup {
-            bail!("the suite planted takes no --backup; its bugs of the backup bring their own");
+            bail!(
+                "the suite planted takes no --backup; it enables the backup for each bug that needs it"
+            );
         }
         let hunt = planted::Hunt {
             source: args.source,
@@ -311,7 +313,11 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
     }
     let mut entries = suite::scenarios(args.suite, args.target);
     if entries.is_empty() {
-        bail!("the suite {} is not for {}", args.suite.name(), args.target);
+        bail!(
+            "the suite {} does not support {}",
+            args.suite.name(),
+            args.target
+        );
     }
     if !args.only.is_empty() {
         entries.retain(|entry| args.only.iter().any(|word| entry.name.contains(word)));
@@ -340,7 +346,7 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
             false
         }
     });
-    // Rather now than after the first scenario.
+    // Report a missing server program before any scenario runs.
     let bin = args.target.find(args.bin.as_deref())?;
     let version = args.target.version(&bin).await?;
     let seed = drawn(args.seed);
@@ -368,7 +374,7 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
     };
     let scoreboard = suite::run_all(&entries, seed, &out, scoreboard, interruption()?)
         .await
-        .with_context(|| format!("the scoreboard in {}", out.display()))?;
+        .with_context(|| format!("cannot write the scoreboard in {}", out.display()))?;
     terminal::print(scoreboard.terminal());
     terminal::print(format_args!(
         "scoreboard: {}",
@@ -395,16 +401,18 @@ fn check(
     checked
 }
 
-/// Judges a run again and writes its results and its report anew, or a history alone.
+/// Checks a finished run again, and rewrites its results and its report. For a single history file, only prints the
+/// findings.
 fn check_again(
     dir: &Path,
     truncated: bool,
     limit: Duration,
     edn: Option<&Path>,
 ) -> anyhow::Result<ExitCode> {
-    let (file, dir) = match dir.is_dir() {
-        true => (dir.join(HISTORY), Some(dir)),
-        false => (dir.to_owned(), None),
+    let (file, dir) = if dir.is_dir() {
+        (dir.join(HISTORY), Some(dir))
+    } else {
+        (dir.to_owned(), None)
     };
     let history = if truncated {
         jsonl::read_prefix(&file)?.0
@@ -413,7 +421,7 @@ fn check_again(
     };
     history
         .operations()
-        .with_context(|| format!("{} is no history of a run", file.display()))?;
+        .with_context(|| format!("{} is not a valid history", file.display()))?;
     if let Some(edn) = edn {
         evidence::write_edn(&history, edn)
             .with_context(|| format!("cannot write {}", edn.display()))?;
@@ -459,9 +467,10 @@ async fn mend(dir: &Path) -> anyhow::Result<ExitCode> {
     if healed.mended.is_empty() && healed.left.is_empty() {
         terminal::print(format_args!("nothing is broken in {}", dir.display()));
     }
-    Ok(match healed.left.is_empty() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::from(EXIT_ERROR),
+    Ok(if healed.left.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(EXIT_ERROR)
     })
 }
 

@@ -5,8 +5,8 @@
 //!              └── refused: no fault ──┘      └─ abort ──────▲
 //! ```
 //!
-//! - Every mistake that can be known beforehand is found before the first fault.
-//! - Each fault is in the journal before it is made, and is undone on every way out.
+//! - The plan is validated against the cluster before the first fault.
+//! - Each fault is written to the journal before it is injected, and is undone on every exit path.
 //! - Unlike a run, a drill shares the cluster with its applications. It writes one key per keyspace, and deletes it.
 
 mod conductor;
@@ -32,7 +32,7 @@ pub(crate) struct DrillArgs {
     /// Check the plan and the cluster and print the steps, but write nothing and inject no fault
     #[arg(long)]
     dry_run: bool,
-    /// Drill although the error budget of a keyspace is spent
+    /// Run the drill even if the error budget of a keyspace is spent
     #[arg(long)]
     ignore_budget: bool,
     /// Directory for the journal of faults [default: holdfast-jepsen-runs/TIME-drill]

@@ -1,26 +1,26 @@
-//! Breaks a cluster on purpose and judges what it did.
+//! Injects faults into a cluster, records what clients observe, and checks that history for correctness.
 //!
 //! ```text
 //!             workload: seeded operations                    nemesis: seeded faults
 //!                    │                                            │
 //!   run ──▶ workers (one client each) ──▶ cluster ◀── processes, links, disks, clocks
 //!                    │                                            │
-//!                    └────────▶ history: who asked what, when, ◀──┘
-//!                               what came back, what was broken
+//!                    └────────▶ history: requests, responses   ◀──┘
+//!                               and faults, with their times
 //!                                        │
 //!                            checker: verdict with the evidence
 //!                                        │
 //!                            evidence: history.jsonl, history.edn, results.json, report.html
 //! ```
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - The harness talks to a cluster as any client does. It shares no code with the server, and its
-//!   model of the store is written a second time, so one mistake cannot pass both.
-//! - An outcome that is not known is never taken for a failure, nor for a success.
-//! - A run whose faults were never applied is not a pass.
-//! - What a run starts, it stops: processes, proxies, network namespaces and mounts, on every way out.
-//!   What outlives a crash of the harness all the same is in its [`journal`], from which it is mended.
+//! - The harness uses the cluster as any client does. It shares no code with the server, and has its own model of the
+//!   store, so one bug cannot be in both.
+//! - An unknown outcome is never treated as a failure or as a success.
+//! - A run whose faults were never applied does not pass.
+//! - A run removes its processes, proxies, network namespaces and mounts on every exit path. Anything that could
+//!   survive a crash of the harness is recorded in its [`journal`], so that it can be undone later.
 
 pub mod checker;
 pub mod cli;

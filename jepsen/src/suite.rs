@@ -1,7 +1,7 @@
-//! Many runs, and their scoreboard.
+//! Runs suites of scenarios, and keeps their scoreboard.
 //!
-//! A suite is a list of scenarios, run one after the other, each on a cluster of its own. Every
-//! scenario's seed follows from the suite's seed and its name, so one of them can be run again alone.
+//! The scenarios of a suite run in sequence, each on a new cluster. A scenario's seed is derived from the suite's seed
+//! and the scenario's name, so a single scenario can be repeated alone.
 
 mod checkout;
 mod elsewhere;
@@ -36,27 +36,27 @@ use crate::{
     terminal,
 };
 
-/// A scenario of a suite.
+/// A named scenario of a suite.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// Unique in the suite; also the name of its directory.
+    /// Unique within the suite. It is also the name of the run's directory.
     pub name: String,
-    /// What is run.
+    /// The workload, faults and cluster of the run.
     pub scenario: Scenario,
 }
 
-/// The seed of one scenario of a suite: FNV-1a over its name, so that scenarios that come and go do
-/// not change the others' seeds.
+/// Derives a scenario's seed from the suite's seed and an FNV-1a hash of its name. So adding or removing a scenario
+/// does not change the seeds of the others.
 pub fn seed_of(suite_seed: u64, name: &str) -> u64 {
     let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
-    // Seeds are printed and typed: eight digits are enough.
+    // Limit the seed to eight digits, because users type it.
     (hash ^ suite_seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)) % 100_000_000
 }
 
-/// Runs scenarios one after the other and keeps the scoreboard up to date in `out`. A scenario that
-/// comes to no verdict is a row of its own, and the others go on.
+/// Runs the scenarios in sequence, and rewrites the scoreboard in `out` after each. A scenario that fails without a
+/// verdict gets an *unknown* row, and the suite continues.
 pub async fn run_all(
     entries: &[Entry],
     suite_seed: u64,
@@ -101,9 +101,8 @@ pub async fn run_all(
     Ok(scoreboard)
 }
 
-/// Removes what the nodes of a concluded run have stored, a hundred megabytes and more, of which a
-/// suite would fill the disk. Logs and evidence stay. What cannot be removed is told; the suite goes
-/// on.
+/// Deletes the node data of a finished run, and keeps its logs and report. The data takes 100 MB or more per run, so a
+/// suite would fill the disk. A failure only prints a warning.
 fn discard_data(dir: &Path) {
     if dir.join(RESTORED).is_dir() {
         discard_data(&dir.join(RESTORED));
@@ -157,16 +156,16 @@ fn row(
     }
 }
 
-/// The verdict on a suite: the worst of its scenarios; nothing run is *unknown*.
+/// Returns the worst verdict of a suite's runs, or *unknown* if there were none.
 pub fn verdict(scoreboard: &Scoreboard) -> Verdict {
     let worst = scoreboard.rows.iter().map(|row| row.verdict).max();
     worst.unwrap_or(Verdict::Unknown)
 }
 
-/// Where runs go that are given no directory.
+/// The parent directory of runs that have no `--out`.
 pub const RUNS: &str = "holdfast-jepsen-runs";
 
-/// Directory of a run that was given none: `holdfast-jepsen-runs/<time>-<name>`.
+/// Returns the default directory of a run: `holdfast-jepsen-runs/<time>-<name>`.
 pub fn default_dir(name: &str) -> PathBuf {
     let now = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
     let now = now.replace([':', '-'], "").replace('Z', "");
@@ -180,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nodes_have_stored_is_discarded_and_the_evidence_is_kept() {
+    fn node_data_is_discarded_and_the_evidence_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         for data in ["node-1/log", "node-2", "node-1.wiped-1", "preload"] {
             fs::create_dir_all(dir.path().join(data)).unwrap();

@@ -1,17 +1,17 @@
-//! Words for who sits at the terminal. They must not decide over a run: a terminal that was closed, or
-//! a reader that has gone, is no reason to leave a cluster broken, as the panic of `println!` would.
+//! Terminal output that ignores write errors. `println!` panics on a closed terminal or pipe, and such a panic could
+//! leave a cluster with its faults.
 
 use std::{
     fmt::Display,
     io::{self, Write},
 };
 
-/// A line on standard error: what goes on, and what went wrong.
+/// Prints a line of progress or a warning to standard error.
 pub fn note(line: impl Display) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// A line on standard output: what was asked for.
+/// Prints a line of results to standard output.
 pub fn print(line: impl Display) {
     let _ = writeln!(io::stdout(), "{line}");
 }

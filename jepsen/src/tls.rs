@@ -1,4 +1,4 @@
-//! TLS between the harness and its cluster. It is chosen once for the process, and every connection is made here.
+//! TLS between the harness and its cluster. It is configured once per process, and all connections are created here.
 
 use std::{ffi::OsString, path::PathBuf, sync::OnceLock, time::SystemTime};
 
@@ -31,7 +31,7 @@ pub struct TlsArgs {
     /// For an existing cluster: use TLS, and trust the CAs in this file
     #[arg(long, global = true, value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// For an existing cluster: show this client certificate
+    /// For an existing cluster: present this client certificate
     #[arg(long, global = true, value_name = "FILE")]
     cert: Option<PathBuf>,
     /// Private key of --cert
@@ -40,7 +40,8 @@ pub struct TlsArgs {
 }
 
 impl TlsArgs {
-    /// Makes the options count from now on. Returns the directory of a new CA, which is deleted when it is dropped.
+    /// Applies these options to the whole process. With `--tls`, returns the temporary directory of the new CA, which
+    /// is deleted on drop.
     pub fn choose(self) -> anyhow::Result<Option<TempDir>> {
         let dir = self.tls.then(tempfile::tempdir).transpose()?;
         let authority = dir.as_ref().map(|dir| Authority::open(dir.path()));
@@ -69,7 +70,8 @@ fn until() -> SystemTime {
     SystemTime::now() + authority::VALIDITY
 }
 
-/// The start of every client of the harness. It signs in as the operator.
+/// Returns the builder from which every client of the harness starts. It has the TLS settings and the operator's
+/// credentials.
 pub fn client() -> ClientBuilder {
     let client = Client::builder().tls(CHOSEN.get().map(|chosen| chosen.files.clone()));
     match users::operator() {
@@ -78,20 +80,20 @@ pub fn client() -> ClientBuilder {
     }
 }
 
-/// A gRPC channel beside the client library.
+/// A gRPC channel for requests that bypass `holdfast-client`. It adds the operator's token.
 pub type Channel = InterceptedService<transport::Channel, WithToken>;
 
-/// Makes one. It connects when it is first used.
+/// Creates a channel that connects on first use.
 pub fn channel(endpoint: &transport::Endpoint) -> Channel {
     InterceptedService::new(dialer().channel(endpoint), WithToken)
 }
 
-/// For connections beside the client library.
+/// Returns the dialer for connections that bypass `holdfast-client`.
 pub fn dialer() -> &'static Dialer {
     CHOSEN.get().map_or(&Dialer::Plain, |chosen| &chosen.dialer)
 }
 
-/// The flags with which `holdfastctl` connects as the harness does.
+/// Returns the flags that give `holdfastctl` the TLS settings of the harness.
 pub fn client_flags() -> Vec<OsString> {
     let Some(Chosen { files, .. }) = CHOSEN.get() else {
         return Vec::new();
@@ -105,7 +107,7 @@ pub fn client_flags() -> Vec<OsString> {
     given.into_iter().flatten().flatten().collect()
 }
 
-/// The flags that repeat this choice in another run.
+/// Returns the `holdfast-jepsen` flags that reproduce the current TLS settings.
 pub fn own_flags() -> Vec<OsString> {
     match CHOSEN.get() {
         Some(chosen) if chosen.authority.is_some() => vec!["--tls".into()],
@@ -113,7 +115,8 @@ pub fn own_flags() -> Vec<OsString> {
     }
 }
 
-/// Makes a certificate for a node that the harness starts, and returns its flags. There are none without `--tls`.
+/// Issues a certificate for a node that the harness starts, and returns the node's TLS flags. Returns no flags without
+/// `--tls`.
 pub fn node_flags(name: &str) -> Result<Vec<OsString>, FileError> {
     let Some(ca) = CHOSEN.get().and_then(|chosen| chosen.authority.as_ref()) else {
         return Ok(Vec::new());

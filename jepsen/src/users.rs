@@ -1,7 +1,7 @@
-//! The users with which the harness signs in. Runs follow each other, so they are kept for the process.
+//! The credentials with which the harness signs in. They are global to the process, because runs never overlap.
 //!
-//! On a cluster of its own, the harness operates as `root`. Its load runs as a user that may only use the keyspaces of
-//! the run, so every request takes the path of a permission check.
+//! On a cluster that it starts, the harness operates as `root`. The load runs as a user that may only use the keyspaces
+//! of the run, so every request goes through a permission check.
 
 use std::{sync::OnceLock, time::Duration};
 
@@ -12,9 +12,9 @@ use tokio::task::JoinSet;
 use tonic::{Request, Status, metadata::AsciiMetadataValue, service::Interceptor};
 
 const ROOT: &str = "root";
-/// The user of the load, and its role.
+/// Name of the user that runs the load, and of its role.
 const LOAD: &str = "load";
-/// Well within the life of a token.
+/// Much shorter than the lifetime of a token.
 const TOKEN_RENEWED_AFTER: Duration = Duration::from_secs(60);
 
 static ARGS: OnceLock<UserArgs> = OnceLock::new();
@@ -24,9 +24,9 @@ static RUN: Mutex<Run> = Mutex::new(Run {
 });
 
 struct Run {
-    /// Of both users, if this run has made them.
+    /// The password of both `root` and `load`, if this run created them.
     password: Option<String>,
-    /// For requests beside the client library.
+    /// The operator's token, for requests that bypass `holdfast-client`.
     token: Option<AsciiMetadataValue>,
 }
 
@@ -48,7 +48,7 @@ fn name_and_password(text: &str) -> Result<(String, String), &'static str> {
 }
 
 impl UserArgs {
-    /// Makes the options count from now on.
+    /// Applies these options to the whole process.
     pub fn choose(self) {
         ARGS.get_or_init(|| self);
     }
@@ -68,12 +68,12 @@ fn login(own_name: &str) -> Option<(String, String)> {
     own.or_else(|| ARGS.get()?.user.clone())
 }
 
-/// The name and password of the operator.
+/// Returns the name and password for administrative requests, or `None` without authentication.
 pub fn operator() -> Option<(String, String)> {
     login(ROOT)
 }
 
-/// Makes a client one of the load.
+/// Makes a client sign in as the user of the load, if authentication is in use.
 pub fn as_load(client: ClientBuilder) -> ClientBuilder {
     match login(LOAD) {
         Some((name, password)) => client.user(name, password),
@@ -81,12 +81,13 @@ pub fn as_load(client: ClientBuilder) -> ClientBuilder {
     }
 }
 
-/// Lets the load use the keyspace of `operator`, if this run has made its user.
+/// Grants the load's role access to the keyspace of the client `operator`. Does nothing unless this run created the
+/// users.
 pub async fn admit_load(operator: &Client) -> Result<(), Error> {
     if RUN.lock().password.is_none() {
         return Ok(());
     }
-    // All keys of the load begin so. A permission for every key would skip the check of leases.
+    // All keys of the load have this prefix. A permission for every key would skip the permission check of leases.
     let permission = Permission {
         perm_type: PermissionType::Readwrite.into(),
         key: "jepsen".into(),
@@ -108,14 +109,15 @@ pub async fn announce(endpoints: Vec<String>, peer_url: &str) -> Result<(), Erro
     Ok(())
 }
 
-/// The users of one run. They are forgotten when it is dropped.
+/// Keeps the operator's token fresh during one run. Dropping it clears the run's password and token.
 #[derive(Default)]
 pub struct SignedIn {
     renewing: JoinSet<()>,
 }
 
 impl SignedIn {
-    /// Gets the operator's token, if there is an operator. With `create`, it makes the users first.
+    /// Obtains the operator's token, if there is an operator. If `create` is true, first creates the users and enables
+    /// authentication.
     pub async fn begin(cluster: ClientBuilder, create: bool) -> Result<Self, Error> {
         let mut signed_in = Self::default();
         if create {

@@ -1,9 +1,9 @@
-//! Workloads: what the clients of a run ask.
+//! Workloads: the operations that the clients of a run send.
 //!
-//! A workload is a stream of [`Op`]s for each worker, drawn from a seed, and the reads that end a
-//! run. How an operation becomes requests is the same for all of them: [`store`].
+//! A workload consists of a seeded stream of [`Op`]s for each worker, and the reads that end a run. [`store`] turns
+//! operations into requests for all workloads.
 //!
-//! | workload | asks | shows |
+//! | workload | operations | checks |
 //! | --- | --- | --- |
 //! | `register` | reads, writes, deletes, compare-and-set on many keys | linearizability of single keys |
 //! | `set` | adds of unique elements, range reads | that nothing acknowledged is lost |
@@ -15,8 +15,8 @@
 //! | `lease` | grants, keep-alives, revocations, reads of leased keys | that leases end neither early nor late |
 //! | `lock` | locks of the Lock service, writes with fencing tokens | mutual exclusion |
 //!
-//! The last three have clients of their own, in `run/coordination.rs`. So they can run beside any other workload. When
-//! one of them is the workload of a run, the workers ask what `register` asks.
+//! The last three have their own clients, in `run/coordination.rs`, so they can run together with any other workload.
+//! If one of them is the main workload, the workers run `register`.
 
 mod generate;
 pub mod repeat;
@@ -27,31 +27,31 @@ use std::{fmt, str::FromStr, time::Duration};
 pub use self::generate::Generator;
 use crate::history::{Key, NodeId, Op, Step};
 
-/// What the clients of a run ask.
+/// A mix of operations that the clients of a run send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Workload {
-    /// Single keys: read, write, delete, compare-and-set.
+    /// Reads, writes, deletes and compare-and-set on single keys.
     Register,
-    /// Unique elements added to sets.
+    /// Adds unique elements to sets, and reads the sets with range reads.
     Set,
-    /// Transactions on lists.
+    /// Transactions that append to several lists and read them.
     Append,
-    /// Transfers between accounts.
+    /// Transfers between accounts, whose total must not change.
     Bank,
-    /// Puts with retry ids.
+    /// Increments that are retried under retry ids, and must take effect exactly once.
     CounterRetry,
-    /// Serializable reads.
+    /// Serializable reads during writes. They may be old but never wrong.
     Stale,
-    /// Watches that are compared with the changes.
+    /// Changes keys, and checks that watches deliver every event once and in order.
     Watch,
     /// Leases that are renewed, revoked or abandoned.
     Lease,
-    /// Locks with fencing.
+    /// Takes locks and writes with fencing tokens, to check mutual exclusion.
     Lock,
 }
 
 impl Workload {
-    /// All of them.
+    /// Every workload, in the order in which `holdfast-jepsen list` prints them.
     pub const ALL: [Workload; 9] = [
         Workload::Register,
         Workload::Set,
@@ -64,10 +64,10 @@ impl Workload {
         Workload::Lock,
     ];
 
-    /// Those that can run beside another workload.
+    /// The workloads that have their own clients, and so can run together with another workload.
     pub const COORDINATION: [Workload; 3] = [Workload::Watch, Workload::Lease, Workload::Lock];
 
-    /// Its name on the command line.
+    /// Returns the name of the workload on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Workload::Register => "register",
@@ -82,7 +82,7 @@ impl Workload {
         }
     }
 
-    /// What it asks, in a line.
+    /// Returns a one-line description for `holdfast-jepsen list`.
     pub fn describe(self) -> &'static str {
         match self {
             Workload::Register => "reads, writes, deletes and compare-and-set over many keys",
@@ -97,12 +97,12 @@ impl Workload {
         }
     }
 
-    /// Whether its clients repeat a write of unknown outcome by themselves, at any node.
+    /// Returns true if the workload's clients retry a write with unknown outcome, on any node.
     pub fn retries(self) -> bool {
         self == Workload::CounterRetry
     }
 
-    /// Keys that are used at the same time unless told otherwise.
+    /// Returns the default number of keys that are in use at the same time.
     pub fn default_keys(self) -> u64 {
         match self {
             Workload::Register => 20,
@@ -134,27 +134,27 @@ impl FromStr for Workload {
     }
 }
 
-/// How a workload is drawn.
+/// The parameters for generating a workload.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The workload.
+    /// The mix of operations to generate.
     pub workload: Workload,
     /// Seed of all random choices.
     pub seed: u64,
-    /// Workers: clients that ask one thing after the other.
+    /// Number of workers. Each sends one operation at a time.
     pub concurrency: u64,
-    /// Keys, sets, lists, accounts or counters in use at the same time.
+    /// Number of keys, sets, lists, accounts or counters in use at the same time.
     pub keys: u64,
-    /// Operations after which keys are given up for new ones; 0 for never. Bounds what a search over
-    /// one key has to look at. Accounts and counters are never given up.
+    /// Workers switch to new keys after about this many operations per key, which bounds the linearizability search. 0
+    /// means never. Accounts and counters are never replaced.
     pub operations_per_key: u64,
-    /// Bytes of a value, at least; lists are as long as they are.
+    /// Minimum size of a value in bytes. Lists are not padded.
     pub value_bytes: usize,
     /// How long a request may take.
     pub timeout: Duration,
 }
 
-/// What a workload must ask before the load begins, in order.
+/// Returns the operations that must run, in order, before the load begins.
 pub fn setup(settings: &Settings) -> Vec<Op> {
     match settings.workload {
         Workload::Bank => vec![Op::OpenAccounts {
@@ -165,14 +165,17 @@ pub fn setup(settings: &Settings) -> Vec<Op> {
     }
 }
 
-/// Keys that only the writes after the load touch: this one, and one for each node above it. No generator gets there.
+/// The base of the keys for the writes after the load. Each node adds its id. No generator reaches these keys.
 const LAST_KEYS: Key = 90_000_000;
-/// Their values, which no generator draws either: as long as the numbers of elements may be.
+/// The base of the values for the writes after the load. No generator reaches it, and it fits the 12 digits of a set
+/// element.
 const LAST_VALUES: i64 = 100_000_000_000;
 
-/// A write to be made when all is whole again, to see whether a node takes any: the n-th try through this node. It
-/// disturbs no checker, as it touches a key of its own and writes a value of its own. Accounts are all known from the
-/// beginning, so there it is a transfer. `None` if the workload has nothing to write.
+/// Returns a write that tests whether `node` accepts writes after all faults are healed. Returns `None` if the workload
+/// has nothing to write.
+///
+/// The write has its own key and a unique value per attempt, so it does not disturb any checker. For `bank` it is a
+/// transfer, because the set of accounts is fixed.
 pub fn last_write(settings: &Settings, node: NodeId, attempt: u64) -> Option<Op> {
     let key = LAST_KEYS + node;
     let value = LAST_VALUES + (node * 1_000_000 + attempt).cast_signed();
@@ -191,7 +194,7 @@ pub fn last_write(settings: &Settings, node: NodeId, attempt: u64) -> Option<Op>
         },
         Workload::CounterRetry => Op::Increment { key, id: value },
         Workload::Bank if settings.keys < 2 => return None,
-        // One account may be empty, but not all of them.
+        // Each attempt uses another payer, because one account may be empty.
         Workload::Bank => Op::Transfer {
             from: (node + attempt) % settings.keys,
             to: (node + attempt + 1) % settings.keys,
@@ -200,8 +203,7 @@ pub fn last_write(settings: &Settings, node: NodeId, attempt: u64) -> Option<Op>
     })
 }
 
-/// What is asked in the end, when all is whole: everything that was touched, through every node.
-/// `used` are the operations of the run.
+/// Returns the reads that end a run: every key that the operations in `used` touched, through every node.
 pub fn final_reads<'a>(
     settings: &Settings,
     nodes: &[NodeId],
@@ -237,7 +239,7 @@ pub fn final_reads<'a>(
             let reads = keys.map(|key| Op::Read { key, serializable });
             reads.flat_map(everywhere).collect()
         }
-        // What the nodes say by themselves, and what they must say together.
+        // Read each key twice: from the node's local state, and linearizably.
         Workload::Stale => {
             let both = [true, false];
             let reads =

@@ -1,8 +1,8 @@
-//! Signals that end a program end a run: it heals, writes what there is, and stops its cluster.
+//! Signal handling. An interrupted run heals its faults, writes its report and stops its cluster.
 //!
-//! - The first SIGINT, SIGTERM, SIGHUP or SIGQUIT asks for that. What was ignored when the program began,
-//!   as SIGHUP under nohup, stays ignored.
-//! - The second one ends the program at once, and says what is left broken and what mends it.
+//! - The first SIGINT, SIGTERM, SIGHUP or SIGQUIT starts this shutdown. A signal that was ignored at startup, such as
+//!   SIGHUP under nohup, stays ignored.
+//! - The second signal ends the program at once. The program prints which faults remain and how to undo them.
 
 use std::{
     mem::MaybeUninit,
@@ -23,10 +23,11 @@ use crate::{
 };
 
 const SIGNALS: [i32; 4] = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT];
-/// A signal that repeats this soon is the same request: `timeout` signals a process and then its group.
+/// Signals within this time count as one, because `timeout` signals a process and then its process group.
 const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(250);
 
-/// Becomes true at the first signal; the second one ends the program.
+/// Installs the signal handlers. The returned flag becomes true at the first signal. The second signal ends the
+/// program.
 pub(super) fn interruption() -> anyhow::Result<watch::Receiver<bool>> {
     let (tx, rx) = watch::channel(false);
     for number in SIGNALS {
@@ -34,13 +35,14 @@ pub(super) fn interruption() -> anyhow::Result<watch::Receiver<bool>> {
             continue;
         }
         let caught = signal(SignalKind::from_raw(number));
-        let caught = caught.with_context(|| format!("no handler for signal {number}"))?;
-        tokio::spawn(obey(caught, tx.clone()));
+        let caught =
+            caught.with_context(|| format!("cannot install a handler for signal {number}"))?;
+        tokio::spawn(handle_signals(caught, tx.clone()));
     }
     Ok(rx)
 }
 
-async fn obey(mut caught: Signal, asked: watch::Sender<bool>) {
+async fn handle_signals(mut caught: Signal, asked: watch::Sender<bool>) {
     let mut first: Option<Instant> = None;
     while caught.recv().await.is_some() {
         if first.is_some_and(|first| first.elapsed() < DUPLICATE_SIGNAL_WINDOW) {
@@ -54,12 +56,12 @@ async fn obey(mut caught: Signal, asked: watch::Sender<bool>) {
             exit(i32::from(EXIT_ERROR));
         }
         terminal::note(
-            "\nstopping: healing, writing what there is, leaving the cluster; once more to end at once",
+            "\nstopping: healing faults and writing the report; send the signal again to exit at once",
         );
     }
 }
 
-/// What the journals of this process say is broken and outlives it.
+/// Returns messages about the journaled faults that will remain after this process exits.
 fn left_broken() -> Vec<String> {
     let mut lines = Vec::new();
     for dir in journal::in_use() {
@@ -70,7 +72,7 @@ fn left_broken() -> Vec<String> {
                 continue;
             }
         };
-        // The processes of this machine end with the harness.
+        // Local node processes end together with the harness.
         let outlives = |remedy: &Remedy| matches!(remedy, Remedy::Command { .. });
         let left: Vec<&str> = left
             .iter()
@@ -94,7 +96,7 @@ fn left_broken() -> Vec<String> {
 
 fn is_ignored(number: i32) -> bool {
     let mut action = MaybeUninit::<libc::sigaction>::zeroed();
-    // SAFETY: nothing is set, and what is read is written to a place of ours, of which zeros are a value.
+    // SAFETY: the new action is null, so no handler changes. `action` is local, and all zeros are valid for it.
     let action = unsafe {
         if libc::sigaction(number, std::ptr::null(), action.as_mut_ptr()) != 0 {
             return false;

@@ -1,4 +1,4 @@
-//! Injects the faults of a plan at their times, watches the conditions that abort it, and heals the cluster.
+//! Injects the faults of a drill on schedule, monitors the abort conditions, and heals the cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a node that the drill has not touched must be down to abort it.
+/// The drill aborts if a node that it has not touched is down for this long.
 const OTHER_FAILURE_MIN: Duration = Duration::from_secs(1);
 
 pub(super) struct Conductor<'a> {
@@ -37,7 +37,7 @@ pub(super) struct Conductor<'a> {
     journal: Arc<Journal>,
     interrupted: watch::Receiver<bool>,
     began: Instant,
-    /// Ends all faults before their time.
+    /// Set to true to end all faults early.
     heal_now: watch::Sender<bool>,
     /// One task for each broken node. It waits for the end of the fault, and repairs the node.
     repairs: JoinSet<(NodeId, Result<String, String>)>,
@@ -46,7 +46,7 @@ pub(super) struct Conductor<'a> {
     left_broken: Vec<String>,
 }
 
-/// Waits until a node sees every keyspace led, and gets an answer from the leader of `system`.
+/// Waits until the node reports a leader for every keyspace, and gets an answer from the leader of `system`.
 async fn until_serving(client: &Client) {
     let is_led = |overview: OverviewResponse| overview.keyspaces.iter().all(|it| it.leader != 0);
     while !(client.keyspaces().await.is_ok() && client.placement_overview().await.is_ok_and(is_led))
@@ -77,7 +77,7 @@ impl<'a> Conductor<'a> {
         }
     }
 
-    fn tell(&self, what: impl std::fmt::Display) {
+    fn log_step(&self, what: impl std::fmt::Display) {
         terminal::note(format_args!(
             "{:>6.1} s  {what}",
             self.began.elapsed().as_secs_f64()
@@ -88,7 +88,7 @@ impl<'a> Conductor<'a> {
         self.probes.broken.borrow().clone()
     }
 
-    /// Watches the cluster before the first fault. Every keyspace must take writes without a failure.
+    /// Monitors the cluster before the first fault. Fails if a write to any keyspace fails.
     pub async fn stay_steady(&mut self) -> Result<(), String> {
         let steady_for = self.plan.steady_for.0;
         terminal::note(format_args!(
@@ -110,14 +110,14 @@ impl<'a> Conductor<'a> {
         }
     }
 
-    /// Plays the plan until every fault is repaired. An error is the reason to abort.
+    /// Runs the plan until every fault is repaired. An error is the reason to abort the drill.
     pub async fn play(&mut self) -> Result<(), String> {
         self.began = Instant::now();
         for fault in self.plan.faults.iter().map(AsRef::as_ref) {
             while self.began.elapsed() < fault.at.0 {
                 self.watch().await?;
             }
-            let nodes = self.await_room(fault).await?;
+            let nodes = self.wait_for_safe_targets(fault).await?;
             self.inject(fault, &nodes).await?;
         }
         while !self.repairs.is_empty() {
@@ -126,8 +126,9 @@ impl<'a> Conductor<'a> {
         Ok(())
     }
 
-    /// The nodes of a fault, once it fits the blast radius. An earlier node may be slow to return.
-    async fn await_room(&mut self, fault: &Fault) -> Result<BTreeSet<NodeId>, String> {
+    /// Waits until the fault fits the blast radius, and returns its target nodes. The wait is needed because a node may
+    /// be slow to return from an earlier fault.
+    async fn wait_for_safe_targets(&mut self, fault: &Fault) -> Result<BTreeSet<NodeId>, String> {
         let deadline = Instant::now() + self.plan.healed_within.0;
         loop {
             let broken = self.broken();
@@ -153,7 +154,7 @@ impl<'a> Conductor<'a> {
     }
 
     async fn inject(&mut self, fault: &Fault, nodes: &BTreeSet<NodeId>) -> Result<(), String> {
-        self.tell(format_args!("{} {}", fault.action, names(nodes)));
+        self.log_step(format_args!("{} {}", fault.action, names(nodes)));
         let (mut commands, made) = (Vec::new(), watch::Sender::new(false));
         for &node in nodes {
             let (command, remedy) = self
@@ -168,7 +169,7 @@ impl<'a> Conductor<'a> {
             let client = self.fleet.nodes[&node].client.clone();
             let deadline = self.plan.healed_within.0;
             self.repairs.spawn(async move {
-                // A repair must not overtake its fault. A closed channel means that none was made.
+                // The repair must wait until the fault is injected. A closed channel means that it never was.
                 if made.wait_for(|made| *made).await.is_err() {
                     journal.mended(id);
                     return (node, Ok("it was not touched".to_owned()));
@@ -177,7 +178,7 @@ impl<'a> Conductor<'a> {
                 let mended = mend(&Open { id, what, remedy }).await;
                 if mended.is_ok() {
                     journal.mended(id);
-                    // It answers before it has caught up. The steady state reports it if it never does.
+                    // A node answers before it has caught up. If it never catches up, the steady-state check fails.
                     let _ = tokio::time::timeout(deadline, until_serving(&client)).await;
                 }
                 (node, mended)
@@ -194,7 +195,7 @@ impl<'a> Conductor<'a> {
         failed.map_or(Ok(()), |error| Err(error.to_string()))
     }
 
-    /// Takes one look after a short wait. An error is the reason to abort.
+    /// Sleeps for one poll interval, then checks the abort conditions. An error is the reason to abort the drill.
     async fn watch(&mut self) -> Result<(), String> {
         sleep(POLL_INTERVAL).await;
         if *self.interrupted.borrow() {
@@ -229,17 +230,17 @@ impl<'a> Conductor<'a> {
 
     async fn watch_nodes(&mut self) -> Result<(), String> {
         let broken = self.broken();
-        let witness = self.fleet.working(&broken);
-        let (id, is_watched) = (witness.entry.id, self.plan.abort.other_node_fails);
+        let observer = self.fleet.working(&broken);
+        let (id, is_watched) = (observer.entry.id, self.plan.abort.other_node_fails);
         let other_fails = |who: String| {
             Err(format!(
                 "{who} fails, and the drill has not touched it (abort.other_node_fails)"
             ))
         };
-        let peers = match witness.client.peers(fleet::address(&witness.entry)).await {
+        let peers = match observer.client.peers(fleet::address(&observer.entry)).await {
             Ok(answer) => answer.peers,
             Err(_) if broken.contains(&id) => {
-                // Every node is broken, and this one shows it.
+                // Even the observer is broken, so all nodes are. Its failure to answer confirms the faults.
                 self.was_noticed.values_mut().for_each(|it| *it = true);
                 return Ok(());
             }
@@ -271,7 +272,7 @@ impl<'a> Conductor<'a> {
     ) -> Result<NodeId, String> {
         let why = match repaired {
             Ok((node, Ok(_))) => {
-                self.tell(format_args!("node {node} is back"));
+                self.log_step(format_args!("node {node} is back"));
                 self.probes
                     .broken
                     .send_modify(|broken| broken.retain(|it| *it != node));
@@ -284,11 +285,11 @@ impl<'a> Conductor<'a> {
         Err(why)
     }
 
-    /// Ends all faults, and waits for the steady state. An error says what is left.
+    /// Ends all faults, and waits for the steady state. An error describes what is still broken.
     pub async fn heal(mut self) -> Result<(), String> {
         self.heal_now.send_replace(true);
         while let Some(repaired) = self.repairs.join_next().await {
-            // `left_broken` has the error.
+            // `note_repair` stores the error in `left_broken`.
             let _ = self.note_repair(repaired);
         }
         if !self.left_broken.is_empty() {
@@ -307,7 +308,7 @@ impl<'a> Conductor<'a> {
             }
             sleep(POLL_INTERVAL).await;
         }
-        self.tell("the cluster is steady");
+        self.log_step("the cluster is steady");
         Ok(())
     }
 }

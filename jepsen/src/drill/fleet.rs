@@ -18,13 +18,13 @@ use crate::{
     journal::Remedy,
 };
 
-/// How long a node may take to answer a question or a write.
+/// Timeout of each request to a node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) struct Fleet {
-    /// By the ids that the plan uses.
+    /// Keyed by the node ids that the plan uses.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// Asks any node.
+    /// A client with the endpoints of all nodes.
     pub client: Client,
     command_within: Duration,
     dev: Option<PathBuf>,
@@ -32,9 +32,9 @@ pub(super) struct Fleet {
 
 pub(super) struct Node {
     pub entry: NodeEntry,
-    /// Its id in the cluster, which differs after it has joined again.
+    /// The node's Raft member id. It differs from the id in the plan after the node has rejoined.
     pub member: u64,
-    /// Asks only this node.
+    /// A client that connects only to this node.
     pub client: Client,
 }
 
@@ -52,14 +52,14 @@ struct DevNode {
     client_url: String,
 }
 
-/// The nodes of `holdfast dev`, with commands for their present processes.
+/// Returns the nodes of a running `holdfast dev`, with commands that signal their current processes.
 fn dev_nodes(dir: &Path) -> anyhow::Result<Vec<NodeEntry>> {
     let bytes = fs::read(dir.join("cluster.json"));
     let bytes = bytes
         .map_err(|error| anyhow!("no `holdfast dev` is running in {}: {error}", dir.display()))?;
     let file: DevFile = serde_json::from_slice(&bytes).context("cluster.json is damaged")?;
     let entries = file.nodes.into_iter().map(|node| {
-        // The file of a killed supervisor names process ids that others may have now.
+        // If the supervisor was killed, the file is stale, and other processes may have reused its process ids.
         let command_line = fs::read(format!("/proc/{}/cmdline", node.pid)).unwrap_or_default();
         let is_node = String::from_utf8_lossy(&command_line).contains(&format!("node-{}", node.id));
         let signal = |name: &str| is_node.then(|| format!("kill -{name} {}", node.pid));
@@ -105,7 +105,7 @@ pub(super) fn names(nodes: &BTreeSet<NodeId>) -> String {
 }
 
 impl Fleet {
-    /// Fails unless every node answers, and all are of one cluster.
+    /// Connects to the nodes. Fails unless every node answers and all belong to the same cluster.
     pub async fn connect(plan: &Plan) -> anyhow::Result<Self> {
         let dev = (plan.dev.as_ref()).map(|dir| holdfast_settings::expand_home(dir.get_ref()).path);
         let (entries, command_within) = match (&plan.cluster, plan.dev.as_ref().zip(dev.as_ref())) {
@@ -144,7 +144,7 @@ impl Fleet {
         }
         ensure!(
             clusters.len() == 1,
-            "the nodes of the drill are not of one cluster"
+            "the nodes of the drill do not all belong to the same cluster"
         );
         Ok(Self {
             nodes,
@@ -154,14 +154,14 @@ impl Fleet {
         })
     }
 
-    /// A node that is not among `broken`, or any node if all are.
+    /// Returns a node that is not in `broken`, or any node if all are broken.
     pub fn working(&self, broken: &BTreeSet<NodeId>) -> &Node {
         let nodes = self.nodes.values();
         let found = nodes.min_by_key(|node| broken.contains(&node.entry.id));
         found.expect("a fleet has the nodes of one cluster")
     }
 
-    /// The command that makes a fault, and its remedy.
+    /// Returns the command that injects a fault, and the remedy that undoes it.
     pub fn commands(&self, node: NodeId, action: Action) -> anyhow::Result<(Command, Remedy)> {
         let fresh = self
             .dev
@@ -185,7 +185,7 @@ impl Fleet {
                     "`holdfast dev` cannot {action} node {node}; it can kill, stop and pause its running nodes"
                 );
             }
-            bail!("node {node} has no command `{action}` in the file of the cluster");
+            bail!("node {node} has no command `{action}` in the cluster file");
         };
         let command = Command {
             node,

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::history::NodeId;
 
-/// The keyspaces that the drill judges.
+/// Returns the keyspaces that the plan names, or all keyspaces if it names none.
 pub(super) async fn keyspaces(plan: &Plan, fleet: &Fleet) -> anyhow::Result<Vec<Keyspace>> {
     let mut all = fleet
         .client
@@ -30,7 +30,7 @@ pub(super) async fn keyspaces(plan: &Plan, fleet: &Fleet) -> anyhow::Result<Vec<
     Ok(all)
 }
 
-/// Why the cluster is not steady: a node is not healthy, or a keyspace is at risk.
+/// Returns the reason if the cluster is not steady: a node is not healthy, or a keyspace is at risk.
 pub(super) async fn unsteady(fleet: &Fleet) -> Option<String> {
     let overview = match fleet.client.placement_overview().await {
         Ok(overview) => overview,
@@ -47,7 +47,7 @@ pub(super) async fn unsteady(fleet: &Fleet) -> Option<String> {
     keyspaces.find_map(|it| Some(format!("keyspace {}: {}", it.name, it.risks.first()?)))
 }
 
-/// A fault reaches every keyspace on its nodes, so every budget counts.
+/// Fails if any error budget is spent. All keyspaces count, because a fault affects every keyspace on its nodes.
 pub(super) async fn require_budgets(fleet: &Fleet) -> anyhow::Result<()> {
     let budgets = fleet.client.budgets().await?.budgets;
     if let Some(spent) = budgets.iter().find(|it| it.is_spent) {
@@ -60,7 +60,7 @@ pub(super) async fn require_budgets(fleet: &Fleet) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The nodes that a fault means now.
+/// Resolves the target of a fault (a node, a zone or a leader) to node ids, from the current state of the cluster.
 pub(super) async fn targets(
     fault: &Fault,
     fleet: &Fleet,
@@ -88,7 +88,7 @@ pub(super) async fn targets(
             .values()
             .map(|it| format!("{} in {}", it.entry.id, it.entry.zone));
         bail!(
-            "the fault means none of the nodes, which are {}",
+            "the fault matches no node; the nodes are {}",
             known.collect::<Vec<_>>().join(", ")
         );
     }
@@ -129,7 +129,7 @@ pub(super) async fn check_radius(
     Ok(())
 }
 
-/// Checks every fault against the cluster as it is now. Returns the nodes of each.
+/// Validates every fault against the current cluster, without injecting it. Returns the target nodes of each fault.
 pub(super) async fn rehearse(plan: &Plan, fleet: &Fleet) -> anyhow::Result<Vec<BTreeSet<NodeId>>> {
     let mut all: Vec<BTreeSet<NodeId>> = Vec::new();
     for spanned in &plan.faults {

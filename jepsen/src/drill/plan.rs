@@ -1,4 +1,4 @@
-//! The plan of a drill, and the mistakes that can be found without a cluster.
+//! The plan of a drill: its TOML format, and the validation that needs no cluster.
 
 use std::{
     fmt::Display,
@@ -44,13 +44,13 @@ fn seconds<const N: u64>() -> Time {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Plan {
-    /// The scenario on the scoreboard.
+    /// The scenario name shown on the scoreboard.
     pub name: Spanned<String>,
     /// A file with the nodes and their commands.
     pub cluster: Option<Spanned<PathBuf>>,
     /// The data directory of a running `holdfast dev`.
     pub dev: Option<Spanned<PathBuf>>,
-    /// Empty for all.
+    /// The keyspaces to judge. Empty means all.
     #[serde(default)]
     pub keyspaces: Vec<Spanned<String>>,
     #[serde(default = "probe_prefix")]
@@ -59,13 +59,13 @@ pub(super) struct Plan {
     pub steady_for: Time,
     #[serde(default = "seconds::<120>")]
     pub healed_within: Time,
-    /// An objective for every keyspace, beside its own.
+    /// A recovery time objective for every keyspace. If a keyspace has its own, the stricter one applies.
     pub rto: Option<Time>,
     #[serde(default)]
     pub blast_radius: BlastRadius,
     #[serde(default)]
     pub abort: Abort,
-    /// In the order of their times.
+    /// Sorted by start time.
     #[serde(default)]
     pub faults: Vec<Spanned<Fault>>,
     #[serde(skip)]
@@ -78,7 +78,7 @@ fn probe_prefix() -> String {
     "holdfast-drill/".to_owned()
 }
 
-/// What may be broken at one time.
+/// Limits on how much of the cluster may be down at the same time.
 #[derive(Debug, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct BlastRadius {
@@ -172,14 +172,14 @@ impl Plan {
         Ok(plan)
     }
 
-    /// An error that names the line of a value.
+    /// Returns an error that gives the plan file and the line of `value`.
     pub fn refuse<T>(&self, value: &Spanned<T>, cause: impl Display) -> anyhow::Error {
         let before = self.text.get(..value.span().start).unwrap_or_default();
         let line = before.matches('\n').count() + 1;
         anyhow!("{}: line {line}: {cause}", self.path.display())
     }
 
-    /// The path of the cluster file, which is relative to the plan.
+    /// Resolves a path that is relative to the plan file.
     pub fn beside(&self, path: &Path) -> PathBuf {
         let folder = self.path.parent().unwrap_or(Path::new(""));
         folder.join(expand_home(path).path)

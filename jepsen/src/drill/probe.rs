@@ -16,26 +16,27 @@ use tokio::{sync::watch, task::JoinSet};
 use super::{fleet::Fleet, plan::Plan};
 use crate::{history::NodeId, terminal};
 
-/// The pause between two writes to a keyspace. It grows with many keyspaces, to stay below 1,000 writes a second.
+/// The shortest pause between two writes to a keyspace. With many keyspaces the pause is longer, so that the total
+/// stays below 1,000 writes per second.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
-/// What the writes to one keyspace have met.
+/// Statistics of the probe writes to one keyspace.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Measured {
     pub acknowledged: u64,
     pub failed: u64,
-    /// Acknowledged, but slower than the latency objective.
+    /// Number of acknowledged writes that were slower than the latency objective.
     pub slow: u64,
-    /// Acknowledged writes that are missing, at least. `None` if the last read got no answer.
+    /// A lower bound on the number of lost acknowledged writes. `None` if the final read got no answer.
     pub lost: Option<u64>,
     pub last_error: Option<String>,
     longest_outage: Duration,
-    /// When the first write after the last acknowledged one began.
+    /// Start time of the first write after the last acknowledged one.
     waiting_since: Option<Instant>,
 }
 
 impl Measured {
-    /// How long no write has succeeded.
+    /// Returns how long writes have been attempted without success.
     pub fn outage(&self) -> Duration {
         self.waiting_since
             .map(|it| it.elapsed())
@@ -61,14 +62,13 @@ struct Probe {
     keyspace: String,
     key: String,
     slow_after: Duration,
-    /// One for each node.
     clients: BTreeMap<NodeId, Client>,
     measured: Mutex<Measured>,
 }
 
 pub(super) struct Probes {
     all: Vec<Arc<Probe>>,
-    /// The nodes that the drill has broken, and that do not serve again yet.
+    /// Nodes that the drill has broken and that are not serving again yet.
     pub broken: watch::Sender<BTreeSet<NodeId>>,
     stop: watch::Sender<bool>,
     tasks: JoinSet<()>,
@@ -104,7 +104,7 @@ impl Probes {
         probes
     }
 
-    /// Each keyspace with its figures so far.
+    /// Returns each keyspace with its current statistics.
     pub fn measured(&self) -> impl Iterator<Item = (&str, Measured)> {
         (self.all.iter()).map(|it| (it.keyspace.as_str(), it.measured.lock().clone()))
     }

@@ -116,7 +116,7 @@ impl Outcome {
         }
     }
 
-    /// An aborted drill proves no objective, but it can disprove one.
+    /// Combines the verdicts of the checks. An aborted drill cannot pass, but it can still fail an objective.
     fn verdict_of<'a>(&self, checks: impl IntoIterator<Item = &'a Check>) -> Verdict {
         let verdicts = checks.into_iter().map(|it| it.verdict);
         let verdicts = verdicts.chain(self.aborted.as_ref().map(|_| Verdict::Unknown));

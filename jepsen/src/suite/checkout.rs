@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
-/// Where this program was built. A reproducible build must not depend on that.
+/// The source directory at build time. It is omitted from reproducible builds, which must not contain that path.
 const BUILT_IN: Option<&str> = match option_env!("SOURCE_DATE_EPOCH") {
     None => Some(env!("CARGO_MANIFEST_DIR")),
     Some(_) => None,

@@ -1,4 +1,4 @@
-//! Scenarios that need a network of their own: each is a process of its own, which enters it.
+//! Runs scenarios that need network namespaces. Each runs in a child process, which enters its own namespace.
 
 use std::{
     path::Path,
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// Why a scenario cannot be run here, if it cannot.
+/// Returns the reason if this machine cannot run the scenario.
 pub fn impossible(entry: &Entry) -> Option<String> {
     match entry.scenario.cluster {
         ClusterKind::Netns => netns::possible().err().map(|error| error.to_string()),
@@ -29,14 +29,14 @@ pub fn impossible(entry: &Entry) -> Option<String> {
     }
 }
 
-/// Has this program run a scenario, and reads what it has found. An interruption is passed on.
+/// Runs a scenario in a child process of this program, and reads its results. An interruption is forwarded.
 pub(super) async fn run_scenario(
     entry: &Entry,
     seed: u64,
     dir: &Path,
     mut interrupted: watch::Receiver<bool>,
 ) -> Result<Results, SessionError> {
-    // The process would refuse it as well, and what is in there would pass for its results.
+    // Check this here too. The child would refuse the directory, and the old results would be read as new ones.
     if dir.join(HISTORY).exists() {
         return Err(SessionError::Occupied(dir.to_owned()));
     }
@@ -50,7 +50,8 @@ pub(super) async fn run_scenario(
         .stdout(Stdio::null())
         .kill_on_drop(true)
         .spawn();
-    let mut child = child.map_err(|error| failed(format!("cannot be started: {error}")))?;
+    let mut child =
+        child.map_err(|error| failed(format!("cannot start the run's process: {error}")))?;
     let ended = tokio::select! {
         ended = child.wait() => ended,
         _ = interrupted.wait_for(|yes| *yes) => {
@@ -58,27 +59,29 @@ pub(super) async fn run_scenario(
             child.wait().await
         }
     };
-    let status = ended.map_err(|error| failed(format!("cannot be waited for: {error}")))?;
+    let status =
+        ended.map_err(|error| failed(format!("cannot wait for the run's process: {error}")))?;
     let results = Results::read(&dir.join(RESULTS))
         .map_err(|error| failed(format!("the run left no results ({status}): {error}")))?;
-    match is_exit_of(status, &results) {
-        true => Ok(results),
-        false => Err(failed(format!(
-            "the run ended with {status}, which is not what its results say"
-        ))),
+    if is_exit_of(status, &results) {
+        Ok(results)
+    } else {
+        Err(failed(format!(
+            "the run ended with {status}, which does not match its results"
+        )))
     }
 }
 
-/// Whether a run that came to these results ends like that.
+/// Returns true if the exit status matches the exit code in the results.
 fn is_exit_of(status: ExitStatus, results: &Results) -> bool {
     status.code() == Some(results.exit_code)
 }
 
-/// SIGTERM: it heals, writes what it has, and ends.
+/// Sends SIGTERM to the child. It then heals its faults, writes its report and exits.
 fn ask_to_end(child: &Child) {
     if let Some(id) = child.id().and_then(|id| i32::try_from(id).ok()) {
-        // SAFETY: the process is our child and has not been waited for, so the id is still its own. That
-        // it cannot be asked means that it has ended.
+        // SAFETY: the process is our child and has not been reaped, so its id cannot have been reused. If `kill` fails,
+        // the child has already exited.
         unsafe { libc::kill(id, libc::SIGTERM) };
     }
 }
@@ -94,7 +97,7 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn what_an_earlier_run_has_left_is_no_result_of_this_one() {
+    async fn results_of_an_earlier_run_are_not_reused() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(HISTORY), "").unwrap();
         let entry = Entry {

@@ -3,7 +3,7 @@
 use super::Entry;
 use crate::{nemesis::Incident, run::scenario::Scenario, workload::Workload};
 
-/// Operations per second. Up to five nodes share the machine with the copies of their replicas.
+/// Operations per second. It is low because up to five nodes share one machine while they copy replicas.
 const RATE: f64 = 300.0;
 
 const SCENARIOS: [(Incident, Workload); 12] = [
@@ -32,7 +32,7 @@ pub(super) fn entry(incident: Incident, workload: Workload) -> Entry {
         incident: Some(incident),
         workload,
         rate: RATE,
-        // Each of three keyspaces is asked through each node.
+        // Enough clients to use each of three keyspaces through every node.
         concurrency: 18,
         timeout: usual.timeout * if workload.retries() { 5 } else { 1 },
         ..usual

@@ -1,6 +1,6 @@
 //! The scenarios of the suites.
 //!
-//! - `smoke`: one of each kind of trouble, a few seconds each; about three minutes.
+//! - `smoke`: one scenario per kind of fault, a few seconds each; about three minutes.
 //! - `quick`: every workload, every family of faults; about twelve minutes. `watch`, `lease` and `lock` run beside
 //!   every scenario.
 //! - `full`: every workload under every family and their combinations; about an hour.
@@ -27,14 +27,14 @@ pub enum Suite {
     Quick,
     /// Every workload with every family of faults, and combinations; about an hour
     Full,
-    /// Incidents of other systems, which Holdfast must get through without an operator; under fifteen minutes
+    /// Incidents known from other systems, which Holdfast must survive without an operator; under fifteen minutes
     Healing,
     /// Tests the harness: it must find bugs planted in Holdfast. Needs cargo and a checkout
     Planted,
 }
 
 impl Suite {
-    /// Its name.
+    /// Returns the name of the suite on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Suite::Smoke => "smoke",
@@ -46,30 +46,32 @@ impl Suite {
     }
 }
 
-/// A log so short that a node that was away for a moment gets a snapshot, though commands share entries.
+/// Server arguments for a very short log. A node that is briefly down then needs a snapshot, even though several
+/// commands share one entry.
 pub(super) const SHORT_LOG: [&str; 1] = ["--log-entries-max=20"];
 
-/// Timers of the groups by which a voter that was paused stands for election as soon as it goes on, while the
-/// others still wait for the failure detector or for timers of their own: see the nemesis `lagging-candidate`.
+/// Raft timers for the nemesis `lagging-candidate`. A paused voter starts an election as soon as it resumes, while the
+/// others still wait for the failure detector or their own timers.
 pub(super) const SHORT_TIMERS: [&str; 3] = [
     "--heartbeat-interval-ms=250",
     "--election-timeout-min-ms=1500",
     "--election-timeout-max-ms=2000",
 ];
 
-/// A log that is purged often and in small steps. A segment holds two requests of the largest size.
+/// Server arguments for a log that is purged often and in small steps. A segment holds two requests of maximum size.
 const BOUNDED_LOG: [&str; 3] = [
     "--log-entries-max=1000",
     "--log-segment-bytes=1MiB",
     "--request-bytes-max=512KiB",
 ];
-/// What it may take: the entries that are kept, a checkpoint's delay, and segments kept for reuse.
+/// The size limit for `BOUNDED_LOG`. It covers the retained entries, those written until the next checkpoint, and
+/// segments kept for reuse.
 const BOUNDED_LOG_MIB_MAX: u64 = 33;
 
-/// A disk on which the load of two minutes fits several times over: it is full only where it was filled. It
-/// is memory, taken as it is filled: about this much for the one that is full, and what they hold for the others.
+/// A disk size that holds two minutes of load several times over, so only the nemesis fills it. The disks are in RAM: a
+/// full one uses this much, and the others only the size of their data.
 const ROOMY_DISK_MIB: u64 = 1024;
-/// A disk that the load itself comes near to filling.
+/// A disk size that the load alone almost fills.
 const TIGHT_DISK_MIB: u64 = 160;
 
 const NOTHING: Expected = Expected {
@@ -79,45 +81,46 @@ const NOTHING: Expected = Expected {
     unhurt_within_ms: None,
 };
 
-/// Within which a leader that a fault has taken is replaced, as clients see it. Where threads wait for their
-/// turn, a detector bears 1.4 s of silence; an election and a write are some syncs of a disk that is shared.
-/// Without the detector the timers of the groups would take eight seconds at least.
+/// The limit for a failover, as clients observe it. On a busy machine the failure detector tolerates 1.4 s of silence.
+/// An election and a write then need a few syncs on a shared disk. Without the detector, Raft's timers would take at
+/// least eight seconds.
 const REPLACED_WITHIN_MS: u64 = 2_500;
 
-/// By how much longer than before a request may take while a zone is lost that is not its own.
+/// The extra latency that is allowed for a request while an unrelated zone is down.
 const UNAFFECTED_WITHIN_MS: u64 = 1_000;
-/// Keyspaces, one at home in each zone, and clients that ask each of them through each of six nodes.
+/// Numbers of keyspaces and clients: one keyspace per zone, and enough clients to use each through six nodes.
 const KEYSPACES: (u64, u64) = (3, 18);
 
 #[derive(Clone, Copy)]
 struct Line {
     workload: Workload,
     nemesis: &'static str,
-    /// Distinguishes lines with the same workload and nemesis; empty if there is one only.
+    /// A name suffix that distinguishes scenarios with the same workload and nemesis. Empty if none is needed.
     variant: &'static str,
     nodes: u64,
     server_args: &'static [&'static str],
-    /// Cannot be run against etcd: needs retry ids, or faults that a Go program does not notice.
+    /// True if the scenario cannot run against etcd, because it needs retry ids or faults that do not affect a Go
+    /// program.
     holdfast_only: bool,
-    /// Seconds of load, and for which a fault is held, where it is not the pace of the suite.
+    /// Overrides the suite's durations of the load and of each fault, both in seconds.
     held: Option<(u64, u64)>,
     value_bytes: usize,
     nofile: Option<u64>,
     log_mib_max: Option<u64>,
-    /// Keyspaces with homes in all zones instead of the one that clients reach who name none.
+    /// Number of keyspaces to create, with home zones spread over all zones. 0 uses the default keyspace.
     keyspaces: u64,
-    /// Seconds between two faults, where it is not the pace of the suite.
+    /// Overrides the suite's time between two faults, in seconds.
     rest: Option<u64>,
-    /// In network namespaces, with disks of this size.
+    /// If set, the nodes run in network namespaces, with disks of this size.
     disk_mib: Option<u64>,
     expected: Expected,
-    /// Clients, and operations per second, where they are not the usual ones.
+    /// Overrides the number of clients and the operations per second.
     crowd: Option<(u64, f64)>,
-    /// The clients of watches, leases and locks all run.
+    /// If true, the watch, lease and lock workloads also run.
     coordinated: bool,
     /// Zones of the nodes that may join.
     spares: &'static [&'static str],
-    /// Holdfast runs it with a continuous backup, also without `--backup`.
+    /// If true, Holdfast writes a continuous backup even without `--backup`.
     backup: bool,
 }
 
@@ -153,7 +156,7 @@ impl Line {
 
     const fn short_log(mut self) -> Self {
         self.server_args = &SHORT_LOG;
-        // A leader keeps what it is just sending to a peer, until it gives up the attempt.
+        // Hold each fault longer, because a leader keeps the entries that it is sending until that attempt times out.
         self.held = Some((36, 6));
         self.variant = "short-log";
         self.holdfast_only = true;
@@ -172,20 +175,20 @@ impl Line {
         self
     }
 
-    /// The load goes on for so many seconds, and a fault is held for about so many.
+    /// Sets the duration of the load and the average duration of a fault, both in seconds.
     const fn held(mut self, seconds: u64, hold: u64) -> Self {
         self.held = Some((seconds, hold));
         self
     }
 
-    /// Nodes with few descriptors, and values that fill segments of the log.
+    /// Limits the open files of each node, and uses large values so that log segments fill quickly.
     const fn few_descriptors(mut self) -> Self {
         self.nofile = Some(256);
         self.value_bytes = 4_000;
         self.holdfast_only()
     }
 
-    /// Nodes that keep little of their logs in small segments; a log that outgrows its bound is no pass.
+    /// Makes the nodes keep a short log in small segments. The run does not pass if a log exceeds its limit.
     const fn bounded_log(mut self) -> Self {
         self.server_args = &BOUNDED_LOG;
         self.log_mib_max = Some(BOUNDED_LOG_MIB_MAX);
@@ -193,46 +196,48 @@ impl Line {
         self.holdfast_only()
     }
 
-    /// Nodes with disks of their own that can be filled.
+    /// Gives each node its own disk of `mib` MiB, which a nemesis can fill.
     const fn disks(mut self, mib: u64) -> Self {
         self.disk_mib = Some(mib);
         self.value_bytes = 4_000;
         self.holdfast_only()
     }
 
-    /// A keyspace at home in each zone, each asked from every zone.
+    /// Creates one keyspace per home zone, and uses each from every zone.
     const fn keyspaces(mut self) -> Self {
         self.keyspaces = KEYSPACES.0;
         self.crowd = Some((KEYSPACES.1, 500.0));
         self.holdfast_only()
     }
 
-    /// Who is at home elsewhere does not feel that a zone is lost. A zone that is back is excused for five seconds, so
-    /// the next one is lost later than that, or there is nobody left to judge.
+    /// Requires that the loss of a zone does not affect keyspaces whose home is another zone.
+    ///
+    /// A zone still counts as affected for five seconds after it returns. Faults must be further apart than that, or no
+    /// request can be judged.
     const fn unaffected(mut self) -> Self {
         self.expected.unhurt_within_ms = Some(UNAFFECTED_WITHIN_MS);
         self.keyspaces()
     }
 
-    /// So many seconds pass between two faults, on average.
+    /// Sets the average time between two faults.
     const fn resting(mut self, seconds: u64) -> Self {
         self.rest = Some(seconds);
         self
     }
 
-    /// No group elects unless a fault took its leader.
+    /// Requires that no group holds an election unless a fault hit its leader.
     const fn steady(mut self) -> Self {
         self.expected.steady = true;
         self.holdfast_only()
     }
 
-    /// A leader that a fault has taken is replaced in time.
+    /// Requires that a failed leader is replaced within `REPLACED_WITHIN_MS`.
     const fn replaced(mut self) -> Self {
         self.expected.replaced_within_ms = Some(REPLACED_WITHIN_MS);
         self
     }
 
-    /// As many clients as a busy node has, of which every one is answered.
+    /// Uses as many clients as a busy node has. Requires that no request fails and that leaders are stable.
     const fn crowded(mut self) -> Self {
         self.crowd = Some((256, 2_000.0));
         self.expected.answered = true;
@@ -292,14 +297,15 @@ impl Line {
                 Some(_) => ClusterKind::Netns,
                 None => ClusterKind::Local,
             },
-            // Nemeses that meet are what a scenario with several of them is for.
-            blast_radius: match self.nemesis.contains(',') {
-                true => BlastRadius::All,
-                false => BlastRadius::default(),
+            // A scenario with several nemeses exists to test overlapping faults, so do not limit them.
+            blast_radius: if self.nemesis.contains(',') {
+                BlastRadius::All
+            } else {
+                BlastRadius::default()
             },
             timeout: Duration::from_secs(match (self.workload.retries(), self.expected.answered) {
                 (true, _) => 10,
-                // What a stock client waits.
+                // The request timeout of a stock etcd client.
                 (false, true) => 5,
                 (false, false) => 2,
             }),
@@ -385,7 +391,7 @@ const FULL_MORE: &[Line] = &[
     line(Stale, "zone,kill,partition")
         .nodes(5, "5-nodes")
         .keyspaces(),
-    // Leaders return to a zone that has been well for ten seconds.
+    // The long pause lets leaders move home, which happens after a zone has been healthy for ten seconds.
     line(Register, "zone-loss")
         .held(100, 6)
         .resting(18)
@@ -425,7 +431,7 @@ const FULL_MORE: &[Line] = &[
         .held(60, 4)
         .steady()
         .replaced(),
-    // Held for longer than the timers of groups take to run out, which is ten seconds.
+    // The fault lasts longer than Raft's own timers, which expire after ten seconds.
     line(Register, "direction").held(120, 22).steady(),
     line(Register, "busy-machine").held(60, 100).crowded(),
     line(Register, "busy-machine,stall-disk")
@@ -433,7 +439,7 @@ const FULL_MORE: &[Line] = &[
         .crowded(),
 ];
 
-/// The scenarios of a suite against a target. The planted bugs have a list of their own.
+/// Returns the scenarios of a suite that apply to `target`. The suite `planted` has a separate list.
 pub fn scenarios(suite: Suite, target: Target) -> Vec<Entry> {
     let secs = Duration::from_secs;
     let fits = |line: &&Line| target == Target::Holdfast || !line.holdfast_only;

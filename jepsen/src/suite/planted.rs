@@ -1,8 +1,8 @@
-//! Proof that the harness finds bugs: mistakes planted in Holdfast one at a time, each to be caught.
+//! Proves that the harness finds bugs: it enables one planted bug at a time in Holdfast, and must detect each.
 //!
-//! The server is built with its feature `planted-bugs` into a target directory of its own; a bug is
-//! chosen by a variable of the node. The same scenarios run with the same seeds against the clean
-//! server, and must be valid there: a harness that cries wolf catches everything.
+//! The server is built with the feature `planted-bugs` in a separate target directory. An environment variable selects
+//! the bug. The same scenarios and seeds must be valid on the server without bugs. Otherwise a harness that reports
+//! false anomalies would pass.
 
 mod bugs;
 mod proof;
@@ -32,12 +32,12 @@ use crate::{
     terminal,
 };
 
-/// Variable of a node that chooses the bug.
+/// The environment variable that selects a node's planted bug.
 const VARIABLE: &str = "HOLDFAST_PLANTED_BUG";
-/// What a server says of itself that has bugs planted.
-const CONFESSION: &str = "planted bugs";
+/// The text in the version output of a server that was built with planted bugs.
+const VERSION_MARKER: &str = "planted bugs";
 
-/// What is hunted, and how.
+/// The options of the suite `planted`.
 #[derive(Debug)]
 pub struct Hunt {
     /// Directory of Holdfast's source; searched for if not given.
@@ -46,20 +46,20 @@ pub struct Hunt {
     pub planted_bin: Option<PathBuf>,
     /// The server without bugs; searched for if not given.
     pub bin: Option<PathBuf>,
-    /// Seeds for each bug.
+    /// Number of seeds to run for each bug.
     pub seeds: u64,
-    /// From which they follow.
+    /// The base seed, from which the seed of each run is derived.
     pub seed: u64,
-    /// Only bugs whose name contains one of these; empty for all.
+    /// Selects the bugs whose name contains one of these words. Empty selects all.
     pub only: Vec<String>,
-    /// Directory for the evidence.
+    /// The directory for the runs and the table of results.
     pub out: PathBuf,
-    /// Only name the bugs.
+    /// If true, the bugs are listed but not run.
     pub list: bool,
 }
 
-/// Plants each bug, runs its scenario, and runs the same on the clean server. *Valid* if every bug
-/// was caught with every seed and the clean server was valid throughout.
+/// Runs the scenario of each planted bug, on the server with that bug and on the server without bugs. Returns *valid*
+/// if every bug was caught with every seed, and all runs without a bug were valid.
 ///
 /// # Errors
 ///
@@ -152,7 +152,7 @@ pub async fn hunt(hunt: Hunt, interrupted: watch::Receiver<bool>) -> anyhow::Res
     Ok(report.verdict())
 }
 
-/// Who caught the bug, and how long after the beginning of the run it had shown.
+/// Determines whether a run caught its bug, which checker did, and how soon after the start of the run.
 async fn caught(results: &Results, dir: &Path) -> anyhow::Result<Catch> {
     if results.verdict() != Verdict::Invalid {
         for reason in &results.reasons {
@@ -165,7 +165,7 @@ async fn caught(results: &Results, dir: &Path) -> anyhow::Result<Catch> {
     if let Some(caught) = spawn_blocking(move || proof::first(history)).await? {
         return Ok(Catch::Caught(caught));
     }
-    // Nothing was answered wrongly; the nodes have come to a wrong end.
+    // The history alone is valid, so the anomaly is in the final state of the cluster.
     let mut findings = results.findings.iter();
     let finding = findings.find(|f| f.verdict == Verdict::Invalid);
     let anomaly = finding.and_then(|f| Some((f, f.anomalies.first()?)));
@@ -177,7 +177,7 @@ async fn caught(results: &Results, dir: &Path) -> anyhow::Result<Catch> {
     }))
 }
 
-/// The server with the bugs, and the one without.
+/// Returns the paths of the server with planted bugs and of the server without. Builds the former if necessary.
 async fn programs(hunt: &Hunt) -> anyhow::Result<(PathBuf, PathBuf)> {
     let find_clean = || Target::Holdfast.find(hunt.bin.as_deref());
     let (planted, clean) = match &hunt.planted_bin {
@@ -189,7 +189,7 @@ async fn programs(hunt: &Hunt) -> anyhow::Result<(PathBuf, PathBuf)> {
         }
     };
     let version = Target::Holdfast.version(&planted).await?;
-    if !version.contains(CONFESSION) {
+    if !version.contains(VERSION_MARKER) {
         bail!(
             "{} says `{version}` and has no planted bugs",
             planted.display()
@@ -198,7 +198,7 @@ async fn programs(hunt: &Hunt) -> anyhow::Result<(PathBuf, PathBuf)> {
     Ok((planted, clean))
 }
 
-/// Builds the server with the bugs in it. Returns its program.
+/// Builds the server with planted bugs, and returns the path of the executable.
 async fn build(source: &Path) -> anyhow::Result<PathBuf> {
     let target = source.join("target").join("planted");
     terminal::note(format_args!(

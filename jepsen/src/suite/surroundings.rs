@@ -1,4 +1,4 @@
-//! Where and on what a suite ran: figures mean nothing without it.
+//! Describes the machine and the build on which a suite ran. Its figures cannot be interpreted without this.
 
 use std::{fmt, fs, path::Path, process::Command, time::SystemTime};
 
@@ -6,19 +6,19 @@ use serde::Serialize;
 
 use super::checkout;
 
-/// Time, machine and commit.
+/// The start time of a suite, the machine that ran it, and the commit of the harness.
 #[derive(Clone, Debug, Serialize)]
 pub struct Surroundings {
-    /// When it began, in the form of RFC 3339.
+    /// Start time of the suite, in RFC 3339 format.
     pub time: String,
-    /// Cores and memory, in words.
+    /// Size of the machine, such as `2 cores, 24 GiB of memory`.
     pub machine: String,
-    /// Commit of the source; empty if there is none. `-dirty` if it had been changed since.
+    /// Git commit of the harness, with `-dirty` if there are uncommitted changes. Empty outside a checkout.
     pub commit: String,
 }
 
 impl Surroundings {
-    /// Here and now.
+    /// Describes this machine at the current time.
     pub fn here() -> Self {
         let cores = std::thread::available_parallelism().map_or(0, usize::from);
         let memory = match memory_gib() {
@@ -33,8 +33,8 @@ impl Surroundings {
     }
 }
 
-/// A program in words: what it says of its version, its name, size and age. Two builds of one version
-/// differ in these.
+/// Describes an executable by its version, file name, size and modification time. The last two distinguish builds of
+/// the same version.
 pub fn program(version: &str, path: &Path) -> String {
     let name = path.file_name().unwrap_or(path.as_os_str());
     let name = name.to_string_lossy();
@@ -58,7 +58,7 @@ impl fmt::Display for Surroundings {
     }
 }
 
-/// Linux tells it; elsewhere the cores must do.
+/// Returns the size of the machine's RAM, or `None` on systems other than Linux.
 fn memory_gib() -> Option<f64> {
     let info = fs::read_to_string("/proc/meminfo").ok()?;
     let line = info.lines().find(|line| line.starts_with("MemTotal:"))?;

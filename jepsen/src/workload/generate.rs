@@ -1,8 +1,8 @@
-//! The operations of one worker, drawn from a seed.
+//! Generates the operations of one worker from a seed.
 //!
-//! - The n-th operation of a worker depends on the seed and on n, and for compare-and-set on what
-//!   the worker has seen; never on the clock or on other workers.
-//! - Every value is written at most once in a run: a checker knows by its value who wrote it.
+//! - The n-th operation of a worker depends on the seed and on n. A compare-and-set also depends on the values that the
+//!   worker has observed. Nothing depends on the clock or on other workers.
+//! - Every value is written at most once in a run, so a checker can identify a write by its value.
 
 use std::collections::HashMap;
 
@@ -11,32 +11,31 @@ use rand::{Rng, RngExt, SeedableRng, rngs::StdRng};
 use super::{Settings, Workload};
 use crate::history::{Data, Key, Kind, Op, Reply, Step, Value};
 
-/// What every account holds in the beginning.
 pub(super) const OPENING_BALANCE: i64 = 100;
-/// Largest transfer.
+/// Maximum amount of a transfer between accounts.
 const TRANSFER_MAX: i64 = 20;
-/// Most steps of a transaction.
+/// Maximum number of steps in a transaction.
 const STEPS_MAX: u64 = 4;
-/// One in this many operations on a set reads it.
+/// On average, one in this number of set operations is a read.
 const SET_READ_ONE_IN: u32 = 20;
 
-/// The stream of one worker.
+/// Generates the deterministic stream of operations for one worker.
 pub struct Generator {
     settings: Settings,
     worker: u64,
     rng: StdRng,
-    /// Operations drawn.
+    /// Number of operations generated so far.
     drawn: u64,
-    /// Values drawn.
+    /// Number of unique values generated so far.
     values: i64,
-    /// What this worker saw last, by key.
+    /// The last value that this worker observed for each key.
     seen: HashMap<Key, i64>,
 }
 
 impl Generator {
-    /// The stream of worker `worker`, counted from 0.
+    /// Creates the generator for a worker. Workers are numbered from 0.
     pub fn new(settings: &Settings, worker: u64) -> Self {
-        // Streams of neighbouring workers and seeds must not resemble each other.
+        // Mix the seed, so that consecutive worker numbers and seeds give unrelated streams.
         let mut mixer = StdRng::seed_from_u64(settings.seed);
         let mut seed = mixer.next_u64();
         for _ in 0..=worker {
@@ -52,7 +51,7 @@ impl Generator {
         }
     }
 
-    /// The next operation.
+    /// Returns the next operation.
     pub fn draw(&mut self) -> Op {
         let op = match self.settings.workload {
             Workload::Register | Workload::Watch | Workload::Lease | Workload::Lock => {
@@ -68,7 +67,7 @@ impl Generator {
         op
     }
 
-    /// Takes note of what an operation of this worker saw.
+    /// Remembers the value that an operation read or wrote, so that a later compare-and-set can expect it.
     pub fn observe(&mut self, op: &Op, kind: Kind, reply: &Reply) {
         match (op, &reply.data) {
             (Op::Read { key, .. } | Op::Cas { key, .. }, Data::Version(version)) => {
@@ -77,7 +76,7 @@ impl Generator {
                     _ => self.seen.remove(key),
                 };
             }
-            // A refused write wrote nothing; what it saw, if anything, stands above.
+            // A refused write changed nothing. The arm above has handled any value that it read.
             _ if kind != Kind::Ok => {}
             (Op::Write { key, value }, _) => {
                 self.seen.insert(*key, *value);
@@ -98,7 +97,7 @@ impl Generator {
         value
     }
 
-    /// One of the keys in use now. All workers move on to new keys after about the same time.
+    /// Picks one of the keys that are currently in use. All workers switch to new keys at about the same time.
     fn key(&mut self) -> Key {
         let keys = self.settings.keys;
         let generation = match self.settings.operations_per_key * keys {

@@ -1,17 +1,16 @@
-//! A client that repeats what was answered already.
+//! A client that sends duplicates of requests that were already answered.
 //!
-//! A network may deliver a request twice, and an application may send again what it has forgotten
-//! to have sent. Under a retry id that must change nothing, however much later it comes, within the
-//! requests that the store promises to remember. `holdfast-client` repeats only what it got no
-//! answer to, so this client is made of the messages on the wire.
+//! A network may deliver a request twice, and an application may resend one. With a retry id, a duplicate must have no
+//! effect, however late it arrives, as long as the store must still remember the request. `holdfast-client` retries
+//! only unanswered requests, so this client uses gRPC directly.
 //!
-//! - One request at a time, numbered from 1 under a client id that the store gave it.
-//! - A request of unknown outcome is sent again, marked as a retry, until its time is over.
-//! - When the store has forgotten the client, it registers again, and goes on under another id. A
-//!   request in doubt stays so.
-//! - Every few requests, one that was answered a while ago is sent again, under the id it had: marked
-//!   as a retry, as by an application, or just as it was sent first, as by a network that held it up.
-//!   Its answer is not looked at: what it must not do shows in the versions of the key.
+//! - It sends one request at a time, numbered from 1 under a client id that the store assigned.
+//! - It resends a request with unknown outcome, marked as a retry, until the request's timeout.
+//! - If the store has forgotten the client, it registers again and continues under a new id. The outcome of an
+//!   unanswered request then stays unknown.
+//! - Every few requests, it resends an older, answered request under its original id. The duplicate is either marked as
+//!   a retry, as from an application, or unmarked, as if the network had delayed it. The response is ignored, because a
+//!   second effect would be visible in the key's versions.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -33,13 +32,13 @@ use tonic::{
 
 use crate::tls::Channel;
 
-/// Requests of one client that the store remembers at least, with room to spare.
+/// Number of answered requests kept for duplication. The store remembers clearly more than this per client.
 const REMEMBERED: usize = 100;
-/// One in this many requests is followed by a repetition.
+/// On average, one in this number of requests is followed by a duplicate.
 const REPEAT_ONE_IN: u32 = 3;
-/// How long ago a repeated request was answered, at least.
+/// Minimum time between the response to a request and its duplicate.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
-/// Time for one attempt.
+/// Timeout of one attempt of a request.
 const ATTEMPT_WITHIN: Duration = Duration::from_secs(1);
 /// Pause before another attempt.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -50,19 +49,19 @@ struct Answered {
     request: PutRequest,
 }
 
-/// Under what a request is sent.
+/// A retry id: the client id and the sequence number of a request.
 #[derive(Clone)]
 struct Id {
     client: MetadataValue<Ascii>,
     seq: u64,
 }
 
-/// The client.
+/// A client that sends puts with retry ids, and later sends duplicates of them.
 pub struct Repeater {
     nodes: Vec<Channel>,
-    /// Named in every request, if one is.
+    /// The keyspace name that is sent in the metadata of every request, if any.
     keyspace: Option<MetadataValue<Ascii>>,
-    /// Id of the last request; none before the client is registered.
+    /// The retry id of the last request. `None` until the client is registered.
     last: Option<Id>,
     answered: VecDeque<Answered>,
     rng: StdRng,
@@ -70,12 +69,12 @@ pub struct Repeater {
 }
 
 impl Repeater {
-    /// A client of these endpoints, `host:port`, and of the keyspace of this name if one is given. Must be called within
-    /// a tokio runtime.
+    /// Creates a client for `endpoints`, given as `host:port`, and optionally for a named keyspace. Must be called
+    /// within a tokio runtime.
     ///
     /// # Errors
     ///
-    /// An endpoint that is no address.
+    /// Fails if an endpoint is not a valid address.
     pub fn new(
         endpoints: &[String],
         keyspace: Option<&str>,
@@ -100,11 +99,11 @@ impl Repeater {
         })
     }
 
-    /// Makes a put under a number of its own, then perhaps repeats an earlier one.
+    /// Sends a put under a new retry id. Then it may send a duplicate of an earlier put.
     ///
     /// # Errors
     ///
-    /// Whether it took effect is not known.
+    /// After an error, the outcome of the put is unknown.
     pub async fn put(&mut self, request: PutRequest) -> Result<PutResponse, Status> {
         let deadline = Instant::now() + self.timeout;
         let mut id = None;
@@ -128,7 +127,7 @@ impl Repeater {
                     if retry || Instant::now() >= deadline {
                         return Err(status);
                     }
-                    // Sent once, and refused: it may be sent under another id.
+                    // The only attempt was refused and had no effect, so it is safe to resend the put under a new id.
                     id = None;
                     continue;
                 }
@@ -163,11 +162,11 @@ impl Repeater {
         let chosen = &self.answered[self.rng.random_range(0..old)];
         let (request, id) = (chosen.request.clone(), chosen.id.clone());
         let retry = self.rng.random();
-        // It was answered before, so this answer tells nothing new, and none is no harm.
+        // The request was already answered, so the response to the duplicate does not matter.
         let _ = self.attempt(&request, &id, retry).await;
     }
 
-    /// The id of the next request; registers if it must.
+    /// Returns the retry id for the next request. Registers the client first if necessary.
     async fn next_id(&mut self) -> Result<Id, Status> {
         let next = match &self.last {
             Some(last) => Id {
@@ -227,7 +226,7 @@ impl Repeater {
     }
 }
 
-/// The store says that it does not know the client, or not any more.
+/// Returns true if the error says that the store does not know the client id.
 fn is_forgotten(status: &Status) -> bool {
     let said = status.metadata().get(OUTCOME);
     said.is_some_and(|said| said.as_bytes() == outcome::CLIENT_UNKNOWN.as_bytes())

@@ -1,13 +1,13 @@
-//! How an operation becomes requests of the etcd v3 API, and an answer becomes a reply.
+//! Translates operations into requests of the etcd v3 API, and responses into replies for the history.
 //!
 //! ```text
-//!   Op ──▶ spell keys and values ──▶ holdfast-client ──▶ cluster
-//!   Completion ◀── parse the answer, or judge the error: no effect → fail, unknown → info
+//!   Op ──▶ encode keys and values ──▶ holdfast-client ──▶ cluster
+//!   Completion ◀── parse the answer, or classify the error: no effect → fail, unknown → info
 //! ```
 //!
-//! A read never has an effect, so a read that fails is a *fail*. A write is a *fail* only where the
-//! client vouches for it. An answer that cannot be parsed is an *info* whose error begins with [`UNREADABLE`]; no correct
-//! store gives one.
+//! A read has no effect, so a failed read is always a *fail*. A failed write is a *fail* only if the client guarantees
+//! that it had no effect. A response that cannot be parsed is an *info* whose error begins with [`UNREADABLE`]. A
+//! correct store never sends such a response.
 
 mod answer;
 mod entry;
@@ -27,18 +27,18 @@ use self::answer::{parse_list, ranges, revision, spell_list, text, version};
 use super::repeat::Repeater;
 use crate::history::{Data, Key, Kind, Op, Reply, Step, Value, Version};
 
-/// Versions of one key that are read back at most.
+/// Maximum number of versions of one key that are read back.
 const CHAIN_MAX: usize = 20_000;
 
 const ANOTHER_VALUE: &str = "it holds another value";
 const NO_ACCOUNT: &str = "an account does not exist";
 const TOO_LITTLE: &str = "it holds too little";
 const CONFLICT: &str = "conflict";
-/// The store does not know the lease.
+/// The error text of an operation on a lease that the store does not know.
 pub const NO_LEASE: &str = "the lease does not exist";
-/// The key of a lock's holder is gone.
+/// The error text of an operation by a lock holder whose lock key no longer exists.
 pub const LOCK_LOST: &str = "the lock is no longer held";
-/// What an operation that a correct store has refused says went wrong: nothing did.
+/// The error texts of expected refusals. A correct store produces them, so they do not count as errors.
 pub const REFUSALS: [&str; 6] = [
     ANOTHER_VALUE,
     NO_ACCOUNT,
@@ -48,19 +48,19 @@ pub const REFUSALS: [&str; 6] = [
     LOCK_LOST,
 ];
 
-/// Begins what is said to have gone wrong where an answer could not be read.
+/// The prefix of the error text for a response that could not be parsed.
 pub const UNREADABLE: &str = "unreadable answer";
 
 /// How an operation ended.
 #[derive(Clone, Debug)]
 pub struct Completion {
-    /// *ok*, *fail* or *info*.
+    /// The outcome: *ok*, *fail* (no effect) or *info* (unknown).
     pub kind: Kind,
-    /// What was answered.
+    /// The parsed response, if there was one.
     pub reply: Option<Reply>,
-    /// What went wrong.
+    /// The error text, if the operation did not succeed.
     pub error: Option<String>,
-    /// Nothing could be reached: worth a pause before the next try.
+    /// True if no node could be reached. The worker should then pause before its next request.
     pub unavailable: bool,
 }
 
@@ -83,7 +83,7 @@ impl Completion {
         }
     }
 
-    /// A write that failed: its effect is what the client says.
+    /// Builds the completion of a failed write. The client's error says whether the write may have taken effect.
     fn write_failed(error: &Error) -> Self {
         let kind = match error.effect() {
             Effect::None => Kind::Fail,
@@ -92,7 +92,7 @@ impl Completion {
         Self::failed(kind, error)
     }
 
-    /// A read that failed, or one that came before anything was written.
+    /// Builds the completion of an operation that failed while reading, before it could write anything.
     fn read_failed(error: &Error) -> Self {
         Self::failed(Kind::Fail, error)
     }
@@ -106,7 +106,7 @@ impl Completion {
         }
     }
 
-    /// An answer that the store should not give. It counts as unknown, and the text is kept.
+    /// Builds the completion for a malformed response. The outcome counts as unknown, and the error text is kept.
     fn unreadable(answer: Unreadable) -> Self {
         Self {
             kind: Kind::Info,
@@ -117,22 +117,22 @@ impl Completion {
     }
 }
 
-/// What an answer of the store lacks.
+/// A defect in a response that a correct store would not send.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Unreadable {
-    /// No header, so no revision.
+    /// The response has no header, and so no revision.
     #[error("it has no header")]
     NoHeader,
-    /// A transaction answered other operations than were asked.
+    /// The results of a transaction do not match the requested operations.
     #[error("the transaction answers other operations than were asked")]
     OtherOperations,
-    /// A key that this run did not write.
+    /// The response contains a key that this run did not write.
     #[error("key {0:?}")]
     Key(String),
-    /// A value that this run did not write.
+    /// The response contains a value that this run did not write.
     #[error("value {0:?}")]
     Value(String),
-    /// The keys of a lease did not come or go together.
+    /// Only one of a lease's two keys exists, although they are created and deleted together.
     #[error("key {0:?} exists without the other key of its lease")]
     PartOfLease(String),
     /// A watch sent events before it was confirmed.
@@ -140,21 +140,21 @@ pub enum Unreadable {
     EventBeforeCreated,
 }
 
-/// The keys of a run in a store, as one client sees them.
+/// Executes the operations of a run on the run's keys, through one client.
 #[derive(Clone)]
 pub struct Store {
-    /// Asks.
+    /// The connection to the cluster.
     pub client: Client,
-    /// Before every key: runs must not see each other's keys.
+    /// The prefix of every key. It keeps runs from seeing each other's keys.
     pub prefix: String,
-    /// Bytes of a value, at least.
+    /// Minimum size of a value in bytes. Shorter values are padded.
     pub value_bytes: usize,
-    /// Makes the increments instead of `client`, and repeats them.
+    /// If set, increments use this client instead of `client`, and are sometimes sent twice.
     pub repeater: Option<Arc<Mutex<Repeater>>>,
 }
 
 impl Store {
-    /// Carries an operation out.
+    /// Sends an operation to the cluster, and classifies its outcome.
     pub async fn execute(&self, op: &Op) -> Completion {
         let done = match op {
             Op::Read { key, serializable } => self.read(self.register(*key), *serializable).await,
@@ -206,7 +206,7 @@ impl Store {
         format!("{}{account:08}", self.accounts())
     }
 
-    /// A number, padded to the size of a value.
+    /// Encodes a number as a value, padded to `value_bytes`.
     fn number(&self, number: i64) -> Bytes {
         let mut text = number.to_string();
         if text.len() < self.value_bytes {
@@ -216,7 +216,7 @@ impl Store {
         text.into()
     }
 
-    /// The version of a key that holds a number, as it was written to the last byte.
+    /// Parses a key whose value is a number. Fails unless the value matches the written encoding byte for byte.
     fn numbered(&self, kv: &KeyValue) -> Result<Version, Unreadable> {
         let number = std::str::from_utf8(&kv.value).ok();
         let number = number.and_then(|text| text.split(' ').next()?.parse().ok());
@@ -323,7 +323,7 @@ impl Store {
         Ok(Completion::refused(ANOTHER_VALUE, Some(reading)))
     }
 
-    /// All keys below `prefix`, whose ends are numbers.
+    /// Reads all keys under `prefix`. The rest of each key must be a number.
     async fn range(&self, prefix: String) -> Result<Completion, Unreadable> {
         let answer = match self.client.get(prefix.clone()).prefix().await {
             Ok(answer) => answer,
@@ -435,7 +435,7 @@ impl Store {
         self.commit(unchanged, puts, Data::Versions(before)).await
     }
 
-    /// Writes if nothing has changed since it was read.
+    /// Applies `puts` in a transaction, if the keys have not changed since they were read.
     async fn commit(
         &self,
         unchanged: Vec<Compare>,

@@ -1,4 +1,4 @@
-//! What holds for every stream of operations.
+//! Tests of the properties that every workload's operations must have.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -89,7 +89,7 @@ fn final_reads_cover_all_that_was_used() {
 }
 
 #[test]
-fn last_writes_touch_what_nobody_else_does_and_are_read_back() {
+fn last_writes_use_separate_keys_and_are_read_back() {
     for workload in Workload::ALL {
         let settings = settings(workload, 1);
         let writes = (1..=3).flat_map(|node| {

@@ -18,10 +18,10 @@ fn names_are_unique_and_nemeses_exist() {
     }
 }
 
-/// A voter stands when its lease and a timeout are over since it heard the leader; both are of the
-/// configuration, and the lease is as long as the longest timeout.
+/// A voter starts an election when its leader lease and an election timeout have passed since it last heard from the
+/// leader. The lease is as long as the maximum election timeout.
 #[test]
-fn who_lags_stands_first_with_short_timers_and_no_lease_protects_the_leader() {
+fn with_short_timers_the_lagging_voter_campaigns_first_after_the_lease_ends() {
     let of = |name: &str| {
         let found = SHORT_TIMERS.iter().find_map(|arg| arg.strip_prefix(name));
         Duration::from_millis(found.unwrap().parse().unwrap())

@@ -20,12 +20,12 @@ pub(super) const PROFILE: &str = "planted";
 /// Directory of that profile below the target directory.
 pub(super) const PROFILE_DIR: &str = "planted";
 
-/// A mistake in the server.
+/// A deliberate bug that can be enabled in the server.
 #[derive(Debug)]
 pub(super) struct Bug {
-    /// Its name, as the server knows it.
+    /// The value of `HOLDFAST_PLANTED_BUG` that enables the bug.
     pub(super) name: &'static str,
-    /// What was done wrong.
+    /// A one-line description of the wrong behaviour.
     pub(super) mistake: &'static str,
     /// Name of the scenario that must catch it; see [`scenario`].
     pub(super) scenario: &'static str,
@@ -39,7 +39,6 @@ const fn bug(name: &'static str, mistake: &'static str, scenario: &'static str) 
     }
 }
 
-/// All of them.
 pub(super) const BUGS: &[Bug] = &[
     bug(
         "ack-before-fsync",
@@ -48,7 +47,7 @@ pub(super) const BUGS: &[Bug] = &[
     ),
     bug(
         "apply-skipped-on-restart",
-        "the entry after the checkpoint is taken for applied after a restart",
+        "the entry after the checkpoint is treated as applied after a restart",
         "register-kill-all-checkpoints",
     ),
     bug(
@@ -73,7 +72,7 @@ pub(super) const BUGS: &[Bug] = &[
     ),
     bug(
         "deposed-leader-reads",
-        "who believes that it leads answers reads without asking a quorum",
+        "a node that believes it is the leader answers reads without asking a quorum",
         "register-partition-leader",
     ),
     bug(
@@ -108,12 +107,12 @@ pub(super) const BUGS: &[Bug] = &[
     ),
     bug(
         "leader-returned-lagging",
-        "leadership goes home at once, to a node that lacks entries, and its log is taken for complete",
+        "leadership moves home at once, to a node that lacks entries, and its log is treated as complete",
         "keyspaces-zone-kill+slow",
     ),
     bug(
         "lease-ends-early",
-        "a new leader gives the leases that it finds no time",
+        "a new leader gives existing leases no remaining time",
         "lease-kill-leader",
     ),
     bug(
@@ -138,7 +137,7 @@ pub(super) const BUGS: &[Bug] = &[
     ),
     bug(
         "old-voters-go-on",
-        "voters that are replaced are not told, and go on with the other old ones",
+        "voters that are replaced are not notified, and continue with the other old voters",
         "keyspaces-move",
     ),
     bug(
@@ -193,7 +192,7 @@ pub(super) const BUGS: &[Bug] = &[
     ),
     bug(
         "torn-batch",
-        "the applied mark goes into the checkpoint before its data",
+        "the applied position reaches the checkpoint before its data",
         "register-kill-all-flushing",
     ),
     bug(
@@ -213,7 +212,7 @@ pub(super) const BUGS: &[Bug] = &[
     ),
     bug(
         "unknown-client-trusted",
-        "a request of a client that is not known is taken for a new client's",
+        "a request of an unknown client is treated as that of a new client",
         "counter-evictions",
     ),
     bug(
@@ -228,17 +227,17 @@ pub(super) const BUGS: &[Bug] = &[
     ),
     bug(
         "vote-with-lost-log",
-        "a node takes part whatever log it finds, and whatever it had promised before",
+        "a node votes and serves even if its log lacks entries that it acknowledged",
         "register-lose-log",
     ),
     bug(
         "voter-before-caught-up",
-        "a node that joins counts as caught up when the head of the state has arrived",
+        "a node that joins counts as caught up when only the start of the state has arrived",
         "keyspaces-move-short-log",
     ),
     bug(
         "watch-outlives-permission",
-        "a watch goes on after its permission was revoked",
+        "a watch continues after its permission was revoked",
         "permission-ends",
     ),
     bug(
@@ -248,7 +247,7 @@ pub(super) const BUGS: &[Bug] = &[
     ),
 ];
 
-/// The scenarios by name. They are short: a run ends as soon as the bug shows.
+/// Returns the scenario with the given name. Runs are short, because each ends as soon as the bug is detected.
 pub(super) fn scenario(name: &str) -> Result<Scenario> {
     use Workload::{Bank, CounterRetry, Lease, Lock, Register, Set, Stale, Watch};
     if let Ok(incident) = Incident::from_str(name, false) {
@@ -257,18 +256,18 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
     let short_log = &SHORT_LOG[..];
     let purging: &[&str] = &["--log-entries-max=20", "--flush-interval-ms=700"];
     let checkpoints: &[&str] = &["--flush-interval-ms=1000"];
-    // Fewer clients than ask: each is forgotten again and again.
+    // The retry table holds fewer clients than the load uses, so clients are evicted repeatedly.
     let evictions: &[&str] = &["--retry-clients-max=6"];
     let flushing: &[&str] = &["--flush-interval-ms=20"];
-    // Milliseconds between faults, for which each is held, and seconds of the run.
+    // Each pace is (milliseconds between faults, milliseconds per fault, seconds of the run).
     let (usual, slow) = ((2_000, 2_000, 25), (4_000, 1_000, 30));
-    // Longer than a request takes to be given up: those that hang do not keep others from being asked. Many of
-    // them, for a leader that is cut off says soon itself that it has no power.
+    // Each fault outlasts the request timeout, so hanging requests do not block new ones. Many faults are needed,
+    // because an isolated leader soon notices that it has lost its quorum.
     let held = (1_000, 4_000, 90);
-    // Voters need some seconds to move, and those who were left behind to elect one of them.
+    // Voters need a few seconds to move, and the replaced voters need time to elect their own leader.
     let moves = (6_000, 1_000, 60);
     let (quick, long) = ((1_000, 1_000, 40), (1_000, 1_000, 80));
-    // A leader goes home while its zone is slow once in a while.
+    // A long run is needed, because a leader only rarely moves home while its zone is slow.
     let rare = (1_000, 1_000, 120);
     let (workload, nemesis, args, pace) = match name {
         "set-power-stalled" => (Set, "power-stalled", &[][..], usual),
@@ -285,7 +284,8 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         "register-kill-one" => (Register, "kill-one", &[][..], usual),
         "register-kill-one-short-log" => (Register, "kill-one", short_log, usual),
         "counter-evictions" => (CounterRetry, "pause-one", evictions, usual),
-        // A leader that refuses all it is asked shows nothing: it must not lead for the whole run.
+        // Move the leader too. A leader that refuses all requests reveals nothing, so it must not lead for the whole
+        // run.
         "counter-evictions-moving" => (CounterRetry, "pause-one,move-leader", evictions, usual),
         "counter-snapshot" => (CounterRetry, "kill-one", short_log, usual),
         "bank-compact" => (Bank, "compact", &[][..], quick),
@@ -295,15 +295,16 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         "lease-kill-leader" => (Lease, "kill-leader", &[][..], slow),
         "lock-kill-leader" => (Lock, "kill-leader", &[][..], usual),
         "keyspaces-by-host" => (Register, "kill-one", &[][..], usual),
-        // A zone that is far away lacks entries for as long as it is slow.
+        // A slow zone lags behind the leader's log for as long as the fault lasts.
         "keyspaces-zone-kill+slow" => (Register, "zone-kill,zone-slow", &[][..], rare),
         "keyspaces-move" => (Register, "move-home", &[][..], moves),
         "keyspaces-move-short-log" => (Register, "move-home", short_log, moves),
-        _ => bail!("no scenario of the planted bugs is called {name}"),
+        _ => bail!("unknown scenario for planted bugs: {name}"),
     };
-    // Nodes in three zones, keyspaces, and clients enough to ask each keyspace through every node.
+    // Numbers of nodes (in three zones), keyspaces and clients. The clients use each keyspace through every node.
     let (nodes, keyspaces, concurrency) = match name {
-        // More nodes than a keyspace has voters: one of them does not run it. By host it is asked through each of them.
+        // With more nodes than voters, some node has no replica. Clients select the keyspace by host name on every
+        // node.
         "keyspaces-by-host" => (6, 3, 36),
         "keyspaces-move" | "keyspaces-move-short-log" => (6, 3, 18),
         "keyspaces-zone-kill+slow" => (3, 3, 9),
@@ -312,7 +313,7 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
     let backup = name.starts_with("backup-");
     Ok(Scenario {
         backup,
-        // No later write hides a lost delete of a leased key.
+        // Add leases, because no later write can hide a lost delete of a leased key.
         beside: backup.then_some(Lease).into_iter().collect(),
         nodes,
         zones: Some(3),
@@ -320,7 +321,7 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         concurrency,
         workload,
         nemesis: nemesis.to_owned(),
-        // Some bugs show only where two nemeses meet.
+        // Some bugs appear only when the faults of two nemeses overlap.
         blast_radius: BlastRadius::All,
         time: Duration::from_secs(pace.2),
         interval: Duration::from_millis(pace.0),

@@ -1,7 +1,6 @@
-//! When a bug had shown: the end of the shortest beginning of a history that is wrong already.
+//! Finds when a planted bug became detectable: at the end of the shortest invalid prefix of the history.
 //!
-//! The events that an anomaly names do not tell. A write that is missing later may have been
-//! answered seconds before it was lost.
+//! The events of an anomaly do not give that time. A write may have been acknowledged seconds before it was lost.
 
 use std::time::Duration;
 
@@ -12,17 +11,17 @@ use crate::{
     run::judge::judge,
 };
 
-/// How long a search in one beginning may take.
+/// Time limit for a checker's search in one prefix of the history.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// The first anomaly that a checker finds in the shortest beginning that is wrong. `None` if the
-/// history alone is not wrong, as when only the states of the nodes are.
+/// Returns the first anomaly in the shortest invalid prefix of a history. Returns `None` if the history is not invalid,
+/// for example if only the final node states are wrong.
 ///
-/// What is wrong stays wrong when more happens, so the end of that beginning is found by bisection.
+/// An invalid history stays invalid when it is extended, so a binary search finds that prefix.
 pub(super) fn first(mut history: History) -> Option<Caught> {
     let mut found = wrong(&history)?;
     let mut events = std::mem::take(&mut history.events);
-    // The first `wrong_with` events are wrong, and the first `right_with` are not.
+    // The prefix of `wrong_with` events is invalid, and the prefix of `right_with` events is not.
     let (mut right_with, mut wrong_with) = (0, events.len());
     while wrong_with - right_with > 1 {
         let middle = right_with.midpoint(wrong_with);
@@ -63,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_less_is_a_proof_and_what_comes_after_does_not_delay_it() {
+    fn the_invalid_prefix_is_minimal_and_independent_of_later_events() {
         for name in [
             "revision/bad-stale-read-register.jsonl",
             "revision/bad-wrong-version-counter-increment.jsonl",
@@ -90,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn no_beginning_of_a_good_history_proves_anything() {
+    fn no_prefix_of_a_valid_history_is_invalid() {
         for name in [
             "append/good-simulated.jsonl",
             "bank/good-simulated.jsonl",

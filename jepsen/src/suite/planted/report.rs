@@ -8,29 +8,29 @@ use serde::Serialize;
 use super::bugs::Bug;
 use crate::{checker::Verdict, suite::Surroundings};
 
-/// File with the table.
+/// Name of the Markdown file with the results of the planted bugs.
 pub(super) const MARKDOWN: &str = "planted.md";
 
-/// How a bug showed.
+/// How and when a planted bug was detected.
 #[derive(Clone, Debug, Serialize)]
 pub struct Caught {
-    /// Time from the begin of the run to the end of the shortest history that proves it.
+    /// Time from the start of the run to the end of the shortest history that proves the bug.
     pub seconds: f64,
-    /// Who found it.
+    /// Name of the checker that detected the bug.
     pub checker: String,
     /// Name of the anomaly.
     pub anomaly: String,
 }
 
-/// What came of one run with one bug.
+/// The outcome of one run with a planted bug.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Catch {
-    /// It was found.
+    /// A checker detected the bug.
     Caught(Caught),
-    /// It was not; this was the verdict.
+    /// No checker detected the bug. The value is the verdict of the run.
     Missed(Verdict),
-    /// There was no verdict.
+    /// The run failed before it reached a verdict.
     Error(String),
 }
 
@@ -63,7 +63,7 @@ struct Clean {
     why: String,
 }
 
-/// All that was hunted.
+/// The results of all runs of the suite `planted`, with and without bugs.
 #[derive(Debug, Serialize)]
 pub struct Report {
     surroundings: Surroundings,
@@ -89,7 +89,7 @@ impl Hunted {
         Some((seconds[middle] + seconds[seconds.len() / 2]) / 2.0)
     }
 
-    /// The anomalies that gave it away, without repetition.
+    /// Lists the distinct checkers and anomalies that detected this bug.
     fn anomalies(&self) -> String {
         let mut names: Vec<String> = self
             .catches()
@@ -150,8 +150,8 @@ impl Report {
         runs.push(Clean { seed, verdict, why });
     }
 
-    /// *Valid* if every bug was caught with every seed and the clean server was valid with every
-    /// seed; *invalid* if a bug was missed or the clean server was found to be wrong.
+    /// Returns *valid* if every bug was caught with every seed, and all runs without a bug were valid. Returns
+    /// *invalid* if a bug was missed, or a run without a bug was invalid.
     pub fn verdict(&self) -> Verdict {
         let hunted = self.bugs.iter().flat_map(|bug| &bug.runs);
         let hunted = hunted.map(|(_, catch)| match catch {
@@ -163,7 +163,7 @@ impl Report {
         hunted.chain(clean).max().unwrap_or(Verdict::Unknown)
     }
 
-    /// For a terminal.
+    /// Renders the results as a table for the terminal.
     pub fn table(&self) -> Table {
         let mut table = Table::new();
         table.load_style(presets::UTF8_HORIZONTAL_ONLY);

@@ -1,4 +1,4 @@
-//! The parts of an answer, each read strictly: what a correct store would not send is [`Unreadable`].
+//! Strict parsers for the parts of a response. Anything that a correct store would not send is [`Unreadable`].
 
 use std::fmt::Write as _;
 
@@ -14,7 +14,7 @@ pub(super) fn revision(header: Option<ResponseHeader>) -> Result<i64, Unreadable
     header.map(|h| h.revision).ok_or(Unreadable::NoHeader)
 }
 
-/// The keys that each read of a transaction found.
+/// Returns the keys that each range read of a transaction found.
 pub(super) fn ranges(answer: &TxnResponse) -> Result<Vec<Vec<&KeyValue>>, Unreadable> {
     let each = answer.responses.iter().map(|op| match &op.response {
         Some(response_op::Response::ResponseRange(range)) => Ok(range.kvs.iter().collect()),

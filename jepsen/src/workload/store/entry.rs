@@ -15,11 +15,11 @@ use crate::history::{
 };
 
 impl Store {
-    /// What a key is to the run. `None` if it is not under the prefix of the run.
+    /// Parses a key-value pair of any workload. Returns `None` if the key is not under the run's prefix.
     ///
     /// # Errors
     ///
-    /// No workload spells a key or a value like this one.
+    /// Fails if no workload writes a key or a value of this form.
     pub fn entry(&self, kv: &KeyValue) -> Result<Option<Entry>, Unreadable> {
         let key = text(&kv.key);
         let Some(path) = key.strip_prefix(&format!("{}/", self.prefix)) else {
@@ -61,7 +61,7 @@ fn name(path: &str) -> Option<Name> {
     })
 }
 
-/// A number that is filled with zeros to exactly this width.
+/// Parses a number that is zero-padded to exactly `width` digits.
 fn padded<T: FromStr + Display>(digits: &str, width: usize) -> Option<T> {
     let number = digits.parse().ok();
     number.filter(|number| format!("{number:0width$}") == digits)

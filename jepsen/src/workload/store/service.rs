@@ -1,4 +1,4 @@
-//! How a [`Call`] becomes requests to the Watch, Lease and Lock services.
+//! Translates a [`Call`] into requests to the Watch, Lease and Lock services.
 //!
 //! The generated gRPC clients make these requests, so the history shows what one node really sent. Reads and
 //! transactions go through the [`Store`]. A failed request to a service has an unknown outcome, unless the node says
@@ -35,17 +35,17 @@ use crate::tls::Channel;
 
 pub use self::watching::SILENT;
 
-/// The time to live that every lease asks for, in seconds. It is the shortest that etcd grants.
+/// The time to live that every lease requests. It is the shortest that etcd grants.
 pub const TTL_SECONDS: u64 = 2;
 /// How long a client waits for a lock. It is longer than the lease, so some leases end during the wait.
 const LOCK_WAIT: Duration = Duration::from_secs(TTL_SECONDS + 1);
-/// Time between two pings of a connection, and how long an answer may take.
+/// The interval and the timeout of HTTP/2 keep-alive pings.
 const PING: Duration = Duration::from_secs(5);
-/// Every lease has two keys, which must go together.
+/// Names of the two keys of every lease. They must be created and deleted atomically.
 pub(super) const LEASED_KEYS: [&str; 2] = ["a", "b"];
-/// The low bits of the id of a lease, which are its number in the history.
+/// Number of low bits of a lease id that hold the lease's number in the history.
 pub(super) const LEASE_BITS: u32 = 40;
-/// How etcd's API says that a lease does not exist.
+/// The error text with which etcd's API reports a missing lease.
 const LEASE_NOT_FOUND: &str = "requested lease not found";
 
 /// One client's connection to one node, with its open watch and its held lock.
@@ -54,7 +54,7 @@ pub struct Service {
     channel: Channel,
     keyspace: Option<MetadataValue<Ascii>>,
     timeout: Duration,
-    /// Its watches are those of `holdfast-client`.
+    /// If true, watches use `holdfast-client`, which resumes them on other nodes.
     resumes: bool,
     watch: Option<watching::Watch>,
     /// The key of the lock that was acquired last.
@@ -62,7 +62,8 @@ pub struct Service {
 }
 
 impl Service {
-    /// A client of the node at `endpoint`, which `store` asks too. Must be called within a tokio runtime.
+    /// Creates a client for the node at `endpoint`. `store` must use the same node. Must be called within a tokio
+    /// runtime.
     ///
     /// # Errors
     ///
@@ -88,7 +89,7 @@ impl Service {
         })
     }
 
-    /// Another client on the same connections.
+    /// Returns a new client that shares the connections, but has no watch or lock.
     pub fn share(&self) -> Self {
         Self {
             store: self.store.clone(),
@@ -100,18 +101,18 @@ impl Service {
         }
     }
 
-    /// The store that it reads and writes.
+    /// Returns the store through which this client reads and writes keys.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Makes watches with this client instead. It may ask any node, and resumes its watches by itself.
+    /// Makes later watches use `client`, which may connect to any node and resumes watches automatically.
     pub fn watch_with(&mut self, client: Client) {
         self.store.client = client;
         self.resumes = true;
     }
 
-    /// Carries a call out.
+    /// Sends a watch, lease or lock call to the cluster, and classifies its outcome.
     pub async fn execute(&mut self, call: &Call) -> Completion {
         let done = match call {
             Call::Change {
@@ -143,7 +144,8 @@ impl Service {
         request
     }
 
-    /// The id of a lease in the store. Its high bits come from the prefix, so runs on one cluster use different ids.
+    /// Returns the lease id for a lease number. Its high bits are a hash of the key prefix, so runs on one cluster use
+    /// different ids.
     fn id(&self, lease: u64) -> i64 {
         let bytes = self.store.prefix.bytes();
         let run = bytes.fold(0, |hash, byte| (hash * 31 + u64::from(byte)) % (1 << 22));
@@ -244,7 +246,7 @@ impl Service {
         let mut locks = LockClient::new(self.channel.clone());
         let answer = match within(LOCK_WAIT, locks.lock(request)).await {
             Ok(answer) => answer.into_inner(),
-            // The lease may have ended after the request had put its key.
+            // Even "lease not found" is an unknown outcome: the lease may have expired after the lock key was written.
             Err(status) => return Ok(unanswered(Kind::Info, &status)),
         };
         if !answer.key.starts_with(&name) {
@@ -311,7 +313,7 @@ fn time_to_live(header: Option<ResponseHeader>, seconds: i64) -> Result<Completi
     replied(header, Data::Call(Answer::Ttl(seconds.cast_unsigned())))
 }
 
-/// A refusal if the lease does not exist. Otherwise a completion of this kind.
+/// Converts an error into an expected refusal if the lease does not exist, and otherwise into a completion of `kind`.
 fn failed(kind: Kind, status: &Status) -> Completion {
     if status.message().contains(LEASE_NOT_FOUND) {
         return Completion::refused(NO_LEASE, None);

@@ -1,9 +1,9 @@
-//! What counts as a value that a run has written.
+//! Tests that only keys and values in the exact written form are accepted.
 
 use super::*;
 
 fn store(value_bytes: usize) -> Store {
-    // Nobody listens there, and nobody is asked.
+    // No server listens on this port, and the tests send no request.
     let client = Client::builder().endpoints(["127.0.0.1:1"]);
     Store {
         client: client.discover(false).connect_lazy().unwrap(),
@@ -33,7 +33,7 @@ async fn a_value_is_read_only_as_it_was_written_to_the_last_byte() {
             altered.push([b"0", &written[..]].concat().into());
             altered.push(Bytes::new());
             for wrong in altered {
-                // Without its last digit a bare number may be another one.
+                // Skip this case: an unpadded number without its last digit is another valid number.
                 if store.number(number / 10) == wrong {
                     continue;
                 }

@@ -30,7 +30,7 @@ use crate::{
 pub const SILENT: &str = "no message arrived";
 /// Time between two progress requests.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(150);
-/// How long a watch may be silent after the faults, when its node has answered a linearizable read.
+/// After the faults, how long a watch may deliver nothing once its node has answered a linearizable read.
 const FINISH_SILENCE: Duration = Duration::from_secs(15);
 
 /// An open watch.
@@ -144,7 +144,7 @@ impl Service {
             let mut messages = watches.watch(request).await?.into_inner();
             loop {
                 let message = messages.message().await?.ok_or_else(ended)?;
-                // The answer to a progress request may overtake the one that confirms the watch.
+                // The response to a progress request may arrive before the response that confirms the watch.
                 if message.created || message.canceled || !message.events.is_empty() {
                     return Ok((message, messages));
                 }
