@@ -1,10 +1,10 @@
-//! Verdicts: what a history says about the store.
+//! Checkers, which decide whether a history is valid.
 //!
-//! Each checker looks at the whole history and gives a [`Finding`]. A run is valid when every
-//! checker says so; one *invalid* makes it invalid; otherwise one *unknown* makes it unknown.
+//! Each checker reads the whole history and returns a [`Finding`]. A run is *invalid* if any finding is invalid.
+//! Otherwise it is *unknown* if any finding is unknown, and *valid* if none is.
 //!
-//! A finding of *invalid* carries anomalies, each with the events that show it: as few as will do,
-//! so that a reader can follow the proof by hand.
+//! An invalid finding lists anomalies. Each anomaly names as few events as possible, so that a reader can verify the
+//! proof by hand.
 
 pub mod answers;
 pub mod append;
@@ -28,69 +28,69 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::{KeyspaceId, is_unnamed, keyspace_name};
 
-/// What a checker, or all of them together, concluded.
+/// The result of one checker, or of all checkers together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
     /// Nothing contradicts the model.
     Valid,
-    /// Could not be decided: out of time, or nothing to judge.
+    /// The checker could not decide, because it ran out of time or had nothing to check.
     Unknown,
     /// No execution of the model explains the history.
     Invalid,
 }
 
-/// An edge in the drawing of an anomaly: from one event's operation to another's.
+/// An edge between two operations in the drawing of an anomaly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edge {
-    /// Index of an invocation.
+    /// The event index of the invocation of the operation that must come first.
     pub from: u64,
-    /// Index of an invocation.
+    /// The event index of the invocation of the operation that must come second.
     pub to: u64,
-    /// Why `from` must come before `to`: `ww`, `wr`, `rw`, `realtime`, `process`, or words.
+    /// Why `from` must come before `to`: `ww`, `wr`, `rw`, `realtime`, `process`, or free text.
     pub label: String,
 }
 
-/// One contradiction.
+/// One violation of the model, with its proof.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Anomaly {
-    /// Name, in the words of the field: `lost-write`, `stale-read`, `G1c`, `not-linearizable` …
+    /// The usual name of the anomaly, such as `lost-write`, `stale-read`, `G1c` or `not-linearizable`.
     pub name: String,
-    /// One paragraph that proves it, with values, revisions and event indices.
+    /// One paragraph that proves the anomaly, with values, revisions and event indices.
     pub explanation: String,
-    /// Indices of the events that prove it, in order; as few as will do.
+    /// The indices of the few events that prove the anomaly, in order.
     pub events: Vec<u64>,
-    /// Edges of a cycle, or of the order that is contradicted; may be empty.
+    /// The edges of a cycle, or of the violated order. May be empty.
     #[serde(default)]
     pub edges: Vec<Edge>,
 }
 
-/// What one checker concluded.
+/// The result of one checker for one keyspace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Finding {
     /// Name of the checker.
     pub checker: String,
-    /// Keyspace that it looked at.
+    /// The keyspace whose operations were checked.
     #[serde(default, skip_serializing_if = "is_unnamed")]
     pub keyspace: KeyspaceId,
-    /// What it concluded.
+    /// Whether the history passed this checker.
     pub verdict: Verdict,
-    /// One line: what was checked, or why it is unknown.
+    /// One line that says what was checked, or why the verdict is unknown.
     pub summary: String,
-    /// At most [`ANOMALIES_MAX`], the ones with the smallest proofs first. Rare names are kept in
-    /// preference to more of a frequent one.
+    /// At most [`ANOMALIES_MAX`] anomalies, with the shortest proofs first. If more were found, rare kinds are kept in
+    /// preference to frequent kinds.
     pub anomalies: Vec<Anomaly>,
-    /// Anomalies found in all.
+    /// The total number of anomalies, including those that are not listed.
     pub anomalies_found: u64,
-    /// Operations that were looked at.
+    /// The number of operations that were checked.
     pub checked: u64,
 }
 
-/// Anomalies that a finding spells out.
+/// The maximum number of anomalies that a finding lists.
 pub const ANOMALIES_MAX: usize = 10;
 
 impl Finding {
-    /// Who says it, and of which keyspace if the run has made some.
+    /// Returns the checker's name, followed by the keyspace's name if the run created keyspaces.
     pub fn name(&self) -> String {
         match self.keyspace {
             0 => self.checker.clone(),
@@ -98,7 +98,7 @@ impl Finding {
         }
     }
 
-    /// Makes a finding of the anomalies found: valid if there are none.
+    /// Creates a finding that is valid if `anomalies` is empty, and invalid otherwise.
     pub fn new(
         checker: &str,
         checked: u64,
@@ -137,7 +137,7 @@ impl Finding {
         }
     }
 
-    /// A finding that decides nothing, and why.
+    /// Creates a finding with the verdict *unknown* and the given reason.
     pub fn unknown(checker: &str, checked: u64, why: impl Into<String>) -> Self {
         Self {
             checker: checker.to_owned(),

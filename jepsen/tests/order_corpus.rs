@@ -1,8 +1,7 @@
-//! Recorded histories, good and bad, and what the checkers of single keys must say of each.
+//! Tests the linearizability and revision checkers against recorded histories with a known verdict.
 //!
-//! The name of a file is its claim: `good-…` is valid; `bad-<anomaly>-…` is invalid, and an anomaly
-//! of this name is told. Each line is an event. Most are written by hand, as small as can be; those
-//! called `simulated` come from the simulator.
+//! The file name gives the expected result: `good-…` is valid, and `bad-<anomaly>-…` is invalid with that anomaly. Each
+//! line is an event. Most histories are minimal examples; those named `simulated` come from the simulator.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -11,7 +10,7 @@ use holdfast_jepsen::{
     history::{Event, History},
 };
 
-/// Every anomaly that the two checkers tell; none is the beginning of another.
+/// Every anomaly that the two checkers report. No name is a prefix of another.
 const ANOMALIES: [&str; 12] = [
     "applied-twice",
     "duplicate-revision",
@@ -34,7 +33,7 @@ fn read(path: &Path) -> History {
     History { events }
 }
 
-/// Judges every file of a directory; the anomalies that were asked for.
+/// Checks every history in a directory. Returns the anomalies that the file names expect.
 fn walk(directory: &str, check: impl Fn(&History) -> Finding) -> Vec<&'static str> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("testdata")
@@ -56,19 +55,23 @@ fn walk(directory: &str, check: impl Fn(&History) -> Finding) -> Vec<&'static st
             .find(|anomaly| name.starts_with(&format!("bad-{anomaly}-")))
             .unwrap_or_else(|| panic!("{name} names no anomaly"));
         assert_eq!(finding.verdict, Verdict::Invalid, "{name}: {finding:#?}");
-        let told = finding
+        let reported = finding
             .anomalies
             .iter()
-            .find(|told| told.name == anomaly)
+            .find(|reported| reported.name == anomaly)
             .unwrap_or_else(|| panic!("{name}: {finding:#?}"));
         let last = history.events.len() as u64;
-        assert!(!told.events.is_empty(), "{name}: {told:#?}");
-        assert!(told.events.iter().all(|&at| at < last), "{name}: {told:#?}");
+        assert!(!reported.events.is_empty(), "{name}: {reported:#?}");
         assert!(
-            told.edges
+            reported.events.iter().all(|&at| at < last),
+            "{name}: {reported:#?}"
+        );
+        assert!(
+            reported
+                .edges
                 .iter()
                 .all(|edge| edge.from < last && edge.to < last),
-            "{name}: {told:#?}"
+            "{name}: {reported:#?}"
         );
         expected.push(anomaly);
     }
@@ -80,18 +83,18 @@ fn walk(directory: &str, check: impl Fn(&History) -> Finding) -> Vec<&'static st
 
 #[test]
 fn revision_replay_judges_the_corpus() {
-    let told = walk("revision", revision::check);
+    let reported = walk("revision", revision::check);
     let all = ANOMALIES
         .into_iter()
         .filter(|&name| name != "not-linearizable");
-    assert!(told.into_iter().eq(all), "an anomaly has no history");
+    assert!(reported.into_iter().eq(all), "an anomaly has no history");
 }
 
 #[test]
 fn linearizability_judges_the_corpus() {
     let limit = Duration::from_secs(60);
-    let told = walk("linearizability", |history| {
+    let reported = walk("linearizability", |history| {
         linearizability::check(history, limit)
     });
-    assert_eq!(told, ["not-linearizable"]);
+    assert_eq!(reported, ["not-linearizable"]);
 }

@@ -1,8 +1,8 @@
-//! Answers that no correct store gives: without a revision, to another question than was asked, with a key or a value
-//! that nobody wrote.
+//! Reports responses that no correct store can send: a response without a revision, a response to a different request,
+//! or a key or value that no client wrote.
 //!
-//! No reply can be made of such an answer, so its operation ends as one of unknown outcome, which is never held against
-//! a store. Here it is.
+//! The client cannot convert such a response into a reply, so it records an unknown outcome. Other checkers never count
+//! an unknown outcome against the store, so this checker is needed.
 
 use super::{Anomaly, Finding};
 use crate::{
@@ -12,13 +12,13 @@ use crate::{
 
 const NAME: &str = "answers";
 
-/// Whether what the client got was an answer, and no reply could be made of it.
+/// Returns whether the client received a response that it could not convert into a reply.
 pub fn is_unreadable(client: &ClientEvent) -> bool {
     let error = client.error.as_deref();
     client.kind == Kind::Info && error.is_some_and(|error| error.starts_with(UNREADABLE))
 }
 
-/// Judges how the operations of a history ended: each answer that could not be read is an anomaly.
+/// Reports each unreadable response in a history as an anomaly.
 pub fn check(history: &History) -> Finding {
     let ended = history.events.iter().filter_map(|event| match &event.what {
         What::Client(client) if client.kind != Kind::Invoke => Some((event, client)),
@@ -35,7 +35,7 @@ fn anomaly(event: &Event, client: &ClientEvent) -> Anomaly {
     Anomaly {
         name: "unreadable-answer".to_owned(),
         explanation: format!(
-            "No correct store answers as node {} did in event {}: {}.",
+            "Node {} sent a response in event {} that no correct store can send: {}.",
             client.node,
             event.index,
             client.error.as_deref().unwrap_or_default()

@@ -1,37 +1,37 @@
-//! Transactions on lists: is there an order of them that explains what each of them saw?
+//! Checks list-append transactions: a serial order must exist that explains all their reads.
 //!
-//! Elements are unique within their list, so a list that was read tells the order of the appends to
-//! it, and every read tells which append it came after and which it came before (Kingsbury and
-//! Alvaro, *Elle*, VLDB 2020). That makes a graph whose nodes are transactions:
+//! Elements are unique within their list. So a read of a list shows the order of its appends, and which appends came
+//! before and after the read (Kingsbury and Alvaro, *Elle*, VLDB 2020). This gives a graph whose nodes are
+//! transactions:
 //!
 //! ```text
 //!   ww   T1 appended an element, T2 appended the next one
 //!   wr   T1 appended the last element that T2 read
 //!   rw   T1 read the list before T2 appended the next element
-//!   process, realtime   T1 was over before T2 began
+//!   process, realtime   T1 completed before T2 began
 //! ```
 //!
-//! In a serial execution every edge goes forward; a cycle is a proof that there was none. Cycles are
-//! named by Adya's classes: `G0` (ww only), `G1c` (ww and wr), `G-single` (one rw), `G2` (more), with
-//! `-process` or `-realtime` when the cycle needs such an edge. Small sets of edges are searched
-//! before large ones, so that a cycle gets the strongest name.
+//! In a serial execution every edge points forward, so a cycle proves that no serial execution exists. Cycles are named
+//! by Adya's classes: `G0` (ww only), `G1c` (ww and wr), `G-single` (one rw), `G2` (several rw). The suffix `-process`
+//! or `-realtime` means that the cycle needs such an edge. Small sets of edge kinds are searched first, so that a cycle
+//! gets the strongest name.
 //!
-//! Some contradictions need no graph, and are told for themselves:
+//! These anomalies are found without the graph:
 //!
 //! | name | what was seen |
 //! | --- | --- |
 //! | `internal` | a transaction disagrees with its own earlier steps |
 //! | `duplicate-elements` | an element twice in one list |
-//! | `incompatible-order` | two reads of one list, neither of which begins with the other |
+//! | `incompatible-order` | two reads of one list, neither of which is a prefix of the other |
 //! | `G1a` | an element of a transaction that definitely failed |
 //! | `G1b` | a list as it was in the middle of a transaction |
-//! | `phantom-element` | an element that nobody appended |
+//! | `phantom-element` | an element that no transaction appended |
 //! | `lost-update` | two transactions that changed the same version of a list |
 //! | `lost-append` | an acknowledged append that the final reads do not show |
 //!
-//! Transactions of unknown outcome count as committed when one of their elements was read, and are
-//! left out otherwise. All but the search for a cycle in a component that has one is linear in the
-//! size of the history, sorting aside.
+//! A transaction with an unknown outcome counts as committed if one of its elements was read. Otherwise it is ignored.
+//! The time is linear in the size of the history, except for sorting and for the search in a component that has a
+//! cycle.
 
 mod cycle;
 mod explain;
@@ -46,10 +46,10 @@ use crate::{
 
 const NAME: &str = "append";
 
-/// Judges all transactions of a history.
+/// Checks all list-append transactions of a history.
 ///
-/// *Unknown* if no transaction was acknowledged, or if the history cannot come from this workload:
-/// an element appended twice, or an answer that does not fit its transaction.
+/// Returns *unknown* if no transaction was acknowledged, or if this workload cannot have produced the history: an
+/// element is appended twice, or a reply does not match its transaction.
 pub fn check(history: &History) -> Finding {
     let operations = match history.operations() {
         Ok(operations) => operations,
@@ -90,7 +90,7 @@ pub fn check(history: &History) -> Finding {
         orders.lists.len(),
         graph.len(),
         if cycles.len() == ANOMALIES_MAX {
-            "; the search for cycles ended with the tenth"
+            "; the search stopped after ten cycles"
         } else {
             ""
         }

@@ -5,20 +5,20 @@
 //!   restore of revision R ─▶ for each key: its version, or its absence ───────────┴─▶ can both be true?
 //! ```
 //!
-//! A write of unknown outcome may have happened at any free revision after it began, or never. So the history alone
-//! cannot always tell the state. Each restore is therefore also compared with the live keyspace, unless its revision
-//! is compacted.
+//! A write with an unknown outcome may have happened at any unused revision after it began, or never. So the history
+//! alone does not always determine the state. Each restore is therefore also compared with the live keyspace, unless
+//! its revision is compacted.
 //!
 //! | anomaly | meaning |
 //! | --- | --- |
-//! | `restore-failed` | The command failed, or restored another revision than it was asked for |
+//! | `restore-failed` | The command failed, or restored a different revision than requested |
 //! | `backup-behind` | The newest state lacks the last revisions |
 //! | `backup-gap` | The archive lacks revisions in its middle, and no compaction or recovery explains that |
 //! | `backup-lost-write` | A key is missing, or has an older version |
 //! | `backup-lost-delete` | A deleted key is back |
 //! | `backup-phantom-write` | No client can have written a key by that revision |
 //! | `backup-wrong-key` | A key has a wrong value, create revision, version counter or lease |
-//! | `backup-differs` | A key is not as the live keyspace has it at that revision |
+//! | `backup-differs` | A key differs from the live keyspace at that revision |
 
 mod key;
 #[cfg(test)]
@@ -49,9 +49,9 @@ fn anomaly(name: &str, explanation: String) -> Anomaly {
     }
 }
 
-/// Judges the backup of one keyspace by the history of that keyspace.
+/// Checks the backup of one keyspace against the history of that keyspace.
 ///
-/// *Unknown* if nothing is wrong, but too little was compared.
+/// Returns *unknown* if no anomaly was found, but too little data was compared.
 pub fn check(history: &History, backup: Option<&Backup>) -> Finding {
     let Some(backup) = backup else {
         return Finding::unknown(NAME, 0, "the run ended before its backup was restored");
@@ -123,10 +123,11 @@ fn compare(timelines: &Timelines<'_>, restored: &Restored) -> Vec<Anomaly> {
         }
     }
     for key in &restored.unreadable {
-        let text = format!("{heading}, no client has written this: {key}.");
+        let text = format!("{heading}, this key was not written by any client: {key}.");
         anomalies.push(anomaly(PHANTOM_WRITE, text));
     }
-    // The history gives the better proof, so the same fault is not reported twice.
+    // Report differences from the live keyspace only if the history shows no anomaly. Otherwise one fault would be
+    // reported twice, and the history gives the better proof.
     if anomalies.is_empty() {
         let differences = restored.live_differences.iter().flatten();
         let differences = differences.map(|it| format!("{heading}, {it}."));
@@ -135,7 +136,8 @@ fn compare(timelines: &Timelines<'_>, restored: &Restored) -> Vec<Anomaly> {
     anomalies
 }
 
-/// A new leader continues where the archive ends. It may leave a gap only if the next revision is compacted.
+/// Reports unexplained gaps in the archive's revisions. A new leader continues where the archive ends, and may leave a
+/// gap only if the next revision is compacted.
 fn gaps(backup: &Backup) -> Vec<Anomaly> {
     let mut periods: Vec<&Period> = backup.periods.iter().collect();
     periods.sort_by_key(|period| period.first_revision);
@@ -160,7 +162,7 @@ fn gaps(backup: &Backup) -> Vec<Anomaly> {
     anomalies
 }
 
-/// Why these restores prove too little.
+/// Returns the reason why the restores cover too little for a valid verdict, if they do.
 fn shortfall(backup: &Backup, timelines: &Timelines<'_>, states: &[&Restored]) -> Option<String> {
     let random = backup.restores.iter().filter_map(|restore| restore.asked);
     let random = random.collect::<BTreeSet<_>>().len();

@@ -1,15 +1,15 @@
-//! Money moves and never comes or goes: every reading of the accounts has the same total.
+//! Checks the bank workload: transfers only move money, so every read of all accounts must show the same total.
 //!
-//! The accounts are made before the run. Which they are is known from all that any answer shows of
-//! them; the total from the first complete reading. Then:
+//! The accounts are created before the run. The checker takes the set of accounts from all replies, and the total from
+//! the first complete read.
 //!
 //! | name | what was seen |
 //! | --- | --- |
-//! | `wrong-total` | a reading whose sum is not the total; a transfer between two accounts that together held more than all |
+//! | `wrong-total` | a read with a different sum; a transfer between two accounts that held more than the total |
 //! | `negative-balance` | an account below zero, or a transfer of more than its account held |
-//! | `missing-account` | a reading, or a transfer, without an account that exists |
+//! | `missing-account` | a read or a transfer that lacks an existing account |
 //!
-//! A transfer of unknown outcome may have been made or not: the total is the same either way.
+//! A transfer with an unknown outcome needs no special handling, because the total is the same either way.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,9 +48,9 @@ impl Balances<'_> {
     }
 }
 
-/// Judges all readings and transfers of a history.
+/// Checks all account reads and transfers of a history.
 ///
-/// *Unknown* if no reading of the accounts succeeded.
+/// Returns *unknown* if no read of the accounts succeeded.
 pub fn check(history: &History) -> Finding {
     let operations = match history.operations() {
         Ok(operations) => operations,
@@ -77,7 +77,8 @@ pub fn check(history: &History) -> Finding {
                         of,
                     }),
                     None => {
-                        let why = format!("event {}: a balance is no number", operation.completed);
+                        let why =
+                            format!("event {}: a balance is not a number", operation.completed);
                         return Finding::unknown(NAME, checked, why);
                     }
                 },
@@ -95,7 +96,7 @@ pub fn check(history: &History) -> Finding {
         return Finding::unknown(
             NAME,
             checked,
-            "nothing to judge: no reading of accounts succeeded",
+            "nothing to judge: no read of the accounts succeeded",
         );
     }
 
@@ -109,13 +110,13 @@ pub fn check(history: &History) -> Finding {
         .find(|reading| reading.of.len() == accounts.len());
     let mut anomalies = Vec::new();
     for reading in &readings {
-        complete(reading, accounts.iter().copied(), "reading", &mut anomalies);
+        complete(reading, accounts.iter().copied(), "read", &mut anomalies);
         if let Some((account, balance)) = reading.of.iter().find(|(_, balance)| **balance < 0) {
             anomalies.push(Anomaly {
                 name: "negative-balance".to_owned(),
                 explanation: format!(
-                    "The reading completed in event {} shows account {account} at {balance}; no \
-                     transfer may take more than is there. It shows {}.",
+                    "The read completed in event {} shows account {account} at {balance}; no \
+                     transfer may overdraw an account. It shows {}.",
                     reading.event(),
                     reading.show(),
                 ),
@@ -127,13 +128,13 @@ pub fn check(history: &History) -> Finding {
             && reading.of.len() == accounts.len()
             && reading.sum() != reference.sum()
         {
-            // Readings are in the order in which they began.
+            // Reads are sorted by invocation, so their completions may be out of order.
             let mut events = vec![reference.event(), reading.event()];
             events.sort_unstable();
             anomalies.push(Anomaly {
                 name: "wrong-total".to_owned(),
                 explanation: format!(
-                    "The reading completed in event {} sums up to {} ({}), that of event {} to {} \
+                    "The read completed in event {} has the total {} ({}), but that of event {} has {} \
                      ({}). Transfers do not change the total.",
                     reading.event(),
                     reading.sum(),
@@ -152,11 +153,11 @@ pub fn check(history: &History) -> Finding {
         judge_transfer(transfer, accounts.len(), reference, &mut anomalies);
     }
     let total = reference.map_or_else(
-        || "no reading shows them all".to_owned(),
+        || "an unknown total (no read shows all accounts)".to_owned(),
         |reference| format!("a total of {}", reference.sum()),
     );
     let summary = format!(
-        "{} readings of {} accounts with {total}; {attempted} transfers attempted, {} acknowledged",
+        "{} reads of {} accounts with {total}; {attempted} transfers attempted, {} acknowledged",
         readings.len(),
         accounts.len(),
         transfers.len(),
@@ -164,7 +165,7 @@ pub fn check(history: &History) -> Finding {
     Finding::new(NAME, checked, summary, anomalies)
 }
 
-/// The balances of an answer; `None` if one is not a number.
+/// Extracts the account balances from a reply. Returns `None` if a value is not a number.
 fn balances(versions: &[(Key, Version)]) -> Option<BTreeMap<Key, i128>> {
     versions
         .iter()
@@ -201,7 +202,7 @@ fn complete(
     }
 }
 
-/// An acknowledged transfer tells what its two accounts held before it.
+/// Checks the balances that an acknowledged transfer found in its two accounts before it changed them.
 fn judge_transfer(
     transfer: &Balances<'_>,
     accounts: usize,
@@ -242,7 +243,7 @@ fn judge_transfer(
             name: "wrong-total".to_owned(),
             explanation: format!(
                 "The transfer acknowledged in event {event} found {payer} in account {from} and \
-                 {paid} in account {to}, {both} together. The reading completed in event {} sums \
+                 {paid} in account {to}, {both} together. The read completed in event {} sums \
                  up to {total} over all {accounts} accounts ({}), none of which is below zero.",
                 reference.event(),
                 reference.show(),

@@ -1,14 +1,13 @@
-//! After the healing: every node answers, and all of them hold the same, which is what the history
-//! says.
+//! Checks that, after all faults are healed, every node responds, all nodes have the same state, and this state agrees
+//! with the history.
 //!
-//! The hash of a keyspace covers its contents at a revision, so two nodes that are at the same
-//! revision, compacted at the same revision, and differ in the hash have diverged for good. The
-//! caller gathers the states when the run is healed and no writes are under way, and gives the
-//! nodes time to catch up: a node that is behind is reported as diverged.
+//! The hash of a keyspace covers its contents at a revision. So two nodes with the same revision and compact revision,
+//! but different hashes, have diverged permanently. The caller must collect the states when no writes are in flight,
+//! and must give the nodes time to catch up: a node that is behind is reported as diverged.
 //!
-//! Nodes that agree may all be wrong. No node may be below a revision that was told in the history,
-//! nor above what its writes can have made: each revision since the first that was told has a write
-//! of its own, acknowledged or of unknown outcome.
+//! Nodes that agree may all be wrong. So no node may be below a revision that a client has seen. No node may be above
+//! the revision that the writes can have produced: each revision after the first observed one needs its own write,
+//! either acknowledged or with an unknown outcome.
 
 use std::fmt::Write as _;
 
@@ -22,29 +21,29 @@ use crate::history::{History, KeyspaceId, NodeId, is_unnamed};
 
 const NAME: &str = "convergence";
 
-/// What a node said of its state after the healing.
+/// The state that a node reported for one keyspace after all faults were healed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeState {
-    /// The node whose state this is.
+    /// The node that reported this state.
     pub node: NodeId,
-    /// Of which keyspace.
+    /// The keyspace that this state belongs to.
     #[serde(default, skip_serializing_if = "is_unnamed")]
     pub keyspace: KeyspaceId,
-    /// Its revision.
+    /// The current revision of the node's replica.
     pub revision: i64,
-    /// Hash of its contents at that revision.
+    /// The hash of the replica's contents at its current revision.
     pub hash: u32,
-    /// Revision at which it is compacted; -1 or 0 if it never was.
+    /// The revision of the last compaction; -1 or 0 if there was none.
     pub compact_revision: i64,
-    /// Why it gave no answer; the numbers mean nothing then.
+    /// Why the node did not respond. If this is set, the revisions and the hash are meaningless.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
-/// Judges what the nodes said that should take part, after a history.
+/// Compares the final states of the nodes with each other and with the history. `nodes` lists the expected nodes.
 ///
-/// *Unknown* if one of them was not asked, unless what the others said is wrong already. The proof of
-/// an anomaly is what the nodes said, and for those that contradict the history one event of it.
+/// Returns *unknown* if an expected node was not queried and the other nodes show no anomaly. The explanation of an
+/// anomaly quotes the nodes' states. If a state contradicts the history, it also names one event.
 pub fn check(history: &History, nodes: &[NodeId], states: &[NodeState]) -> Finding {
     let checked = states.len() as u64;
     let anomaly = |name: &str, explanation: String| Anomaly {
@@ -58,7 +57,7 @@ pub fn check(history: &History, nodes: &[NodeId], states: &[NodeState]) -> Findi
         if let Some(error) = &state.error {
             anomalies.push(anomaly(
                 "no-recovery",
-                format!("Node {} did not get through the run: {error}", state.node),
+                format!("Node {} did not recover: {error}", state.node),
             ));
         }
     }
@@ -68,7 +67,7 @@ pub fn check(history: &History, nodes: &[NodeId], states: &[NodeState]) -> Findi
         .collect();
     let same = answered
         .windows(2)
-        .all(|pair| said(pair[0]) == said(pair[1]));
+        .all(|pair| fingerprint(pair[0]) == fingerprint(pair[1]));
     if !same {
         anomalies.push(anomaly("diverged", table(&answered)));
     }
@@ -83,9 +82,9 @@ pub fn check(history: &History, nodes: &[NodeId], states: &[NodeState]) -> Findi
         .collect();
     if anomalies.is_empty() && (states.is_empty() || !missing.is_empty()) {
         let why = match states {
-            [] => "nothing to judge: no node was asked what it holds in the end".to_owned(),
+            [] => "nothing to judge: no node was asked for its final state".to_owned(),
             _ => format!(
-                "{} of {} nodes were asked what they hold in the end, not node {}",
+                "{} of {} nodes were asked for their final state; missing: node {}",
                 states.len(),
                 nodes.len(),
                 missing.join(", ")
@@ -105,17 +104,17 @@ pub fn check(history: &History, nodes: &[NodeId], states: &[NodeState]) -> Findi
     Finding::new(NAME, checked, summary, anomalies)
 }
 
-/// Between which revisions a store must be after a history.
+/// The lowest and highest revision that the store can have at the end of a history.
 #[derive(Default)]
 struct Bounds {
-    /// The largest revision that was told, by which event, and in what words.
-    told: Option<(i64, u64, String)>,
-    /// What the writes of the history can have made at most, and how many are of unknown outcome.
+    /// The highest revision in any reply, the event of that reply, and a description of its operation.
+    highest_seen: Option<(i64, u64, String)>,
+    /// The highest revision that the history's writes can produce, and the number of writes with an unknown outcome.
     most: Option<(i64, usize)>,
 }
 
 impl Bounds {
-    /// No bounds follow from a malformed history, which other checkers tell.
+    /// Computes the revision bounds. A malformed history has no bounds; other checkers report it.
     fn of(history: &History) -> Self {
         let Ok(operations) = history.operations() else {
             return Self::default();
@@ -124,7 +123,7 @@ impl Bounds {
         let Ok(operations) = normal else {
             return Self::default();
         };
-        let told = operations
+        let highest_seen = operations
             .iter()
             .filter_map(|normal| Some((normal.header?, normal)))
             .max_by_key(|(revision, _)| *revision);
@@ -139,12 +138,12 @@ impl Bounds {
         };
         let unknown = of_fate(|fate| fate == Fate::Maybe);
         let done = of_fate(|fate| matches!(fate, Fate::Done(_)));
-        let highest = told.as_ref().map_or(0, |(revision, _)| *revision);
+        let highest = highest_seen.as_ref().map_or(0, |(revision, _)| *revision);
         Self {
             most: first
                 .min()
                 .map(|first| ((first + (done + unknown) as i64).max(highest), unknown)),
-            told: told.map(|(revision, normal)| {
+            highest_seen: highest_seen.map(|(revision, normal)| {
                 let operation = &normal.operation;
                 (revision, operation.completed, describe(operation))
             }),
@@ -153,14 +152,15 @@ impl Bounds {
 
     fn contradicted_by(&self, state: &NodeState) -> Option<Anomaly> {
         let NodeState { node, revision, .. } = state;
-        let (name, explanation, events) = if let Some((told, event, words)) = &self.told
-            && revision < told
+        let (name, explanation, events) = if let Some((highest_seen, event, words)) =
+            &self.highest_seen
+            && revision < highest_seen
         {
             (
                 "behind-history",
                 format!(
-                    "Node {node} is at revision {revision} after the healing, and revision {told} had \
-                     been told: {words}."
+                    "Node {node} is at revision {revision} after the faults were healed, but a client had \
+                     seen revision {highest_seen}: {words}."
                 ),
                 vec![*event],
             )
@@ -170,8 +170,8 @@ impl Bounds {
             (
                 "ahead-of-history",
                 format!(
-                    "Node {node} is at revision {revision} after the healing, and the writes of the \
-                     history make {most} at most, {unknown} of unknown outcome included."
+                    "Node {node} is at revision {revision} after the faults were healed, but the writes of the \
+                     history reach at most revision {most}, including {unknown} with an unknown outcome."
                 ),
                 Vec::new(),
             )
@@ -187,12 +187,12 @@ impl Bounds {
     }
 }
 
-fn said(state: &NodeState) -> (i64, u32, i64) {
+fn fingerprint(state: &NodeState) -> (i64, u32, i64) {
     (state.revision, state.hash, state.compact_revision.max(0))
 }
 
 fn table(states: &[&NodeState]) -> String {
-    let mut table = String::from("The nodes do not hold the same after the healing.");
+    let mut table = String::from("The nodes have different states after the faults were healed.");
     for state in states {
         // Writing to a string cannot fail.
         let _ = write!(

@@ -1,6 +1,6 @@
-//! The checkers of the workloads `watch`, `lease` and `lock`, and the form in which they read a history.
+//! The checkers of the workloads `watch`, `lease` and `lock`, and their shared view of a history.
 //!
-//! Each checker says *unknown* if the history has too little to prove anything.
+//! Each checker returns *unknown* if the history has too few operations to prove anything.
 
 pub mod lease;
 pub mod lock;
@@ -19,22 +19,22 @@ use crate::{
     },
 };
 
-/// Nanoseconds in a second.
+/// One second, in nanoseconds.
 const SECOND: u64 = 1_000_000_000;
 
-/// A call from its invocation to its completion. Times are nanoseconds since the run began.
+/// A watch, lease or lock operation from its invocation to its completion. Times are nanoseconds since the run began.
 #[derive(Clone, Copy)]
 struct Asked<'a> {
     call: &'a Call,
-    /// Index of the invocation.
+    /// The event index of the invocation.
     invoked: u64,
     invoked_at: u64,
-    /// When the client had its answer or gave up. `u64::MAX` if the history ends before that.
+    /// When the client received the reply or gave up. `u64::MAX` if the history ends before that.
     completed_at: u64,
     completion: Option<&'a ClientEvent>,
 }
 
-/// The calls of a history, in the order of their invocations.
+/// Returns the watch, lease and lock operations of a history, in the order of their invocations.
 fn calls(history: &History) -> Vec<Asked<'_>> {
     let calls = spans(history).into_iter().filter_map(|span| {
         let Op::Coordinate(call) = &span.invoke.op else {
@@ -61,7 +61,7 @@ impl<'a> Asked<'a> {
             .is_some_and(|event| event.error.as_deref() == Some(error))
     }
 
-    /// The revision of the reply, if the call succeeded.
+    /// Returns the revision of the reply, if the call succeeded.
     fn revision(&self) -> Option<i64> {
         Some(self.completion?.reply.as_ref()?.revision)
     }
@@ -77,7 +77,7 @@ impl<'a> Asked<'a> {
         }
     }
 
-    /// The time to live that a grant or a keep-alive was answered.
+    /// Returns the time to live in the reply to a grant or keep-alive, in nanoseconds.
     fn time_to_live(&self) -> Option<u64> {
         match self.answer()? {
             Answer::Ttl(seconds) => Some(seconds.saturating_mul(SECOND)),
@@ -85,7 +85,8 @@ impl<'a> Asked<'a> {
         }
     }
 
-    /// Until when a grant or a keep-alive guarantees its lease. The leader's clock may run 1 % faster than ours.
+    /// Returns the time until which this grant or keep-alive guarantees its lease. Allows the leader's clock to run 1 %
+    /// faster than the client's.
     fn guaranteed_until(&self) -> Option<u64> {
         let time = self.time_to_live()? / 100 * 99;
         Some(self.invoked_at.saturating_add(time))

@@ -1,21 +1,21 @@
-//! Counters whose increments are repeated until their outcome is known: each takes effect once.
+//! Checks that each counter increment takes effect exactly once, although it is retried until its outcome is known.
 //!
-//! An increment is a blind put of an id of its own, so the key's version counts the increments that
-//! took effect, and the chain of its versions names them. Counters do not exist before the run.
+//! An increment is an unconditional put of a unique id. So the key's version counts the increments that took effect.
+//! The key's chain (the list of all its versions) shows their ids. Counters do not exist before the run.
 //!
 //! | name | what was seen |
 //! | --- | --- |
 //! | `applied-twice` | an id at two versions of the chain |
 //! | `lost-increment` | an acknowledged id that the chain lacks; a final version, or a version before an increment, that is lower than what had been acknowledged |
 //! | `failed-increment-seen` | an id whose increment definitely failed |
-//! | `unexpected-increment` | an id that nobody used, or only later |
+//! | `unexpected-increment` | an id that no increment used before the read |
 //! | `duplicate-version` | two acknowledged increments of the same version |
-//! | `wrong-version` | an acknowledged increment that the chain shows at another version than its answer |
+//! | `wrong-version` | an acknowledged increment that the chain shows at a different version than its reply |
 //! | `broken-chain` | versions of a chain that do not count down by one |
 //! | `stale-counter` | a version lower than what had been acknowledged or read before |
 //! | `excess` | a version higher than the increments that can have taken effect |
 //!
-//! An increment of unknown outcome may have taken effect once or not at all.
+//! An increment with an unknown outcome may have taken effect once or not at all.
 
 mod bounds;
 mod chain;
@@ -27,10 +27,9 @@ use crate::history::{Data, History, Key, Op, Operation, Outcome, Version};
 
 const NAME: &str = "counter";
 
-/// Judges all counters of a history.
+/// Checks all counters of a history.
 ///
-/// *Unknown* if no increment was acknowledged, if nothing that succeeded shows a version, or if an
-/// id was used twice.
+/// Returns *unknown* if no increment was acknowledged, if no reply shows a version, or if an id was used twice.
 pub fn check(history: &History) -> Finding {
     let operations = match history.operations() {
         Ok(operations) => operations,
@@ -59,7 +58,7 @@ pub fn check(history: &History) -> Finding {
             return Finding::unknown(NAME, checked, why);
         }
     }
-    // The chain of a key that nobody incremented is another workload's.
+    // A key with only chain reads, and no increments or counter reads, belongs to another workload.
     counters.retain(|_, counter| !counter.increments.is_empty() || !counter.reads.is_empty());
 
     let mut anomalies = Vec::new();
@@ -98,11 +97,11 @@ pub fn check(history: &History) -> Finding {
     Finding::new(NAME, checked, summary, anomalies)
 }
 
-/// An attempt to increment.
+/// One increment operation, whatever its outcome.
 struct Increment<'a> {
     operation: Operation<'a>,
     id: i64,
-    /// Version before it, 0 if there was none, if the answer tells.
+    /// The counter's version before the increment, or 0 if the key did not exist. `None` if no reply shows it.
     before: Option<i64>,
 }
 
@@ -116,7 +115,7 @@ impl Increment<'_> {
     }
 }
 
-/// What was asked of one counter, and answered; each list in the order of invocations.
+/// The operations on one counter with their results. Each list is in the order of invocations.
 #[derive(Default)]
 struct Counter<'a> {
     increments: Vec<Increment<'a>>,
@@ -163,7 +162,7 @@ impl<'a> Counter<'a> {
     }
 }
 
-/// An anomaly shown by these events.
+/// Builds an anomaly that these events prove.
 fn proof(name: &str, explanation: String, events: impl IntoIterator<Item = u64>) -> Anomaly {
     let mut events: Vec<u64> = events.into_iter().collect();
     events.sort_unstable();
@@ -176,7 +175,7 @@ fn proof(name: &str, explanation: String, events: impl IntoIterator<Item = u64>)
     }
 }
 
-/// Why the value of a counter cannot have been there when event `reader` told of it.
+/// Returns an anomaly if no increment can have written the value that event `reader` shows for a counter.
 fn wrong_value(
     key: Key,
     version: &Version,
@@ -189,7 +188,7 @@ fn wrong_value(
         version.version
     );
     let Value::Number(id) = version.value else {
-        let explanation = format!("{held} a list, which nobody put.");
+        let explanation = format!("{held} a list, which no client wrote.");
         return Some(proof("unexpected-increment", explanation, [reader]));
     };
     let increment = match ids.get(&id) {
@@ -197,7 +196,7 @@ fn wrong_value(
             increment
         }
         _ => {
-            let explanation = format!("{held} the id {id}, which nobody put there.");
+            let explanation = format!("{held} the id {id}, which no client wrote to it.");
             return Some(proof("unexpected-increment", explanation, [reader]));
         }
     };

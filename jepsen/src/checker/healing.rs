@@ -1,6 +1,7 @@
-//! What the nemeses saw of a cluster that changes its members: how long each healing took, and which rules were broken.
+//! Records how long a cluster took to repair itself after membership faults, and which rules it broke.
 //!
-//! A history of clients does not show who votes. So the nemeses ask the cluster, and note their results here.
+//! The clients' history does not show which nodes are voters. So the nemeses query the cluster and record the results
+//! here.
 
 use std::time::Duration;
 
@@ -10,46 +11,46 @@ use super::{Anomaly, Finding};
 
 const NAME: &str = "healing";
 
-/// Something that the cluster repaired or carried out by itself.
+/// A repair or membership change that the cluster completed automatically.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Healed {
-    /// The state that it reached, such as `node 2 votes again`.
+    /// The state that the cluster reached, such as `node 2 votes again`.
     pub what: String,
-    /// Milliseconds from the cause to that state.
+    /// Milliseconds from the fault or request until the cluster reached the expected state.
     pub after_ms: u64,
 }
 
-/// The results of one run.
+/// The automatic repairs and rule violations that the nemeses observed in one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HealingLog {
-    /// In the order in which they ended.
+    /// The completed repairs, in the order of completion.
     pub healed: Vec<Healed>,
-    /// Other conditions that were checked and held.
+    /// Descriptions of other checks that passed.
     pub held: Vec<String>,
-    /// Rules that were broken.
+    /// The rules that the cluster violated.
     pub anomalies: Vec<Anomaly>,
 }
 
 impl HealingLog {
-    /// Whether nothing was noted.
+    /// Returns whether nothing was recorded.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Notes a healing. One that took longer than `limit` is an anomaly.
+    /// Records a completed repair. A repair that took longer than `limit` is an anomaly.
     pub fn healed(&mut self, what: &str, took: Duration, limit: Duration) {
         self.healed.push(Healed {
             what: what.to_owned(),
             after_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
         });
         if took > limit {
-            let text = format!("Expected within {limit:?}, and seen after {took:.1?}: {what}.");
+            let text = format!("Expected within {limit:?}, but seen after {took:.1?}: {what}.");
             self.violated("healed-late", text);
         }
     }
 
-    /// Notes a broken rule. A poll finds the same one many times, so repetitions are dropped.
+    /// Records a rule violation. Duplicates are dropped, because polling finds the same violation many times.
     pub fn violated(&mut self, name: &str, explanation: String) {
         let anomaly = Anomaly {
             name: name.to_owned(),
@@ -62,7 +63,7 @@ impl HealingLog {
         }
     }
 
-    /// The verdict, unless nothing was noted.
+    /// Returns the finding for this log, or `None` if nothing was recorded.
     pub fn finding(&self) -> Option<Finding> {
         let times = self.healed.iter().map(|Healed { what, after_ms }| {
             format!("{what} after {:.1} s", *after_ms as f64 / 1e3)

@@ -1,22 +1,19 @@
-//! Linearizability of single keys: is there one order of the operations on a key that a register
-//! could have executed, in which whatever was over before another began comes before it?
+//! Checks that single-key operations are linearizable: a register must be able to execute them in an order that
+//! respects real time.
 //!
-//! Linearizability is local: a history is linearizable if it is so for every key. So each key is
-//! searched by itself (see `search`). What is looked at: reads that are not serializable, writes,
-//! deletes, compare-and-sets, and the readings of refused compare-and-sets. Only values count. No
-//! revision is looked at, so that this checker and [`revision`](super::revision) cannot be wrong
-//! together.
+//! Linearizability is local: a history is linearizable if the history of every key is. So each key is searched
+//! separately (see `search`). The checker uses linearizable reads, writes, deletes, compare-and-sets, and the values
+//! that failed compare-and-sets returned. It compares only values and ignores revisions, so that one mistake cannot
+//! affect both this checker and [`revision`](super::revision).
 //!
-//! An operation that failed is left out. One whose outcome is not known may come anywhere after its
-//! invocation, or nowhere.
+//! A failed operation is ignored. An operation with an unknown outcome is *optional*: it may take effect at any time
+//! after its invocation, or never.
 //!
-//! The search is written here and not taken from `porcupine-rs` 0.3: that crate knows no optional
-//! operation, starts a thread for every key, gives one answer for all keys when the time is up
-//! instead of naming those that are undecided, and depends on `criterion` at run time.
+//! The search does not use `porcupine-rs` 0.3. That crate has no optional operations, starts a thread for every key,
+//! does not name the undecided keys after a timeout, and depends on `criterion` at run time.
 //!
-//! What is shown of a key that is not linearizable: its history is cut after the earliest completion
-//! that leaves no order; then every operation is dropped or made optional without which there is
-//! still none.
+//! The counterexample for a key is minimized. Its history is cut after the earliest completion that makes it
+//! non-linearizable. Then each operation is dropped or made optional if the rest stays non-linearizable.
 
 mod search;
 #[cfg(test)]
@@ -36,9 +33,9 @@ use crate::history::{Data, History, Key, Op, Operation, Outcome, Value, Version}
 
 /// Name of the checker.
 pub const NAME: &str = "linearizability";
-/// Keys that are not linearizable and are explained; the others are only counted and named.
+/// The maximum number of non-linearizable keys that get a counterexample. Further keys are only counted and named.
 const EXPLAINED_MAX: usize = 5;
-/// Operations in an explanation that still gets all the edges of its drawing.
+/// The maximum number of operations in a counterexample for which edges are drawn.
 const EDGES_MAX: usize = 40;
 
 /// The calls on one key.
@@ -49,7 +46,7 @@ struct KeyCalls {
 }
 
 impl KeyCalls {
-    /// The number of a value: 1 and up, in the order in which they are met.
+    /// Returns the number that stands for a value in the search. Values are numbered from 1, in order of appearance.
     fn state(&mut self, value: &Value) -> State {
         let next = self.states.len() as State + 1;
         *self.states.entry(value.clone()).or_insert(next)
@@ -60,10 +57,10 @@ impl KeyCalls {
     }
 }
 
-/// Judges every key, for at most about `limit` in all.
+/// Checks every key for linearizability, within a total time of about `limit`.
 ///
-/// Invalid if some key has no order; else unknown if some key could not be decided in time, and
-/// the summary names these; else valid. A history without any such operation is valid, and says so.
+/// Returns *invalid* if any key is not linearizable. Otherwise returns *unknown* if the search timed out for some keys,
+/// which the summary names. A history without single-key operations is valid, and the summary says so.
 pub fn check(history: &History, limit: Duration) -> Finding {
     let started = Instant::now();
     let deadline = started + limit;
@@ -80,8 +77,8 @@ pub fn check(history: &History, limit: Duration) -> Finding {
         .into_iter()
         .map(|(key, calls)| (key, calls.calls))
         .collect();
-    // Small ones first, each at most half of the time that is left: a hard key takes no time from
-    // an easy one.
+    // Search short histories first, and give each key at most half of the remaining time. So a hard key cannot use up
+    // the time of easy keys.
     keys.sort_by_key(|(key, calls)| (calls.len(), *key));
     let mut undecided = Vec::new();
     let mut refuted = Vec::new();
@@ -118,7 +115,7 @@ pub fn check(history: &History, limit: Duration) -> Finding {
     finding
 }
 
-/// What each key went through. An error names the reply that does not fit its operation.
+/// Groups the single-key operations by key. Fails if a reply does not match its operation.
 fn by_key(operations: &[Operation<'_>]) -> Result<BTreeMap<Key, KeyCalls>, String> {
     let mut keys: BTreeMap<Key, KeyCalls> = BTreeMap::new();
     for (at, operation) in operations.iter().enumerate() {
@@ -152,7 +149,7 @@ fn by_key(operations: &[Operation<'_>]) -> Result<BTreeMap<Key, KeyCalls>, Strin
                 new: calls.state(&number(*new)),
             },
             (Op::Cas { old, .. }, Outcome::Fail(Some(reply))) => match &reply.data {
-                // It was refused although it found what it wanted.
+                // The compare-and-set failed although the key had the expected value. No register can do that.
                 Data::Version(Some(found)) if found.value == number(*old) => {
                     Action::See(IMPOSSIBLE)
                 }
@@ -173,7 +170,7 @@ fn by_key(operations: &[Operation<'_>]) -> Result<BTreeMap<Key, KeyCalls>, Strin
     Ok(keys)
 }
 
-/// A call of which one must not say that it happened.
+/// Makes a call optional: it may take effect at any time after its invocation, or never.
 fn relaxed(call: Call) -> Call {
     Call {
         completed: u64::MAX,
@@ -182,7 +179,7 @@ fn relaxed(call: Call) -> Call {
     }
 }
 
-/// The calls as they stood after the event `cut`: what was not over may or may not have happened.
+/// Returns the prefix of the calls up to the event `cut`. Pending writes become optional; pending reads are dropped.
 fn until(calls: &[Call], cut: u64) -> Vec<Call> {
     calls
         .iter()
@@ -195,8 +192,8 @@ fn until(calls: &[Call], cut: u64) -> Vec<Call> {
         .collect()
 }
 
-/// The calls up to the earliest completion that leaves no order. Every prefix of a linearizable
-/// history is linearizable, so that completion can be found by bisection.
+/// Returns the shortest non-linearizable prefix of the calls. Binary search finds it, because every prefix of a
+/// linearizable history is linearizable.
 fn shortest_prefix(calls: &[Call], refuted: impl Fn(&[Call]) -> bool) -> Vec<Call> {
     let mut completions: Vec<u64> = calls
         .iter()
@@ -211,8 +208,8 @@ fn shortest_prefix(calls: &[Call], refuted: impl Fn(&[Call]) -> bool) -> Vec<Cal
     }
 }
 
-/// The calls without those that are not needed to see that there is no order: reads dropped, writes
-/// made optional. Both only allow more orders, so what is refuted without them is refuted with them.
+/// Minimizes a non-linearizable history by dropping reads and making writes optional. Both steps only allow more
+/// orders, so a non-linearizable result proves that the original is non-linearizable too.
 fn essential(mut calls: Vec<Call>, refuted: impl Fn(&[Call]) -> bool) -> Vec<Call> {
     let mut chunk = calls.len().div_ceil(2);
     loop {
@@ -228,8 +225,8 @@ fn essential(mut calls: Vec<Call>, refuted: impl Fn(&[Call]) -> bool) -> Vec<Cal
             );
             let kept = fewer.len();
             fewer.extend_from_slice(&calls[to..]);
-            let musts = |calls: &[Call]| calls.iter().filter(|call| !call.optional).count();
-            if musts(&fewer) < musts(&calls) && refuted(&fewer) {
+            let required = |calls: &[Call]| calls.iter().filter(|call| !call.optional).count();
+            if required(&fewer) < required(&calls) && refuted(&fewer) {
                 calls = fewer;
                 from = kept;
             } else {
@@ -243,7 +240,7 @@ fn essential(mut calls: Vec<Call>, refuted: impl Fn(&[Call]) -> bool) -> Vec<Cal
     }
 }
 
-/// The proof that a key is not linearizable.
+/// Builds a minimal counterexample for a key that is not linearizable.
 fn explain(key: Key, calls: &[Call], operations: &[Operation<'_>], deadline: Instant) -> Anomaly {
     let refuted =
         |calls: &[Call]| matches!(search(calls, deadline, false), Answer::NotLinearizable(_));
@@ -253,18 +250,21 @@ fn explain(key: Key, calls: &[Call], operations: &[Operation<'_>], deadline: Ins
         Answer::NotLinearizable(furthest) => furthest,
         Answer::Linearizable | Answer::OutOfTime => Vec::new(),
     };
-    let musts: Vec<&Call> = core.iter().filter(|call| !call.optional).collect();
-    // Of the optional ones, only those matter for the drawing that made what somebody saw.
+    let required: Vec<&Call> = core.iter().filter(|call| !call.optional).collect();
+    // Show an optional write only if a required call saw its value.
     let sources: Vec<&Call> = core
         .iter()
         .filter(|call| call.optional)
         .filter(|call| {
             call.action.makes().is_some_and(|made| {
-                made != ABSENT && musts.iter().any(|must| must.action.wants() == Some(made))
+                made != ABSENT
+                    && required
+                        .iter()
+                        .any(|must| must.action.wants() == Some(made))
             })
         })
         .collect();
-    let mut shown: Vec<&Call> = musts.iter().chain(&sources).copied().collect();
+    let mut shown: Vec<&Call> = required.iter().chain(&sources).copied().collect();
     shown.sort_by_key(|call| call.invoked);
     let list = |calls: &[&Call]| {
         let words: Vec<String> = calls
@@ -280,18 +280,18 @@ fn explain(key: Key, calls: &[Call], operations: &[Operation<'_>], deadline: Ins
             .collect();
         words.join("; ")
     };
-    let unplaced: Vec<usize> = musts
+    let unplaced: Vec<usize> = required
         .iter()
         .map(|call| call.operation)
         .filter(|at| !furthest.contains(at))
         .collect();
     let mut explanation = format!(
-        "Key {key}: a register cannot have executed these in any order: {}.",
-        list(&musts)
+        "Key {key}: a register cannot have executed these operations in any order: {}.",
+        list(&required)
     );
     if !sources.is_empty() {
         explanation += &format!(
-            " Nor if each of these took effect at any time after it began, or did not: {}.",
+            " This holds even if each of these writes took effect at any time after it began, or never: {}.",
             list(&sources),
         );
     }
@@ -299,7 +299,7 @@ fn explain(key: Key, calls: &[Call], operations: &[Operation<'_>], deadline: Ins
         explanation += " None of them can come first.";
     } else {
         explanation += &format!(
-            " The furthest that an order comes: {}. Then it does not go on with: {}.",
+            " The longest valid order is: {}. It cannot be extended with: {}.",
             briefly(&furthest),
             briefly(&unplaced),
         );
@@ -318,7 +318,8 @@ fn explain(key: Key, calls: &[Call], operations: &[Operation<'_>], deadline: Ins
     }
 }
 
-/// Who was over before whom, without what follows from two others, and who read what from whom.
+/// Returns the edges for the drawing of a counterexample: real-time order (without transitive edges), and write-read
+/// dependencies.
 fn edges(shown: &[&Call], operations: &[Operation<'_>]) -> Vec<Edge> {
     if shown.len() > EDGES_MAX {
         return Vec::new();

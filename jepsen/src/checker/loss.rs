@@ -1,28 +1,26 @@
-//! How many acknowledged writes are gone: the measured RPO.
+//! Counts lost acknowledged writes: the measured RPO.
 //!
-//! Checkers say that something is wrong; this says how much was lost, whatever anomaly showed it. A
-//! store that is put back to an older state contradicts itself in a handful of places, while
-//! thousands of acknowledged revisions are gone, most of which nobody reads again.
+//! The checkers say whether a history is wrong; this module says how much data was lost. A store that is rolled back to
+//! an older state may show only a few anomalies, although thousands of acknowledged writes are lost, because most of
+//! them are never read again.
 //!
 //! ```text
-//!  answers ──▶ what each says of each acknowledged write ──▶ there, gone, or nothing   (evidence)
-//!                                                                │
-//!  writes said to be there ──▶ whatever cannot be beside them ──▶ gone                 (branch)
-//!                                                                │
-//!  the rest ──▶ two at one revision, an earlier one above a later one: not all of them can
-//!               be there; the fewest that must be gone                                 (branch)
+//!  replies ──▶ each acknowledged write is present, lost, or undecided                   (evidence)
+//!                                 │
+//!  present writes ──▶ writes that conflict with them are lost                           (branch)
+//!                                 │
+//!  undecided writes ──▶ conflicts among them (same revision, or revisions against
+//!                       real-time order) ──▶ the minimum number that must be lost       (branch)
 //! ```
 //!
-//! What is promised:
+//! Guarantees:
 //!
-//! - A write of unknown outcome is never a loss, and nothing is lost in a history that a correct
-//!   store can have made.
-//! - The number is never larger than what is gone, as far as the store numbers its writes in their
-//!   order. It is called exact only where every acknowledged write is accounted for: seen or
-//!   contradicted in the end, or by counting, since each revision of the store that is left has
-//!   one write and no more than that.
-//! - A loss that no answer contradicts cannot be seen: where a write of unknown outcome may have
-//!   taken the place of an acknowledged one, both are possible.
+//! - A write with an unknown outcome never counts as lost. The count is 0 for any history of a correct store.
+//! - The count never exceeds the true loss, if the store assigns revisions in the order of its writes. It is called
+//!   exact only if every acknowledged write is accounted for: either by the final reads, or by counting, since each
+//!   remaining revision of the store has exactly one write.
+//! - A loss that no reply contradicts is not counted. For example, a write with an unknown outcome may have replaced
+//!   the acknowledged write.
 
 mod branch;
 mod evidence;
@@ -40,34 +38,34 @@ use super::{
 };
 use crate::history::{History, Op};
 
-/// What the number of a [`Loss`] is worth.
+/// How reliable the count of a [`Loss`] is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Certainty {
-    /// The count is exact: so many writes are lost, no more and no fewer.
+    /// The count is the exact number of lost writes.
     Exact,
-    /// The count is a lower bound: so many losses are proved, and more writes may be gone.
+    /// The count is a lower bound: these losses are proved, and more writes may be lost.
     AtLeast,
-    /// Nothing could be counted, although the history is wrong or could not be judged.
+    /// No loss could be counted, but the history is invalid or could not be checked.
     #[default]
     Unknown,
 }
 
-/// Acknowledged writes that are gone.
+/// The acknowledged writes that the store has lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
-    /// How many are proved to be gone.
+    /// The number of writes that are proved to be lost.
     pub count: u64,
-    /// What that is worth.
+    /// Whether the count is exact, a lower bound, or unknown.
     pub certainty: Certainty,
-    /// Why it is no exact number; empty if it is one.
+    /// Why the count is not exact. Empty if it is exact.
     pub open: String,
-    /// Everything was read when the load was over.
+    /// Whether the final reads, after the end of the load, covered all data.
     pub read_finally: bool,
-    /// Smallest and largest revision of a write that is gone, of those that are known one by one.
+    /// The lowest and highest revision among the writes that are individually known to be lost.
     pub revisions: Option<(i64, i64)>,
-    /// Events that prove the last of them: its acknowledgement, and the answer that contradicts it
-    /// if it was a client's.
+    /// The events that prove the last lost write: its acknowledgement, and the client reply that contradicts it, if
+    /// any.
     pub events: Vec<u64>,
 }
 
@@ -81,7 +79,7 @@ impl Loss {
 }
 
 impl Loss {
-    /// What is gone of several keyspaces, by their names.
+    /// Sums the losses of several keyspaces. Each loss is paired with the name of its keyspace.
     pub fn of_all(losses: Vec<(String, Loss)>) -> Self {
         let count = losses.iter().map(|(_, loss)| loss.count).sum();
         let worst = losses.iter().map(|(_, loss)| loss.certainty).max();
@@ -99,7 +97,7 @@ impl Loss {
             },
             open: open.join("; "),
             read_finally,
-            // Each keyspace counts its own.
+            // Revisions of different keyspaces are not comparable.
             revisions: None,
             events: first.map_or_else(Vec::new, |(_, loss)| loss.events),
         }
@@ -109,24 +107,24 @@ impl Loss {
 /// An acknowledged write.
 #[derive(Clone, Copy, Debug)]
 struct Acknowledged {
-    /// Its operation.
+    /// The index of the write's operation.
     at: usize,
     revision: i64,
     invoked: u64,
     completed: u64,
 }
 
-/// How a write is known to be gone.
+/// The evidence that an acknowledged write is lost.
 #[derive(Clone, Copy, Debug)]
 enum Proof {
-    /// By an answer to this operation.
+    /// The reply to the operation with this index contradicts the write.
     Answer(usize),
-    /// By the revision that all nodes are at in the end.
+    /// The final revision of every node is lower than the write's revision.
     States,
 }
 
-/// Counts the acknowledged writes that are gone at the end of a history. `states` is what the nodes
-/// said of themselves after it, if they were asked.
+/// Counts the acknowledged writes that are lost at the end of a history. `states` has the final states that the nodes
+/// reported, and is empty if they were not queried.
 pub fn measure(history: &History, states: &[NodeState]) -> Loss {
     let operations = match history.operations() {
         Ok(operations) => operations,
@@ -169,13 +167,13 @@ pub fn measure(history: &History, states: &[NodeState]) -> Loss {
     if end.was_read && agreed && (open.is_empty() || (count > 0 && most == Some(count))) {
         loss.certainty = Certainty::Exact;
     } else if !end.was_read {
-        loss.open = "not everything was read in the end".to_owned();
+        loss.open = "the final reads were incomplete".to_owned();
     } else if !agreed {
-        loss.open = "the nodes do not agree on what is there".to_owned();
+        loss.open = "the nodes disagree about which writes are present".to_owned();
     } else {
         loss.open = format!(
-            "of {undecided} acknowledged writes, overwritten since, no answer tells whether they \
-             were there"
+            "{undecided} acknowledged writes were overwritten later, and no reply shows whether they \
+             survived"
         );
     }
     let lost = writes
@@ -216,13 +214,13 @@ fn acknowledged(operations: &[Normal<'_>]) -> Vec<Acknowledged> {
     writes.collect()
 }
 
-/// How far the store had come when it was last asked.
+/// The store's last known revision at the end of a history.
 struct End {
-    /// Everything was read after the load: each read was answered through one node at least.
+    /// Whether every final read succeeded on at least one node.
     was_read: bool,
-    /// The largest revision among the last answers, and whose it is.
+    /// The highest revision among the last replies, and the index of that operation.
     answered: Option<(i64, usize)>,
-    /// The revision that no node is past, if all told theirs.
+    /// The highest final revision of any node. `None` unless all nodes reported their state.
     states: Option<i64>,
 }
 
@@ -232,9 +230,12 @@ impl End {
             .iter()
             .enumerate()
             .filter(|(_, normal)| normal.operation.last);
-        // Whether any node answered it, by what was asked.
+        // For each distinct final read: whether it succeeded on any node.
         let mut reads: HashMap<&Op, bool> = HashMap::new();
-        for (_, normal) in finally.clone().filter(|(_, normal)| tells_the_end(normal)) {
+        for (_, normal) in finally
+            .clone()
+            .filter(|(_, normal)| reads_cluster_state(normal))
+        {
             *reads.entry(normal.operation.op).or_default() |=
                 normal.linearizable && normal.header.is_some();
         }
@@ -245,16 +246,16 @@ impl End {
         } else {
             last_of_each_node(operations)
         };
-        let told = states.iter().all(|state| state.error.is_none());
+        let all_reported = states.iter().all(|state| state.error.is_none());
         let furthest = states.iter().map(|state| state.revision).max();
         Self {
             was_read,
             answered,
-            states: furthest.filter(|_| told),
+            states: furthest.filter(|_| all_reported),
         }
     }
 
-    /// Whether a write was acknowledged at a revision that the store has not reached in the end.
+    /// Returns a proof of loss if a write's revision is higher than the store's final revision.
     fn is_past(&self, write: &Acknowledged, operations: &[Normal<'_>]) -> Option<Proof> {
         if let Some((revision, at)) = self.answered
             && revision < write.revision
@@ -266,8 +267,8 @@ impl End {
         (!reached).then_some(Proof::States)
     }
 
-    /// The most that can be gone. Since the first revision that was told, each one that the store has
-    /// in the end was made by one write: an acknowledged one, unless one of unknown outcome made it.
+    /// Returns an upper bound for the number of lost writes. Each revision between the first observed one and the final
+    /// one was created by one write, which was acknowledged or had an unknown outcome.
     fn most_gone(&self, operations: &[Normal<'_>], writes: &[Acknowledged]) -> Option<u64> {
         let (end, _) = self.answered.filter(|_| self.was_read)?;
         let end = self.states.map_or(end, |states| states.min(end));
@@ -282,19 +283,19 @@ impl End {
     }
 }
 
-/// Whether an operation asks all nodes together what there is. A write does not, nor a read of what one node has.
-fn tells_the_end(normal: &Normal<'_>) -> bool {
+/// Returns whether an operation reads the state of the whole cluster. Writes and serializable reads do not.
+fn reads_cluster_state(normal: &Normal<'_>) -> bool {
     let alone = matches!(normal.operation.op, Op::Read { serializable, .. } if *serializable);
     normal.writes.is_empty() && !alone
 }
 
-/// The largest revision among the last linearizable answers of the nodes: what a node that has not
-/// been asked since does not know counts in favour of the store.
+/// Returns the highest revision among each node's last linearizable reply, with its operation index. Taking the highest
+/// decides any uncertainty in favour of the store.
 fn last_of_each_node(operations: &[Normal<'_>]) -> Option<(i64, usize)> {
     let mut last = std::collections::BTreeMap::new();
     for (at, normal) in operations.iter().enumerate() {
-        let tells = normal.linearizable || matches!(normal.fate, Fate::Done(_));
-        if let Some(header) = normal.header.filter(|_| tells) {
+        let is_current = normal.linearizable || matches!(normal.fate, Fate::Done(_));
+        if let Some(header) = normal.header.filter(|_| is_current) {
             let known = last
                 .entry(normal.operation.node)
                 .or_insert((0, i64::MIN, 0));

@@ -1,32 +1,30 @@
-//! One form for the operations of all workloads: what was read at which revision, what was written
-//! at which, what may have been written.
+//! A normal form for the operations of all workloads: their reads and writes, with revisions.
 //!
-//! The store that is modelled is etcd's: one revision for each transaction that writes; a version of
-//! a key carries the revision that created the key, its own, and a counter that is 1 at creation and
-//! grows by one with each write; a delete ends the generation; a delete of nothing makes no
-//! revision. What a write reads with its transaction is the state right before its own revision.
+//! The model is etcd's. Each transaction that writes creates one revision. A version of a key has a create revision, a
+//! mod revision, and a counter that starts at 1 and grows with each write. A delete ends the key's generation; deleting
+//! a missing key creates no revision. A transaction that writes reads the state just before its own revision.
 
 mod coordination;
 
 use crate::history::{Data, Key, Op, Operation, Outcome, Step, Value, Version};
 
-/// A part of the store that one range read covers. A key of one is never a key of another.
+/// A key range that one range read covers. Different spaces do not overlap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Space {
-    /// Registers, lists, accounts or counters: the keys of the one workload of a run.
+    /// The registers, lists, accounts or counters of the run's workload.
     Keys,
-    /// The elements of a set.
+    /// The elements of the set with this number. Each element is a key.
     Set(u64),
-    /// The keys of watches, leases and locks. Only their revisions are counted here.
+    /// The keys of watches, leases and locks. The model only counts the revisions that they create.
     Coordination,
 }
 
-/// A key of the store.
+/// Identifies a key in the model of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoreKey {
-    /// Where it is.
+    /// The key range that contains the key.
     pub space: Space,
-    /// Number of it, there; an element of a set is numbered by its bits.
+    /// The key's number within its space. For a set element, this is the element cast to `u64`.
     pub key: Key,
 }
 
@@ -42,104 +40,104 @@ impl std::fmt::Display for StoreKey {
 /// What a write does to a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
-    /// The key holds this afterwards.
+    /// Sets the key to this value.
     Put(Value),
-    /// These are appended to the list.
+    /// Appends these elements to the key's list.
     Append(Vec<i64>),
-    /// The balance changes by this much.
+    /// Changes an account's balance by this amount.
     Shift(i64),
-    /// The key is gone.
+    /// Deletes the key, which ends its generation.
     Delete,
 }
 
-/// A write to one key, part of an operation.
+/// The part of an operation that writes one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// The key.
+    /// The key that is written.
     pub key: StoreKey,
-    /// What happens to it.
+    /// How the write changes the key.
     pub effect: Effect,
 }
 
-/// What a reading says of a key.
+/// What a read observed at one key.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Seen<'a> {
-    /// The key in full; `None` if there was none.
+    /// The key's value, revisions and version counter. `None` if the key did not exist.
     Version(Option<&'a Version>),
-    /// The list it held, empty if there was none.
+    /// Only the key's list of elements. Empty if the key did not exist.
     List(&'a [i64]),
-    /// The value it held; nothing is known of its revisions.
+    /// Only the key's value. Its revisions are unknown.
     Value(i64),
-    /// It existed.
+    /// Only that the key existed.
     Present,
 }
 
-/// What an operation found at one key.
+/// An operation's observation of one key at one revision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Reading<'a> {
-    /// The state after this revision.
+    /// The revision at which the key was observed.
     pub revision: i64,
-    /// The key.
+    /// The key that was read.
     pub key: StoreKey,
-    /// What it held.
+    /// The observed state of the key.
     pub seen: Seen<'a>,
 }
 
-/// What an operation found in a whole space; what is not listed was absent.
+/// The result of a range read over a whole key space. Keys that are not listed did not exist.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RangeReading<'a> {
-    /// The state after this revision.
+    /// The revision at which the range was read.
     pub revision: i64,
-    /// What was read.
+    /// The key range that was read.
     pub space: Space,
-    /// The keys that existed.
+    /// The keys that existed, with their versions.
     pub seen: &'a [(Key, Version)],
 }
 
-/// The versions of one key that the store still had.
+/// The result of reading all versions of one key that the store still has.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ChainReading<'a> {
-    /// The state after this revision.
+    /// The store's revision at the time of the read.
     pub revision: i64,
-    /// The key.
+    /// The key whose versions were read.
     pub key: StoreKey,
-    /// Newest first.
+    /// The versions of the key, newest first.
     pub versions: &'a [Version],
 }
 
-/// Whether the writes of an operation happened.
+/// Whether the writes of an operation took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// At this revision.
+    /// The writes took effect at this revision.
     Done(i64),
-    /// At some revision after the invocation, or never.
+    /// The outcome is unknown: the writes took effect at some revision after the invocation, or never.
     Maybe,
-    /// Never.
+    /// The operation failed or has no writes.
     Never,
 }
 
-/// An operation in the common form.
+/// An operation in the normal form that all workloads share: its reads and writes, with revisions.
 #[derive(Clone, Debug)]
 pub struct Normal<'a> {
-    /// The operation.
+    /// The original operation from the history.
     pub operation: Operation<'a>,
-    /// Whether its writes happened.
+    /// Whether the operation's writes took effect.
     pub fate: Fate,
-    /// What it writes, all at one revision; at most one entry for a key.
+    /// The operation's writes, at most one per key. They all have the same revision.
     pub writes: Vec<Write>,
-    /// What it found at single keys.
+    /// The operation's observations of single keys.
     pub readings: Vec<Reading<'a>>,
-    /// What it found in a whole space.
+    /// The result of the operation's range read, if it made one.
     pub range: Option<RangeReading<'a>>,
-    /// What it found of the past of a key.
+    /// The result of the operation's read of all versions of a key, if it made one.
     pub chain: Option<ChainReading<'a>>,
     /// Revision in the header of the reply, if there was one.
     pub header: Option<i64>,
-    /// It must see everything that was over when it began.
+    /// Whether this is a linearizable read, which must see every write that completed before it began.
     pub linearizable: bool,
 }
 
-/// A value in words.
+/// Formats a value for an explanation.
 pub fn describe_value(value: &Value) -> String {
     match value {
         Value::Number(number) => number.to_string(),
@@ -147,7 +145,7 @@ pub fn describe_value(value: &Value) -> String {
     }
 }
 
-/// A version in words.
+/// Formats a version's value, revisions and counter for an explanation.
 pub fn describe_version(version: &Version) -> String {
     format!(
         "{} (create revision {}, mod revision {}, version {})",
@@ -158,7 +156,7 @@ pub fn describe_version(version: &Version) -> String {
     )
 }
 
-/// What an operation asked, in words.
+/// Describes the request of an operation.
 fn asked(op: &Op) -> String {
     match op {
         Op::Read { key, serializable } if *serializable => format!("serializable read of {key}"),
@@ -190,7 +188,7 @@ fn asked(op: &Op) -> String {
     }
 }
 
-/// What an operation was answered, in words; begins with a blank unless there is nothing to tell.
+/// Describes the data of a reply. The text starts with a space, or is empty.
 fn answered(data: &Data, revisions: bool) -> String {
     match data {
         Data::Version(None) => " with nothing".to_owned(),
@@ -210,7 +208,7 @@ fn answered(data: &Data, revisions: bool) -> String {
     }
 }
 
-/// An operation in words: what was asked, who, the events, what was answered.
+/// Describes an operation: its request, event indices, process and outcome.
 pub fn describe(operation: &Operation<'_>) -> String {
     let found = match operation.outcome {
         Outcome::Unknown => "outcome unknown".to_owned(),
@@ -238,7 +236,7 @@ pub fn describe(operation: &Operation<'_>) -> String {
     )
 }
 
-/// An operation in few words, without revisions: what was asked and answered, and the invocation.
+/// Describes an operation without revisions: only its request, reply and invocation index.
 pub fn describe_briefly(operation: &Operation<'_>) -> String {
     let found = match operation.outcome {
         Outcome::Ok(reply) | Outcome::Fail(Some(reply)) => answered(&reply.data, false),
@@ -254,7 +252,7 @@ pub fn describe_briefly(operation: &Operation<'_>) -> String {
 }
 
 impl StoreKey {
-    /// A key of the workload.
+    /// Returns the store key of a register, list, account or counter.
     pub fn of(key: Key) -> Self {
         Self {
             space: Space::Keys,
@@ -262,7 +260,7 @@ impl StoreKey {
         }
     }
 
-    /// An element of a set.
+    /// Returns the store key that holds one element of a set.
     pub fn element(set: u64, element: i64) -> Self {
         Self {
             space: Space::Set(set),
@@ -272,11 +270,11 @@ impl StoreKey {
 }
 
 impl<'a> Normal<'a> {
-    /// Brings an operation into the common form.
+    /// Converts an operation to the normal form.
     ///
     /// # Errors
     ///
-    /// In words, if the reply does not fit the operation, or has no revision.
+    /// Returns a message if the reply does not match the operation, or has no revision.
     pub fn new(operation: Operation<'a>) -> Result<Self, String> {
         if let Op::Coordinate(call) = operation.op {
             return Ok(coordination::normal(operation, call));
@@ -334,7 +332,7 @@ impl<'a> Normal<'a> {
         });
     }
 
-    /// What the operation writes if it takes effect, as far as the request tells.
+    /// Derives from the request what the operation writes if it takes effect.
     fn read_effects(&mut self) {
         let put = |key, value| Write {
             key,
@@ -387,7 +385,7 @@ impl<'a> Normal<'a> {
         }
     }
 
-    /// What an acknowledgement tells; `None` if it does not fit.
+    /// Extracts the observations from a successful reply. Returns `None` if the reply does not match the operation.
     fn read_reply(&mut self, revision: i64, data: &'a Data) -> Option<()> {
         self.linearizable = self.writes.is_empty();
         match (self.operation.op, data) {
@@ -479,8 +477,8 @@ impl<'a> Normal<'a> {
                 })
                 .collect();
             let list = found[at].as_deref()?;
-            // A list that lacks what the transaction itself has appended is judged as one read
-            // after it, where these are missing.
+            // If the list lacks the transaction's own appends, check it at the revision after the transaction. The
+            // missing elements are then reported.
             let (revision, list) = match list.strip_suffix(own.as_slice()) {
                 Some(list) => (before, list),
                 None => (revision, list),

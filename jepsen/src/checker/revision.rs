@@ -1,41 +1,39 @@
-//! Revision replay: the store says at which revision it did what; this says whether that can be.
+//! The revision checker: replays a history by the revisions in its replies, and checks that they are consistent.
 //!
-//! Every operation of every workload is brought into one form (see [`model`](super::model)). Then:
+//! Every operation is first converted to a normal form (see [`model`](super::model)). Then:
 //!
 //! ```text
 //!  replies ──▶ order in time ─────────▶ revision-order, duplicate-revision, stale-read, future-read
 //!     │
-//!     ├──────▶ versions seen ──▶ whose? phantom-value, failed-write-seen, applied-twice
+//!     ├──────▶ versions seen ──▶ writer: phantom-value, failed-write-seen, applied-twice
 //!     │                            │
 //!     │                            ▼
 //!     └──────▶ readings ─────▶ points of each key, by revision ──▶ lost-write, wrong-read,
 //!                                                                  wrong-version-counter
 //! ```
 //!
-//! A *point* is a write known to have happened to a key at a revision: it was acknowledged, or a
-//! version of it was seen. A write of unknown outcome has a point only if it was seen. Where it was
-//! not seen it may be anywhere after its invocation, once, or nowhere, and the rules below count it
-//! in favour of the store.
+//! A *point* is a write to a key at a known revision: the write was acknowledged, or a read saw its version. A write
+//! with an unknown outcome that no read saw has no point. It may have taken effect once at any time after its
+//! invocation, or never, and the checker assumes whichever favours the store.
 //!
-//! | anomaly | what is contradicted |
+//! | anomaly | violated rule |
 //! | --- | --- |
 //! | `duplicate-revision` | every write transaction has a revision of its own |
-//! | `revision-order` | a write that was over before another began has the smaller revision |
-//! | `stale-read` | a linearizable read answers at a revision not below any that was told before it began |
-//! | `future-read` | nothing is read before the write of it began; no header is ahead of the store |
+//! | `revision-order` | a write that completed before another began has the lower revision |
+//! | `stale-read` | a linearizable read has at least the revision of every reply that arrived before it began |
+//! | `future-read` | no value is read before its write began; no header is ahead of the store |
 //! | `unexplained-revision` | every revision is made by a write of the history, from its first reply on |
-//! | `phantom-value` | what is read was written by somebody |
+//! | `phantom-value` | every value that is read was written by a client |
 //! | `failed-write-seen` | a write that failed is never seen |
 //! | `applied-twice` | a write takes effect at one revision |
-//! | `lost-write` | what was acknowledged is in every later reading, until it is overwritten |
-//! | `wrong-read` | a reading is the state at its revision, and two readings agree on it |
-//! | `wrong-version-counter` | create revision and version counter tell the writes since creation |
+//! | `lost-write` | an acknowledged write is visible to every later read, until it is overwritten |
+//! | `wrong-read` | a read returns the state at its revision, and two reads of that revision agree |
+//! | `wrong-version-counter` | create revision and version counter match the writes since creation |
 //!
-//! Versions as old as the first reply are taken for what the store held before the run. Otherwise
-//! the clients of the history are the only writers: a run in which others write is not to be judged
-//! by this checker.
+//! Versions that are not newer than the first reply count as data from before the run. After that, the history's
+//! clients must be the only writers. Do not use this checker if other clients write to the keyspace.
 //!
-//! All of it takes one pass over sorted readings per key: O(n log n) in the size of the replies.
+//! The checker makes one pass over the sorted reads of each key: O(n log n) in the size of the replies.
 
 mod attribution;
 mod blame;
@@ -60,20 +58,20 @@ use crate::history::{History, Op, Value};
 /// Name of the checker.
 pub const NAME: &str = "revision";
 
-/// The operations of a history, and what follows from their order in time.
+/// The operations of a history in normal form, with the indexes that the revision checker needs.
 struct Record<'a> {
     operations: Vec<Normal<'a>>,
-    /// The first reply that is not serializable tells of a store at this revision: what is not
-    /// younger was there before the run.
+    /// The store's revision at the start of the run, from the earliest write or linearizable read. Versions up to this
+    /// revision may be from before the run.
     base: i64,
-    /// By operation: the largest revision that was told before it began, and by whom.
+    /// For each operation: the highest revision in any reply before its invocation, and the operation with that reply.
     floors: Vec<Option<(i64, usize)>>,
-    /// By revision: the acknowledged write. The first one, if several claim it.
+    /// The acknowledged write of each revision. If several writes claim a revision, this is the first.
     done: HashMap<i64, usize>,
-    /// Who would write this value, or append this element, to this key. Transfers are not here: a
-    /// balance says nothing of who made it.
+    /// The operations that try to write or append each value, by key and value. Transfers are excluded, because a
+    /// balance does not identify its writer.
     writers: HashMap<(StoreKey, i64), Vec<usize>>,
-    /// Transfers that change the account and may have happened, or have failed.
+    /// For each account: the transfers on it that failed or have an unknown outcome.
     transfers: HashMap<StoreKey, Vec<usize>>,
 }
 
@@ -87,7 +85,7 @@ impl<'a> Record<'a> {
                 _ => None,
             })
             .min()
-            // Serializable reads alone do not tell where the run began.
+            // Serializable reads may be stale, so they do not show the revision at which the run began.
             .unwrap_or(i64::MAX);
         let mut done = HashMap::new();
         let mut writers: HashMap<(StoreKey, i64), Vec<usize>> = HashMap::new();
@@ -128,8 +126,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Whether the store may have held keys before the run that nobody has read in full. An empty
-    /// store is at revision 1.
+    /// Returns whether the store may have held keys before the run. An empty store is at revision 1.
     fn began_late(&self) -> bool {
         self.base > 1
     }
@@ -150,8 +147,7 @@ impl<'a> Record<'a> {
         self.operations[operation].fate
     }
 
-    /// Whether a write of unknown outcome can have happened at this revision, seeing that it was
-    /// read by the event `seen`.
+    /// Returns whether a write with an unknown outcome can have taken effect at `revision` and before the event `seen`.
     fn possible(&self, operation: usize, revision: i64, seen: u64) -> bool {
         self.fate(operation) == Fate::Maybe
             && self.floor(operation) < revision
@@ -159,9 +155,9 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Judges the whole history.
+/// Checks the revisions of all operations in a history.
 ///
-/// Unknown only if the history is malformed, or holds no reply at all.
+/// Returns *unknown* only if the history is malformed or has no replies.
 pub fn check(history: &History) -> Finding {
     let operations = match history.operations() {
         Ok(operations) => operations,
@@ -197,7 +193,7 @@ pub fn check(history: &History) -> Finding {
         .sum();
     let summary = format!(
         "{checked} operations, {} acknowledged writes, {} of unknown outcome ({} seen), {readings} \
-         readings of {} keys",
+         observations of {} keys",
         record.done.len(),
         record
             .operations

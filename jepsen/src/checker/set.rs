@@ -1,17 +1,16 @@
-//! Sets that only grow: what was added and acknowledged stays.
+//! Checks grow-only sets: an acknowledged element must never disappear.
 //!
-//! An element *must* be in every read of its set that begins after it was there for certain: after
-//! its add was acknowledged, or after a read that shows it was complete. An element *may* be in a
-//! read from the moment its add was invoked, unless the add definitely failed.
+//! An element *must* be in every read that begins after its add was acknowledged, or after another read that shows it
+//! has completed. An element *may* be in a read as soon as its add was invoked, unless the add definitely failed.
 //!
 //! | name | what was seen |
 //! | --- | --- |
 //! | `lost` | an element that must be there is not in the last read of its set |
 //! | `stale` | a read lacks an element that must be there, and a later read has it |
 //! | `failed-add-seen` | an element whose add definitely failed |
-//! | `unexpected` | an element that nobody added, or not yet, or not to this set |
+//! | `unexpected` | an element that no client had added to this set by then |
 //!
-//! An add of unknown outcome may be seen or not; once seen, it must stay.
+//! An add with an unknown outcome may or may not appear. Once a read has shown it, it must stay.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -20,9 +19,9 @@ use crate::history::{Data, History, Key, Op, Operation, Outcome, Value, Version}
 
 const NAME: &str = "set";
 
-/// Judges all sets of a history.
+/// Checks all sets of a history.
 ///
-/// *Unknown* if no add was acknowledged or no read succeeded, or if an element was added twice.
+/// Returns *unknown* if no add was acknowledged, no read succeeded, or an element was added twice.
 pub fn check(history: &History) -> Finding {
     let operations = match history.operations() {
         Ok(operations) => operations,
@@ -119,16 +118,16 @@ struct Certain {
 
 struct OneSet<'r, 'a> {
     set: u64,
-    /// In the order of their invocations.
+    /// The successful reads of this set, in the order of their invocations.
     reads: &'r [Read<'a>],
-    /// For each read the adds whose elements it shows, sorted.
+    /// For each read: the sorted indices of the adds whose elements it shows.
     shown: Vec<Vec<usize>>,
-    /// By `since`.
+    /// The elements that are certainly in the set, sorted by the event from which that is known.
     certain: Vec<Certain>,
 }
 
 impl<'r, 'a> OneSet<'r, 'a> {
-    /// Looks up every element of every read; those that have no place in it are anomalies.
+    /// Matches each element of each read to its add. Reports the elements that the read must not show.
     fn new(
         set: u64,
         reads: &'r [Read<'a>],
@@ -144,7 +143,7 @@ impl<'r, 'a> OneSet<'r, 'a> {
             .map(|(at, add)| (at, add.completed))
             .collect();
         let mut shown = Vec::with_capacity(reads.len());
-        let mut told: HashSet<i64> = HashSet::new();
+        let mut reported: HashSet<i64> = HashSet::new();
         for read in reads {
             let mut here = Vec::with_capacity(read.elements.len());
             for (key, version) in read.elements {
@@ -156,7 +155,7 @@ impl<'r, 'a> OneSet<'r, 'a> {
                         *by = (*by).min(read.operation.completed);
                     }
                     Err(anomaly) => {
-                        if told.insert(element) {
+                        if reported.insert(element) {
                             anomalies.push(anomaly);
                         }
                     }
@@ -179,7 +178,7 @@ impl<'r, 'a> OneSet<'r, 'a> {
         }
     }
 
-    /// Adds of unknown outcome that a read shows.
+    /// Returns the number of adds with an unknown outcome whose element a read shows.
     fn recovered(&self, adds: &[Operation<'_>]) -> usize {
         self.certain
             .iter()
@@ -187,7 +186,7 @@ impl<'r, 'a> OneSet<'r, 'a> {
             .count()
     }
 
-    /// Finds the reads that lack what they must show, and tells the first of each element.
+    /// Reports elements that are missing from a read that must show them. Each element is reported once.
     fn missing(&self, adds: &[Operation<'_>], anomalies: &mut Vec<Anomaly>) {
         let mut since: HashMap<usize, u64> = HashMap::new();
         since.extend(
@@ -226,7 +225,7 @@ impl<'r, 'a> OneSet<'r, 'a> {
                 anomalies.push(Anomaly {
                     name: "lost".to_owned(),
                     explanation: format!(
-                        "Element {element} of set {set} was there for certain: {known}. The last \
+                        "Element {element} of set {set} was certainly present: {known}. The last \
                          read of the set (invoked in event {}, completed in event {}) does not \
                          show it.",
                         last.operation.invoked, last.operation.completed,
@@ -247,7 +246,7 @@ impl<'r, 'a> OneSet<'r, 'a> {
             anomalies.push(Anomaly {
                 name: "stale".to_owned(),
                 explanation: format!(
-                    "Element {element} of set {set} was there for certain: {known}. The read \
+                    "Element {element} of set {set} was certainly present: {known}. The read \
                      invoked in event {} and completed in event {} does not show it, though the \
                      read completed in event {back} does.",
                     stale.invoked, stale.completed,
@@ -258,7 +257,7 @@ impl<'r, 'a> OneSet<'r, 'a> {
         }
     }
 
-    /// Why an element was there for certain.
+    /// Describes the proof that an element was in the set.
     fn known(&self, operation: &Operation<'_>, add: usize, since: u64) -> String {
         if since == operation.completed {
             return format!("its add was acknowledged in event {since}");
@@ -275,7 +274,7 @@ impl<'r, 'a> OneSet<'r, 'a> {
     }
 }
 
-/// The add of an element that a read shows, or why it must not show it.
+/// Returns the index of the add that explains an element in a read, or an anomaly if no add does.
 fn problem(
     set: u64,
     element: i64,
@@ -300,7 +299,7 @@ fn problem(
     let Some(at) = index.get(&element).copied() else {
         return Err(anomaly(
             "unexpected",
-            "which nobody ever added".into(),
+            "which no client ever added".into(),
             None,
         ));
     };
@@ -308,7 +307,7 @@ fn problem(
     let Op::Add { set: of, .. } = add.op else {
         return Err(anomaly(
             "unexpected",
-            "which nobody ever added".into(),
+            "which no client ever added".into(),
             None,
         ));
     };

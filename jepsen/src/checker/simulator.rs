@@ -1,14 +1,12 @@
-//! A tiny store that makes no mistakes unless told to, with clients that work on it at once: good
-//! histories, to prove that checkers accept them, and to damage, to prove that they do not accept
-//! anything; and histories of a store with a bug, to prove that they find it.
+//! Simulates a small store with concurrent clients, to produce histories for testing the checkers. The checkers must
+//! accept the histories of the correct store. They must reject corrupted histories, and those of a store with a bug.
 //!
-//! Each operation takes effect at one moment between its invocation and its completion. Some end
-//! with an outcome that their client never learns: these took effect before, or do at any later
-//! time, or never. Some fail without effect. Serializable reads are answered by nodes that lag, and on
-//! demand start again with what they have on their disk. Everything follows from the seed.
+//! Each operation takes effect at one moment between its invocation and its completion. An operation with an unknown
+//! outcome may also take effect later, or never. Some operations fail without effect. Lagging nodes answer serializable
+//! reads, and can optionally restart with an older state. The seed determines the whole history.
 //!
-//! On demand the store goes back to an older state, as one does that is put back from a copy: then
-//! it is known how many acknowledged writes are gone.
+//! The store can also be rolled back, as if it were restored from an old copy. The simulator then knows how many
+//! acknowledged writes are lost.
 
 mod bug;
 mod nodes;
@@ -24,16 +22,16 @@ use crate::history::{
     ClientEvent, Data, Event, FaultEvent, History, Kind, NodeId, Op, Reply, Step, Value, What,
 };
 
-/// What the clients ask.
+/// The mix of operations that the simulated clients run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Workload {
     /// Reads, a quarter of them serializable, writes, deletes and compare-and-sets.
     Register,
-    /// Adds to sets and range reads of them; `keys` is the number of sets.
+    /// Clients add elements to sets and read whole sets. `keys` is the number of sets.
     Set,
-    /// Transactions of appends to lists and reads of them.
+    /// Transactions that append to lists and read lists.
     Append,
-    /// Transfers between accounts, which were opened before the run, and range reads of all.
+    /// Transfers between accounts that exist before the run, and range reads of all accounts.
     Bank,
     /// Increments of counters and reads of them.
     Counter,
@@ -42,7 +40,7 @@ pub enum Workload {
 }
 
 impl Workload {
-    /// All of them.
+    /// Every workload that the simulator supports.
     pub const ALL: [Self; 6] = [
         Self::Register,
         Self::Set,
@@ -53,56 +51,55 @@ impl Workload {
     ];
 }
 
-/// A history to be made.
+/// The parameters of one simulated history.
 #[derive(Clone, Copy, Debug)]
 pub struct Simulation {
-    /// What is asked.
+    /// The mix of operations that the clients run.
     pub workload: Workload,
-    /// Everything follows from it.
+    /// The random seed. The same parameters and seed give the same history.
     pub seed: u64,
-    /// Operations, not counting the final reads.
+    /// The number of operations, not counting the final reads.
     pub operations: usize,
-    /// Clients at work at the same time.
+    /// The number of concurrent clients.
     pub clients: usize,
-    /// Keys in use.
+    /// The number of keys, sets or accounts that the clients use.
     pub keys: u64,
-    /// Share of the operations whose outcome is not known.
+    /// The fraction of operations whose outcome is unknown.
     pub unknown: f64,
-    /// Share of the operations that fail without effect.
+    /// The fraction of operations that fail without effect.
     pub failed: f64,
-    /// What is wrong with the store.
+    /// The deliberate bug of the simulated store.
     pub bug: Bug,
-    /// Nodes are killed, one at a time, and start again.
+    /// Whether nodes are killed and restarted, one at a time.
     pub restarts: bool,
 }
 
-/// A time at which the store goes back.
+/// A planned rollback of the simulated store, which loses acknowledged writes.
 #[derive(Clone, Copy, Debug)]
 pub struct Loss {
-    /// When so many operations were begun.
+    /// The number of operations that are invoked before the rollback.
     pub after: usize,
-    /// So far that at least so many acknowledged writes are gone; those whose answer is on its way
-    /// are gone as well.
+    /// The minimum number of acknowledged writes to lose. Writes whose reply is still in flight are lost as well.
     pub writes: usize,
 }
 
-/// Balance of each account when the bank opens.
+/// The initial balance of each account.
 const BALANCE: i64 = 100;
 enum State {
     Idle,
-    /// Invoked when the store was at this revision, without effect yet.
+    /// The operation was invoked when the store was at this revision, and has not taken effect yet.
     Waiting(Op, i64),
-    /// A transaction of which some steps have taken effect, and what they read.
+    /// A transaction of which only some steps have taken effect, with the results of those steps.
     Half(Op, Vec<Option<Vec<i64>>>),
-    /// The answer is on its way. If it wrote: the revision, and how often the store had gone back.
+    /// The operation was executed, and its reply is in flight. The last field is set if it wrote.
     Answered(Op, Kind, Option<Reply>, Option<Written>),
 }
 
-/// A write in the store.
+/// A write that the simulated store has applied.
 #[derive(Clone, Copy)]
 struct Written {
     revision: i64,
-    /// How often the store had gone back before.
+    /// The number of rollbacks of the store before this write.
     era: usize,
 }
 
@@ -110,24 +107,23 @@ struct Run {
     config: Simulation,
     random: StdRng,
     store: Store,
-    /// Unique values so far.
+    /// The last unique value that was generated for a write.
     values: i64,
-    /// Operations whose outcome nobody will learn, that have not taken effect.
-    limbo: Vec<Op>,
+    /// Operations that ended with an unknown outcome and may still take effect.
+    pending: Vec<Op>,
     nodes: Nodes,
     history: History,
     time: u64,
     losses: Vec<Loss>,
-    /// Revisions to which the store went back.
+    /// The target revision of each rollback so far.
     went_back: Vec<i64>,
     acknowledged: Vec<Written>,
-    /// Whether the final reads ask for all versions of every key, which clients of a run ask of
-    /// counters alone.
+    /// Whether the final reads fetch all versions of every key. A real run does this only for counters.
     chains: bool,
 }
 
 impl Simulation {
-    /// A small one, of a store without a bug.
+    /// Returns the parameters of a small simulation of a correct store.
     pub fn new(workload: Workload, seed: u64) -> Self {
         Self {
             workload,
@@ -142,12 +138,12 @@ impl Simulation {
         }
     }
 
-    /// Makes the history.
+    /// Simulates the history. Its final reads also fetch all versions of every key.
     pub fn run(self) -> History {
         self.simulate(Vec::new(), true).history
     }
 
-    /// Makes a history with the final reads of a run, and returns the keys at each revision from 0 on.
+    /// Simulates a history with the same final reads as a real run. Also returns the keys at each revision from 0 on.
     #[cfg(test)]
     pub(super) fn run_with_states(
         self,
@@ -157,14 +153,14 @@ impl Simulation {
         (history, states.collect())
     }
 
-    /// Makes a history, and tells how often the bug struck. The final reads are those of a run.
+    /// Simulates a history with the same final reads as a real run. Also returns how often the bug was triggered.
     pub fn strike(self) -> (History, u64) {
         let run = self.simulate(Vec::new(), false);
         (run.history, run.store.strikes.count)
     }
 
-    /// Makes a history in which the store goes back at these times, in their order, and tells how many
-    /// acknowledged writes are gone in the end. The final reads are those of a run.
+    /// Simulates a history with these rollbacks, in order, and the same final reads as a real run. Also returns the
+    /// number of acknowledged writes that are lost.
     pub fn lose(self, losses: Vec<Loss>) -> (History, u64) {
         let run = self.simulate(losses, false);
         let gone = run.acknowledged.iter().filter(|write| run.is_gone(write));
@@ -178,7 +174,7 @@ impl Simulation {
             random: StdRng::seed_from_u64(self.seed),
             store: Store::empty(Strikes::new(self.bug, self.seed)),
             values: 0,
-            limbo: Vec::new(),
+            pending: Vec::new(),
             nodes: Nodes::at(1),
             history: History::default(),
             time: 0,
@@ -221,9 +217,9 @@ impl Run {
                 self.next_phase();
             }
             let client = self.random.random_range(0..states.len());
-            if !self.limbo.is_empty() && self.random.random_bool(0.05) {
-                let at = self.random.random_range(0..self.limbo.len());
-                let op = self.limbo.swap_remove(at);
+            if !self.pending.is_empty() && self.random.random_bool(0.05) {
+                let at = self.random.random_range(0..self.pending.len());
+                let op = self.pending.swap_remove(at);
                 if self.random.random_bool(0.7) {
                     self.store.execute(&op, self.store.revision);
                 }
@@ -243,7 +239,7 @@ impl Run {
                     let chance: f64 = self.random.random();
                     if chance < self.config.unknown / 2.0 {
                         self.event(process, Kind::Info, &op, None);
-                        self.limbo.push(op);
+                        self.pending.push(op);
                         processes[client] += self.config.clients as u64;
                         busy -= 1;
                         State::Idle
@@ -303,10 +299,10 @@ impl Run {
         (Kind::Ok, Some(Reply { revision, data }))
     }
 
-    /// The next step of a transaction takes effect by itself.
+    /// Executes the next step of a transaction alone, which breaks atomicity.
     fn next_step(&mut self, op: Op, mut found: Vec<Option<Vec<i64>>>) -> State {
         let Op::Txn { steps } = &op else {
-            unreachable!("only transactions are done by halves")
+            unreachable!("only transactions run step by step")
         };
         let revision = self.store.revision;
         match steps[found.len()] {
@@ -329,7 +325,7 @@ impl Run {
         State::Answered(op, Kind::Ok, Some(reply), None)
     }
 
-    /// Takes so many acknowledged writes away that are there.
+    /// Rolls the store back so that it loses this number of acknowledged writes.
     fn go_back(&mut self, writes: usize) {
         let there = self
             .acknowledged
@@ -352,7 +348,7 @@ impl Run {
         Nodes::of(process % self.config.clients as u64)
     }
 
-    /// Goes on with the fault of a node, or begins one.
+    /// Records the next phase of the current node fault, or starts a new fault.
     fn next_phase(&mut self) {
         let (fault, phase, node) = self.nodes.next_phase(&mut self.random);
         self.record(What::Fault(FaultEvent {
@@ -392,11 +388,11 @@ impl Run {
         }));
     }
 
-    /// One process reads everything back, when nothing else goes on.
+    /// Reads all data through one process, after all other operations have ended.
     fn final_reads(&mut self) {
         let reads = self.all_reads();
         self.store.strikes.bug = Bug::None;
-        // No process has this number: they grow by the number of clients.
+        // This process number is unused, because a client's number grows by the number of clients per unknown outcome.
         let process = (self.config.operations + 1) as u64 * self.config.clients as u64;
         for op in reads {
             let from = self.history.events.len();

@@ -1,23 +1,20 @@
-//! Serializable reads: a node may answer with something old, but never goes back, and never shows
-//! what is not written.
+//! Checks serializable reads: a node may return old data, but its data must never go back in time, and must have been
+//! written by a client.
 //!
-//! Only the serializable reads of a history are judged; the others owe more, and to other checkers.
-//! For two reads through the same node, one of which was over before the other began, with the node
-//! running all the time between them, neither the revision of the store nor that of a key goes
-//! back.
+//! Other checkers handle linearizable reads. If a read completed before another read on the same node began, and the
+//! node ran without interruption, then neither the store's revision nor a key's mod revision may decrease.
 //!
-//! A node that restarts, or whose files were changed, may come back with less than it had shown: a
-//! serializable read needs no majority, and so may show what the node has and will not keep. Such a
-//! fault ends the comparison. While a fault is being made or healed it is not known when the node
-//! stops and starts, so reads that overlap it are not compared at all.
+//! A node that restarts, or whose files were changed, may return with an older state: a serializable read needs no
+//! quorum, so it can show state that the node does not keep. Reads are therefore not compared across such a fault.
+//! Reads during the injection or healing of the fault are not compared at all, because it is unknown when exactly the
+//! node stops and starts.
 //!
-//! A node without a replica passes reads on, now to this node and now to that one. So reads through it are not
-//! compared either.
+//! A node without a replica forwards reads to varying nodes, so its reads are not compared either.
 //!
 //! | name | what was seen |
 //! | --- | --- |
 //! | `went-back` | a revision of the store, or of a key, lower than in an earlier read of the node |
-//! | `future-value` | a value whose write had not been invoked when the read completed, or that nobody wrote; a key newer than the store |
+//! | `future-value` | a value whose write had not been invoked when the read completed, or that no client wrote; a key newer than the store |
 //! | `failed-write-seen` | a value whose write definitely failed |
 
 mod uptime;
@@ -30,14 +27,14 @@ use crate::history::{Data, History, Key, NodeId, Op, Operation, Outcome, Value, 
 
 const NAME: &str = "stale";
 
-/// Judges all serializable reads of a history of which every node had a replica.
+/// Checks all serializable reads of a history in which every node had a replica.
 ///
-/// *Unknown* if none of them succeeded.
+/// Returns *unknown* if no serializable read succeeded.
 pub fn check(history: &History) -> Finding {
     check_where(history, |_| true)
 }
 
-/// The same, where `had_replica` tells which nodes had one all the time.
+/// Like [`check`], but compares the reads of a node only if `had_replica` says that it had a replica all the time.
 pub fn check_where(history: &History, had_replica: impl Fn(NodeId) -> bool) -> Finding {
     let operations = match history.operations() {
         Ok(operations) => operations,
@@ -98,18 +95,18 @@ struct Read<'a> {
     version: Option<&'a Version>,
 }
 
-/// A write as far as reads of it are concerned.
+/// The events of a write that decide whether a read may show its value.
 #[derive(Clone, Copy)]
 struct Written {
     invoked: u64,
-    /// Event in which it definitely failed, if it did.
+    /// The event in which the write definitely failed, if it did.
     failed: Option<u64>,
 }
 
-/// What was written, or may have been.
+/// All attempted writes and deletes of a history.
 struct Writes {
     of: HashMap<(Key, i64), Written>,
-    /// Keys that may have been deleted, of which nothing can be concluded from their absence.
+    /// The keys that may have been deleted. A read that finds such a key absent is no anomaly.
     deleted: HashSet<Key>,
 }
 
@@ -133,7 +130,7 @@ impl Writes {
                         invoked: operation.invoked,
                         failed,
                     };
-                    // Of several writes of a value the one that explains most counts.
+                    // If several writes have the same value, prefer one that did not fail.
                     let known = writes.of.entry((key, value)).or_insert(written);
                     if known.failed.is_some() && failed.is_none() {
                         *known = written;
@@ -148,7 +145,7 @@ impl Writes {
         writes
     }
 
-    /// Whether the value that a read shows can have been there.
+    /// Returns an anomaly if no write can have produced the value that a read shows.
     fn judge(&self, read: &Read<'_>) -> Option<Anomaly> {
         let version = read.version?;
         let reader = read.operation.completed;
@@ -172,7 +169,7 @@ impl Writes {
             Value::List(_) => "a list".to_owned(),
         };
         let Some(written) = written else {
-            let explanation = format!("{what} {value}, which nobody wrote.");
+            let explanation = format!("{what} {value}, which no client wrote.");
             return Some(proof("future-value", explanation, [reader]));
         };
         if let Some(failed) = written.failed {

@@ -1,4 +1,4 @@
-//! Transactions on lists: perfect stores, broken stores, and answers that were tampered with.
+//! Tests the list-append checker with correct stores, faulty stores and corrupted replies.
 
 use holdfast_jepsen::{
     checker::{
@@ -10,11 +10,11 @@ use holdfast_jepsen::{
 };
 
 use crate::{
-    accepts_perfect_stores, catches_changes, change_all, change_one, convicts, deny, has,
+    accepts_perfect_stores, catches_bug, catches_changes, change_all, change_one, deny, has,
     recorder::Recorder, simulation,
 };
 
-/// Every name that the checker has for a cycle.
+/// Returns every anomaly name that the checker can give to a cycle.
 fn cycles() -> Vec<String> {
     ["G0", "G1c", "G-single", "G2"]
         .iter()
@@ -28,7 +28,7 @@ fn with_cycles<'a>(others: &[&'a str], cycles: &'a [String]) -> Vec<&'a str> {
     names
 }
 
-/// The reads of an acknowledged transaction.
+/// Returns the key and the mutable result of each read in an acknowledged transaction.
 fn reads(event: &mut ClientEvent) -> Vec<(Key, &mut Vec<i64>)> {
     let Op::Txn { steps } = &event.op else {
         return Vec::new();
@@ -69,7 +69,7 @@ fn perfect_stores_are_valid() {
 
 #[test]
 fn stale_reads_are_cycles_with_time() {
-    let names = convicts(
+    let names = catches_bug(
         Workload::Append,
         Bug::StaleReads,
         check,
@@ -94,13 +94,13 @@ fn lost_writes_are_lost_appends() {
         &["lost-append", "lost-update", "incompatible-order"],
         &cycles,
     );
-    let names = convicts(Workload::Append, Bug::LostWrites, check, &allowed, 0.9);
+    let names = catches_bug(Workload::Append, Bug::LostWrites, check, &allowed, 0.9);
     assert!(names["lost-append"] > 80, "{names:?}");
 }
 
 #[test]
 fn writes_of_failed_transactions_are_aborted_reads() {
-    let names = convicts(Workload::Append, Bug::FailedWrites, check, &["G1a"], 0.7);
+    let names = catches_bug(Workload::Append, Bug::FailedWrites, check, &["G1a"], 0.7);
     assert!(names["G1a"] > 60, "{names:?}");
 }
 
@@ -116,7 +116,7 @@ fn blind_updates_are_lost_updates() {
         ],
         &cycles,
     );
-    let names = convicts(Workload::Append, Bug::BlindUpdates, check, &allowed, 0.9);
+    let names = catches_bug(Workload::Append, Bug::BlindUpdates, check, &allowed, 0.9);
     assert!(names["lost-update"] > 40, "{names:?}");
     assert!(names["incompatible-order"] > 50, "{names:?}");
 }
@@ -125,9 +125,9 @@ fn blind_updates_are_lost_updates() {
 fn snapshot_isolation_is_write_skew() {
     let cycles = cycles();
     let allowed = with_cycles(&[], &cycles);
-    let names = convicts(Workload::Append, Bug::Snapshots, check, &allowed, 0.5);
+    let names = catches_bug(Workload::Append, Bug::Snapshots, check, &allowed, 0.5);
     assert!(names["G2"] > 20, "{names:?}");
-    // It never lets two transactions write over each other, nor shows what is not committed.
+    // Snapshot isolation prevents conflicting writes and reads of uncommitted data.
     for name in ["G0", "G1c", "lost-update"] {
         assert!(!names.contains_key(name), "{names:?}");
     }
@@ -137,7 +137,7 @@ fn snapshot_isolation_is_write_skew() {
 fn half_transactions_are_not_isolated() {
     let cycles = cycles();
     let allowed = with_cycles(&["G1b", "internal", "lost-update"], &cycles);
-    let names = convicts(
+    let names = catches_bug(
         Workload::Append,
         Bug::HalfTransactions,
         check,
@@ -171,7 +171,7 @@ fn an_append_gone_from_every_read_is_lost() {
 #[test]
 fn an_element_of_a_failed_transaction_is_an_aborted_read() {
     catches_changes(Workload::Append, check, "G1a", |history, seed| {
-        // It must not be able to read its own element: then nobody else may have.
+        // Choose a transaction without reads. Otherwise it may be the only one that read its element.
         change_one(history, seed, |event| {
             let is_blind = reads(event).is_empty() && !appends(event).is_empty();
             let denied = event.kind == Kind::Ok && is_blind;
@@ -321,7 +321,7 @@ fn histories_without_anything_to_judge_are_unknown() {
 }
 
 #[test]
-fn a_store_broken_all_over_is_judged_all_the_same() {
+fn a_history_with_many_anomalies_still_gets_a_short_proof() {
     for bug in [
         Bug::StaleReads,
         Bug::Snapshots,
@@ -339,7 +339,7 @@ fn a_store_broken_all_over_is_judged_all_the_same() {
         let finding = check(&history);
         assert_eq!(finding.verdict, Verdict::Invalid, "{bug:?}: {finding:#?}");
         assert!(!finding.anomalies.is_empty());
-        // The smallest proof comes first, and is small.
+        // The shortest proof comes first and has at most two events.
         assert!(
             finding.anomalies[0].events.len() <= 2,
             "{bug:?}: {finding:#?}"

@@ -1,8 +1,7 @@
-//! Recorded histories and what each checker must say of them.
+//! Tests each checker against recorded histories with a known verdict.
 //!
-//! `testdata/<checker>/good-<name>.jsonl` is valid; `bad-<anomaly>-<name>.jsonl` is invalid with
-//! that anomaly. The name has no dash in it. Each line is an event; for convergence, what a node
-//! said.
+//! `testdata/<checker>/good-<name>.jsonl` must be valid. `bad-<anomaly>-<name>.jsonl` must be invalid with that
+//! anomaly. `<name>` contains no dash. Each line is an event, or a node's final state for the convergence checker.
 
 use std::path::{Path, PathBuf};
 
@@ -99,18 +98,18 @@ fn convergence_states() {
     });
 }
 
-/// Good histories, and bad ones of a loss.
+/// The number of valid histories in the corpus. `LOST` is the number of histories with a lost write.
 const GOOD: usize = 46;
 const LOST: usize = 18;
-/// Losses that are no acknowledged write's, or of a write of which only its place between others
-/// shows that it is gone.
+/// Histories whose loss is not counted: the lost write was never acknowledged, or only its position among other writes
+/// shows that it is lost.
 const UNCOUNTED: [&str; 3] = [
     "bad-lost-unknownseen",
     "bad-lost-write-counted-out",
     "bad-not-linearizable-lost-update",
 ];
 
-/// Nothing is lost in a good history, and what was recorded as lost is counted.
+/// The loss count must be 0 for each valid history, and 1 for each history with a countable lost write.
 #[test]
 fn losses_are_those_of_the_histories_that_lost_something() {
     let (mut good, mut lost) = (0, 0);

@@ -1,4 +1,4 @@
-//! Sets, accounts and counters: perfect stores, broken stores, and answers that were tampered with.
+//! Tests the set, bank and counter checkers with correct stores, faulty stores and corrupted replies.
 
 use holdfast_jepsen::{
     checker::{
@@ -9,11 +9,11 @@ use holdfast_jepsen::{
 };
 
 use crate::{
-    accepts_perfect_stores, catches_changes, change_all, change_one, convicts, deny,
+    accepts_perfect_stores, catches_bug, catches_changes, change_all, change_one, deny,
     recorder::{Recorder, version},
 };
 
-/// The keys that a range read shows.
+/// Returns the keys in the reply to a range read.
 fn shown(event: &mut ClientEvent) -> Option<&mut Vec<(u64, Version)>> {
     match &mut event.reply.as_mut()?.data {
         Data::Versions(versions) => Some(versions),
@@ -28,7 +28,7 @@ fn chain(event: &mut ClientEvent) -> Option<&mut Vec<Version>> {
     }
 }
 
-/// The version that an answer to one of these operations shows.
+/// Returns the version in the event's reply, if `is` accepts the operation.
 fn shown_version(event: &mut ClientEvent, is: fn(&Op) -> bool) -> Option<&mut Version> {
     if !is(&event.op) {
         return None;
@@ -56,11 +56,11 @@ fn perfect_stores_are_valid() {
 
 #[test]
 fn broken_stores_lose_elements() {
-    let names = convicts(Workload::Set, Bug::LostWrites, set::check, &["lost"], 0.95);
+    let names = catches_bug(Workload::Set, Bug::LostWrites, set::check, &["lost"], 0.95);
     assert!(names["lost"] > 80, "{names:?}");
-    let names = convicts(Workload::Set, Bug::StaleReads, set::check, &["stale"], 0.95);
+    let names = catches_bug(Workload::Set, Bug::StaleReads, set::check, &["stale"], 0.95);
     assert!(names["stale"] > 80, "{names:?}");
-    let names = convicts(
+    let names = catches_bug(
         Workload::Set,
         Bug::MissingKeys,
         set::check,
@@ -68,7 +68,7 @@ fn broken_stores_lose_elements() {
         0.95,
     );
     assert!(names["stale"] > 80, "{names:?}");
-    let names = convicts(
+    let names = catches_bug(
         Workload::Set,
         Bug::FailedWrites,
         set::check,
@@ -81,11 +81,11 @@ fn broken_stores_lose_elements() {
 #[test]
 fn broken_banks_lose_money() {
     let allowed = ["wrong-total", "negative-balance"];
-    let names = convicts(Workload::Bank, Bug::LooseMoney, bank::check, &allowed, 0.95);
+    let names = catches_bug(Workload::Bank, Bug::LooseMoney, bank::check, &allowed, 0.95);
     assert!(names["wrong-total"] > 80, "{names:?}");
     assert!(names["negative-balance"] > 20, "{names:?}");
     let allowed = ["missing-account"];
-    let names = convicts(
+    let names = catches_bug(
         Workload::Bank,
         Bug::MissingKeys,
         bank::check,
@@ -98,7 +98,7 @@ fn broken_banks_lose_money() {
 #[test]
 fn broken_counters_miscount() {
     let allowed = ["applied-twice", "excess", "wrong-version"];
-    let names = convicts(
+    let names = catches_bug(
         Workload::Counter,
         Bug::RepeatedWrites,
         counter::check,
@@ -112,7 +112,7 @@ fn broken_counters_miscount() {
         "stale-counter",
         "wrong-version",
     ];
-    let names = convicts(
+    let names = catches_bug(
         Workload::Counter,
         Bug::LostWrites,
         counter::check,
@@ -121,7 +121,7 @@ fn broken_counters_miscount() {
     );
     assert!(names["lost-increment"] > 80, "{names:?}");
     let allowed = ["stale-counter"];
-    let names = convicts(
+    let names = catches_bug(
         Workload::Counter,
         Bug::StaleReads,
         counter::check,
@@ -130,7 +130,7 @@ fn broken_counters_miscount() {
     );
     assert!(names["stale-counter"] > 80, "{names:?}");
     let allowed = ["failed-increment-seen", "excess"];
-    let names = convicts(
+    let names = catches_bug(
         Workload::Counter,
         Bug::FailedWrites,
         counter::check,
@@ -162,7 +162,7 @@ fn an_element_gone_from_the_last_read_is_lost() {
 }
 
 #[test]
-fn elements_that_cannot_be_there_are_named() {
+fn impossible_elements_are_reported() {
     catches_changes(Workload::Set, set::check, "unexpected", |history, seed| {
         change_one(history, seed, |event| {
             shown(event).is_some_and(|elements| {
@@ -172,7 +172,7 @@ fn elements_that_cannot_be_there_are_named() {
         })
     });
     catches_changes(Workload::Set, set::check, "unexpected", |history, _| {
-        // The first read shows what is added after it.
+        // Make the first read show an element that is added only later.
         let mut read = None;
         let mut later = Vec::new();
         change_all(history, |event| match (&event.op, event.kind) {
@@ -363,7 +363,7 @@ fn chains_that_were_tampered_with_are_named() {
 }
 
 #[test]
-fn versions_that_cannot_be_are_named() {
+fn impossible_versions_are_reported() {
     let check = counter::check;
     catches_changes(Workload::Counter, check, "excess", |history, seed| {
         change_one(history, seed, |event| {
@@ -419,7 +419,7 @@ fn versions_that_cannot_be_are_named() {
 }
 
 #[test]
-fn a_chain_that_was_compacted_says_nothing_of_what_it_lacks() {
+fn compacted_versions_are_not_lost_increments() {
     let put = |id| Op::Increment { key: 1, id };
     let mut recorder = Recorder::default();
     for id in 1..=3 {

@@ -1,6 +1,6 @@
-//! Histories of simulated stores, perfect and broken, and whether the checkers tell them apart.
+//! Tests that the checkers accept histories of correct simulated stores, and reject those of faulty stores.
 //!
-//! Every assertion names the seed; a seed makes the same history each time.
+//! Every assertion prints its seed. The same seed always gives the same history.
 
 mod append;
 mod corpus;
@@ -20,7 +20,7 @@ use holdfast_jepsen::{
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-/// A small one. Nodes are killed where it is asked what nodes know.
+/// Returns a small simulation. Nodes are restarted only in the workload with serializable reads.
 fn simulation(workload: Workload, seed: u64, bug: Bug) -> Simulation {
     Simulation {
         bug,
@@ -29,12 +29,12 @@ fn simulation(workload: Workload, seed: u64, bug: Bug) -> Simulation {
     }
 }
 
-/// A history of a small perfect store.
+/// Returns a small history of a correct store.
 fn perfect(workload: Workload, seed: u64) -> History {
     simulation(workload, seed, Bug::None).strike().0
 }
 
-/// What a checker says of a perfect store under a few hundred seeds.
+/// Asserts that a checker accepts the histories of a correct store for 300 seeds.
 fn accepts_perfect_stores(workload: Workload, check: fn(&History) -> Finding) {
     for seed in 0..300 {
         let mut rng = StdRng::seed_from_u64(seed);
@@ -56,10 +56,9 @@ fn accepts_perfect_stores(workload: Workload, check: fn(&History) -> Finding) {
     }
 }
 
-/// Runs a store with a bug under a hundred seeds. Gives how many histories had each anomaly, and
-/// asserts that no other than the `allowed` ones are found and that at least `share` of the
-/// histories in which the bug struck are called invalid.
-fn convicts(
+/// Simulates a store with a bug for 100 seeds, and returns how many histories had each anomaly. Asserts that only
+/// `allowed` anomalies appear, and that at least `share` of the histories that triggered the bug are invalid.
+fn catches_bug(
     workload: Workload,
     bug: Bug,
     check: fn(&History) -> Finding,
@@ -102,7 +101,7 @@ fn has(finding: &Finding, name: &str) -> bool {
         && finding.anomalies.iter().any(|anomaly| anomaly.name == name)
 }
 
-/// Changes one event that can be changed, chosen by the seed; false if there is none.
+/// Applies `change` to the client events, from a random one on, until it returns true. Returns false if it never does.
 fn change_one(
     history: &mut History,
     seed: u64,
@@ -119,7 +118,7 @@ fn change_one(
         })
 }
 
-/// Changes all events of clients.
+/// Applies `change` to every client event.
 fn change_all(history: &mut History, mut change: impl FnMut(&mut ClientEvent)) {
     for event in &mut history.events {
         if let What::Client(event) = &mut event.what {
@@ -134,8 +133,8 @@ fn deny(event: &mut ClientEvent) {
     event.reply = None;
 }
 
-/// Changes histories of a perfect store under a hundred seeds and asserts that each changed one is
-/// called by this name, and that nearly all could be changed.
+/// Corrupts histories of a correct store for 100 seeds. Asserts that each corrupted history has the anomaly `name`, and
+/// that at least 60 could be corrupted.
 fn catches_changes(
     workload: Workload,
     check: fn(&History) -> Finding,
@@ -168,7 +167,8 @@ fn catches_changes(
     );
 }
 
-/// Puts events in at random places in their order, and numbers all anew.
+/// Inserts events at random positions, in their given order, and renumbers all events. Also returns the indices of the
+/// inserted events.
 fn weave(history: History, seed: u64, planted: Vec<ClientEvent>) -> (History, Vec<u64>) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut places: Vec<usize> = planted

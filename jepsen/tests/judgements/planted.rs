@@ -1,5 +1,5 @@
-//! Cycles put into the history of a perfect store: each is found, is the only anomaly, has exactly
-//! the transactions that were put in, and the right name.
+//! Inserts dependency cycles into correct histories. The checker must report each cycle as the only anomaly, with the
+//! right name and exactly the inserted transactions.
 
 use holdfast_jepsen::{
     checker::{Verdict, append::check, simulator::Workload},
@@ -11,18 +11,18 @@ use crate::{perfect, weave};
 const X: u64 = 1_000;
 const Y: u64 = 1_001;
 
-/// A step, and for a read what it saw.
+/// A step of a transaction: an append, or a read with its result.
 enum Did<'a> {
     Append(u64, i64),
     Read(u64, &'a [i64]),
 }
 use Did::{Append, Read};
 
-/// A transaction to be put in, by a process of its own unless two have the same.
+/// A transaction to insert into a history, with the process that runs it.
 struct Planted<'a> {
     process: u64,
     did: &'a [Did<'a>],
-    /// Its outcome is not known.
+    /// Whether the transaction's outcome is unknown.
     unknown: bool,
 }
 
@@ -34,9 +34,9 @@ fn by<'a>(process: u64, did: &'a [Did<'a>]) -> Planted<'a> {
     }
 }
 
-/// Puts transactions into histories. The script has for each event, in order, the transaction: the
-/// first time it is invoked, the second time it completes. `cycle` has the transactions that make
-/// the cycle, `labels` its edges from the first of them on.
+/// Inserts transactions into correct histories, and asserts that the checker reports the cycle `name`. `script` gives
+/// the order of events as transaction indices: the first occurrence is the invocation, the second the completion.
+/// `cycle` lists the transactions of the expected cycle, and `labels` its edges in the same order.
 fn finds(name: &str, txns: &[Planted<'_>], script: &[usize], cycle: &[usize], labels: &[&str]) {
     for seed in 0..40 {
         let mut invoked = vec![None; txns.len()];
@@ -122,7 +122,7 @@ fn writes_in_opposite_orders_are_g0() {
 }
 
 #[test]
-fn a_write_before_one_that_was_over_needs_time() {
+fn writes_against_time_order_are_g0_with_a_time_edge() {
     let txns = [
         by(1, &[Append(X, 2)]),
         by(2, &[Append(X, 1)]),
@@ -139,7 +139,7 @@ fn a_write_before_one_that_was_over_needs_time() {
 }
 
 #[test]
-fn two_that_read_each_other_are_g1c() {
+fn transactions_that_read_each_other_are_g1c() {
     let txns = [
         by(1, &[Append(X, 1), Read(Y, &[1])]),
         by(2, &[Append(Y, 1), Read(X, &[1])]),
@@ -148,7 +148,7 @@ fn two_that_read_each_other_are_g1c() {
 }
 
 #[test]
-fn a_read_of_what_was_not_yet_asked_needs_time() {
+fn a_read_of_a_future_append_is_g1c_with_a_time_edge() {
     let txns = [by(1, &[Read(X, &[1])]), by(2, &[Append(X, 1)])];
     let script = [0, 0, 1, 1];
     finds("G1c-realtime", &txns, &script, &[0, 1], &["realtime", "wr"]);
@@ -163,13 +163,13 @@ fn a_read_of_half_a_transaction_is_g_single() {
         by(2, &[Read(X, &[1]), Read(Y, &[])]),
     ];
     finds("G-single", &txns, &[0, 1, 0, 1], &[0, 1], &["wr", "rw"]);
-    // An unknown outcome that was seen is a commit.
+    // A transaction with an unknown outcome counts as committed if a read saw its element.
     txns[0].unknown = true;
     finds("G-single", &txns, &[0, 1, 0, 1], &[0, 1], &["wr", "rw"]);
 }
 
 #[test]
-fn a_read_without_what_was_acknowledged_needs_time() {
+fn a_stale_read_is_g_single_with_a_time_edge() {
     let script = [0, 0, 1, 1];
     let txns = [by(1, &[Append(X, 1)]), by(2, &[Read(X, &[])])];
     finds(
@@ -244,7 +244,7 @@ fn two_antidependencies_against_time_are_g2() {
 }
 
 #[test]
-fn unknown_transactions_that_nobody_saw_are_left_out() {
+fn unobserved_unknown_transactions_are_ignored() {
     for seed in 0..40 {
         let event = |kind, op: &Op, reply| ClientEvent {
             process: 1_000_001 + u64::from(matches!(op, Op::Txn { steps } if steps.len() == 1)),

@@ -1,11 +1,11 @@
-//! Writes histories event by event.
+//! Builds test histories event by event.
 
 use holdfast_jepsen::history::{
     ClientEvent, Data, Event, FaultEvent, History, Kind, NodeId, Op, Phase, Reply, Value, Version,
     What,
 };
 
-/// A history in the making. Events lie a microsecond apart.
+/// Builds a test history. Its events are one microsecond apart.
 #[derive(Default)]
 pub struct Recorder {
     events: Vec<Event>,
@@ -59,7 +59,7 @@ impl Recorder {
         self.client(process, 0, Kind::Info, op, None)
     }
 
-    /// Invocation and answer, with nothing between them; gives the index of the answer.
+    /// Records an invocation that is immediately followed by its reply. Returns the index of the reply's event.
     pub fn done(&mut self, process: u64, op: &Op, revision: i64, data: Data) -> u64 {
         self.invoke(process, op);
         self.ok(process, op, revision, data)
@@ -82,7 +82,7 @@ impl Recorder {
     }
 }
 
-/// A number at a revision, as the store reports it.
+/// Builds a version of a key with a numeric value.
 pub fn version(value: i64, create: i64, modified: i64, version: i64) -> Version {
     Version {
         value: Value::Number(value),

@@ -1,4 +1,4 @@
-//! Serializable reads, with nodes that fall behind and restart; and convergence.
+//! Tests the checker of serializable reads with lagging and restarting nodes, and the convergence checker.
 
 use holdfast_jepsen::{
     checker::{
@@ -11,7 +11,7 @@ use holdfast_jepsen::{
 };
 
 use crate::{
-    accepts_perfect_stores, catches_changes, change_one, convicts, deny, has,
+    accepts_perfect_stores, catches_bug, catches_changes, change_one, deny, has,
     recorder::{Recorder, version},
 };
 
@@ -38,8 +38,8 @@ fn perfect_stores_are_valid() {
 }
 
 #[test]
-fn nodes_that_go_back_are_told() {
-    let names = convicts(
+fn nodes_that_go_back_are_reported() {
+    let names = catches_bug(
         Workload::Stale,
         Bug::NodesGoBack,
         check,
@@ -47,7 +47,7 @@ fn nodes_that_go_back_are_told() {
         0.8,
     );
     assert!(names["went-back"] > 60, "{names:?}");
-    let names = convicts(
+    let names = catches_bug(
         Workload::Stale,
         Bug::FailedWrites,
         check,
@@ -58,7 +58,7 @@ fn nodes_that_go_back_are_told() {
 }
 
 #[test]
-fn values_that_cannot_be_there_are_named() {
+fn impossible_values_are_reported() {
     catches_changes(Workload::Stale, check, "future-value", |history, seed| {
         change_one(history, seed, |event| {
             let Some(reply) = shown(event) else {
@@ -102,7 +102,7 @@ fn values_that_cannot_be_there_are_named() {
     );
 }
 
-/// Node 1 shows a value in a serializable read.
+/// Records a serializable read on node 1 that returns this value, revision and version counter.
 fn shows(recorder: &mut Recorder, value: i64, revision: i64, number: i64) {
     recorder.client(1, 1, Kind::Invoke, &READ, None);
     let reply = Reply {
@@ -112,7 +112,7 @@ fn shows(recorder: &mut Recorder, value: i64, revision: i64, number: i64) {
     recorder.client(1, 1, Kind::Ok, &READ, Some(reply));
 }
 
-/// A write at revision 2 and one at 3, then node 1 shows 3, then `between`, then it shows 2.
+/// Checks a history in which node 1 goes back from revision 3 to 2. `between` adds events between the two reads.
 fn back(between: impl Fn(&mut Recorder)) -> holdfast_jepsen::checker::Finding {
     let mut recorder = Recorder::default();
     for (value, revision) in [(7, 2), (8, 3)] {
@@ -125,7 +125,7 @@ fn back(between: impl Fn(&mut Recorder)) -> holdfast_jepsen::checker::Finding {
 }
 
 #[test]
-fn only_a_restart_of_the_same_node_excuses_it() {
+fn only_a_restart_of_the_same_node_excuses_going_back() {
     let fault = |recorder: &mut Recorder, nemesis: &str, nodes: &[u64]| {
         for phase in [Phase::Begin, Phase::Broken, Phase::Heal, Phase::Healed] {
             recorder.fault(nemesis, 1, phase, nodes);
@@ -178,7 +178,7 @@ fn a_fault_excuses_nodes_that_it_took_down_and_does_not_name() {
         });
         assert_eq!(finding.verdict, Verdict::Valid, "{nemesis}: {finding:#?}");
     }
-    // Nodes may have been restarted before it was given up.
+    // A fault that was aborted may already have restarted nodes.
     for phase in [Phase::Skipped, Phase::Error] {
         let finding = back(|recorder| {
             recorder.fault("slow-install", 1, Phase::Begin, &[]);
@@ -207,7 +207,7 @@ fn nothing_is_compared_once_replicas_have_begun_to_move() {
 
 #[test]
 fn reads_while_a_node_restarts_are_not_compared() {
-    // The node restarts at some moment between two events, and the reads are between them too.
+    // The reads overlap the injection of the restart, so it is unknown whether the node restarted between them.
     let finding = back(|recorder| {
         recorder.fault("restart", 1, Phase::Begin, &[]);
         recorder.client(2, 1, Kind::Invoke, &READ, None);
@@ -217,7 +217,7 @@ fn reads_while_a_node_restarts_are_not_compared() {
         };
         recorder.client(2, 1, Kind::Ok, &READ, Some(reply));
     });
-    // Which one it is the fault has not told yet.
+    // The fault has not named its node yet, so it may affect any node.
     assert_eq!(finding.verdict, Verdict::Valid, "{finding:#?}");
 
     let mut recorder = Recorder::default();
@@ -269,7 +269,7 @@ fn nodes_converge_or_not() {
     let finding = check(&states);
     assert_eq!(finding.verdict, Verdict::Valid);
     assert_eq!(finding.checked, 3);
-    // Both of these say that nothing was compacted.
+    // A compact revision of -1 and one of 0 both mean that nothing was compacted.
     states[0].compact_revision = -1;
     assert_eq!(check(&states).verdict, Verdict::Valid);
 
@@ -293,7 +293,7 @@ fn nodes_converge_or_not() {
     assert!(!has(&finding, "diverged"), "{finding:#?}");
 }
 
-/// The history acknowledges revisions 2 to 30, and three writes have an unknown outcome.
+/// Builds a history that acknowledges revisions 2 to 30, and has three writes with an unknown outcome.
 fn of_thirty_revisions() -> History {
     let mut recorder = Recorder::default();
     for revision in 2..=30 {
@@ -315,7 +315,7 @@ fn of_thirty_revisions() -> History {
 }
 
 #[test]
-fn nodes_hold_what_the_history_says() {
+fn final_revisions_must_agree_with_the_history() {
     let history = of_thirty_revisions();
     let judge = |revision| {
         let states = [1, 2, 3].map(|node| NodeState {
@@ -328,14 +328,14 @@ fn nodes_hold_what_the_history_says() {
         });
         convergence::check(&history, &[1, 2, 3], &states)
     };
-    // Up to three of unknown outcome may have been made.
+    // Each of the three writes with an unknown outcome may have added a revision.
     for revision in 30..=33 {
         assert_eq!(judge(revision).verdict, Verdict::Valid, "{revision}");
     }
     for revision in [1, 10, 29] {
         let finding = judge(revision);
         assert!(has(&finding, "behind-history"), "{finding:#?}");
-        // The acknowledgement of revision 30.
+        // Event 57 is the acknowledgement of revision 30.
         assert_eq!(finding.anomalies[0].events, [57]);
     }
     for revision in [34, 9_000] {
@@ -345,7 +345,7 @@ fn nodes_hold_what_the_history_says() {
 }
 
 #[test]
-fn nodes_that_were_not_asked_are_no_pass() {
+fn a_missing_node_state_is_unknown() {
     let history = of_thirty_revisions();
     let state = |node, revision| NodeState {
         node,
@@ -361,14 +361,14 @@ fn nodes_that_were_not_asked_are_no_pass() {
     let finding = convergence::check(&history, &[1, 2, 3], &two);
     assert_eq!(finding.verdict, Verdict::Unknown);
     assert!(
-        finding.summary.contains("not node 2"),
+        finding.summary.contains("missing: node 2"),
         "{}",
         finding.summary
     );
-    // One that is out need not answer.
+    // A node that is not in the list of expected nodes need not report a state.
     let finding = convergence::check(&history, &[1, 3], &two);
     assert_eq!(finding.verdict, Verdict::Valid);
-    // What the others say may be wrong already.
+    // A divergence between the other nodes is reported even if one node's state is missing.
     let finding = convergence::check(&history, &[1, 2, 3], &[state(1, 30), state(3, 29)]);
     assert!(has(&finding, "diverged"), "{finding:#?}");
 }

@@ -1,10 +1,10 @@
-//! The shortest cycles of the graph, strongest class first.
+//! Finds the shortest cycles in the dependency graph, strongest anomaly class first.
 //!
 //! ```text
 //!   for each set of edges, small to large
 //!     strongly connected components (Tarjan)          linear
 //!       shortest cycle in each (breadth first)        bounded by a budget
-//!         its transactions are explained: take them out, look again
+//!         remove the cycle's transactions and search again
 //! ```
 //!
 //! A run of `process` or `realtime` edges counts as one step and is shown as one edge, because both
@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use super::graph::{Arc, Graph, Kinds, ORDER, PROCESS, REALTIME, RW, WR, WW};
 
-/// Sets of edges in the order in which they are searched.
+/// The sets of edge kinds, in the order in which they are searched for cycles.
 const LEVELS: [Kinds; 9] = [
     WW,
     WW | WR,
@@ -27,14 +27,14 @@ const LEVELS: [Kinds; 9] = [
     WW | WR | RW | REALTIME,
 ];
 
-/// Edges that may be followed in search of a shorter cycle than the one that a component has for
-/// certain; a few seconds at most in a history that is broken all over.
+/// The maximum number of edges to follow while searching for a shorter cycle than the first one. This limits the search
+/// to a few seconds, even in a history with many anomalies.
 const BUDGET: u64 = 20_000_000;
 
 /// Finds cycles that share no transaction, at most `limit` of them.
 ///
-/// Each is a list of arcs, the end of one being the start of the next, without two order arcs of
-/// the same kind in a row.
+/// Each cycle is a list of arcs, in which each arc starts where the previous one ends. Consecutive `process` or
+/// `realtime` arcs of the same kind are merged.
 pub(super) fn search(graph: &Graph, limit: usize) -> Vec<Vec<Arc>> {
     let mut search = Search::new(graph);
     let mut cycles = Vec::new();
@@ -52,16 +52,17 @@ pub(super) fn search(graph: &Graph, limit: usize) -> Vec<Vec<Arc>> {
 
 const NONE: u32 = u32::MAX;
 
-/// A state of the search: a node, and whether it was entered by an order arc.
+/// A state of the breadth-first search: a node, and whether a `process` or `realtime` arc led to it.
 type State = usize;
 
 struct Search<'a> {
     graph: &'a Graph,
-    /// Component of each node within the present round; [`NONE`] for nodes that lie on no cycle
-    /// and those already explained.
+    /// The strongly connected component of each node in the current round. [`NONE`] if the node is on no cycle, or on a
+    /// cycle that was already reported.
     component: Vec<u32>,
     explained: Vec<bool>,
-    /// For each state: the search that reached it, its distance, and the arc and state before it.
+    /// For each state: the number of the last search that reached it, its distance, the previous arc and the previous
+    /// state.
     reached: Vec<(u32, u32, u32, u32)>,
     searches: u32,
     budget: u64,
@@ -79,7 +80,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// One cycle in each component, as long as they are wanted.
+    /// Returns one cycle from each strongly connected component, up to `wanted` cycles.
     fn round(&mut self, kinds: Kinds, wanted: usize) -> Vec<Vec<Arc>> {
         let components = self.components(kinds);
         self.component.fill(NONE);
@@ -99,7 +100,7 @@ impl<'a> Search<'a> {
         cycles
     }
 
-    /// The shortest cycle in a component that can be found within the budget.
+    /// Returns the shortest cycle in a component that can be found within the search budget.
     fn cycle_in(&mut self, nodes: &[u32], kinds: Kinds) -> Vec<Arc> {
         if let Some(cycle) = self.against_time(nodes, kinds) {
             return cycle;
@@ -122,7 +123,7 @@ impl<'a> Search<'a> {
         best.expect("every node of a strongly connected component lies on a cycle")
     }
 
-    /// A cycle of two: a dependency whose end was over before its start began.
+    /// Finds a cycle of two arcs: a dependency from A to B, although B completed before A began.
     fn against_time(&self, nodes: &[u32], kinds: Kinds) -> Option<Vec<Arc>> {
         let order = kinds & ORDER;
         if order == 0 {
@@ -136,7 +137,7 @@ impl<'a> Search<'a> {
             .find_map(|arc| Some(vec![arc, self.graph.order_arc(arc.to, arc.from, order)?]))
     }
 
-    /// A cycle with exactly one rw arc.
+    /// Finds a cycle with exactly one rw arc (`G-single`).
     fn single(&mut self, nodes: &[u32], kinds: Kinds) -> Option<Vec<Arc>> {
         let mut candidates: Vec<Arc> = nodes
             .iter()
@@ -168,8 +169,8 @@ impl<'a> Search<'a> {
             && !self.explained[arc.to as usize]
     }
 
-    /// The shortest path, of fewer than `bound` steps, within a component. From a node to itself,
-    /// the shortest cycle through it.
+    /// Returns the shortest path within a component, if it has fewer than `bound` steps. If `start` equals `goal`, the
+    /// path is the shortest cycle through that node.
     fn path(&mut self, start: u32, goal: u32, kinds: Kinds, bound: u32) -> Option<Vec<Arc>> {
         self.searches += 1;
         let mut queue: VecDeque<(State, u32)> = VecDeque::new();
@@ -230,7 +231,7 @@ impl<'a> Search<'a> {
         path
     }
 
-    /// Makes one arc of each run of order arcs of the same kind, also across the ends of the list.
+    /// Merges consecutive `process` or `realtime` arcs of the same kind into one, also across the ends of the list.
     fn merge(&self, mut cycle: Vec<Arc>) -> Vec<Arc> {
         let is_order = |arc: &Arc| arc.kind & ORDER != 0;
         if let Some(first) = cycle.iter().position(|arc| !is_order(arc)) {
@@ -246,14 +247,14 @@ impl<'a> Search<'a> {
         merged
     }
 
-    /// Strongly connected components of more than one node that is not explained, by Tarjan's
-    /// algorithm with a stack of its own: paths are as long as the history.
+    /// Returns the strongly connected components with more than one node, ignoring nodes of reported cycles. Uses
+    /// Tarjan's algorithm with an explicit stack, because a path can be as long as the history.
     fn components(&self, kinds: Kinds) -> Vec<Vec<u32>> {
         let nodes = self.graph.nodes();
         let mut components = Vec::new();
-        // Order of discovery, counted from 1; 0 if not yet discovered.
+        // The order in which Tarjan's algorithm discovered each node, counted from 1; 0 if not yet discovered.
         let mut discovered = vec![0u32; nodes];
-        // Earliest discovered node that is known to be reachable and on the stack.
+        // Tarjan's low-link of each node: the earliest discovered node on the stack that is reachable from it.
         let mut low = vec![0u32; nodes];
         let mut on_stack = vec![false; nodes];
         let mut stack: Vec<u32> = Vec::new();

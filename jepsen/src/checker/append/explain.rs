@@ -1,4 +1,4 @@
-//! Cycles in words.
+//! Turns a dependency cycle into an anomaly with a readable explanation.
 
 use super::{
     graph::{Arc, ORDER, PROCESS, REALTIME, RW, WR, WW},
@@ -7,7 +7,7 @@ use super::{
 };
 use crate::checker::{Anomaly, Edge};
 
-/// Adya's class of a cycle, with the kind of time that it needs.
+/// Returns Adya's class of a cycle, with the suffix `-realtime` or `-process` if the cycle has such an edge.
 pub(super) fn class(cycle: &[Arc]) -> String {
     let of = |kind| cycle.iter().filter(|arc| arc.kind == kind).count();
     let class = match (of(RW), of(WR)) {
@@ -26,7 +26,7 @@ pub(super) fn class(cycle: &[Arc]) -> String {
     format!("{class}{needs}")
 }
 
-/// The proof that a cycle is.
+/// Builds the anomaly for a cycle, with one sentence for each edge.
 pub(super) fn anomaly(cycle: &[Arc], observed: &Observed<'_>, orders: &Orders<'_>) -> Anomaly {
     let first = (0..cycle.len())
         .min_by_key(|at| cycle[*at].from)
@@ -42,7 +42,7 @@ pub(super) fn anomaly(cycle: &[Arc], observed: &Observed<'_>, orders: &Orders<'_
             .unwrap_or_default();
         format!("T{}", at + 1)
     };
-    let who: Vec<String> = cycle
+    let legend: Vec<String> = cycle
         .iter()
         .map(|arc| {
             let process = observed.txns[arc.from as usize].operation.process;
@@ -50,7 +50,7 @@ pub(super) fn anomaly(cycle: &[Arc], observed: &Observed<'_>, orders: &Orders<'_
             format!("{name} is the transaction of event {event} (process {process})")
         })
         .collect();
-    let mut explanation = format!("{}.", who.join(", "));
+    let mut explanation = format!("{}.", legend.join(", "));
     for arc in &cycle {
         explanation.push(' ');
         explanation.push_str(&sentence(

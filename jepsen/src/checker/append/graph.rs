@@ -7,26 +7,25 @@ use super::{
     orders::{List, Orders},
 };
 
-/// A set of kinds of edges.
+/// A bit set of edge kinds.
 pub(super) type Kinds = u8;
-/// Appended the next element.
+/// Write-write edge: the second transaction appended the next element after the first transaction's element.
 pub(super) const WW: Kinds = 1;
-/// Read the element last.
+/// Write-read edge: the second transaction read a list that ends with the first transaction's element.
 pub(super) const WR: Kinds = 2;
-/// Appended what the other did not yet see.
+/// Read-write edge: the second transaction appended an element that the first transaction's read did not see.
 pub(super) const RW: Kinds = 4;
-/// Invoked later by the same process.
+/// Process edge: one process invoked both transactions, in this order.
 pub(super) const PROCESS: Kinds = 8;
-/// Invoked after the other had completed.
+/// Real-time edge: the first transaction completed before the second was invoked.
 pub(super) const REALTIME: Kinds = 16;
-/// Kinds that follow from time alone, and are transitive.
+/// The edge kinds that follow from time alone. They are transitive.
 pub(super) const ORDER: Kinds = PROCESS | REALTIME;
 
-/// Appends that nobody read, to which edges are drawn from the readers of the last known version.
+/// The maximum number of unread appends that get rw edges from each read of a list's last known version.
 ///
-/// All of them come after that version, but edges from every reader to every such append would be
-/// quadratic in a history without final reads. Those that took effect first are the ones that make
-/// short cycles.
+/// All unread appends come after that version. But in a history without final reads, edges from every read to every
+/// unread append would be quadratic. The earliest appends are chosen, because they give short cycles.
 const UNREAD_LINKED: usize = 4;
 
 /// An edge: `from` comes before `to`.
@@ -35,22 +34,22 @@ pub(super) struct Arc {
     pub(super) from: u32,
     pub(super) to: u32,
     pub(super) kind: Kinds,
-    /// Which list, by its position in the orders; of no meaning for the kinds of [`ORDER`].
+    /// The list's index in [`Orders::lists`]. Unused for the kinds in [`ORDER`].
     pub(super) list: u32,
     /// The element that `to` appended (ww, rw) or `from` appended (wr).
     pub(super) element: i64,
 }
 
-/// The graph. Transactions are numbered as in [`Observed::txns`].
+/// The dependency graph. Its nodes are transactions, numbered as in [`Observed::txns`].
 ///
 /// - An arc never leads from a transaction to itself.
-/// - Arcs of [`REALTIME`] are a reduction: `a` was over before `b` began exactly if a path of them
-///   leads from `a` to `b`. A path of them may therefore count as one step.
+/// - The [`REALTIME`] arcs are a transitive reduction: `a` completed before `b` began if and only if a path of these
+///   arcs leads from `a` to `b`. Such a path may therefore count as one step.
 pub(super) struct Graph {
     arcs: Vec<Arc>,
     /// Arcs of node `n` are `arcs[starts[n]..starts[n + 1]]`.
     starts: Vec<usize>,
-    /// Invocation, completion (`u64::MAX` if there is none) and process of each node.
+    /// For each transaction: its invocation event, its completion event (`u64::MAX` if there is none) and its process.
     spans: Vec<(u64, u64, u64)>,
 }
 
@@ -89,7 +88,7 @@ impl Graph {
         }
     }
 
-    /// Edges in all.
+    /// Returns the number of edges.
     pub(super) fn len(&self) -> usize {
         self.arcs.len()
     }
@@ -102,12 +101,12 @@ impl Graph {
         &self.arcs
     }
 
-    /// Range of the arcs that leave a node.
+    /// Returns the index range of the arcs that leave a node.
     pub(super) fn leaving(&self, node: u32) -> std::ops::Range<usize> {
         self.starts[node as usize]..self.starts[node as usize + 1]
     }
 
-    /// The arc of this kind from one node to another that follows from time alone, if there is one.
+    /// Returns the `process` or `realtime` arc between two transactions, if that order holds between them.
     pub(super) fn order_arc(&self, from: u32, to: u32, kind: Kinds) -> Option<Arc> {
         let (_, completed, process) = self.spans[from as usize];
         let (invoked, _, other) = self.spans[to as usize];
@@ -122,15 +121,15 @@ impl Graph {
     }
 }
 
-/// What follows each version of a list: the next append that took effect.
+/// For each version of a list: the next committed append.
 struct Next {
-    /// For each number of elements, the transaction that appended the next one, and what.
+    /// For each length of the list: the transaction that appended the next element, and that element.
     of: Vec<Option<(usize, i64)>>,
-    /// Appends of which it is only known that they come after all elements that were read.
+    /// Appends that no read observed. They come after all observed elements, in an unknown order.
     unread: Vec<(usize, i64)>,
 }
 
-/// Edges between the appends to a list.
+/// Adds the ww edges between the appends to one list.
 fn writes(
     observed: &Observed<'_>,
     orders: &Orders<'_>,
@@ -193,7 +192,7 @@ fn writes(
     Next { of, unread }
 }
 
-/// Edges from and to the reads.
+/// Adds the wr and rw edges of all reads.
 fn reads(observed: &Observed<'_>, orders: &Orders<'_>, next: &[Next], arcs: &mut Vec<Arc>) {
     for view in &observed.views {
         let Some(at) = orders.position(view.key) else {
@@ -240,7 +239,7 @@ fn order_arc(from: usize, to: usize, kind: Kinds) -> Arc {
     }
 }
 
-/// Edges from each transaction to the next one of its process.
+/// Adds an edge from each committed transaction to the next one of the same process.
 fn process(txns: &[Txn<'_>], arcs: &mut Vec<Arc>) {
     let mut last: HashMap<u64, usize> = HashMap::new();
     for (at, txn) in txns.iter().enumerate().filter(|(_, txn)| txn.committed) {
@@ -250,11 +249,11 @@ fn process(txns: &[Txn<'_>], arcs: &mut Vec<Arc>) {
     }
 }
 
-/// Edges from transactions that were over to those that began afterwards.
+/// Adds real-time edges from completed transactions to those that began later.
 ///
-/// The frontier is the completed transactions that no other completed transaction began after. A
-/// transaction that begins gets an edge from each of them; those before the frontier are reached
-/// through it. It is never larger than the number of clients.
+/// A completed transaction stays in the frontier until a transaction that began after it completes. Each new
+/// transaction gets edges only from the frontier; older transactions reach it through the frontier. The frontier is
+/// never larger than the number of clients.
 fn realtime(txns: &[Txn<'_>], arcs: &mut Vec<Arc>) {
     let mut events: Vec<(u64, usize)> = Vec::with_capacity(2 * txns.len());
     for (at, txn) in txns.iter().enumerate().filter(|(_, txn)| txn.committed) {

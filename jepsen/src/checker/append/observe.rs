@@ -1,4 +1,4 @@
-//! What each transaction did and saw, and the contradictions that show without any order.
+//! Collects the reads and appends of each transaction, and finds the anomalies that need no version order.
 
 use std::collections::{HashMap, HashSet};
 
@@ -7,16 +7,15 @@ use crate::{
     history::{Data, Key, Op, Operation, Outcome, Step},
 };
 
-/// A transaction.
 pub(super) struct Txn<'a> {
     pub(super) operation: Operation<'a>,
     pub(super) steps: &'a [Step],
-    /// For each step what it read; empty unless the transaction is *ok*.
+    /// The list that each step read. Empty unless the transaction was acknowledged.
     answers: &'a [Option<Vec<i64>>],
-    /// Whether it took effect, as far as can be known.
+    /// Whether the transaction is known to have taken effect.
     pub(super) committed: bool,
-    /// Event by which it had taken effect for certain: its own completion, or the earliest
-    /// completion of a transaction that saw an element of it; `u64::MAX` if there is none.
+    /// The event by which the transaction had certainly taken effect: its own completion, or the earliest completion of
+    /// a transaction that read one of its elements. `u64::MAX` if there is none.
     pub(super) effective: u64,
 }
 
@@ -29,7 +28,7 @@ impl<'a> Txn<'a> {
         matches!(self.operation.outcome, Outcome::Fail(_))
     }
 
-    /// The lists that it read, in order, each with what the step saw.
+    /// Returns the key and the result of each read step, in order.
     pub(super) fn reads(&self) -> impl Iterator<Item = (Key, &'a [i64])> + use<'a> {
         let steps = self.steps;
         self.answers
@@ -41,7 +40,7 @@ impl<'a> Txn<'a> {
             })
     }
 
-    /// Its appends, in order.
+    /// Returns the key and the element of each append step, in order.
     pub(super) fn appends(&self) -> impl Iterator<Item = (Key, i64)> + use<'a> {
         self.steps.iter().filter_map(|step| match step {
             Step::Append { key, value } => Some((*key, *value)),
@@ -50,33 +49,33 @@ impl<'a> Txn<'a> {
     }
 }
 
-/// A read of a list as it was before the transaction that read it.
+/// A transaction's first read of a list, without the transaction's own appends.
 pub(super) struct View<'a> {
     pub(super) txn: usize,
     pub(super) key: Key,
     pub(super) elements: &'a [i64],
 }
 
-/// Who appended an element.
+/// The transaction that appended an element.
 #[derive(Clone, Copy)]
 pub(super) struct Append {
     pub(super) txn: usize,
-    /// The last append of its transaction to this list.
+    /// Whether this is the transaction's last append to this list.
     pub(super) last: bool,
 }
 
-/// Everything the transactions did and saw.
+/// The reads and appends of all transactions.
 pub(super) struct Observed<'a> {
-    /// In the order of their invocations.
+    /// The transactions, in the order of their invocations.
     pub(super) txns: Vec<Txn<'a>>,
     pub(super) appends: HashMap<(Key, i64), Append>,
-    /// First reads of each list by each transaction, without its own appends.
+    /// Each transaction's first read of each list, without the transaction's own appends.
     pub(super) views: Vec<View<'a>>,
     internal: Vec<Anomaly>,
 }
 
 impl<'a> Observed<'a> {
-    /// Takes the transactions out of a history; an error is the reason why it cannot be judged.
+    /// Extracts the transactions from a history. An error says why the history cannot be checked.
     pub(super) fn new(operations: &[Operation<'a>]) -> Result<Self, String> {
         let mut observed = Self {
             txns: Vec::with_capacity(operations.len()),
@@ -91,7 +90,7 @@ impl<'a> Observed<'a> {
         }
         observed.settle_unknown();
         for at in 0..observed.txns.len() {
-            observed.look_inside(at);
+            observed.check_own_reads(at);
         }
         Ok(observed)
     }
@@ -143,8 +142,8 @@ impl<'a> Observed<'a> {
         Ok(())
     }
 
-    /// Transactions of unknown outcome took effect if anyone saw an element of theirs. Looking at
-    /// the longest read of each list is not enough here: reads may contradict each other.
+    /// Marks a transaction with an unknown outcome as committed if any read saw one of its elements. The longest read
+    /// of each list is not enough for this, because reads may contradict each other.
     fn settle_unknown(&mut self) {
         let mut unknown: HashMap<Key, HashMap<i64, usize>> = HashMap::new();
         for (at, txn) in self.txns.iter().enumerate() {
@@ -175,13 +174,13 @@ impl<'a> Observed<'a> {
         }
     }
 
-    /// Tells what a transaction saw of others from what it saw of itself.
-    fn look_inside(&mut self, at: usize) {
+    /// Checks a transaction's reads against its own earlier steps, and records what it read from other transactions.
+    fn check_own_reads(&mut self, at: usize) {
         struct List<'a> {
             key: Key,
-            /// What the first read saw.
+            /// The result of the transaction's first read of this list.
             base: Option<&'a [i64]>,
-            /// Appends of the transaction after the first read, or all of them while there is none.
+            /// The transaction's appends since its first read of this list, or all its appends if it has not read yet.
             own: Vec<i64>,
         }
         let txn = &self.txns[at];
@@ -231,7 +230,7 @@ impl<'a> Observed<'a> {
         }
     }
 
-    /// Contradictions within transactions, intermediate reads, and lost updates.
+    /// Returns the `internal`, `G1b` (intermediate read) and `lost-update` anomalies.
     pub(super) fn anomalies(&self) -> Vec<Anomaly> {
         let mut anomalies = self.internal.clone();
         self.intermediate_reads(&mut anomalies);
@@ -240,7 +239,7 @@ impl<'a> Observed<'a> {
     }
 
     fn intermediate_reads(&self, anomalies: &mut Vec<Anomaly>) {
-        let mut told: HashSet<(Key, usize)> = HashSet::new();
+        let mut reported: HashSet<(Key, usize)> = HashSet::new();
         for view in &self.views {
             let Some(element) = view.elements.last() else {
                 continue;
@@ -251,7 +250,7 @@ impl<'a> Observed<'a> {
             if append.last
                 || append.txn == view.txn
                 || self.txns[append.txn].is_fail()
-                || !told.insert((view.key, append.txn))
+                || !reported.insert((view.key, append.txn))
             {
                 continue;
             }
@@ -268,7 +267,7 @@ impl<'a> Observed<'a> {
                 format!(
                     "The transaction of event {} read list {} as {}, ending in {element}. The \
                      transaction of event {} appended that element, and after it {} to the same \
-                     list: the read saw it half done.",
+                     list: the read saw an intermediate state.",
                     reader.operation.invoked,
                     view.key,
                     show(view.elements),
@@ -305,7 +304,7 @@ impl<'a> Observed<'a> {
                 format!(
                     "The transactions of events {} and {} both read list {} as {} and both \
                      appended to it ({first_value} and {second_value}). Both were acknowledged, \
-                     yet whichever came second did not see the first.",
+                     but the second did not see the first.",
                     one.operation.invoked,
                     other.operation.invoked,
                     view.key,
@@ -316,7 +315,7 @@ impl<'a> Observed<'a> {
         }
     }
 
-    /// Whether the transaction definitely failed.
+    /// Returns whether the transaction definitely failed.
     pub(super) fn is_aborted(&self, at: usize) -> bool {
         self.txns[at].is_fail()
     }
@@ -356,7 +355,7 @@ fn internal(
     )
 }
 
-/// An anomaly shown by these transactions.
+/// Builds an anomaly whose events are the invocations of these transactions.
 pub(super) fn proof(name: &str, explanation: String, txns: &[&Txn<'_>]) -> Anomaly {
     let mut events: Vec<u64> = txns.iter().map(|txn| txn.operation.invoked).collect();
     events.sort_unstable();
@@ -369,7 +368,7 @@ pub(super) fn proof(name: &str, explanation: String, txns: &[&Txn<'_>]) -> Anoma
     }
 }
 
-/// A list for readers: the whole of it if it is short, else its end.
+/// Formats a list for an explanation. Only the end of a long list is shown.
 pub(super) fn show(elements: &[i64]) -> String {
     const SHOWN: usize = 8;
     let hidden = elements.len().saturating_sub(SHOWN);

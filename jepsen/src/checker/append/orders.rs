@@ -1,4 +1,4 @@
-//! The order of each list, from the longest read of it, and the reads that contradict it.
+//! Derives each list's version order from its longest read, and finds the reads that contradict that order.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -8,19 +8,19 @@ use crate::{checker::Anomaly, history::Key};
 /// A list that was read or appended to.
 pub(super) struct List<'a> {
     pub(super) key: Key,
-    /// The longest read of it.
+    /// The result of the longest read of the list.
     pub(super) elements: &'a [i64],
-    /// Who read it so; none if nobody read it.
-    witness: Option<usize>,
-    /// No read contradicts this order, so edges may be drawn from it.
+    /// The transaction that made the longest read. `None` if the list was never read.
+    longest_reader: Option<usize>,
+    /// Whether all reads agree with the longest read. Dependency edges are derived only from such lists.
     pub(super) consistent: bool,
-    /// Every read with its transaction, in the order of invocations.
+    /// Every read of the list with its transaction, in the order of invocations.
     reads: Vec<(usize, &'a [i64])>,
-    /// Every append to it by a transaction that took effect, in the order of invocations.
+    /// Every committed append to the list, in the order of invocations.
     pub(super) appends: Vec<(usize, i64)>,
 }
 
-/// The orders of all lists, by key.
+/// The version orders of all lists, sorted by key.
 pub(super) struct Orders<'a> {
     pub(super) lists: Vec<List<'a>>,
     index: HashMap<Key, usize>,
@@ -56,7 +56,7 @@ impl<'a> Orders<'a> {
         orders
     }
 
-    /// Position of a list among [`Self::lists`].
+    /// Returns the index of a key's list in [`Self::lists`].
     pub(super) fn position(&self, key: Key) -> Option<usize> {
         self.index.get(&key).copied()
     }
@@ -78,12 +78,12 @@ impl<'a> Orders<'a> {
         let mut list = List {
             key,
             elements: longest.map_or(&[], |(_, elements)| elements),
-            witness: longest.map(|(at, _)| at),
+            longest_reader: longest.map(|(at, _)| at),
             consistent: true,
             reads,
             appends,
         };
-        let Some((witness, order)) = longest else {
+        let Some((longest_reader, order)) = longest else {
             return list;
         };
         let contradicting = list
@@ -105,23 +105,23 @@ impl<'a> Orders<'a> {
                      event {}. They differ at position {same} ({} and {}), and a list only grows \
                      at its end.",
                     show(order),
-                    observed.txns[witness].operation.invoked,
+                    observed.txns[longest_reader].operation.invoked,
                     show(elements),
                     observed.txns[*at].operation.invoked,
                     order[same],
                     elements[same],
                 ),
-                &[&observed.txns[witness], &observed.txns[*at]],
+                &[&observed.txns[longest_reader], &observed.txns[*at]],
             ));
         }
         self.elements_seen(observed, &mut list);
         list
     }
 
-    /// Looks at every element that anyone saw.
+    /// Checks that each element that was read was appended, was not aborted, and appears only once.
     fn elements_seen(&mut self, observed: &Observed<'a>, list: &mut List<'a>) {
-        // The reader that was first to complete, for each element; in a consistent list a read of
-        // some length shows all elements up to there, so one pass from the end suffices.
+        // Find the earliest completed read of each element. In a consistent list every read is a prefix of the longest
+        // read, so one pass from the end is enough.
         let mut seen: Vec<(i64, usize)> = Vec::new();
         if list.consistent {
             let mut first: Vec<Option<usize>> = vec![None; list.elements.len() + 1];
@@ -167,7 +167,7 @@ impl<'a> Orders<'a> {
             None => self.anomalies.push(proof(
                 "phantom-element",
                 format!(
-                    "The transaction of event {} read {element} in list {key}. Nobody ever \
+                    "The transaction of event {} read {element} in list {key}. No transaction \
                      appended it.",
                     reader.operation.invoked
                 ),
@@ -197,7 +197,7 @@ impl<'a> Orders<'a> {
             .iter()
             .filter(|_| !list.consistent)
             .copied()
-            .chain(list.witness.map(|at| (at, list.elements)))
+            .chain(list.longest_reader.map(|at| (at, list.elements)))
             .filter_map(|(at, elements)| {
                 let mut positions = HashMap::new();
                 elements.iter().enumerate().find_map(|(position, element)| {
@@ -211,7 +211,7 @@ impl<'a> Orders<'a> {
             return;
         };
         if list.consistent {
-            // Any read that is long enough shows it; the shortest is the easiest to look at.
+            // Every read that is long enough shows the duplicate. Report the shortest, which is the easiest to verify.
             let enough = list
                 .reads
                 .iter()
@@ -233,7 +233,7 @@ impl<'a> Orders<'a> {
         ));
     }
 
-    /// Acknowledged appends that no final read shows, although one began after the acknowledgement.
+    /// Reports acknowledged appends that no final read shows, although a final read began after the acknowledgement.
     fn lost_appends(&mut self, observed: &Observed<'a>, list: &List<'a>) {
         let finals = || {
             let last = |at: usize| observed.txns[at].operation.last;
@@ -273,7 +273,7 @@ impl<'a> Orders<'a> {
         }
     }
 
-    /// What the reads contradict.
+    /// Returns the anomalies that were found while deriving the version orders.
     pub(super) fn anomalies(&self) -> &[Anomaly] {
         &self.anomalies
     }

@@ -1,7 +1,7 @@
-//! Decides whether one key can be as a restore has it.
+//! Checks one restored key against the history.
 //!
-//! A restored version claims that the key did not change from its mod revision to the revision of the restore. Every
-//! fact about these revisions must agree, and a write of the history must have made the version.
+//! A restored version implies that the key did not change between its mod revision and the revision of the restore. All
+//! observations of these revisions must agree with it, and a write in the history must have created it.
 
 use super::timeline::{Fact, State, Timeline, Timelines, Write};
 use crate::{
@@ -16,15 +16,15 @@ pub(super) const WRONG_KEY: &str = "backup-wrong-key";
 
 /// A contradiction between a restored key and the history.
 pub(super) struct Wrong {
-    /// Of the anomaly.
+    /// The name of the anomaly.
     pub name: &'static str,
-    /// Continues a sentence whose subject is the key.
+    /// The rest of a sentence that starts with the key's name, such as "is missing".
     pub why: String,
-    /// The position of the operation that proves it.
+    /// The index of the operation that proves the contradiction.
     pub operation: Option<usize>,
 }
 
-/// Checks what a restore of `revision` has for a key.
+/// Checks the version of a key, or its absence, in the restore of `revision`.
 pub(super) fn check(
     all: &Timelines<'_>,
     key: &Timeline,
@@ -52,7 +52,11 @@ pub(super) fn check(
         })
     };
     if found.modified > revision {
-        return wrong(PHANTOM_WRITE, "That revision is a later one", None);
+        return wrong(
+            PHANTOM_WRITE,
+            "That version is newer than the restore",
+            None,
+        );
     }
     let facts = key.facts.iter();
     let facts = facts.filter(|fact| fact.overlaps(found.modified, revision));
@@ -75,7 +79,7 @@ pub(super) fn check(
         let why = format!("It was different at revision {}", fact.from);
         return wrong(name, &why, Some(fact.operation));
     }
-    // A client has read exactly this version. Revision replay judges that read.
+    // If a client has read exactly this version, the revision checker verifies that read.
     if facts
         .clone()
         .any(|it| matches!(it.state, State::Version(_)))
@@ -86,10 +90,10 @@ pub(super) fn check(
         return wrong(PHANTOM_WRITE, "No write can have made that version", None);
     }
     if !has_right_elements(key, found) {
-        return wrong(WRONG_KEY, "The appends give another list", None);
+        return wrong(WRONG_KEY, "The appends produce a different list", None);
     }
     if !has_right_counters(all, key, found) {
-        let why = "The writes give another create revision or version";
+        let why = "The writes produce a different create revision or version";
         return wrong(WRONG_KEY, why, None);
     }
     Ok(())
@@ -101,7 +105,7 @@ impl Fact {
     }
 }
 
-/// The fact by which the key must exist at this revision. `None` if it can be absent.
+/// Returns the fact that proves that the key exists at this revision, or `None` if the key can be absent.
 fn proof_of_presence<'a>(
     all: &Timelines<'_>,
     key: &'a Timeline,
@@ -125,7 +129,7 @@ fn was_absent(key: &Timeline, from: i64, through: i64) -> bool {
     facts.any(|fact| fact.state == State::Absent && fact.overlaps(from, through))
 }
 
-/// The writes that can have put the key at this revision.
+/// Returns the writes that may have put the key at this revision.
 fn writes_at<'a>(
     all: &Timelines<'_>,
     key: &'a Timeline,
@@ -144,13 +148,14 @@ fn can_leave(effect: &Effect, value: &Value) -> bool {
     match (effect, value) {
         (Effect::Put(put), _) => put == value,
         (Effect::Append(elements), Value::List(list)) => list.ends_with(elements),
-        // A transfer of unknown outcome does not tell the balance.
+        // The balance after a transfer with an unknown outcome is not known, so any number is accepted.
         (Effect::Shift(_), Value::Number(_)) => true,
         _ => false,
     }
 }
 
-/// Without the appends of unknown outcome, a list must be the acknowledged appends in their order.
+/// Returns whether a list holds exactly the acknowledged appends, in order. Appends with an unknown outcome are
+/// ignored.
 fn has_right_elements(key: &Timeline, found: &Version) -> bool {
     fn elements(write: &Write) -> &[i64] {
         match &write.effect {
@@ -167,7 +172,8 @@ fn has_right_elements(key: &Timeline, found: &Version) -> bool {
     certain.eq(acked.flat_map(elements))
 }
 
-/// Counts the writes since the last version that a client has read, or else since the key was created.
+/// Returns whether a key's create revision and version counter are possible. Counts the writes since the last version
+/// that a client read, or else since the key was created.
 fn has_right_counters(all: &Timelines<'_>, key: &Timeline, found: &Version) -> bool {
     let (create, modified) = (found.create, found.modified);
     if create < 1 || create > modified || was_absent(key, create, modified) {

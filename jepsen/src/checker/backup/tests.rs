@@ -1,4 +1,4 @@
-//! Right and wrong restores, of simulated stores and of small histories.
+//! Tests the backup checker with correct and wrong restores, of simulated and of small fixed histories.
 
 use super::{timeline::name_of, *};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-/// A simulated history, and the true state of its store at each revision from 0 on.
+/// Returns a simulated history, and the true state of its store at each revision from 0 on.
 fn simulated(simulation: Simulation) -> (History, Vec<Restored>) {
     let (history, states) = simulation.run_with_states();
     let states = (0..).zip(states).map(|(revision, keys)| {
@@ -44,7 +44,7 @@ fn names(anomalies: Vec<Anomaly>) -> Vec<String> {
     names.into_iter().collect()
 }
 
-/// The simulator opens its accounts before the history begins.
+/// A revision by which all bank accounts exist. The simulator creates them before the history begins.
 const AFTER_OPENING: usize = 20;
 
 #[test]
@@ -112,7 +112,7 @@ fn every_change_to_one_key_is_found() {
     }
 }
 
-/// A history in which each operation has its own process. Revision 0 stands for an unknown outcome.
+/// Builds a history in which each operation has its own process. Revision 0 stands for an unknown outcome.
 fn history(operations: Vec<(Op, i64, Data)>) -> History {
     let mut events = Vec::new();
     for (process, (op, revision, data)) in (0..).zip(operations) {
@@ -138,7 +138,7 @@ fn history(operations: Vec<(Op, i64, Data)>) -> History {
     History { events }
 }
 
-/// A key that was put once. The value 0 stands for an empty one.
+/// Builds the entry of a key that was put once. The value 0 stands for an empty value.
 fn entry(name: Name, value: i64, revision: i64) -> Entry {
     let version = Version {
         value: match value {
@@ -261,7 +261,7 @@ fn period(history: &str, first_revision: i64, last_revision: i64) -> Period {
     }
 }
 
-/// The finding on a right backup after this change.
+/// Applies `change` to a correct backup and returns the checker's finding.
 fn finding_after(change: impl FnOnce(&mut Backup, &[Restored])) -> Finding {
     let (history, states) = without_unknown_outcomes(Workload::Counter);
     let last = states.len() - 1;
@@ -330,7 +330,7 @@ fn only_a_compaction_or_a_recovery_explains_a_gap() {
 }
 
 #[test]
-fn too_little_to_compare_is_no_pass() {
+fn too_little_to_compare_is_unknown() {
     let changes: [fn(&mut Backup); 5] = [
         |backup| backup.restores.clear(),
         |backup| drop(backup.restores.remove(0)),

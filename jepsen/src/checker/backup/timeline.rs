@@ -1,4 +1,4 @@
-//! What a history says about each key: who wrote it, and what it held at which revisions.
+//! Collects from a history the writes to each key, and the key's known state at each revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,10 @@ use crate::{
     },
 };
 
-/// The value of keys that are put without one.
+/// How the history represents an empty value.
 const EMPTY: Value = Value::List(Vec::new());
 
-/// What a key certainly held.
+/// What is known for certain about a key at some revision.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum State {
     Absent,
@@ -28,40 +28,40 @@ pub(super) struct Fact {
     pub from: i64,
     pub through: i64,
     pub state: State,
-    /// The position of the operation that shows it.
+    /// The index of the operation that proves this fact.
     pub operation: usize,
 }
 
 pub(super) struct Write {
-    /// The revision of an acknowledged write. A write of unknown outcome can only have a higher one.
+    /// The revision of an acknowledged write. If the outcome is unknown, the write's revision is higher than this.
     pub revision: i64,
     pub effect: Effect,
     pub operation: usize,
 }
 
-/// All that is known of one key.
+/// The writes and known states of one key.
 #[derive(Default)]
 pub(super) struct Timeline {
     pub facts: Vec<Fact>,
-    /// Ascending by revision. Each of them is a fact too.
+    /// The acknowledged writes, sorted by revision. Each also has an entry in `facts`.
     pub acked: Vec<Write>,
     pub unknown: Vec<Write>,
 }
 
-/// All that is known of one keyspace.
+/// The timelines of all keys of one keyspace.
 pub(super) struct Timelines<'a> {
     pub operations: Vec<Operation<'a>>,
     pub keys: BTreeMap<Name, Timeline>,
-    /// Ascending. A write of unknown outcome cannot have any of these revisions.
+    /// The revisions of all acknowledged writes, sorted. A write with an unknown outcome cannot have any of them.
     pub acked_revisions: Vec<i64>,
 }
 
-/// What is needed to follow leases from one operation to the next.
+/// The state that tracks leases while the operations are processed.
 #[derive(Default)]
 struct Leases<'a> {
-    /// The lock for which a lease was granted.
+    /// The lock for which each lease was granted, by lease id.
     locks: BTreeMap<u64, Key>,
-    /// The revision and the position of each probe, with the leases that it found.
+    /// For each probe (a read of all leased keys): its revision, its operation index and the leases that it found.
     probes: Vec<(i64, usize, &'a [u64])>,
 }
 
@@ -76,7 +76,7 @@ fn leased_keys(lease: u64) -> [Name; 2] {
     [Name::Leased(lease, 0), Name::Leased(lease, 1)]
 }
 
-/// For each operation, the highest revision that was answered before it began.
+/// Returns, for each operation, the highest revision in any reply that arrived before the operation began.
 fn floors(operations: &[Operation<'_>]) -> Vec<i64> {
     let answers = operations.iter().filter_map(|it| match it.outcome {
         Outcome::Ok(reply) => Some((it.completed, reply.revision)),
@@ -95,7 +95,7 @@ fn floors(operations: &[Operation<'_>]) -> Vec<i64> {
 }
 
 impl<'a> Timelines<'a> {
-    /// Fails if the history is malformed.
+    /// Builds the timelines of a history. Fails if the history is malformed.
     pub(super) fn of(history: &'a History) -> Result<Self, String> {
         let operations = history.operations().map_err(|error| error.to_string())?;
         let mut all = Self {
@@ -127,12 +127,12 @@ impl<'a> Timelines<'a> {
         Ok(all)
     }
 
-    /// The revision of the last acknowledged write, or 0.
+    /// Returns the revision of the last acknowledged write, or 0.
     pub(super) fn last_write(&self) -> i64 {
         self.acked_revisions.last().copied().unwrap_or(0)
     }
 
-    /// Whether a write of unknown outcome can have one of the revisions `after + 1..=through`.
+    /// Returns whether a write with an unknown outcome can have one of the revisions `after + 1..=through`.
     pub(super) fn has_free_revision(&self, after: i64, through: i64) -> bool {
         let up_to = |last| self.acked_revisions.partition_point(|it| *it <= last) as i64;
         after < through && up_to(through) - up_to(after) < through - after
@@ -141,7 +141,7 @@ impl<'a> Timelines<'a> {
     fn fact(&mut self, operation: usize, name: Name, (from, through): (i64, i64), state: State) {
         let facts = &mut self.keys.entry(name).or_default().facts;
         match facts.last_mut() {
-            // Range reads show the same version many times.
+            // Extend the last fact instead of adding one, because range reads show the same version many times.
             Some(last) if last.from == from && last.state == state => {
                 if through > last.through {
                     (last.through, last.operation) = (through, operation);
@@ -188,7 +188,7 @@ impl<'a> Timelines<'a> {
         }
     }
 
-    /// An operation on registers, sets, lists, accounts or counters.
+    /// Records the writes and reads of an operation on registers, sets, lists, accounts or counters.
     fn load(&mut self, at: usize, normal: Normal<'_>, floor: i64) {
         for write in normal.writes {
             self.write(at, name_of(write.key), write.effect, normal.fate, floor);
@@ -221,7 +221,7 @@ impl<'a> Timelines<'a> {
         }
     }
 
-    /// What a call of watches, leases or locks writes. A key with a lease can go at any time.
+    /// Records the writes of a watch, lease or lock operation. A key with a lease may be deleted at any time.
     fn call_writes(&mut self, at: usize, call: &Call, fate: Fate, floor: i64) {
         let number = |value: &i64| Effect::Put(Value::Number(*value));
         match call {
@@ -244,7 +244,7 @@ impl<'a> Timelines<'a> {
                 }
             }
             Call::Probe => self.write(at, Name::Probe, Effect::Put(EMPTY), fate, floor),
-            // The answer comes when the lock is free, and does not tell when the key was put.
+            // The reply comes when the lock is acquired. It does not show the revision at which the key was put.
             Call::Lock { lock, lease } => {
                 let name = Name::Contender(*lock, *lease);
                 self.write(at, name, Effect::Put(EMPTY), Fate::Maybe, floor);
@@ -293,7 +293,8 @@ impl<'a> Timelines<'a> {
         }
     }
 
-    /// The keys of a lease are put once. So they exist between all probes that find them, and are gone at the next.
+    /// Records what the probes (reads of all leased keys) prove. A lease's keys are put only once. So they exist
+    /// between all probes that find them, and are gone at the first probe that does not.
     fn probes(&mut self, mut probes: Vec<(i64, usize, &[u64])>) {
         probes.sort_unstable();
         let attached = self.keys.iter().filter_map(|(name, timeline)| match name {
@@ -302,7 +303,7 @@ impl<'a> Timelines<'a> {
         });
         let attached: BTreeSet<(i64, u64)> = attached.collect();
         let mut attached = attached.into_iter().peekable();
-        // The leases that may have keys, with the first revision at which they certainly had.
+        // The leases that may still have keys, each with the first revision at which its keys certainly existed.
         let mut live: BTreeMap<u64, i64> = BTreeMap::new();
         for (revision, at, found) in probes {
             while let Some((since, lease)) = attached.next_if(|it| it.0 < revision) {

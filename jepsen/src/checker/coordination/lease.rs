@@ -6,8 +6,9 @@
 //! | `late-expiry` | One leader served for the time to live plus [`LATE_MAX`] without a keep-alive, and the keys remained |
 //! | `revived-lease` | A lease was gone, and later had keys or was renewed |
 //!
-//! A new leader starts the time to live again, and a leader adds the time in which it could not serve. So
-//! `late-expiry` counts only time within one term in which probes, which are writes, succeeded in quick succession.
+//! A new leader restarts the time to live, and a leader extends it by the time in which it could not serve. So
+//! `late-expiry` counts only time within one term in which probes succeeded in quick succession. A probe is a
+//! transaction that reads all leased keys and also writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,32 +23,32 @@ use crate::{
 };
 
 const NAME: &str = "lease";
-/// How long keys may outlive the time to live, in nanoseconds of service.
+/// How long a lease's keys may outlive its time to live, in nanoseconds during which the leader was serving.
 pub const LATE_MAX: u64 = 3 * SECOND / 2;
-/// Two probes show that the leader served between them if both fit into this time.
+/// The maximum time that two consecutive probes may span and still prove that the leader served between them.
 const PROBE_GAP_MAX: u64 = SECOND / 2;
 
-/// A successful probe.
+/// A successful probe: a transaction that reads all leased keys and also writes.
 struct Probe<'a> {
     asked: &'a Asked<'a>,
     revision: i64,
     leases: &'a [u64],
-    /// The latest invocation among this probe and those before it. This probe took effect after that time.
+    /// The latest invocation time of this probe and all earlier probes. This probe took effect after that time.
     after: u64,
-    /// Position of the first probe of its term.
+    /// The index of the first probe in the same Raft term.
     term_start: usize,
-    /// How long leaders are known to have served until this probe.
+    /// The total time in which a leader is known to have served before this probe, in nanoseconds.
     served: u64,
 }
 
-/// The calls about one lease, and the positions of the probes that saw its keys.
+/// The calls on one lease, and the indices of the probes that saw its keys.
 #[derive(Default)]
 struct Lease<'a> {
     calls: Vec<&'a Asked<'a>>,
     seen: Vec<usize>,
 }
 
-/// Judges all leases of the workload `lease`.
+/// Checks all leases of the workload `lease`.
 pub fn check(history: &History) -> Finding {
     let calls = calls(history);
     let probes = probes(&calls);
@@ -95,7 +96,7 @@ pub fn check(history: &History) -> Finding {
     }
     let is_granted = |lease: &&Lease<'_>| lease.renewals().any(|asked| asked.kind() == Kind::Ok);
     let checked = leases.values().filter(is_granted).count() as u64;
-    let doubt = if expired == 0 {
+    let inconclusive = if expired == 0 {
         Some("no lease was seen to expire")
     } else if renewals == 0 {
         Some("no keep-alive succeeded")
@@ -104,8 +105,8 @@ pub fn check(history: &History) -> Finding {
     } else {
         None
     };
-    if let Some(doubt) = doubt.filter(|_| anomalies.is_empty()) {
-        return Finding::unknown(NAME, checked, doubt);
+    if let Some(inconclusive) = inconclusive.filter(|_| anomalies.is_empty()) {
+        return Finding::unknown(NAME, checked, inconclusive);
     }
     let summary = format!(
         "{checked} leases, {renewals} keep-alives, {} probes; {expired} leases expired, at most {} late",
@@ -115,7 +116,7 @@ pub fn check(history: &History) -> Finding {
     Finding::new(NAME, checked, summary, anomalies)
 }
 
-/// The successful probes, in the order of their revisions.
+/// Returns the successful probes (reads of all leased keys), sorted by revision.
 fn probes<'a>(calls: &'a [Asked<'a>]) -> Vec<Probe<'a>> {
     let mut found: Vec<_> = calls
         .iter()
@@ -150,7 +151,7 @@ fn probes<'a>(calls: &'a [Asked<'a>]) -> Vec<Probe<'a>> {
     probes
 }
 
-/// The times at which the number of faults changed, each with whether any fault remained.
+/// Returns the time of each fault event, and whether any fault was active after it.
 fn fault_times(history: &History) -> Vec<(u64, bool)> {
     let mut active = BTreeSet::new();
     let changes = history.faults().map(|(event, fault)| {
@@ -163,7 +164,8 @@ fn fault_times(history: &History) -> Vec<(u64, bool)> {
     changes.collect()
 }
 
-/// The latest time at which a renewal can have reached the leader. A fault can delay one that got no answer.
+/// Returns the latest time at which a lease renewal can have reached the leader. A fault can delay an unanswered
+/// renewal until the fault is healed.
 fn settled_at(renewal: &Asked<'_>, faults: &[(u64, bool)]) -> u64 {
     let ended = renewal.completed_at;
     let (before, after) = faults.split_at(faults.partition_point(|(at, _)| *at <= ended));
@@ -175,7 +177,7 @@ fn settled_at(renewal: &Asked<'_>, faults: &[(u64, bool)]) -> u64 {
 }
 
 impl<'a> Lease<'a> {
-    /// The grant and the keep-alives, unless they were refused.
+    /// Returns the lease's grant and keep-alives, except those that definitely failed.
     fn renewals(&self) -> impl Iterator<Item = &'a Asked<'a>> {
         let calls = self.calls.iter().copied();
         calls.filter(|asked| {
@@ -189,7 +191,7 @@ impl<'a> Lease<'a> {
         calls.filter(|asked| matches!(asked.call, Call::Revoke { .. }))
     }
 
-    /// The first probe that lacks the keys, after they were put.
+    /// Returns the first probe that did not find the lease's keys after they were put.
     fn first_absence<'p>(&self, probes: &'p [Probe<'a>]) -> Option<&'p Probe<'a>> {
         let mut calls = self.calls.iter();
         let attach = calls.find(|asked| matches!(asked.call, Call::Attach { .. }));
@@ -244,7 +246,8 @@ impl<'a> Lease<'a> {
         })
     }
 
-    /// The longest service beyond the time to live with the keys still there, with the renewal and the probe.
+    /// Returns how long the lease's keys outlived the time to live while a leader was serving. Also returns the last
+    /// renewal, and the probe that still saw the keys.
     fn overdue(
         &self,
         probes: &[Probe<'a>],

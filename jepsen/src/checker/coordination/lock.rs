@@ -1,7 +1,8 @@
-//! Checks that a lock has one holder at a time, and that fencing tokens keep old holders out.
+//! Checks that a lock has one holder at a time, and that fencing tokens block former holders.
 //!
-//! A client certainly holds a lock from the answer to its request until it starts to release the lock or its lease may
-//! have ended. A guarded write that succeeds later extends this time to the start of that write.
+//! A client certainly holds a lock from the reply to its lock request until it starts to release the lock, or until its
+//! lease may have expired. A later successful guarded write (one that checks the fencing token) extends this time to
+//! the start of that write.
 //!
 //! | anomaly | what happened |
 //! | --- | --- |
@@ -20,15 +21,15 @@ use crate::{
 
 const NAME: &str = "lock";
 
-/// A client that was given a lock.
+/// A client that acquired a lock.
 struct Holder<'a> {
     lease: u64,
     acquired: &'a Asked<'a>,
-    /// Until when it certainly held the lock, and the call that shows it.
+    /// The time until which the client certainly held the lock, and the call that proves it.
     until: (u64, &'a Asked<'a>),
 }
 
-/// Judges all locks of a history.
+/// Checks all locks of a history.
 pub fn check(history: &History) -> Finding {
     let calls = calls(history);
     let mut rounds: BTreeMap<u64, Vec<&Asked<'_>>> = BTreeMap::new();
@@ -89,7 +90,7 @@ pub fn check(history: &History) -> Finding {
     Finding::new(NAME, checked, summary, anomalies)
 }
 
-/// The lock that the calls of one lease acquired, if any. Reports a lock that was lost too early.
+/// Returns the lock that the calls of one lease acquired, if any. Reports a lock that was lost too early.
 fn holder<'a>(
     lease: u64,
     round: &[&'a Asked<'a>],
@@ -129,13 +130,13 @@ fn holder<'a>(
     Some((*lock, holder))
 }
 
-/// Finds holders whose times overlap. They are sorted by the start of these times.
+/// Finds clients that held a lock at the same time. `holders` must be sorted by the time of acquisition.
 fn overlaps(lock: Key, holders: &[Holder<'_>]) -> Vec<Anomaly> {
     let mut anomalies = Vec::new();
     let mut longest: Option<&Holder<'_>> = None;
     for holder in holders {
         let since = holder.acquired.completed_at;
-        // A delayed answer can arrive after the lease has ended. That client never held the lock for certain.
+        // A delayed reply can arrive after the lease has expired. That client never held the lock for certain.
         if holder.until.0 <= since {
             continue;
         }

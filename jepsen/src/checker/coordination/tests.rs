@@ -1,4 +1,4 @@
-//! Small histories for each checker: correct ones, and ones that differ from them by one mistake.
+//! Tests the watch, lease and lock checkers with small correct histories, and with variants that have one mistake.
 
 mod lease;
 mod lock;
@@ -15,12 +15,12 @@ use crate::{
     run::judge::judge,
 };
 
-/// Writes a history. Each operation has its own process. Times are milliseconds.
+/// Builds a test history. Each operation has its own process. Times are in milliseconds.
 #[derive(Clone, Default)]
 struct Script {
     events: Vec<(u64, What)>,
     now: u64,
-    /// How long each operation takes, beyond one millisecond.
+    /// The extra duration of each operation, in milliseconds. Every operation takes at least one millisecond.
     latency: u64,
 }
 
@@ -82,7 +82,7 @@ impl Script {
         self.now += 1;
     }
 
-    /// The history, after it has been through JSON.
+    /// Returns the history, and checks that its events survive a round trip through JSON.
     fn history(&self) -> History {
         let mut events = self.events.clone();
         events.sort_by_key(|(millis, _)| *millis);

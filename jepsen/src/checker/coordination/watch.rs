@@ -1,8 +1,8 @@
 //! Checks that each watch delivered exactly the changes from its first revision on.
 //!
-//! An acknowledged change tells its revision and the previous versions of its keys. That determines its events. A
-//! change of unknown outcome counts once a watch has delivered it, or a later change has overwritten it. Every watch
-//! that passes its revision must then deliver it.
+//! A change is a transaction on the watched keys. The reply to a change has its revision and the previous versions of
+//! its keys, which determine its events. A change with an unknown outcome counts as committed once a watch has
+//! delivered it, or a later change has overwritten it. Every watch that passes its revision must then deliver it.
 //!
 //! | anomaly | what happened |
 //! | --- | --- |
@@ -32,21 +32,21 @@ use crate::{
 
 const NAME: &str = "watch";
 
-/// What is known about the changes.
+/// What the history proves about the transactions on watched keys.
 #[derive(Default)]
 struct Changes<'a> {
     by_value: HashMap<i64, &'a Asked<'a>>,
-    /// The revision of each change that is known to have happened, by its value.
+    /// The revision of each change that is known to be committed, by the unique value that the change wrote.
     revisions: HashMap<i64, i64>,
-    /// The revisions that have events, each with a call that shows it.
-    witnesses: BTreeMap<i64, &'a Asked<'a>>,
-    /// The events of each revision, as a watch delivered them first.
+    /// The revisions that have watch events, each with a call that proves that it exists.
+    proofs: BTreeMap<i64, &'a Asked<'a>>,
+    /// The events of each revision, from the first watch that delivered it.
     delivered: HashMap<i64, &'a [WatchEvent]>,
     /// Start and end times of the compactions.
     compactions: Vec<(u64, u64)>,
 }
 
-/// Judges all watches of a history.
+/// Checks all watches of a history.
 pub fn check(history: &History) -> Finding {
     let calls = calls(history);
     let changes = Changes::of(history, &calls);
@@ -100,7 +100,7 @@ fn value_of(version: &Version) -> Option<i64> {
     }
 }
 
-/// Checks the calls of one watch. Returns whether it reached the revision of its last read.
+/// Checks the calls of one watch. Returns whether the watch caught up with the read that followed the faults.
 fn check_watch(changes: &Changes<'_>, calls: &[&Asked<'_>]) -> Result<bool, Anomaly> {
     let open = calls[0];
     // The first revision that the watch has not passed yet.
@@ -110,34 +110,34 @@ fn check_watch(changes: &Changes<'_>, calls: &[&Asked<'_>]) -> Result<bool, Anom
         _ => return Ok(false),
     };
     let mut last_read: Option<&Asked<'_>> = None;
-    // Each key as the events of this watch have left it.
+    // The latest version of each key, according to this watch's events.
     let mut keys: HashMap<Key, Option<&Version>> = HashMap::new();
     for (at, &asked) in calls.iter().enumerate().skip(1) {
-        let found = |name, what: String, witness: Option<&Asked<'_>>| {
+        let found = |name, what: String, proof: Option<&Asked<'_>>| {
             let text = format!("{what} The watch is {open}. The message is {asked}.");
-            anomaly(name, text, &[open, asked, witness.unwrap_or(asked)])
+            anomaly(name, text, &[open, asked, proof.unwrap_or(asked)])
         };
         let missed = |from: i64, before: i64| {
-            let mut witnesses = changes.witnesses.range(from..before.max(from));
-            witnesses.next().map(|(revision, by)| (*revision, *by))
+            let mut proofs = changes.proofs.range(from..before.max(from));
+            proofs.next().map(|(revision, by)| (*revision, *by))
         };
         match (asked.answer(), asked.revision()) {
-            (Some(Answer::Events(events)), Some(promised)) if events.is_empty() => {
-                if let Some((revision, by)) = missed(next, promised + 1) {
+            (Some(Answer::Events(events)), Some(progress)) if events.is_empty() => {
+                if let Some((revision, by)) = missed(next, progress + 1) {
                     let what = format!(
-                        "A watch reported progress to revision {promised} before it had delivered revision \
+                        "A watch reported progress to revision {progress} before it had delivered revision \
                          {revision}, which is known from {by}."
                     );
                     return Err(found("false-progress", what, Some(by)));
                 }
-                next = next.max(promised + 1);
+                next = next.max(progress + 1);
             }
             (Some(Answer::Events(sent)), _) => {
                 for (position, group) in by_revision(sent).enumerate() {
                     let revision = group[0].revision;
                     if revision < next {
                         let what = format!(
-                            "A watch delivered revision {revision} when it needed only those from {next} on."
+                            "A watch delivered revision {revision} although its next revision was {next}."
                         );
                         return Err(found("repeated-event", what, None));
                     }
@@ -186,19 +186,19 @@ fn check_watch(changes: &Changes<'_>, calls: &[&Asked<'_>]) -> Result<bool, Anom
     Ok(last_revision.is_some_and(|revision| next > revision))
 }
 
-/// The name of an anomaly, what happened, and the call that shows it.
+/// The name of an anomaly, its explanation, and the call that proves it.
 type Difference<'a> = (&'static str, String, Option<&'a Asked<'a>>);
 
 impl<'a> Changes<'a> {
     fn of(history: &History, calls: &'a [Asked<'a>]) -> Self {
         let mut changes = Self::default();
-        // Acknowledgements come first, because they are the better witnesses.
+        // Record acknowledged changes first, because an acknowledgement is the clearest proof of a revision.
         for asked in calls {
             if let Call::Change { value, .. } = asked.call {
                 changes.by_value.insert(*value, asked);
                 if let Some(revision) = asked.revision() {
                     changes.revisions.insert(*value, revision);
-                    changes.witnesses.insert(revision, asked);
+                    changes.proofs.insert(revision, asked);
                 }
             }
         }
@@ -231,19 +231,20 @@ impl<'a> Changes<'a> {
         changes
     }
 
-    /// Notes that a change of unknown outcome has happened, because a call saw its value.
-    fn note(&mut self, version: &Version, witness: &'a Asked<'a>) {
+    /// Records that a change with an unknown outcome was committed, because another call saw its value.
+    fn note(&mut self, version: &Version, proof: &'a Asked<'a>) {
         if let Some(value) = value_of(version)
             && let Some(change) = self.by_value.get(&value)
             && change.kind() == Kind::Info
             && !self.revisions.contains_key(&value)
         {
             self.revisions.insert(value, version.modified);
-            self.witnesses.entry(version.modified).or_insert(witness);
+            self.proofs.entry(version.modified).or_insert(proof);
         }
     }
 
-    /// Compares the events of one revision with the change that made them. `keys` is the state that the watch knows.
+    /// Compares the delivered events of one revision with the change that caused them. `keys` has the versions that
+    /// this watch delivered earlier.
     fn compare(
         &self,
         group: &[WatchEvent],
@@ -269,7 +270,8 @@ impl<'a> Changes<'a> {
             };
             return Err(("phantom-event", format!("{sent} But {what}"), change));
         };
-        // The version of a key before the change. Without an acknowledgement, earlier events tell it, or other watches.
+        // Look up the version of a key before the change. If the change was not acknowledged, use this watch's earlier
+        // events or the events of other watches.
         let before = |key: Key| match (change.data(), keys.get(&key)) {
             (Some(Data::Versions(before)), _) => {
                 let found = before.iter().find(|(other, _)| *other == key);
@@ -286,7 +288,7 @@ impl<'a> Changes<'a> {
             |&(start, end): &(u64, u64)| start < message.completed_at && end > change.invoked_at;
         let may_lack_previous = self.compactions.iter().any(compacted);
         if may_lack_previous && change.kind() != Kind::Ok {
-            // What the keys held before may not be known. So only the puts can be compared.
+            // The previous versions may be unknown after a compaction, so only the puts can be compared.
             let puts = group.iter().filter(|event| event.current.is_some());
             if let Call::Change { puts: asked, .. } = change.call
                 && puts.map(|event| &event.key).eq(asked)
@@ -316,7 +318,7 @@ impl<'a> Changes<'a> {
     }
 }
 
-/// The events that a change makes at a revision, given the versions before it.
+/// Returns the watch events that a change causes at a revision, given the previous versions of its keys.
 fn expected<'v>(
     change: &Call,
     revision: i64,

@@ -1,4 +1,5 @@
-//! Between which bounds a version must lie, by what had been acknowledged and asked around it.
+//! Checks that each observed version of a counter is at least the number of acknowledged increments, and at most the
+//! number of invoked increments.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -8,22 +9,22 @@ use crate::{
     history::{Key, Op, Operation},
 };
 
-/// A version that an answer shows.
+/// A counter version that appears in a reply.
 struct Shown<'a> {
     operation: Operation<'a>,
     version: i64,
-    /// Versions that the operation itself adds: 1 for an increment, which tells what was before it.
+    /// 1 for an increment, whose reply shows the version before the increment; 0 for a read.
     own: i64,
 }
 
-/// Events of a counter by which bounds are counted.
+/// The events from which the lower and upper bounds of a counter's version are computed.
 struct Bounds {
-    /// Completions of acknowledged increments, ascending.
+    /// The completion events of acknowledged increments, sorted.
     acknowledged: Vec<u64>,
-    /// Invocations of increments that did not definitely fail, ascending.
+    /// The invocation events of increments that did not definitely fail, sorted.
     invoked: Vec<u64>,
-    /// Completions of answers that show versions, ascending, with the highest version that was
-    /// there by then and the event that showed it.
+    /// For each reply that shows a version, in order: its event, the highest version seen so far, and the event that
+    /// showed that version.
     highest: Vec<(u64, i64, u64)>,
 }
 
@@ -45,7 +46,7 @@ impl Bounds {
                 .collect(),
             highest: Vec::new(),
         };
-        // A version that cannot be is told for itself, and no measure for others.
+        // An impossibly high version is reported separately. It must not become a lower bound for later reads.
         let mut answers: Vec<(u64, i64)> = shown
             .iter()
             .map(|shown| (shown.operation.completed, shown.version + shown.own))
@@ -62,18 +63,18 @@ impl Bounds {
         bounds
     }
 
-    /// Increments acknowledged before an event, and the last acknowledgement.
+    /// Returns the number of increments acknowledged before an event, and the event of the last acknowledgement.
     fn acknowledged(&self, event: u64) -> (i64, Option<u64>) {
         let count = self.acknowledged.partition_point(|at| *at < event);
         (count as i64, self.acknowledged[..count].last().copied())
     }
 
-    /// Increments that may have taken effect before an event.
+    /// Returns the number of increments that may have taken effect before an event.
     fn possible(&self, event: u64) -> i64 {
         self.invoked.partition_point(|at| *at < event) as i64
     }
 
-    /// Highest version shown before an event, and the event that showed it.
+    /// Returns the highest version seen before an event, and the event that showed it.
     fn highest(&self, event: u64) -> Option<(i64, u64)> {
         let count = self.highest.partition_point(|(at, ..)| *at < event);
         self.highest[..count]
@@ -82,7 +83,7 @@ impl Bounds {
     }
 }
 
-/// Judges every version that an answer shows.
+/// Checks every version of one counter that appears in a reply.
 pub(super) fn judge(
     key: Key,
     counter: &Counter<'_>,
@@ -153,7 +154,7 @@ pub(super) fn judge(
 fn name(operation: &Operation<'_>) -> &'static str {
     match operation.op {
         Op::Increment { .. } => "increment",
-        Op::ReadChain { .. } => "reading of the chain",
+        Op::ReadChain { .. } => "read of the chain",
         _ => "read",
     }
 }
@@ -179,7 +180,7 @@ fn shown<'a>(counter: &Counter<'a>) -> Vec<Shown<'a>> {
     reads.chain(chains).chain(increments).collect()
 }
 
-/// No two increments change the same version.
+/// Reports acknowledged increments that found the same previous version.
 fn duplicates(key: Key, counter: &Counter<'_>, anomalies: &mut Vec<Anomaly>) {
     let mut of: BTreeMap<i64, (u64, i64)> = BTreeMap::new();
     for increment in &counter.increments {
@@ -193,7 +194,7 @@ fn duplicates(key: Key, counter: &Counter<'_>, anomalies: &mut Vec<Anomaly>) {
                 format!(
                     "The increments of counter {key} with the ids {id} (event {other}) and {} \
                      (event {event}) were both acknowledged as the change of version {before}. \
-                     Each of them must have found another version.",
+                     They must have found different versions.",
                     increment.id
                 ),
                 [other, event],

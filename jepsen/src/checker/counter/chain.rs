@@ -1,4 +1,5 @@
-//! The chain of a counter's versions: every id in it, once, where its answer said.
+//! Checks a counter's chain (the list of all its versions): each acknowledged increment must appear once, at the
+//! version in its reply.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -8,7 +9,7 @@ use crate::{
     history::{Key, Operation, Value, Version},
 };
 
-/// Judges the chains that were read of a counter.
+/// Checks every read of one counter's version chain.
 pub(super) fn judge(
     key: Key,
     counter: &Counter<'_>,
@@ -25,7 +26,7 @@ pub(super) fn judge(
                 "broken-chain",
                 format!(
                     "The chain of counter {key} in event {reader} goes from version {} (revision \
-                     {}) to version {} (revision {}); each must be the one before.",
+                     {}) to version {} (revision {}); versions must be consecutive.",
                     pair[0].version, pair[0].modified, pair[1].version, pair[1].modified
                 ),
                 [reader],
@@ -45,8 +46,8 @@ pub(super) fn judge(
                     "applied-twice",
                     format!(
                         "The chain of counter {key} in event {reader} shows the id {id} at \
-                         versions {versions:?}. It was put once, and repeated under the same retry \
-                         id at most."
+                         versions {versions:?}. It was put once, and any retry used the same retry \
+                         id."
                     ),
                     invoked.into_iter().chain([reader]),
                 ));
@@ -60,7 +61,8 @@ fn in_order(newer: &Version, older: &Version) -> bool {
     newer.version == older.version + 1 && newer.modified > older.modified
 }
 
-/// Looks up every acknowledged increment. Those older than the oldest version kept cannot be.
+/// Checks that a version chain has every acknowledged increment. Skips increments that may be older than the oldest
+/// version in the chain.
 fn acknowledged(
     key: Key,
     counter: &Counter<'_>,

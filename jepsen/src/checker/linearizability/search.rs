@@ -1,47 +1,42 @@
-//! The search for an order of the calls on one key that a register could have executed.
+//! Searches for a linearization of the calls on one key.
 //!
-//! The algorithm is Wing and Gong's with Lowe's memory of the configurations already tried ("Testing
-//! for linearizability", 2017): take a call that no other open call must precede, apply it if the
-//! register allows it, go on; when stuck, take the last one back. A configuration is the set of the
-//! calls taken and the state; the same one is never entered twice.
+//! The algorithm is Wing and Gong's, with Lowe's cache of visited configurations ("Testing for linearizability", 2017).
+//! It picks a call that no remaining call must precede, applies it if the register allows it, and continues. At a dead
+//! end it backtracks. A configuration is the set of linearized calls plus the register's state. No configuration is
+//! visited twice.
 //!
-//! Four rules keep the tree narrow. None of them changes the answer:
+//! Four rules prune the search. None of them changes the result:
 //!
-//! - A call that changes nothing and fits the state is taken at once: whatever order exists without
-//!   it first exists with it first too.
-//! - A state that a call still has to see and that nothing left can bring back is not left.
-//! - An optional call is taken only if the next call may need it. Otherwise the order holds without it.
-//! - Optional deletes are alike, and so are optional puts whose value nobody sees. Only the first is tried.
+//! - A read that matches the current state is linearized at once. If any linearization exists, then one exists with
+//!   this read first.
+//! - The search does not leave a state that a required call still has to see, unless a remaining call can restore it.
+//! - An optional call (one with an unknown outcome) is linearized only if the next call may need it.
+//! - Optional deletes are interchangeable, and so are optional puts whose value no call sees. Only the first is tried.
 
 use std::{collections::HashSet, mem, time::Instant};
 
-/// What a key holds: the number of a value, or [`ABSENT`].
+/// The state of the register: the number that stands for its value, or [`ABSENT`].
 pub(super) type State = u32;
-/// The key does not exist. Every search begins here.
+/// The state of a key that does not exist. Every search starts in this state.
 pub(super) const ABSENT: State = 0;
-/// A state that a key never has.
+/// A state that a key never has. A call that requires it cannot be linearized.
 pub(super) const IMPOSSIBLE: State = State::MAX;
 
 /// What a call does to the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Finds this state and leaves it.
+    /// A read: requires this state and does not change it.
     See(State),
-    /// Makes this state of any other.
+    /// A write: sets this state, whatever the state was before.
     Put(State),
-    /// Makes `new` of `old`.
-    Swap {
-        /// What it must find.
-        old: State,
-        /// What it makes.
-        new: State,
-    },
-    /// Makes [`ABSENT`] of anything else.
+    /// A compare-and-set: requires the state `old` and sets the state `new`.
+    Swap { old: State, new: State },
+    /// A delete: requires that the key exists, and sets the state [`ABSENT`].
     Delete,
 }
 
 impl Action {
-    /// The state afterwards; `None` if the action is impossible in this state.
+    /// Returns the state after this action, or `None` if the action is impossible in `state`.
     fn step(self, state: State) -> Option<State> {
         match self {
             Self::See(seen) => (seen == state).then_some(state),
@@ -51,7 +46,7 @@ impl Action {
         }
     }
 
-    /// The state it must find, if only one will do.
+    /// Returns the state that this action requires, if it requires one specific state.
     pub(super) fn wants(self) -> Option<State> {
         match self {
             Self::See(state) | Self::Swap { old: state, .. } => Some(state),
@@ -59,7 +54,7 @@ impl Action {
         }
     }
 
-    /// The state it makes, if it changes any.
+    /// Returns the state that this action writes, or `None` for a read.
     pub(super) fn makes(self) -> Option<State> {
         match self {
             Self::See(_) => None,
@@ -69,51 +64,49 @@ impl Action {
     }
 }
 
-/// A call on the key.
+/// One operation on a key, in the form that the linearizability search uses.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Call {
-    /// What it does.
     pub action: Action,
-    /// Index of the event at which it began.
+    /// The event index of the invocation.
     pub invoked: u64,
-    /// Index of the event at which it was over; `u64::MAX` if it is optional.
+    /// The event index of the completion; `u64::MAX` if the call is optional.
     pub completed: u64,
-    /// It may also never have happened.
+    /// Whether the call may never have taken effect, as with an unknown outcome.
     pub optional: bool,
-    /// Position of the operation in the history's list of operations.
+    /// The index of the operation in the history's list of operations.
     pub operation: usize,
 }
 
-/// What a search found.
+/// The result of a linearizability search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// An order exists.
     Linearizable,
-    /// No order exists. The longest beginning of one that was found, as operations.
+    /// No linearization exists. Holds the operation indices of the longest valid prefix that was found.
     NotLinearizable(Vec<usize>),
-    /// The deadline passed first.
+    /// The deadline passed before the search had a result.
     OutOfTime,
 }
 
-/// Nodes of the tree between two looks at the clock.
-const NODES_PER_LOOK: u64 = 256;
+/// The number of search nodes to visit between two checks of the deadline.
+const NODES_PER_DEADLINE_CHECK: u64 = 256;
 
 struct Search {
-    /// Those that must have happened, then the optional ones, each by invocation.
+    /// The required calls, then the optional calls. Each part is sorted by invocation.
     calls: Vec<Call>,
-    /// How many must have happened.
-    musts: usize,
-    /// Bit set of the calls taken; its last word is the state, so that it is a whole configuration.
+    /// The number of required calls: those that certainly took effect.
+    required: usize,
+    /// A bit set of the linearized calls, followed by one word with the register's state. This is the cache key.
     configuration: Vec<u64>,
-    /// Calls taken, in order, each with the state before it.
+    /// The linearized calls in order, each with the register's state before it.
     trail: Vec<(usize, State)>,
-    /// How many of the calls that must have happened are not taken yet.
+    /// The number of required calls that are not linearized yet.
     remaining: usize,
-    /// By state: calls not taken that want it.
+    /// For each state: the number of remaining calls that require it.
     wanted: Vec<u32>,
-    /// By state: of these, those that must have happened.
-    wanted_by_musts: Vec<u32>,
-    /// By state: calls not taken that make it.
+    /// For each state: the number of remaining non-optional calls that require it.
+    wanted_by_required: Vec<u32>,
+    /// For each state: the number of remaining calls that write it.
     makers: Vec<u32>,
 }
 
@@ -121,7 +114,7 @@ impl Search {
     fn new(calls: &[Call]) -> Self {
         let mut calls = calls.to_vec();
         calls.sort_by_key(|call| (call.optional, call.invoked));
-        let musts = calls.iter().filter(|call| !call.optional).count();
+        let required = calls.iter().filter(|call| !call.optional).count();
         let states = calls
             .iter()
             .flat_map(|call| [call.action.wants(), call.action.makes()])
@@ -130,12 +123,12 @@ impl Search {
             .max()
             .map_or(1, |state| state as usize + 1);
         let mut search = Self {
-            musts,
+            required,
             configuration: vec![0; calls.len().div_ceil(64) + 1],
             trail: Vec::with_capacity(calls.len()),
-            remaining: musts,
+            remaining: required,
             wanted: vec![0; states],
-            wanted_by_musts: vec![0; states],
+            wanted_by_required: vec![0; states],
             makers: vec![0; states],
             calls,
         };
@@ -145,14 +138,14 @@ impl Search {
         search
     }
 
-    /// Counts a call among those not taken, or no longer.
+    /// Adds a call to the per-state counts of remaining calls if `open` is true, and removes it otherwise.
     fn count(&mut self, at: usize, open: bool) {
         let change = |count: &mut u32| if open { *count += 1 } else { *count -= 1 };
         let call = self.calls[at];
         if let Some(state) = call.action.wants().filter(|&state| state != IMPOSSIBLE) {
             change(&mut self.wanted[state as usize]);
             if !call.optional {
-                change(&mut self.wanted_by_musts[state as usize]);
+                change(&mut self.wanted_by_required[state as usize]);
             }
         }
         if let Some(state) = call.action.makes() {
@@ -188,7 +181,7 @@ impl Search {
 
     fn take_back_to(&mut self, length: usize) {
         while self.trail.len() > length {
-            let (at, state) = self.trail.pop().expect("it is longer than the length");
+            let (at, state) = self.trail.pop().expect("the trail is not empty");
             self.configuration[at / 64] &= !(1 << (at % 64));
             self.set_state(state);
             self.remaining += usize::from(!self.calls[at].optional);
@@ -196,16 +189,16 @@ impl Search {
         }
     }
 
-    /// The calls that must have happened and may come next, and the completion that bounds them:
-    /// what was invoked after it comes later.
+    /// Returns the required calls that may be linearized next, and their earliest completion. A call that was invoked
+    /// after this completion cannot be next.
     fn frontier(&self) -> (Vec<usize>, u64) {
         let mut calls = Vec::new();
         let mut bound = u64::MAX;
-        let words = self.musts / 64;
+        let words = self.required / 64;
         let full = (0..words)
             .take_while(|&word| self.configuration[word] == u64::MAX)
             .count();
-        for at in full * 64..self.musts {
+        for at in full * 64..self.required {
             if self.calls[at].invoked > bound {
                 break;
             }
@@ -217,8 +210,8 @@ impl Search {
         (calls, bound)
     }
 
-    /// Takes every call that changes nothing and can come next, until none is left.
-    fn take_what_fits(&mut self) {
+    /// Linearizes all reads that match the current state and may come next.
+    fn take_matching_reads(&mut self) {
         loop {
             let state = self.state();
             let before = self.trail.len();
@@ -233,7 +226,7 @@ impl Search {
         }
     }
 
-    /// Calls that change the state and can come next, the most urgent first.
+    /// Returns the writes that may be linearized next. Required writes come first, sorted by completion.
     fn moves(&self) -> Vec<usize> {
         let state = self.state();
         let (mut moves, bound) = self.frontier();
@@ -247,12 +240,12 @@ impl Search {
         moves
     }
 
-    /// The optional calls that can come next, and that the call after them may need.
+    /// Returns the optional calls that may be linearized next and whose result the following call may need.
     fn optional_moves(&self, frontier: &[usize], bound: u64) -> Vec<usize> {
         let state = self.state();
         let action = |at: &usize| self.calls[*at].action;
         let invoked =
-            (self.musts..self.calls.len()).take_while(|&at| self.calls[at].invoked <= bound);
+            (self.required..self.calls.len()).take_while(|&at| self.calls[at].invoked <= bound);
         let mut moves: Vec<usize> = invoked.filter(|&at| !self.taken(at)).collect();
         let next = frontier.iter().chain(&moves).map(action);
         let wanted_next: Vec<State> = next.filter_map(Action::wants).collect();
@@ -277,13 +270,14 @@ impl Search {
         moves
     }
 
-    /// Whether the state before the last call is still to be seen and cannot come back.
+    /// Returns whether the last call overwrote a state that a required call still needs and no remaining call can
+    /// restore.
     fn doomed(&self) -> bool {
         let Some(&(_, left)) = self.trail.last() else {
             return false;
         };
         left != self.state()
-            && self.wanted_by_musts[left as usize] > 0
+            && self.wanted_by_required[left as usize] > 0
             && self.makers[left as usize] == 0
     }
 
@@ -297,12 +291,12 @@ impl Search {
         let mut nodes: Vec<Node> = Vec::new();
         let mut furthest: Vec<usize> = Vec::new();
         let mut furthest_remaining = usize::MAX;
-        let mut looked: u64 = 0;
+        let mut visited: u64 = 0;
         let mut entered = true;
         loop {
-            // A doomed node is not entered, but it may be the furthest.
+            // A dead end is not explored, but it may still be the longest valid prefix for the explanation.
             if entered || explain {
-                self.take_what_fits();
+                self.take_matching_reads();
             }
             if explain && self.remaining < furthest_remaining {
                 furthest_remaining = self.remaining;
@@ -323,8 +317,8 @@ impl Search {
                         next: 0,
                     });
                 }
-                looked += 1;
-                if looked.is_multiple_of(NODES_PER_LOOK) && Instant::now() >= deadline {
+                visited += 1;
+                if visited.is_multiple_of(NODES_PER_DEADLINE_CHECK) && Instant::now() >= deadline {
                     return Answer::OutOfTime;
                 }
             }
@@ -348,7 +342,7 @@ impl Search {
     }
 }
 
-/// Looks for an order until the deadline. With `explain`, a negative answer tells how far it got.
+/// Searches for a linearization until the deadline. With `explain`, a negative result has the longest valid prefix.
 pub(super) fn search(calls: &[Call], deadline: Instant, explain: bool) -> Answer {
     Search::new(calls).run(deadline, explain)
 }

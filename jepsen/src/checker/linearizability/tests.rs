@@ -1,4 +1,4 @@
-//! The search against one that tries everything, and against histories known to be good or bad.
+//! Tests the linearizability search against brute force, and on histories with a known verdict.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +35,7 @@ fn accepts_every_simulated_history() {
     }
 }
 
-/// Whether an order exists, by trying all.
+/// Returns whether a linearization exists, by trying all orders.
 fn exists(calls: &[Call], taken: &mut Vec<bool>, state: State) -> bool {
     let open = |at: usize| !taken[at];
     if (0..calls.len()).all(|at| calls[at].optional || taken[at]) {
@@ -64,7 +64,7 @@ fn exists(calls: &[Call], taken: &mut Vec<bool>, state: State) -> bool {
     })
 }
 
-/// A handful of calls that mean nothing, so that about as many sets of them have an order as not.
+/// Generates a few random calls. About half of the generated histories are linearizable.
 fn random_calls(random: &mut StdRng) -> Vec<Call> {
     let count = random.random_range(1..=7);
     let values = random.random_range(1..=3);
@@ -98,7 +98,8 @@ fn random_calls(random: &mut StdRng) -> Vec<Call> {
         .collect()
 }
 
-/// Turns about half of the calls into optional puts and deletes of both kinds, for which the search has rules.
+/// Turns about half of the calls into optional puts, optional deletes and required deletes, to exercise the pruning
+/// rules of the search.
 fn add_puts_and_deletes(calls: &mut [Call], random: &mut StdRng) {
     for call in calls {
         (call.action, call.optional) = match random.random_range(0..8) {
@@ -133,7 +134,7 @@ fn agrees_with_the_search_that_tries_everything() {
     );
 }
 
-/// A history of one key. Each entry: process, event, what was asked, what was answered.
+/// Builds a history of one key from tuples of process, event kind, operation and reply.
 fn history(events: &[(u64, Kind, Op, Option<Data>)]) -> History {
     let events = events.iter().zip(0..).map(|(event, index)| Event {
         index,
@@ -172,7 +173,7 @@ fn found(value: i64) -> Option<Data> {
     })))
 }
 
-/// Many writes at once, and one process that reads 1, then 2, then 1 again meanwhile.
+/// Builds a history with many concurrent writes, during which one process reads 1, then 2, then 1 again.
 fn hard() -> History {
     let mut events = Vec::new();
     for value in 1..=13 {
@@ -189,21 +190,21 @@ fn hard() -> History {
 }
 
 #[test]
-fn says_what_it_could_not_decide_in_time() {
+fn names_the_undecided_keys_after_a_timeout() {
     let finding = linearizability::check(&hard(), Duration::ZERO);
     assert_eq!(finding.verdict, Verdict::Unknown, "{finding:#?}");
     assert!(finding.summary.contains("keys [7]"), "{finding:#?}");
 }
 
 #[test]
-fn reduces_the_proof_to_what_matters() {
+fn minimizes_the_counterexample() {
     let finding = linearizability::check(&hard(), LIMIT);
     assert_eq!(finding.verdict, Verdict::Invalid, "{finding:#?}");
     let [anomaly] = finding.anomalies.as_slice() else {
         panic!("not one anomaly: {finding:#?}");
     };
     assert_eq!(anomaly.name, "not-linearizable");
-    // The three reads, and the beginnings of the two writes that they saw.
+    // The proof consists of the three reads, and the invocations of the two writes that they saw.
     assert_eq!(anomaly.events, [0, 1, 13, 14, 15, 16, 17, 18]);
     assert!(
         anomaly
@@ -241,9 +242,9 @@ fn a_write_of_unknown_outcome_may_come_late_once_or_never() {
     assert_eq!(judge(&[2, 1, 2]), Verdict::Invalid, "not taken back");
 }
 
-/// Killed nodes leave such writes. Trying each subset of them would never end.
+/// Killed nodes leave many writes with an unknown outcome. Trying every subset of them would take too long.
 #[test]
-fn decides_a_history_with_many_unknown_writes_that_nobody_saw() {
+fn decides_a_history_with_many_unobserved_unknown_writes() {
     let mut events = Vec::new();
     for value in 100..200 {
         events.push((value as u64, Kind::Invoke, write(value), None));
@@ -278,16 +279,23 @@ fn a_refused_compare_and_set_is_a_reading() {
     };
     assert_eq!(judge(Kind::Ok, Some(Data::None)), Verdict::Valid);
     assert_eq!(judge(Kind::Fail, None), Verdict::Valid);
-    assert_eq!(judge(Kind::Fail, found(1)), Verdict::Invalid, "it held it");
-    assert_eq!(judge(Kind::Fail, found(3)), Verdict::Invalid, "nobody's");
+    assert_eq!(
+        judge(Kind::Fail, found(1)),
+        Verdict::Invalid,
+        "expected value"
+    );
+    assert_eq!(
+        judge(Kind::Fail, found(3)),
+        Verdict::Invalid,
+        "unwritten value"
+    );
     assert_eq!(
         judge(Kind::Fail, Some(Data::Version(None))),
         Verdict::Invalid
     );
 }
 
-/// The completions of reads that found something, and of acknowledged writes: of each the key, the
-/// invocation, the completion, and whether it is a write.
+/// Returns the acknowledged writes and the reads that found a value, each as (key, invocation, completion, is a write).
 fn steps_of(history: &History) -> Vec<(u64, u64, u64, bool)> {
     let operations = history.operations().unwrap();
     let steps = operations.iter().filter_map(|operation| {
@@ -311,7 +319,7 @@ fn steps_of(history: &History) -> Vec<(u64, u64, u64, bool)> {
 }
 
 #[test]
-fn catches_what_was_overwritten_and_is_read_again() {
+fn catches_a_read_of_an_overwritten_value() {
     let mut damaged = 0;
     for seed in 0..40 {
         let simulation = Simulation {
@@ -352,7 +360,7 @@ fn catches_what_was_overwritten_and_is_read_again() {
             anomaly.events.contains(&(new as u64)),
             "seed {seed}: {anomaly:#?}"
         );
-        // The reads before and after, what they saw and what came between: a handful.
+        // The proof needs only the two reads, the writes that they saw, and the writes between them.
         assert!(anomaly.events.len() <= 16, "seed {seed}: {anomaly:#?}");
     }
     assert!(damaged > 20, "only {damaged} histories were damaged");

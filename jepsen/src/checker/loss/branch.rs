@@ -1,8 +1,7 @@
-//! Which writes can be in one history of the store.
+//! Finds acknowledged writes that cannot both be in the store's final history.
 //!
-//! Two acknowledged writes exclude each other if both claim the same revision, or if one was over
-//! before the other began and has the larger revision all the same: between them the store was put
-//! back. Of the two at most one is left.
+//! Two acknowledged writes conflict if they have the same revision, or if one completed before the other began but has
+//! the higher revision. In both cases the store was rolled back between them, and at most one of them survives.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +10,8 @@ use super::{
     evidence::{Anchor, Evidence},
 };
 
-/// Marks the writes that cannot be beside those that are there in the end. False if those that are
-/// there exclude each other: the nodes hold different histories, and nothing follows.
+/// Marks as lost the writes that conflict with a surviving write. Returns false, and marks nothing, if surviving writes
+/// conflict with each other, which means that the nodes have different histories.
 pub(super) fn exclude(
     writes: &[Acknowledged],
     evidence: &Evidence<'_, '_>,
@@ -21,7 +20,8 @@ pub(super) fn exclude(
     let mut anchors = evidence.anchors(writes);
     anchors.sort_by_key(|anchor| (anchor.revision, anchor.at));
     anchors.dedup_by_key(|anchor| anchor.at);
-    // By position: who began last at or below, and who ended first at or above.
+    // For each index into the surviving writes: the write with the latest invocation up to that index, and the write
+    // with the earliest completion from that index on.
     let mut began_last: Vec<Anchor> = Vec::with_capacity(anchors.len());
     for &anchor in &anchors {
         let before = began_last.last().copied();
@@ -63,26 +63,24 @@ pub(super) fn exclude(
     true
 }
 
-/// How many of these writes must be gone at least, and two of them, by position, that exclude each
-/// other.
+/// Returns the minimum number of these writes that must be lost, and the indices of one conflicting pair.
 ///
-/// That is all of them without the largest set in which no two exclude each other. Such a set, in the
-/// order of revisions, has one write for a revision, and none that ended before an earlier one began.
-/// So the largest set is found in one pass over the revisions, which keeps, for each moment at which
-/// the latest of its writes may have begun, how large a set can be by now.
+/// The minimum is the number of writes outside the largest conflict-free set. Such a set has one write per revision,
+/// and none of its writes completed before a write with a lower revision began. One pass over the revisions finds it by
+/// dynamic programming: for each possible latest invocation in a set, the pass keeps the largest size so far.
 pub(super) fn fewest_gone(writes: &[Acknowledged]) -> (u64, Option<(usize, usize)>) {
     let mut order: Vec<usize> = (0..writes.len()).collect();
     order.sort_by_key(|&n| (writes[n].revision, writes[n].invoked));
     let Some(example) = exclusive_pair(writes, &order) else {
         return (0, None);
     };
-    // Invocations by rank, counted from 1; rank 0 is the empty set's.
+    // Number the invocations from 1 in time order. Rank 0 stands for the empty set.
     let invocations: BTreeSet<u64> = writes.iter().map(|write| write.invoked).collect();
     let invocations: Vec<u64> = invocations.into_iter().collect();
     let rank = |event: u64| invocations.partition_point(|&invoked| invoked <= event);
     let mut sizes = Sizes::new(invocations.len() + 1);
     for same in order.chunk_by(|&a, &b| writes[a].revision == writes[b].revision) {
-        // All of one revision start from the sets before it, since they exclude each other.
+        // Writes of the same revision conflict. So each of them may only extend sets built from lower revisions.
         let begun: Vec<(usize, i64)> = same
             .iter()
             .map(|&n| {
@@ -112,8 +110,7 @@ pub(super) fn fewest_gone(writes: &[Acknowledged]) -> (u64, Option<(usize, usize
     (writes.len() as u64 - kept.cast_unsigned(), Some(example))
 }
 
-/// Two writes that exclude each other, the one with the smaller revision last; `None` if there are
-/// none.
+/// Returns the indices of two conflicting writes, if any. If their revisions differ, the lower one is second.
 fn exclusive_pair(writes: &[Acknowledged], order: &[usize]) -> Option<(usize, usize)> {
     let mut began_last: Option<usize> = None;
     for (position, &n) in order.iter().enumerate() {
@@ -131,19 +128,19 @@ fn exclusive_pair(writes: &[Acknowledged], order: &[usize]) -> Option<(usize, us
     None
 }
 
-/// Sizes of sets by the rank of the latest invocation in them: a tree of maxima to which ranges can
-/// be added.
+/// A segment tree with range addition and prefix maximum. It holds the size of the largest conflict-free set of writes,
+/// indexed by the rank of the set's latest invocation.
 struct Sizes {
     leaves: usize,
     largest: Vec<i64>,
     added: Vec<i64>,
 }
 
-/// No set.
+/// The size that is stored for a rank at which no set of writes exists.
 const NONE: i64 = i64::MIN / 2;
 
 impl Sizes {
-    /// The empty set alone, at rank 0.
+    /// Creates a tree that holds only the empty set, at rank 0.
     fn new(ranks: usize) -> Self {
         let leaves = ranks.next_power_of_two();
         let mut sizes = Self {
@@ -155,7 +152,7 @@ impl Sizes {
         sizes
     }
 
-    /// The largest set whose rank is not above this one.
+    /// Returns the largest set size among the ranks `0..=rank`.
     fn largest(&self, rank: usize) -> i64 {
         self.largest_in(1, (0, self.leaves - 1), rank)
     }
@@ -173,7 +170,7 @@ impl Sizes {
         self.added[node] + left.max(right)
     }
 
-    /// Sets of these ranks have one write more.
+    /// Adds 1 to the set sizes at the ranks `first..=last`.
     fn grow(&mut self, first: usize, last: usize) {
         self.grow_in(1, (0, self.leaves - 1), (first, last));
     }
@@ -190,7 +187,7 @@ impl Sizes {
         }
     }
 
-    /// There is a set of this size at a rank.
+    /// Raises the set size at `rank` to at least `size`.
     fn raise(&mut self, rank: usize, size: i64) {
         let leaf = self.leaves + rank;
         let mut above = 0;

@@ -1,10 +1,9 @@
-//! What the answers say of each acknowledged write: it is there, or it is not.
+//! Decides from the replies in a history whether each acknowledged write is present or lost.
 //!
-//! A linearizable answer as of a revision shows a key as it was after all writes up to there. It
-//! contradicts a write that was over before the question was asked if it is as of that write's
-//! revision or a later one and shows the key as it was before. It vouches for the write whose value
-//! it shows. What was said last counts: a node that was behind, or a reading that was wrong, is
-//! answered by a later one that shows the write after all.
+//! A linearizable reply at revision R shows a key after all writes up to R. The reply confirms the write whose value it
+//! shows. It contradicts a write if the write completed before the read began, has a revision of at most R, and is not
+//! reflected in the key. The latest reply wins: if a later read shows the write, an earlier stale or wrong read does
+//! not prove a loss.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -19,42 +18,42 @@ use crate::{
     history::{Op, Value, Version},
 };
 
-/// A write that is in the store in the end.
+/// A write that the final reads show to be in the store.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Anchor {
-    /// Its operation.
+    /// The index of the write's operation.
     pub at: usize,
     pub revision: i64,
     pub invoked: u64,
-    /// `u64::MAX` if its outcome was never told.
+    /// The event index of the completion; `u64::MAX` if the write's outcome is unknown.
     pub completed: u64,
 }
 
-/// A part of an acknowledged write: what it did to one key.
+/// The effect of an acknowledged write on one key.
 #[derive(Clone, Debug)]
 struct Part {
-    /// Index of the write.
+    /// The write's index in the list of acknowledged writes.
     write: usize,
     revision: i64,
-    /// When it was acknowledged.
+    /// The event index of the write's acknowledgement.
     completed: u64,
     deletes: bool,
-    /// What nobody else writes to this key; empty where values tell nothing of their writer.
+    /// The unique values that identify this write among all writes to the key. Empty if its values are not unique.
     marks: Vec<i64>,
-    /// The number that it leaves, if it leaves one that is known.
+    /// The number that the key holds after this write, if known.
     leaves: Option<i64>,
-    /// The answer that was asked for last of those that contradict it: when, and by which operation.
+    /// The latest operation whose reply contradicts this write: its invocation event and its index.
     contradicted: Option<(u64, usize)>,
-    /// When it was shown last.
+    /// The completion event of the latest operation whose reply shows this write.
     shown: Option<u64>,
-    /// It was shown by a final read.
+    /// Whether a final read showed this write.
     shown_finally: bool,
-    /// It was shown there at its own revision.
+    /// Whether a final read showed this write at the revision of its acknowledgement.
     anchored: bool,
 }
 
 impl Part {
-    /// Whether a version of its revision can be its own.
+    /// Returns whether this write can have produced `version`, which has the same revision.
     fn may_have_made(&self, version: &Version) -> bool {
         !self.deletes
             && match version.value {
@@ -63,7 +62,7 @@ impl Part {
             }
     }
 
-    /// Who proves that it is gone.
+    /// Returns the index of the operation that proves that this write is lost, if any.
     fn gone(&self) -> Option<usize> {
         let (asked, by) = self.contradicted?;
         let shown_since = self.shown.is_some_and(|shown| shown > asked);
@@ -71,46 +70,46 @@ impl Part {
     }
 }
 
-/// What is known of a key.
+/// The acknowledged writes to one key, and its final version.
 #[derive(Default)]
 struct OfKey {
-    /// Ascending by revision.
+    /// The acknowledged writes to this key, sorted by revision.
     parts: Vec<Part>,
-    /// By mark: which part.
+    /// Maps each unique written value to the index of its write in `parts`.
     by_mark: HashMap<i64, usize>,
-    /// Somebody may have deleted it.
+    /// Whether any delete of this key took effect or may have taken effect.
     deletable: bool,
-    /// A delete of unknown outcome may have deleted it.
+    /// Whether a delete of this key has an unknown outcome.
     maybe_deleted: bool,
-    /// What a final read showed of it, the youngest.
+    /// The newest version of this key that a final read showed.
     last: Option<Version>,
 }
 
-/// What all answers say together.
+/// What the replies of a history prove about each acknowledged write.
 pub(super) struct Evidence<'o, 'a> {
     operations: &'o [Normal<'a>],
     keys: BTreeMap<StoreKey, OfKey>,
-    /// By write: where its parts are.
+    /// For each acknowledged write: the keys that it changed, and its index among the writes to each key.
     parts: Vec<Vec<(StoreKey, usize)>>,
-    /// Revisions of versions that final reads showed: of which key, and who read.
+    /// For each mod revision that a final read showed: the keys with that revision, and the index of the read.
     held: HashMap<i64, Vec<(StoreKey, usize)>>,
-    /// Writes of unknown outcome that final reads showed: revision and operation.
+    /// The writes with an unknown outcome that final reads showed, as pairs of revision and operation index.
     adopted: HashSet<(i64, usize)>,
-    /// By key and mark: a write of unknown outcome.
+    /// The operation index of each write with an unknown outcome, by key and unique value.
     unknown: HashMap<(StoreKey, i64), usize>,
-    /// No final read contradicts another one.
+    /// Whether the final reads agree with each other.
     pub agrees: bool,
 }
 
 impl OfKey {
-    /// Parts of these revisions, both included.
+    /// Returns the index range of this key's writes with revisions in `from..=to`.
     fn between(&self, from: i64, to: i64) -> Range<usize> {
         let begin = self.parts.partition_point(|part| part.revision < from);
         let end = self.parts.partition_point(|part| part.revision <= to);
         begin..end.max(begin)
     }
 
-    /// The part that made a version, if that is certain.
+    /// Returns the index of the write that produced a version, if it can be identified for certain.
     fn writer(&self, version: &Version) -> Option<usize> {
         let named = match &version.value {
             Value::Number(number) => self.by_mark.get(number),
@@ -162,7 +161,7 @@ impl<'o, 'a> Evidence<'o, 'a> {
         evidence
     }
 
-    /// Files the writes under their keys.
+    /// Indexes the writes by key.
     fn file(&mut self, writes: &[Acknowledged]) {
         for (at, normal) in self.operations.iter().enumerate() {
             let maybe = normal.fate == Fate::Maybe;
@@ -230,7 +229,7 @@ impl<'o, 'a> Evidence<'o, 'a> {
         }
     }
 
-    /// One key as it was after a revision.
+    /// Records the evidence from a read that found this version of a key, or its absence, at `revision`.
     fn version(&mut self, by: usize, revision: i64, key: StoreKey, found: Option<&Version>) {
         let Some(found) = found else {
             self.absent(by, revision, key);
@@ -249,19 +248,20 @@ impl<'o, 'a> Evidence<'o, 'a> {
         if let Some(own) = own {
             self.show(by, key, own, found.modified);
         }
-        // Where values do not tell whose they are, it may be any of this revision that leaves it.
+        // Values do not always identify their write. So contradict only those writes of this revision that cannot have
+        // produced the value.
         let another = |at: usize, part: &Part| own != Some(at) && !part.may_have_made(found);
         self.contradict_each(by, key, same, another);
         self.contradict_each(by, key, later, |at, _| own != Some(at));
-        // It exists since `create`, so nothing deleted it since; and where nobody deletes, nothing
-        // was there before.
+        // The key has existed since its create revision, so any delete after that is lost. If the key is never deleted,
+        // any write before its create revision is lost too.
         self.contradict(by, key, generation, |part| part.deletes);
         if !deletable {
             self.contradict_each(by, key, before, |at, _| own != Some(at));
         }
     }
 
-    /// A key that did not exist after a revision.
+    /// Records the evidence from a read that found a key absent at `revision`.
     fn absent(&mut self, by: usize, revision: i64, key: StoreKey) {
         let Some(of_key) = self.keys.get(&key).filter(|of_key| !of_key.maybe_deleted) else {
             return;
@@ -336,7 +336,7 @@ impl<'o, 'a> Evidence<'o, 'a> {
         });
     }
 
-    /// A version that an operation found.
+    /// Records a version that a final read found. Ignores other operations.
     fn hold(&mut self, by: usize, key: StoreKey, found: &Version) {
         if !self.operations[by].operation.last {
             return;
@@ -380,8 +380,8 @@ impl<'o, 'a> Evidence<'o, 'a> {
         self.contradict_each(by, key, range, |_, part| is_absent(part));
     }
 
-    /// What an operation found contradicts those parts of the range of which `is_absent` says so, if
-    /// they were acknowledged before it began.
+    /// Marks the writes in `range` as contradicted by operation `by`, if `is_absent` selects them and they were
+    /// acknowledged before that operation began.
     fn contradict_each(
         &mut self,
         by: usize,
@@ -391,9 +391,9 @@ impl<'o, 'a> Evidence<'o, 'a> {
     ) {
         let normal = &self.operations[by];
         let asked = normal.operation.invoked;
-        // What a serializable read shows is one node's view, which may be of a state given up since.
-        let tells = normal.linearizable || matches!(normal.fate, Fate::Done(_));
-        let Some(of_key) = self.keys.get_mut(&key).filter(|_| tells) else {
+        // A serializable read proves no loss: it shows one node's local state, which may be outdated.
+        let is_current = normal.linearizable || matches!(normal.fate, Fate::Done(_));
+        let Some(of_key) = self.keys.get_mut(&key).filter(|_| is_current) else {
             return;
         };
         for at in range {
@@ -409,17 +409,17 @@ impl<'o, 'a> Evidence<'o, 'a> {
         places.map(|(key, at)| &self.keys[key].parts[*at])
     }
 
-    /// Whether a write, or a part of it, is gone, and who proves it.
+    /// Returns the proof that a write is lost on at least one of its keys, if there is one.
     pub fn gone(&self, write: usize) -> Option<Proof> {
         self.parts(write).find_map(Part::gone).map(Proof::Answer)
     }
 
-    /// Whether final reads showed a write: what remains of it, if a part is gone.
+    /// Returns whether a final read showed a write on at least one of its keys.
     pub fn is_there(&self, write: usize) -> bool {
         self.parts(write).any(|part| part.shown_finally)
     }
 
-    /// The writes that final reads showed at a revision.
+    /// Returns the surviving writes whose revision the final reads confirm.
     pub fn anchors(&self, writes: &[Acknowledged]) -> Vec<Anchor> {
         let acknowledged = writes.iter().enumerate();
         let acknowledged = acknowledged
@@ -439,7 +439,8 @@ impl<'o, 'a> Evidence<'o, 'a> {
         acknowledged.chain(adopted).collect()
     }
 
-    /// Who found a key written at the revision of a write that does not write that key.
+    /// Returns a final read that found an unrelated key modified at this write's revision. Such a read proves that
+    /// another write has taken the revision.
     pub fn taken_by(&self, write: &Acknowledged) -> Option<usize> {
         let own = &self.operations[write.at].writes;
         let held = self.held.get(&write.revision)?.iter();
@@ -447,8 +448,8 @@ impl<'o, 'a> Evidence<'o, 'a> {
         others.next().map(|(_, by)| *by)
     }
 
-    /// How many writes must be gone because the version of a key counts fewer writes than were
-    /// acknowledged since it was created and are not known to be gone.
+    /// Returns a lower bound for further lost writes, from version counters. A key's final version must count all
+    /// acknowledged writes since its creation that are not already known to be lost.
     pub fn more_than_versions(&self, writes: &[Acknowledged], gone: &[Option<Proof>]) -> u64 {
         let excess = self.keys.values().filter_map(|of_key| {
             let last = of_key.last.as_ref()?;
@@ -459,7 +460,7 @@ impl<'o, 'a> Evidence<'o, 'a> {
             (kept.count() as i64).checked_sub(last.version)
         });
         let excess: i64 = excess.filter(|excess| *excess > 0).sum();
-        // One write may be missing in several keys.
+        // One lost write may be missing from several keys, so divide by the most keys that any write changes.
         let widest = writes
             .iter()
             .map(|write| self.operations[write.at].writes.len());
@@ -472,10 +473,10 @@ fn in_space(space: Space, key: u64) -> StoreKey {
     StoreKey { space, key }
 }
 
-/// What tells the writer of a value from all others.
+/// Returns the unique values that identify a write. Empty if the write has none.
 fn marks(op: &Op, effect: &Effect) -> Vec<i64> {
     match effect {
-        // Balances tell nothing of who made them.
+        // Account balances are not unique, so they do not identify a write.
         _ if matches!(op, Op::OpenAccounts { .. } | Op::Transfer { .. }) => Vec::new(),
         Effect::Put(Value::Number(number)) => vec![*number],
         Effect::Put(Value::List(list)) => list.last().copied().into_iter().collect(),

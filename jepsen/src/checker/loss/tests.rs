@@ -1,4 +1,4 @@
-//! Losses of a known size in histories of every workload, and none where nothing is lost.
+//! Tests the count of lost writes on simulated histories of every workload, with known losses and without losses.
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
@@ -12,7 +12,7 @@ fn simulation(workload: Workload, seed: u64, operations: usize, unknown: f64) ->
     Simulation {
         operations,
         clients: 10,
-        // A run gives sets and lists up before they grow long.
+        // A real run moves on to new sets and lists before they grow long. More keys imitate that.
         keys: match workload {
             Workload::Set | Workload::Append => 20 + operations as u64 / 100,
             _ => 10,
@@ -23,8 +23,7 @@ fn simulation(workload: Workload, seed: u64, operations: usize, unknown: f64) ->
     }
 }
 
-/// Takes writes away from a history and compares: exact, or at least nine tenths and called a lower
-/// bound.
+/// Simulates a store that loses writes, and asserts that the count is exact, or a lower bound of at least 90 %.
 #[track_caller]
 fn assert_counted(simulation: Simulation, losses: &[(usize, usize)]) -> Loss {
     let plan = losses
@@ -56,7 +55,7 @@ fn assert_counted(simulation: Simulation, losses: &[(usize, usize)]) -> Loss {
     loss
 }
 
-/// Ten losses from one write to five thousand. The load goes on for a while afterwards.
+/// Checks ten simulated losses of 1 to 5,000 writes. The load continues for a while after each loss.
 fn ten_losses(workload: Workload, acknowledged_share: f64) {
     for (number, writes) in [1, 2, 5, 17, 60, 200, 726, 998, 2_000, 5_000]
         .into_iter()
@@ -100,7 +99,7 @@ fn ten_losses_beside_stale_reads() {
     ten_losses(Workload::Stale, 0.35);
 }
 
-/// A store that is only late or of which not all is known has lost nothing.
+/// Stale reads and unknown outcomes must not count as lost writes.
 #[test]
 fn nothing_is_lost_in_a_good_history() {
     for workload in Workload::ALL {
@@ -113,18 +112,18 @@ fn nothing_is_lost_in_a_good_history() {
             let (history, truth) = simulation.lose(Vec::new());
             let loss = measure(&history, &[]);
             assert_eq!((loss.count, truth), (0, 0), "{simulation:?}: {loss:?}");
-            let told = matches!(
+            let is_countable = matches!(
                 workload,
                 Workload::Set | Workload::Append | Workload::Counter
             );
-            if told {
+            if is_countable {
                 assert_eq!(loss.certainty, Certainty::Exact, "{simulation:?}: {loss:?}");
             }
         }
     }
 }
 
-/// What one key holds in the end is not known if no node answered for it, whatever was read of the others.
+/// If a final read of one key fails on all nodes, the final reads are incomplete, even if all other keys were read.
 #[test]
 fn everything_was_read_only_if_each_read_was_answered() {
     let read_finally = |history: &History| measure(history, &[]).read_finally;
@@ -151,7 +150,7 @@ fn is_final(event: &Event) -> bool {
     matches!(&event.what, What::Client(client) if client.last)
 }
 
-/// A history of writes and reads of one key; each operation is over before the next one begins.
+/// Builds a history of sequential writes and reads of one key.
 #[derive(Default)]
 struct Script(History);
 
@@ -185,7 +184,7 @@ impl Script {
         self.ask(1, Op::Write { key: 1, value }, revision, Data::None, false)
     }
 
-    /// A read that finds what the writes at 2 and later made, the value being the revision.
+    /// Adds a read at `revision`. It assumes one write per revision from 2 on, whose value equals its revision.
     fn read(self, process: u64, revision: i64, last: bool) -> Self {
         let found = Version {
             value: Value::Number(revision),
@@ -208,7 +207,7 @@ impl Script {
 #[test]
 fn a_loss_that_only_late_reads_show_is_counted() {
     let script = Script::default().write(2, 2).write(3, 3).write(4, 4);
-    // What is read last is as of revision 2, by the only node that answers.
+    // Only one node responds, and its last read is at revision 2.
     let loss = script.read(1, 2, false).loss();
     assert_eq!((loss.count, loss.certainty), (2, Certainty::AtLeast));
     assert_eq!(loss.revisions, Some((3, 4)));
@@ -230,13 +229,13 @@ fn of_two_writes_at_one_revision_one_is_gone() {
     let loss = script.loss();
     assert_eq!((loss.count, loss.certainty), (1, Certainty::AtLeast));
     assert_eq!(loss.events, [3, 5]);
-    // The final read tells which; it is the second one's revision, and the first one's value.
+    // The final read shows which write survived: both have revision 3, and the key has the first write's value.
     let loss = script.read(1, 3, true).loss();
     assert_eq!((loss.count, loss.revisions), (1, Some((3, 3))));
 }
 
 #[test]
-fn what_the_nodes_no_longer_have_is_gone_whatever_was_read_before() {
+fn writes_above_the_final_revision_are_lost_despite_earlier_reads() {
     let script = Script::default().write(2, 2).write(3, 3).write(4, 4);
     let script = script.read(1, 4, true);
     let state = |revision| NodeState {
@@ -253,7 +252,7 @@ fn what_the_nodes_no_longer_have_is_gone_whatever_was_read_before() {
 }
 
 #[test]
-fn what_cannot_be_judged_is_not_called_a_number() {
+fn the_loss_of_an_empty_history_is_unknown() {
     let loss = measure(&History::default(), &[]);
     assert_eq!((loss.count, loss.certainty), (0, Certainty::Unknown));
     assert_eq!(loss.open, "no operation was answered");
@@ -262,8 +261,7 @@ fn what_cannot_be_judged_is_not_called_a_number() {
 mod slow {
     use super::*;
 
-    /// Several losses, at any time, with many unknown outcomes, with and without final reads: what is
-    /// called gone is gone.
+    /// The count never exceeds the true loss, even with several losses, many unknown outcomes, or no final reads.
     #[test]
     #[ignore = "slow"]
     fn never_more_is_counted_than_is_gone() {

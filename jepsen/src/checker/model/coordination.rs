@@ -1,15 +1,16 @@
-//! How the calls of watches, leases and locks count in the revision replay.
+//! Converts watch, lease and lock operations to the normal form for the revision checker.
 //!
-//! They have their own keys and checkers. The replay only needs to know which of them may make a revision. Each counts
-//! as one write of unknown outcome. A lease gets its keys at most once, so its end makes at most one revision. The grant
-//! stands for that revision, whether an unlock, a revocation or the expiry makes it.
+//! These operations have their own keys and checkers. The revision checker only needs to know which of them may create
+//! a revision, so each such operation counts as one write with an unknown outcome. A lease gets its keys at most once,
+//! so its end creates at most one revision. The grant accounts for that revision, whether it comes from an unlock, a
+//! revocation or the expiry.
 
 use super::{Effect, Fate, Normal, Space, StoreKey, Write};
 use crate::history::{Operation, Outcome, call::Call};
 
 pub(super) fn normal<'a>(operation: Operation<'a>, call: &Call) -> Normal<'a> {
     let may_write = match call {
-        // A client uses a lease only if its grant succeeded.
+        // A failed or unanswered grant accounts for no revision, because the client never uses that lease.
         Call::Grant { .. } => matches!(operation.outcome, Outcome::Ok(_)),
         Call::Change { .. }
         | Call::Attach { .. }

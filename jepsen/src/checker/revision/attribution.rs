@@ -1,9 +1,8 @@
-//! Whose is each version that was seen?
+//! Attributes each observed version of a key to the write that created it.
 //!
-//! A version seen at a revision belongs to the write acknowledged at that revision. If there is
-//! none, a write of unknown outcome must have made it, one that fits everything seen at that
-//! revision, and no write can have made two: a matching of revisions to writes, which is trivial
-//! where values are unique and is not for transfers of equal amounts.
+//! A version belongs to the write that was acknowledged at its revision. If there is none, it must come from a write
+//! with an unknown outcome that fits all observations of that revision. No write can create two revisions, so this is a
+//! bipartite matching of revisions to writes. It is trivial for unique values, but not for transfers of equal amounts.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -18,30 +17,31 @@ use crate::{
     history::Value,
 };
 
-/// A write known to have happened to a key.
+/// A write to a key at a known revision: it was acknowledged, or a read saw its version.
 #[derive(Clone, Debug)]
 pub(super) struct Point<'a> {
     pub revision: i64,
-    /// The key is gone afterwards.
+    /// Whether the write deleted the key.
     pub deletes: bool,
-    /// Who wrote; `None` if it was there before the run.
+    /// The index of the writing operation. `None` if the version is from before the run.
     pub writer: Option<usize>,
     pub sighting: Option<Sighting<'a>>,
 }
 
-/// The writes known to have happened.
+/// All writes whose revision is known.
 pub(super) struct Points<'a> {
-    /// By key, ascending by revision.
+    /// The known writes to each key, sorted by revision.
     pub keys: BTreeMap<StoreKey, Vec<Point<'a>>>,
-    /// Writes of unknown outcome that were seen, and where. A transfer may be one of several alike.
+    /// The revision of each write with an unknown outcome that a read saw, by operation index. Among equal transfers,
+    /// the choice is arbitrary.
     pub adopted: HashMap<usize, i64>,
-    /// Revisions of versions that have no business there and were told as anomalies.
+    /// The revisions of impossible versions that were already reported as anomalies.
     pub disputed: HashSet<i64>,
-    /// These versions. Readings of them are not judged any further.
+    /// The key and mod revision of each impossible version. Further reads of these versions are not checked.
     pub bad: HashSet<(StoreKey, i64)>,
 }
 
-/// Whether an effect can have made this value; of a shift, see [`Points::shifted`].
+/// Returns whether a write's effect can produce this value. [`Points::shifted`] checks the amount of a transfer.
 fn makes(effect: &Effect, value: &Value) -> bool {
     match (effect, value) {
         (Effect::Put(put), value) => put == value,
@@ -65,14 +65,14 @@ impl<'a> Points<'a> {
         points
     }
 
-    /// The last write to a key at or before a revision.
+    /// Returns the last known write to a key at or before a revision.
     pub fn last(&self, key: StoreKey, revision: i64) -> Option<&Point<'a>> {
         let points = self.keys.get(&key)?;
         points[..points.partition_point(|point| point.revision <= revision)].last()
     }
 
-    /// Makes the points of acknowledged writes and of what was there before. What is left are
-    /// versions without an acknowledged write, by revision.
+    /// Records the acknowledged writes and the versions from before the run. Returns the keys of the remaining observed
+    /// versions, which have no acknowledged write, by revision.
     fn place(
         &mut self,
         record: &Record<'a>,
@@ -109,7 +109,7 @@ impl<'a> Points<'a> {
                     {
                         point.sighting = Some(sighting.clone());
                     } else {
-                        self.accuse(record, key, sighting, report);
+                        self.report_impossible(record, key, sighting, report);
                     }
                 } else if revision <= record.base && !Self::named(record, key, sighting) {
                     points.entry(key).or_default().insert(
@@ -133,13 +133,12 @@ impl<'a> Points<'a> {
         loose
     }
 
-    /// Whether a write of the run bears the value that was seen, so that it cannot have been there
-    /// before.
+    /// Returns whether a write of this run has the observed value. If so, the version cannot be from before the run.
     fn named(record: &Record<'a>, key: StoreKey, sighting: &Sighting<'a>) -> bool {
         mark(&sighting.version.value).is_some_and(|mark| record.writers.contains_key(&(key, mark)))
     }
 
-    /// Finds a write of unknown outcome for each revision in `loose`.
+    /// Matches each observed revision that has no acknowledged write to a write with an unknown outcome.
     fn adopt(
         &mut self,
         record: &Record<'a>,
@@ -161,7 +160,7 @@ impl<'a> Points<'a> {
             } else if fit.is_empty() {
                 for (&key, own) in keys.iter().zip(&of_keys) {
                     if own.is_empty() {
-                        self.accuse(record, key, &sightings[&key][&revision], report);
+                        self.report_impossible(record, key, &sightings[&key][&revision], report);
                     } else {
                         self.dispute(key, revision);
                     }
@@ -178,9 +177,9 @@ impl<'a> Points<'a> {
                 let writer = candidates[at][0];
                 let other = revisions[owner[&writer]];
                 let (key, revision) = (loose[&revisions[at]][0], revisions[at]);
-                let witnesses = [
-                    sightings[&loose[&other][0]][&other].witness,
-                    sightings[&key][&revision].witness,
+                let observers = [
+                    sightings[&loose[&other][0]][&other].observer,
+                    sightings[&key][&revision].observer,
                 ];
                 for &key in &loose[&revision] {
                     self.dispute(key, revision);
@@ -189,14 +188,14 @@ impl<'a> Points<'a> {
                     "One write was seen at two revisions, {other} and {revision}: {}. Seen by: {}; \
                      {}.",
                     report.words(writer),
-                    report.words(witnesses[0]),
-                    report.words(witnesses[1]),
+                    report.words(observers[0]),
+                    report.words(observers[1]),
                 );
                 report.add(
                     "applied-twice",
                     (Some(key), revision),
                     explanation,
-                    &[writer, witnesses[0], witnesses[1]],
+                    &[writer, observers[0], observers[1]],
                     &[],
                 );
             }
@@ -208,7 +207,7 @@ impl<'a> Points<'a> {
                 let keys = |at: usize| record.operations[at].writes.iter().map(|write| write.key);
                 keys(*other).all(|key| keys(writer).any(|own| own == key))
             };
-            // Where several transfers fit, only what all of them write is known to be written.
+            // If several transfers fit this revision, record only the writes that all of them share.
             let certain = candidates[at].iter().all(same_keys);
             for write in &record.operations[writer].writes {
                 let sighting = sightings
@@ -229,7 +228,7 @@ impl<'a> Points<'a> {
         }
     }
 
-    /// Writes of unknown outcome that can have made what was seen of a key at a revision.
+    /// Returns the writes with an unknown outcome that can have created the observed version of a key.
     fn candidates(
         record: &Record<'a>,
         sightings: &Sightings<'a>,
@@ -258,7 +257,8 @@ impl<'a> Points<'a> {
             .collect()
     }
 
-    /// Whether a balance differs by the right amount from the one right before it, if that is known.
+    /// Returns whether a balance differs from the previous version by the transfer's amount. Returns true if the
+    /// previous version was not observed.
     fn shifted(
         sightings: &Sightings<'a>,
         key: StoreKey,
@@ -287,17 +287,17 @@ impl<'a> Points<'a> {
         sightings: &Sightings<'a>,
         report: &mut Report<'_, '_>,
     ) {
-        let witnesses: Vec<usize> = keys
+        let observers: Vec<usize> = keys
             .iter()
-            .map(|key| sightings[key][&revision].witness)
+            .map(|key| sightings[key][&revision].observer)
             .collect();
         for &key in keys {
             self.dispute(key, revision);
         }
         let seen: Vec<String> = keys
             .iter()
-            .zip(&witnesses)
-            .map(|(key, &witness)| format!("{key} in {}", report.words(witness)))
+            .zip(&observers)
+            .map(|(key, &observer)| format!("{key} in {}", report.words(observer)))
             .collect();
         let explanation = format!(
             "Versions of revision {revision} were seen that no single write can have made: {}.",
@@ -307,19 +307,19 @@ impl<'a> Points<'a> {
             "duplicate-revision",
             (None, revision),
             explanation,
-            &witnesses,
+            &observers,
             &[],
         );
     }
 
-    /// Takes a version out of all further judgement.
+    /// Excludes an impossible version from all further checks.
     fn dispute(&mut self, key: StoreKey, revision: i64) {
         self.bad.insert((key, revision));
         self.disputed.insert(revision);
     }
 
-    /// Tells why a version has no business at its revision.
-    fn accuse(
+    /// Reports a version that no write can have created at its revision.
+    fn report_impossible(
         &mut self,
         record: &Record<'a>,
         key: StoreKey,
@@ -332,14 +332,18 @@ impl<'a> Points<'a> {
         let explanation = format!(
             "{key} was seen with value {} and mod revision {revision}: {}. {}{}.",
             describe_value(&sighting.version.value),
-            report.words(sighting.witness),
+            report.words(sighting.observer),
             blame.why,
             blame
                 .writer
                 .map(|writer| format!(": {}", report.words(writer)))
                 .unwrap_or_default(),
         );
-        let involved: Vec<usize> = blame.writer.into_iter().chain([sighting.witness]).collect();
+        let involved: Vec<usize> = blame
+            .writer
+            .into_iter()
+            .chain([sighting.observer])
+            .collect();
         report.add(
             blame.name,
             (Some(key), revision),
@@ -350,7 +354,8 @@ impl<'a> Points<'a> {
     }
 }
 
-/// Finds a free writer for the revision numbered `at`, moving others if need be (Kuhn's matching).
+/// Finds an unmatched write for the revision with index `at`, and reassigns other writes if necessary (Kuhn's matching
+/// algorithm).
 fn match_one(
     at: usize,
     candidates: &[Vec<usize>],

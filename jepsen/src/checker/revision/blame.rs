@@ -1,4 +1,4 @@
-//! Why a value has no business where it was seen.
+//! Classifies a value that a read saw, but that no write can have created at that revision.
 
 use super::Record;
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     history::Value,
 };
 
-/// What identifies the writer of a value: the number, or the last element of a list.
+/// Returns the number that identifies a value's writer: the value itself, or the last element of a list.
 pub(super) fn mark(value: &Value) -> Option<i64> {
     match value {
         Value::Number(number) => Some(*number),
@@ -14,16 +14,16 @@ pub(super) fn mark(value: &Value) -> Option<i64> {
     }
 }
 
-/// Why a value is not possible where it was seen.
+/// The anomaly name and reason for a value that is impossible at the revision where it was seen.
 pub(super) struct Blame {
     pub name: &'static str,
     pub why: &'static str,
-    /// Who wrote the value, or tried to.
+    /// The index of the operation that wrote the value, or tried to.
     pub writer: Option<usize>,
 }
 
 impl Blame {
-    /// The blame for a value at a revision that no write can have made there.
+    /// Determines why no write can have created this value at `revision`.
     pub fn new(record: &Record<'_>, key: StoreKey, mark: Option<i64>, revision: i64) -> Self {
         let writers: &[usize] = mark
             .and_then(|mark| record.writers.get(&(key, mark)))
@@ -39,7 +39,7 @@ impl Blame {
             match record.fate(writer) {
                 Fate::Done(own) if own == revision => (
                     "wrong-read",
-                    "That is not what the write of this revision leaves",
+                    "The write at this revision produces a different value",
                     Some(writer),
                 ),
                 _ => (
@@ -52,7 +52,7 @@ impl Blame {
             if record.floor(writer) >= revision {
                 (
                     "future-read",
-                    "The write of this value began when this revision had already been told",
+                    "The write of this value began after a reply had already shown this revision",
                     Some(writer),
                 )
             } else if let Some(&other) = record.done.get(&revision) {
@@ -64,7 +64,7 @@ impl Blame {
             } else {
                 (
                     "future-read",
-                    "The write of this value can not have been seen by then",
+                    "The write of this value cannot have been visible by then",
                     Some(writer),
                 )
             }
@@ -75,7 +75,7 @@ impl Blame {
                 Some(writer),
             )
         } else {
-            ("phantom-value", "Nobody wrote this value", None)
+            ("phantom-value", "No client wrote this value", None)
         };
         Self { name, why, writer }
     }

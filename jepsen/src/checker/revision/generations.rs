@@ -1,10 +1,11 @@
-//! Create revisions and version counters: how many writes there were, seen or not.
+//! Checks create revisions and version counters against the number of writes.
 //!
-//! A version says how many writes its generation had up to it. Those with points are counted; the
-//! rest must be writes of unknown outcome that nobody saw, each at most once. A write can be counted
-//! on only if it began before the reply that needs it, and when no later revision had been told: of
-//! the writes in the order of their beginnings, always the first few. So it is enough that the demand
-//! up to each such number does not exceed it (Hall's condition for nested sets).
+//! A version counter gives the number of writes since the key was created. Writes with a known revision are counted
+//! directly. The rest must be *hidden* writes: writes with an unknown outcome that no read saw, each used at most once.
+//!
+//! A hidden write can explain a reply only if it began before that reply, and before any reply showed a later revision.
+//! So the usable hidden writes are always a prefix in invocation order. It is then enough to check that no prefix has
+//! to supply more writes than it contains (Hall's condition for nested sets).
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -17,28 +18,29 @@ use super::{
 };
 use crate::checker::model::{Effect, Fate, StoreKey};
 
-/// How many writes are named where one of several is missing.
+/// The maximum number of candidate writes that an explanation lists when one of them must be lost.
 const WRITES_NAMED_MAX: usize = 4;
 
-/// Writes of unknown outcome to a key that nobody saw, in the order of their beginnings.
+/// The writes to a key that have an unknown outcome and that no read saw, in invocation order.
 #[derive(Default)]
 struct Hidden {
     puts: Vec<usize>,
     deletes: Vec<usize>,
 }
 
-/// A demand for some writes of which the first few will do.
+/// A number of unobserved writes that must have taken effect to explain a reply.
 struct Claim {
-    /// How many of the hidden writes, from the first, can serve.
-    servants: usize,
+    /// The number of unobserved writes that began early enough to explain the reply. They are a prefix in invocation
+    /// order.
+    usable: usize,
     count: i64,
-    witness: usize,
+    observer: usize,
     revision: i64,
-    /// The write that must be gone, if it is a delete that is wanted.
+    /// If a delete is required: the revision of the write that the delete must have removed.
     after: i64,
 }
 
-/// Judges the counters of all versions seen, and the demands of the replay.
+/// Checks all observed version counters, and that the unobserved writes which the reads require can exist.
 pub(super) fn check<'a>(
     record: &Record<'a>,
     points: &Points<'a>,
@@ -93,56 +95,55 @@ struct Walk<'w, 'o, 'a> {
     points: &'w [Point<'a>],
     hidden: &'w Hidden,
     puts: Vec<Claim>,
-    /// By the revision of the write that must be gone.
+    /// The required deletes, by the revision of the write that each must have removed.
     deletes: BTreeMap<i64, Claim>,
 }
 
 impl<'a> Walk<'_, '_, 'a> {
-    /// How many of these writes, from the first, can have happened by a revision and been seen by an
-    /// event.
-    fn servants(&self, writes: &[usize], revision: i64, seen: u64) -> usize {
+    /// Returns how many of `writes`, from the first, can have taken effect by `revision` and before the event `seen`.
+    fn usable(&self, writes: &[usize], revision: i64, seen: u64) -> usize {
         let begun = writes.partition_point(|&at| self.record.invoked(at) < seen);
         let early = writes.partition_point(|&at| self.record.floor(at) < revision);
         begun.min(early)
     }
 
-    fn want_delete(&mut self, after: i64, by: i64, seen: u64, witness: usize) {
-        let servants = self.servants(&self.hidden.deletes, by, seen);
+    fn want_delete(&mut self, after: i64, by: i64, seen: u64, observer: usize) {
+        let usable = self.usable(&self.hidden.deletes, by, seen);
         let claim = Claim {
-            servants,
+            usable,
             count: 1,
-            witness,
+            observer,
             revision: by,
             after,
         };
         let known = self.deletes.entry(after).or_insert(Claim {
-            servants: usize::MAX,
+            usable: usize::MAX,
             ..claim
         });
-        if servants < known.servants {
+        if usable < known.usable {
             *known = claim;
         }
     }
 
-    fn want_puts(&mut self, count: i64, by: i64, seen: u64, witness: usize) {
+    fn want_puts(&mut self, count: i64, by: i64, seen: u64, observer: usize) {
         self.puts.push(Claim {
-            servants: self.servants(&self.hidden.puts, by, seen),
+            usable: self.usable(&self.hidden.puts, by, seen),
             count,
-            witness,
+            observer,
             revision: by,
             after: 0,
         });
     }
 
-    fn tell(&mut self, name: &'static str, revision: i64, what: &str, involved: &[usize]) {
+    fn add_anomaly(&mut self, name: &'static str, revision: i64, what: &str, involved: &[usize]) {
         let involved: Vec<usize> = involved
             .iter()
             .enumerate()
             .filter(|(place, at)| !involved[..*place].contains(at))
             .map(|(_, at)| *at)
             .collect();
-        let told: Vec<String> = involved.iter().map(|&at| self.report.words(at)).collect();
-        let explanation = format!("{} {what}: {}.", self.key, told.join("; "));
+        let described: Vec<String> = involved.iter().map(|&at| self.report.words(at)).collect();
+        let explanation = format!("{} {what}: {}.", self.key, described.join("; "));
         self.report.add(
             name,
             (Some(self.key), revision),
@@ -159,7 +160,7 @@ impl<'a> Walk<'_, '_, 'a> {
             let Some(sighting) = &point.sighting else {
                 continue;
             };
-            // What was written before the run is not known in full.
+            // Skip versions from before the run, because the writes that created them are unknown.
             if point.revision > self.record.base {
                 self.counter(at, sighting, before);
             }
@@ -176,8 +177,8 @@ impl<'a> Walk<'_, '_, 'a> {
         let points = self.points;
         let revision = points[at].revision;
         let (create, counter) = (sighting.version.create, sighting.version.version);
-        let own = sighting.witness;
-        // The points of its generation that are not counted yet, and how far the counter was.
+        let own = sighting.observer;
+        // Find the first write of this generation that is not counted yet, and the version counter before it.
         let born = points.partition_point(|point| point.revision < create);
         let (from, counted) = match before {
             Some((last, seen)) if seen.version.create == create => (last + 1, seen.version.version),
@@ -186,11 +187,11 @@ impl<'a> Walk<'_, '_, 'a> {
                     "has create revision {create} at revision {revision}, but {} at revision {}",
                     seen.version.create, points[last].revision
                 );
-                self.tell(
+                self.add_anomaly(
                     "wrong-version-counter",
                     revision,
                     &what,
-                    &[seen.witness, own],
+                    &[seen.observer, own],
                 );
                 return;
             }
@@ -205,7 +206,7 @@ impl<'a> Walk<'_, '_, 'a> {
                 delete.revision
             );
             let involved: Vec<usize> = delete.writer.into_iter().chain([own]).collect();
-            self.tell("lost-write", delete.revision, &what, &involved);
+            self.add_anomaly("lost-write", delete.revision, &what, &involved);
             return;
         }
         let least = counted + between.len() as i64 + 1;
@@ -227,12 +228,12 @@ impl<'a> Walk<'_, '_, 'a> {
             };
             let involved: Vec<usize> = before
                 .filter(|_| !whole)
-                .map(|(_, seen)| seen.witness)
+                .map(|(_, seen)| seen.observer)
                 .into_iter()
                 .chain(acknowledged)
                 .chain([own])
                 .collect();
-            self.tell(name, revision, &what, &involved);
+            self.add_anomaly(name, revision, &what, &involved);
             return;
         }
         let excess = counter - least;
@@ -250,7 +251,7 @@ impl<'a> Walk<'_, '_, 'a> {
                 "has version {counter} at revision {revision}, and all these writes are known, but \
                  none at its create revision {create}"
             );
-            self.tell("wrong-version-counter", revision, &what, &[own]);
+            self.add_anomaly("wrong-version-counter", revision, &what, &[own]);
             return;
         }
         if excess > 0 {
@@ -265,8 +266,8 @@ impl<'a> Walk<'_, '_, 'a> {
 
     fn demands(&mut self, deletes: &[&Demand], puts: &[&Demand]) {
         for demand in puts {
-            let seen = self.record.completed(demand.witness);
-            self.want_puts(1, demand.by, seen, demand.witness);
+            let seen = self.record.completed(demand.observer);
+            self.want_puts(1, demand.by, seen, demand.observer);
         }
         for demand in deletes {
             let next = self
@@ -279,21 +280,21 @@ impl<'a> Walk<'_, '_, 'a> {
                 && later.version.create <= demand.after
             {
                 let what = format!(
-                    "was absent at revision {}, but what it held at revision {} had been created at \
+                    "was absent at revision {}, but its version of revision {} was created at \
                      revision {}, before that",
                     demand.by, later.version.modified, later.version.create
                 );
-                let witness = later.witness;
+                let observer = later.observer;
                 let name = self.gone(demand.after).0;
-                self.tell(name, demand.by, &what, &[demand.witness, witness]);
+                self.add_anomaly(name, demand.by, &what, &[demand.observer, observer]);
             } else {
-                let seen = self.record.completed(demand.witness);
-                self.want_delete(demand.after, demand.by, seen, demand.witness);
+                let seen = self.record.completed(demand.observer);
+                self.want_delete(demand.after, demand.by, seen, demand.observer);
             }
         }
     }
 
-    /// What it means that the write at a revision is gone, and who knows of that write.
+    /// Returns the anomaly name for a write that has disappeared, and an operation that proves that the write existed.
     fn gone(&self, revision: i64) -> (&'static str, Option<usize>) {
         let point = self
             .points
@@ -309,31 +310,31 @@ impl<'a> Walk<'_, '_, 'a> {
                 point
                     .sighting
                     .as_ref()
-                    .map(|sighting| sighting.witness)
+                    .map(|sighting| sighting.observer)
                     .or(writer),
             ),
         }
     }
 
-    /// Holds the claims against the writes that can serve them.
+    /// Reports each requirement for unobserved writes that the writes with an unknown outcome cannot satisfy.
     fn settle(&mut self) {
         let mut taken = 0;
         let mut puts = std::mem::take(&mut self.puts);
-        puts.sort_by_key(|claim| (claim.servants, claim.revision));
+        puts.sort_by_key(|claim| (claim.usable, claim.revision));
         for claim in puts {
-            if taken + claim.count > claim.servants as i64 {
+            if taken + claim.count > claim.usable as i64 {
                 let what = format!(
-                    "needs {} more writes by revision {} than are known, and only {} of unknown \
-                     outcome can serve",
+                    "needs {} more writes by revision {} than are known, but only {} with an unknown \
+                     outcome can have happened by then",
                     claim.count,
                     claim.revision,
-                    claim.servants as i64 - taken,
+                    claim.usable as i64 - taken,
                 );
-                self.tell(
+                self.add_anomaly(
                     "wrong-version-counter",
                     claim.revision,
                     &what,
-                    &[claim.witness],
+                    &[claim.observer],
                 );
             } else {
                 taken += claim.count;
@@ -341,17 +342,17 @@ impl<'a> Walk<'_, '_, 'a> {
         }
         let mut taken = 0;
         let mut deletes: Vec<Claim> = std::mem::take(&mut self.deletes).into_values().collect();
-        deletes.sort_by_key(|claim| (claim.servants, claim.revision));
+        deletes.sort_by_key(|claim| (claim.usable, claim.revision));
         for claim in deletes {
-            if taken + 1 > claim.servants {
+            if taken + 1 > claim.usable {
                 let (name, known) = self.gone(claim.after);
                 let what = format!(
                     "was written at revision {} and gone by revision {}, but no delete of it can have \
                      happened in between",
                     claim.after, claim.revision,
                 );
-                let involved: Vec<usize> = known.into_iter().chain([claim.witness]).collect();
-                self.tell(name, claim.after, &what, &involved);
+                let involved: Vec<usize> = known.into_iter().chain([claim.observer]).collect();
+                self.add_anomaly(name, claim.after, &what, &involved);
             } else {
                 taken += 1;
             }

@@ -1,9 +1,9 @@
-//! Lists that transactions append to, by what they held.
+//! Checks the contents of lists against the revisions of their appends.
 //!
-//! The reply of a transaction tells what a list held, and no revision of it. But lists only grow, so
-//! each reading of one must begin with the reading at the revision before it, and what was added is
-//! told apart by its elements: those acknowledged between the two revisions, all of them and in
-//! order, and between them any of unknown outcome, whole and once. Lists begin empty.
+//! A transaction's reply shows the elements of a list, but not its mod revision. Lists start empty and only grow. So in
+//! revision order, each read of a list must be a prefix of the next. The new elements must be all appends acknowledged
+//! between the two revisions, in order. Appends with an unknown outcome may appear among them, each complete and at
+//! most once.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -13,30 +13,30 @@ use crate::{
     history::{Value, Version},
 };
 
-/// What a list held after a revision, by an operation.
+/// The elements of a list at a revision, and the operation that read them.
 #[derive(Clone, Copy)]
 struct Listed<'a> {
     revision: i64,
     list: &'a [i64],
-    witness: usize,
+    observer: usize,
 }
 
-/// A write of unknown outcome to a list, told by a reading to have happened or not.
+/// A read of a list that shows whether an append with an unknown outcome had taken effect.
 struct Glimpse {
     revision: i64,
-    witness: usize,
+    observer: usize,
 }
 
-/// What the readings say of a write of unknown outcome to several lists.
+/// The reads that bound the revision of a multi-list transaction with an unknown outcome.
 #[derive(Default)]
 struct Halves {
-    /// The earliest reading it is in.
+    /// The earliest read that shows the transaction's appends.
     shown: Option<Glimpse>,
-    /// The latest reading it is not in.
+    /// The latest read that does not show the transaction's appends.
     hidden: Option<Glimpse>,
 }
 
-/// Judges what was read of lists.
+/// Checks all reads of lists.
 pub(super) fn check<'a>(record: &Record<'a>, report: &mut Report<'_, 'a>) {
     let mut appends: BTreeMap<StoreKey, Vec<usize>> = BTreeMap::new();
     let mut others: Vec<StoreKey> = Vec::new();
@@ -61,7 +61,7 @@ pub(super) fn check<'a>(record: &Record<'a>, report: &mut Report<'_, 'a>) {
             readings.entry(key).or_default().push(Listed {
                 revision,
                 list,
-                witness: at,
+                observer: at,
             });
         };
         for reading in &normal.readings {
@@ -93,7 +93,7 @@ pub(super) fn check<'a>(record: &Record<'a>, report: &mut Report<'_, 'a>) {
         let mut before = Listed {
             revision: 0,
             list: &[],
-            witness: usize::MAX,
+            observer: usize::MAX,
         };
         for reading in readings {
             if growth.compare(before, reading) {
@@ -110,7 +110,7 @@ pub(super) fn check<'a>(record: &Record<'a>, report: &mut Report<'_, 'a>) {
                 Some((_, hidden)) => *hidden,
                 None => before,
             };
-            if hidden.witness != usize::MAX
+            if hidden.observer != usize::MAX
                 && halves
                     .hidden
                     .as_ref()
@@ -118,7 +118,7 @@ pub(super) fn check<'a>(record: &Record<'a>, report: &mut Report<'_, 'a>) {
             {
                 halves.hidden = Some(Glimpse {
                     revision: hidden.revision,
-                    witness: hidden.witness,
+                    observer: hidden.observer,
                 });
             }
             if let Some((shown, _)) = shown
@@ -129,7 +129,7 @@ pub(super) fn check<'a>(record: &Record<'a>, report: &mut Report<'_, 'a>) {
             {
                 halves.shown = Some(Glimpse {
                     revision: shown.revision,
-                    witness: shown.witness,
+                    observer: shown.observer,
                 });
             }
         }
@@ -146,15 +146,15 @@ pub(super) fn check<'a>(record: &Record<'a>, report: &mut Report<'_, 'a>) {
                 shown.revision,
                 hidden.revision,
                 report.words(at),
-                report.words(shown.witness),
-                report.words(hidden.witness),
+                report.words(shown.observer),
+                report.words(hidden.observer),
             );
             report.add(
                 "wrong-read",
                 (None, at as i64),
                 explanation,
-                &[at, shown.witness, hidden.witness],
-                &[(at, shown.witness, "wr"), (hidden.witness, at, "rw")],
+                &[at, shown.observer, hidden.observer],
+                &[(at, shown.observer, "wr"), (hidden.observer, at, "rw")],
             );
         }
     }
@@ -164,9 +164,9 @@ struct Growth<'g, 'o, 'a> {
     record: &'g Record<'a>,
     report: &'g mut Report<'o, 'a>,
     key: StoreKey,
-    /// Acknowledged appends, ascending by revision.
+    /// The revision and operation index of each acknowledged append, sorted by revision.
     done: Vec<(i64, usize)>,
-    /// Appends of unknown outcome: the first reading each is in, and the one before that.
+    /// For each observed append with an unknown outcome: the first read that shows it, and the read before that.
     shown: HashMap<usize, (Listed<'a>, Listed<'a>)>,
 }
 
@@ -194,9 +194,9 @@ impl<'g, 'o, 'a> Growth<'g, 'o, 'a> {
         }
     }
 
-    fn tell(&mut self, name: &'static str, about: i64, what: &str, involved: &[usize]) {
-        let told: Vec<String> = involved.iter().map(|&at| self.report.words(at)).collect();
-        let explanation = format!("The list of {} {what}: {}.", self.key, told.join("; "));
+    fn add_anomaly(&mut self, name: &'static str, about: i64, what: &str, involved: &[usize]) {
+        let described: Vec<String> = involved.iter().map(|&at| self.report.words(at)).collect();
+        let explanation = format!("The list of {} {what}: {}.", self.key, described.join("; "));
         self.report
             .add(name, (Some(self.key), about), explanation, involved, &[]);
     }
@@ -217,7 +217,8 @@ impl<'g, 'o, 'a> Growth<'g, 'o, 'a> {
         }
     }
 
-    /// Tells of elements that no list can hold: of nobody, of a write that failed, or twice.
+    /// Reports elements that were never appended, whose append failed, or that appear twice. Returns whether there are
+    /// any.
     fn impossible(&mut self, now: Listed<'a>) -> bool {
         let mut seen = HashSet::new();
         let mut found = false;
@@ -225,20 +226,20 @@ impl<'g, 'o, 'a> Growth<'g, 'o, 'a> {
             let held = format!("held {element} at revision {}", now.revision);
             let writer = self.writer(element);
             let (name, what) = match writer.map(|writer| self.record.fate(writer)) {
-                None => ("phantom-value", "which nobody appended"),
+                None => ("phantom-value", "which no client appended"),
                 Some(Fate::Never) => ("failed-write-seen", "but appending it had failed"),
                 Some(_) if !seen.insert(element) => ("applied-twice", "twice"),
                 Some(_) => continue,
             };
-            let involved: Vec<usize> = writer.into_iter().chain([now.witness]).collect();
-            self.tell(name, element, &format!("{held}, {what}"), &involved);
+            let involved: Vec<usize> = writer.into_iter().chain([now.observer]).collect();
+            self.add_anomaly(name, element, &format!("{held}, {what}"), &involved);
             found = true;
         }
         found
     }
 
-    /// Judges a reading by the one before it in the order of revisions. Whether the next can be
-    /// judged by this one.
+    /// Compares a read of a list with the previous read in revision order. Returns whether the next read can be
+    /// compared with this one.
     fn compare(&mut self, before: Listed<'a>, now: Listed<'a>) -> bool {
         let kept = before
             .list
@@ -268,22 +269,22 @@ impl<'g, 'o, 'a> Growth<'g, 'o, 'a> {
             );
             let involved: Vec<usize> = writer
                 .into_iter()
-                .chain([before.witness, now.witness])
+                .chain([before.observer, now.observer])
                 .collect();
-            self.tell(name, gone, &what, &involved);
+            self.add_anomaly(name, gone, &what, &involved);
             return true;
         }
-        if before.revision == now.revision && now.list.len() > kept && before.witness != usize::MAX
+        if before.revision == now.revision && now.list.len() > kept && before.observer != usize::MAX
         {
             let what = format!(
-                "was told in two ways at revision {}: with and without {}",
+                "was read in two ways at revision {}: with and without {}",
                 now.revision, now.list[kept]
             );
-            self.tell(
+            self.add_anomaly(
                 "wrong-read",
                 now.list[kept],
                 &what,
-                &[before.witness, now.witness],
+                &[before.observer, now.observer],
             );
             return true;
         }
@@ -291,7 +292,7 @@ impl<'g, 'o, 'a> Growth<'g, 'o, 'a> {
         true
     }
 
-    /// Judges the elements from `at` on, of which each has one writer that did not fail.
+    /// Checks the new elements of a list, from index `at` on. Each of them must have a writer that did not fail.
     fn added(&mut self, mut at: usize, before: Listed<'a>, now: Listed<'a>) {
         let from = self
             .done
@@ -305,28 +306,28 @@ impl<'g, 'o, 'a> Growth<'g, 'o, 'a> {
             let held = format!("held {element} at revision {}", now.revision);
             let writer = self
                 .writer(element)
-                .expect("elements of nobody were refused before");
-            let involved = [writer, now.witness];
+                .expect("phantom elements were reported earlier");
+            let involved = [writer, now.observer];
             let elements = self.elements(writer);
             let whole = now.list[at..].starts_with(elements);
             match self.record.fate(writer) {
                 Fate::Never | Fate::Maybe => {
-                    let seen = self.record.completed(now.witness);
+                    let seen = self.record.completed(now.observer);
                     if !self.record.possible(writer, now.revision, seen) {
                         let what = format!("{held}, which cannot have been appended by then");
-                        self.tell("future-read", element, &what, &involved);
+                        self.add_anomaly("future-read", element, &what, &involved);
                     }
                     self.shown.entry(writer).or_insert((now, before));
                 }
                 Fate::Done(revision) if revision > now.revision => {
                     let what = format!("{held}, but it was appended at revision {revision}");
-                    self.tell("future-read", element, &what, &involved);
+                    self.add_anomaly("future-read", element, &what, &involved);
                 }
                 Fate::Done(revision) => {
                     let place = expected[next..].iter().position(|&(_, at)| at == writer);
                     let Some(place) = place else {
                         let what = format!("{held}, not in the place of its revision {revision}");
-                        self.tell("wrong-read", element, &what, &involved);
+                        self.add_anomaly("wrong-read", element, &what, &involved);
                         at += 1;
                         continue;
                     };
@@ -339,8 +340,9 @@ impl<'g, 'o, 'a> Growth<'g, 'o, 'a> {
             if whole {
                 at += elements.len();
             } else {
-                let what = format!("{held}, but not {elements:?}, as it was appended");
-                self.tell("wrong-read", element, &what, &involved);
+                let what =
+                    format!("{held}, but not all of {elements:?}, which were appended together");
+                self.add_anomaly("wrong-read", element, &what, &involved);
                 at += 1;
             }
         }
@@ -349,7 +351,7 @@ impl<'g, 'o, 'a> Growth<'g, 'o, 'a> {
         }
     }
 
-    /// An acknowledged append is not where it must be in a reading.
+    /// Reports an acknowledged append that is missing or misplaced in a read.
     fn skipped(&mut self, writer: usize, now: Listed<'a>) {
         let elements = self.elements(writer);
         let first = elements.first().copied().unwrap_or_default();
@@ -362,6 +364,6 @@ impl<'g, 'o, 'a> Growth<'g, 'o, 'a> {
             "does not hold {elements:?} {what} at revision {}",
             now.revision
         );
-        self.tell(name, first, &what, &[writer, now.witness]);
+        self.add_anomaly(name, first, &what, &[writer, now.observer]);
     }
 }

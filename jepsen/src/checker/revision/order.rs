@@ -1,12 +1,12 @@
-//! Order in time against order of revisions.
+//! Checks that the order of revisions agrees with real-time order.
 //!
-//! One wrong revision contradicts everything that comes after it. Of these contradictions only the
-//! first is told.
+//! One wrong revision contradicts all later operations. Only the first contradiction is reported.
 
 use super::{Record, attribution::Points, report::Report};
 use crate::checker::model::{Fate, Normal};
 
-/// For each operation, the largest revision in a reply that came before it began, and whose.
+/// Returns, for each operation, the highest revision in any reply before its invocation, and the operation with that
+/// reply.
 pub(super) fn floors(operations: &[Normal<'_>]) -> Vec<Option<(i64, usize)>> {
     let mut replies: Vec<(u64, i64, usize)> = operations
         .iter()
@@ -17,7 +17,8 @@ pub(super) fn floors(operations: &[Normal<'_>]) -> Vec<Option<(i64, usize)>> {
     highest_before(operations, &replies)
 }
 
-/// The highest revision before each operation, counting some replies only, given by completion.
+/// Returns, for each operation, the highest revision among the `replies` that arrived before its invocation. `replies`
+/// must be sorted by completion.
 fn highest_before(
     operations: &[Normal<'_>],
     replies: &[(u64, i64, usize)],
@@ -40,7 +41,7 @@ fn highest_before(
         .collect()
 }
 
-/// Two writes at one revision, writes in the wrong order, and reads of the past.
+/// Reports duplicate revisions, writes whose revisions contradict real-time order, and stale linearizable reads.
 pub(super) fn check(record: &Record<'_>, report: &mut Report<'_, '_>) {
     let mut writes: Vec<(u64, i64, usize)> = Vec::new();
     for (at, normal) in record.operations.iter().enumerate() {
@@ -73,7 +74,7 @@ pub(super) fn check(record: &Record<'_>, report: &mut Report<'_, '_>) {
                 && before > revision
             {
                 let explanation = format!(
-                    "A write that was over before another began has the larger revision, {before} > \
+                    "A write that completed before another began has the higher revision, {before} > \
                      {revision}: first {}; then {}.",
                     report.words(earlier),
                     report.words(at),
@@ -90,7 +91,7 @@ pub(super) fn check(record: &Record<'_>, report: &mut Report<'_, '_>) {
                 && !matches!(record.fate(earlier), Fate::Done(_))
             {
                 let explanation = format!(
-                    "A reply told of revision {before} before the write began that made revision \
+                    "A reply showed revision {before} before the start of the write that made revision \
                      {revision}: first {}; then {}.",
                     report.words(earlier),
                     report.words(at),
@@ -111,7 +112,7 @@ pub(super) fn check(record: &Record<'_>, report: &mut Report<'_, '_>) {
         {
             let explanation = format!(
                 "A linearizable read was answered as of revision {header}, though revision {before} \
-                 had been told before it began: first {}; then {}.",
+                 had been seen before it began: first {}; then {}.",
                 report.words(earlier),
                 report.words(at),
             );
@@ -126,11 +127,10 @@ pub(super) fn check(record: &Record<'_>, report: &mut Report<'_, '_>) {
     }
 }
 
-/// Revisions that were told of but that no write can have made, or none yet.
+/// Reports revisions in reply headers that no write can have created by that time.
 ///
-/// From the first reply on, each revision is made by a write of the history. Of those up to a told
-/// one, some are known by their writes; the others must be writes of unknown outcome, each at most
-/// once, that had begun by then.
+/// After the first reply, each revision must come from a write in the history. A revision without a known write needs a
+/// write with an unknown outcome that had already begun. Each such write explains at most one revision.
 pub(super) fn check_revisions(
     record: &Record<'_>,
     points: &Points<'_>,
@@ -146,7 +146,7 @@ pub(super) fn check_revisions(
         .collect();
     known.sort_unstable();
     known.dedup();
-    // Operations are in the order of their invocations.
+    // This list is sorted, because operations are in the order of their invocations.
     let open: Vec<u64> = record
         .operations
         .iter()
@@ -176,19 +176,19 @@ pub(super) fn check_revisions(
             (
                 "unexplained-revision",
                 "A write took effect more than once, one that failed took effect after all, or the \
-                 counter of revisions is wrong.",
+                 revision counter is wrong.",
             )
         } else {
             ("future-read", "The others began only later.")
         };
         let explanation = format!(
-            "The header of a reply tells of revision {header}: {}. Of the {all} revisions since {}, \
-             the first that was told, {explained} are those of known writes, and at most {begun} can \
-             be those of writes of unknown outcome that had begun. {end}",
+            "The header of a reply has revision {header}: {}. Of the {all} revisions since {}, \
+             the first observed one, {explained} belong to known writes, and at most {begun} can \
+             belong to writes with an unknown outcome that had begun. {end}",
             report.words(at),
             record.base,
         );
-        // One gap is in all later headers, too.
+        // A gap also appears in all later headers. The constant key makes the report keep only the first.
         report.add(name, (None, 0), explanation, &[at], &[]);
     }
 }

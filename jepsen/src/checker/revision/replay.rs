@@ -1,4 +1,4 @@
-//! Each reading against the state at its revision.
+//! Checks each read against the known writes up to its revision.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -15,30 +15,30 @@ use crate::{
     history::{Data, Op, Outcome, Value, Version},
 };
 
-/// A write nobody has told of that must have happened for a reading to be right.
+/// An unobserved write that must have taken effect for a read to be correct.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demand {
     pub key: StoreKey,
-    /// After the write at this revision; 0 for the beginning.
+    /// The write must come after this revision; 0 if there is no lower bound.
     pub after: i64,
-    /// At this revision at the latest.
+    /// The highest revision that the write can have.
     pub by: i64,
-    /// Whose reading it is.
-    pub witness: usize,
+    /// The index of the operation whose read requires the write.
+    pub observer: usize,
 }
 
-/// All of them.
+/// All unobserved writes that the reads require.
 #[derive(Default)]
 pub(super) struct Demands {
-    /// A delete.
+    /// The deletes that must have happened, because a read found a key absent.
     pub deletes: Vec<Demand>,
-    /// A write that leaves something.
+    /// The puts that must have happened, because an operation found a key present.
     pub puts: Vec<Demand>,
 }
 
-/// How many keys of a space are known to exist after each revision.
+/// The number of keys in a key space that are known to exist at each revision.
 struct Population {
-    /// Ascending by revision: how many from then on.
+    /// Pairs of a revision and the number of keys from that revision on, sorted by revision.
     counts: Vec<(i64, i64)>,
 }
 
@@ -83,7 +83,7 @@ struct Replay<'r, 'o, 'a> {
     demands: Demands,
 }
 
-/// Judges every reading but those of lists without a version.
+/// Checks all reads except those that show only a list's elements. Returns the unobserved writes that they require.
 pub(super) fn check<'a>(
     record: &Record<'a>,
     points: &Points<'a>,
@@ -128,14 +128,14 @@ pub(super) fn check<'a>(
 }
 
 impl<'a> Replay<'_, '_, 'a> {
-    /// A reading that a later write than `seen` should be in.
+    /// Reports a read that does not reflect the write `point`. `seen` describes what the read found instead.
     fn missed(&mut self, at: usize, key: StoreKey, point: &Point<'a>, revision: i64, seen: &str) {
         let acknowledged = point
             .writer
             .filter(|&writer| matches!(self.record.fate(writer), Fate::Done(_)));
         let (name, by) = match (acknowledged, point.writer, &point.sighting) {
             (Some(writer), _, _) => ("lost-write", Some(writer)),
-            (None, _, Some(sighting)) => ("wrong-read", Some(sighting.witness)),
+            (None, _, Some(sighting)) => ("wrong-read", Some(sighting.observer)),
             (None, writer, None) => ("wrong-read", writer),
         };
         let known = match by {
@@ -179,16 +179,16 @@ impl<'a> Replay<'_, '_, 'a> {
                 key,
                 after: point.revision,
                 by: revision,
-                witness: at,
+                observer: at,
             }),
             _ => {}
         }
     }
 
-    /// A compare-and-set was refused though it found what it asked for.
+    /// Reports a compare-and-set that failed although the key had the expected value.
     fn refused(&mut self, at: usize, key: StoreKey, revision: i64) {
         let explanation = format!(
-            "A compare-and-set of {key} was refused though it found what it asked for: {}.",
+            "A compare-and-set of {key} was refused although the key had the expected value: {}.",
             self.report.words(at),
         );
         self.report
@@ -205,12 +205,12 @@ impl<'a> Replay<'_, '_, 'a> {
                 key,
                 after: last.map_or(0, |point| point.revision),
                 by: revision,
-                witness: at,
+                observer: at,
             });
         }
     }
 
-    /// A compare-and-set found this value, whatever its revision.
+    /// Checks that the key can have had the value that a successful compare-and-set expected.
     fn value(&mut self, at: usize, key: StoreKey, revision: i64, value: i64) {
         let last = self.points.last(key, revision);
         if last.is_some_and(|point| self.value_of(key, point) == Some(Value::Number(value))) {
@@ -224,7 +224,7 @@ impl<'a> Replay<'_, '_, 'a> {
                     && !self.points.adopted.contains_key(&writer)
             })
         });
-        // What was there before the run may never have been seen.
+        // The value may come from an unobserved write, or from before the run.
         if hidden || (writers.is_none() && last.is_none() && self.record.began_late()) {
             return;
         }
@@ -268,7 +268,7 @@ impl<'a> Replay<'_, '_, 'a> {
             .add(name, (Some(key), revision), explanation, &involved, &[]);
     }
 
-    /// What a point leaves, if that is known.
+    /// Returns the value that a write stored, if it is known.
     fn value_of(&self, key: StoreKey, point: &Point<'a>) -> Option<Value> {
         if let Some(sighting) = &point.sighting {
             return Some(sighting.version.value.clone());
@@ -308,8 +308,8 @@ impl<'a> Replay<'_, '_, 'a> {
         }
     }
 
-    /// Each version of a chain was the newest one before the next. Deletes between generations are
-    /// not in it, so what it says of a revision is only which write that leaves something was last.
+    /// Checks a read of all versions of a key: each version must be the latest put before the next version. Deletes are
+    /// ignored, because such a read does not list them.
     fn chain(&mut self, at: usize, chain: &ChainReading<'_>) {
         let key = chain.key;
         let Some(newest) = chain.versions.first() else {

@@ -1,4 +1,4 @@
-//! Anomalies of one check, each fact told once.
+//! Collects the anomalies of the revision checker and drops duplicates.
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,7 +10,7 @@ use crate::checker::{
 /// Anomalies found so far.
 pub(super) struct Report<'o, 'a> {
     operations: &'o [Normal<'a>],
-    told: HashSet<(&'static str, Option<StoreKey>, i64)>,
+    reported: HashSet<(&'static str, Option<StoreKey>, i64)>,
     anomalies: Vec<Anomaly>,
 }
 
@@ -18,19 +18,18 @@ impl<'o, 'a> Report<'o, 'a> {
     pub fn new(operations: &'o [Normal<'a>]) -> Self {
         Self {
             operations,
-            told: HashSet::new(),
+            reported: HashSet::new(),
             anomalies: Vec::new(),
         }
     }
 
-    /// An operation in words.
+    /// Describes the operation with this index.
     pub fn words(&self, operation: usize) -> String {
         describe(&self.operations[operation].operation)
     }
 
-    /// Records a contradiction between these operations. `key` and `revision` say what it is about:
-    /// a second one of the same name about the same is not told. `order` names pairs of operations
-    /// of which the first must come before the second, and why.
+    /// Records an anomaly that involves `operations`, unless one with the same name, key and revision was already
+    /// recorded. Each entry of `order` is an edge: the earlier operation, the later operation and a label.
     pub fn add(
         &mut self,
         name: &'static str,
@@ -39,7 +38,7 @@ impl<'o, 'a> Report<'o, 'a> {
         operations: &[usize],
         order: &[(usize, usize, &str)],
     ) {
-        if !self.told.insert((name, key, revision)) {
+        if !self.reported.insert((name, key, revision)) {
             return;
         }
         let mut events: Vec<u64> = operations
@@ -68,8 +67,8 @@ impl<'o, 'a> Report<'o, 'a> {
         });
     }
 
-    /// The finding. It spells out the smallest proof of each name before a second one of any, so that
-    /// one mistake that shows a hundred times does not hide another.
+    /// Returns the finding. It keeps the shortest proof of each kind of anomaly before a second proof of any kind, so
+    /// that a frequent anomaly cannot hide a rare one.
     pub fn finding(mut self, checker: &str, summary: String) -> Finding {
         let found = self.anomalies.len() as u64;
         self.anomalies

@@ -1,4 +1,4 @@
-//! The versions of keys that replies tell of.
+//! Collects the versions of keys that appear in replies.
 
 use std::{
     borrow::Cow,
@@ -15,20 +15,20 @@ use crate::{
     history::Version,
 };
 
-/// A version that somebody read, or that follows from what a write read.
+/// A version of a key that an operation read, or that follows from the previous version in a write's reply.
 #[derive(Clone, Debug)]
 pub(super) struct Sighting<'a> {
     pub version: Cow<'a, Version>,
-    /// Who.
-    pub witness: usize,
-    /// The earliest completion of an operation that tells of it.
+    /// The index of the operation that observed the version.
+    pub observer: usize,
+    /// The earliest completion event of any operation that observed the version.
     pub first: u64,
 }
 
-/// By key and mod revision.
+/// The observed versions, by key and mod revision.
 pub(super) type Sightings<'a> = BTreeMap<StoreKey, BTreeMap<i64, Sighting<'a>>>;
 
-/// Collects them. Versions that no store can tell of are put into `bad` and told.
+/// Collects all observed versions. Reports impossible versions and adds them to `bad`.
 pub(super) fn collect<'a>(
     record: &Record<'a>,
     bad: &mut HashSet<(StoreKey, i64)>,
@@ -79,12 +79,12 @@ pub(super) fn collect<'a>(
             }
         }
     }
-    for (key, version, revision, witness) in all {
-        if sound(key, &version, revision, witness, report) {
+    for (key, version, revision, observer) in all {
+        if sound(key, &version, revision, observer, report) {
             let sighting = Sighting {
                 version,
-                witness,
-                first: record.completed(witness),
+                observer,
+                first: record.completed(observer),
             };
             sight(record, key, sighting, &mut sightings, report);
         } else {
@@ -94,12 +94,12 @@ pub(super) fn collect<'a>(
     sightings
 }
 
-/// Whether a version can be read at a revision at all.
+/// Returns whether a version's revisions and counter are possible in a read at `revision`. Reports it if not.
 fn sound(
     key: StoreKey,
     version: &Version,
     revision: i64,
-    witness: usize,
+    observer: usize,
     report: &mut Report<'_, '_>,
 ) -> bool {
     let modified = version.modified;
@@ -129,8 +129,8 @@ fn sound(
     } else {
         return true;
     };
-    let explanation = format!("{key} {what}: {}.", report.words(witness));
-    report.add(name, (Some(key), modified), explanation, &[witness], &[]);
+    let explanation = format!("{key} {what}: {}.", report.words(observer));
+    report.add(name, (Some(key), modified), explanation, &[observer], &[]);
     false
 }
 
@@ -164,17 +164,17 @@ fn sight<'a>(
             .unwrap_or("wrong-read")
     };
     let explanation = format!(
-        "{key} at mod revision {modified} is told in two ways: {} by {}; {} by {}.",
+        "{key} at mod revision {modified} was read in two ways: {} by {}; {} by {}.",
         describe_version(&known.version),
-        report.words(known.witness),
+        report.words(known.observer),
         describe_version(&sighting.version),
-        report.words(sighting.witness),
+        report.words(sighting.observer),
     );
     report.add(
         name,
         (Some(key), modified),
         explanation,
-        &[known.witness, sighting.witness],
+        &[known.observer, sighting.observer],
         &[],
     );
 }

@@ -1,4 +1,4 @@
-//! Good histories are accepted, damaged ones are not, and by the right name.
+//! Tests that the revision checker accepts correct histories, and reports the right anomaly for corrupted ones.
 
 use std::collections::HashSet;
 
@@ -10,7 +10,7 @@ use crate::{
     history::{ClientEvent, Data, History, Kind, Op, Outcome, Reply, Step, Value, Version, What},
 };
 
-/// Seeds of each damage.
+/// The number of simulated histories on which each corruption is tried.
 const SEEDS: u64 = 30;
 
 fn simulation(workload: Workload, seed: u64) -> Simulation {
@@ -39,7 +39,7 @@ fn accepts_every_simulated_history() {
     }
 }
 
-/// An acknowledged operation, copied out of a history that is to be changed.
+/// A copy of an acknowledged operation. It does not borrow the history, so a test can corrupt the history.
 #[derive(Clone, Debug)]
 struct Done {
     op: Op,
@@ -63,7 +63,7 @@ impl Done {
         }
     }
 
-    /// The key that a linearizable read of one key reads, and what it found.
+    /// Returns the key and the result if this is a linearizable read of one key.
     fn read(&self) -> Option<(u64, Option<&Version>)> {
         match (&self.op, &self.reply.data) {
             (
@@ -114,8 +114,8 @@ fn version(history: &mut History, event: u64) -> &mut Version {
     }
 }
 
-/// Damages simulated histories; each must be found invalid, with an anomaly of this name that
-/// points at events of the history. `damage` answers whether it found something to damage.
+/// Corrupts simulated histories, and asserts that each is invalid with an anomaly called `name` whose events exist.
+/// `damage` returns whether it changed the history.
 #[track_caller]
 fn caught(name: &str, workload: Workload, damage: impl Fn(&mut History, &[Done]) -> bool) {
     let mut damaged = 0;
@@ -151,7 +151,7 @@ fn named(finding: &Finding) -> HashSet<&str> {
 #[test]
 fn catches_a_read_of_the_past() {
     caught("stale-read", Workload::Register, |history, done| {
-        // The answer of a read is given to a later one, after a write was acknowledged.
+        // Copy the reply of a read to a later read that began after another write was acknowledged.
         for b in done.iter().rev().filter(|b| !b.last) {
             let Some((key, _)) = b.read() else { continue };
             let overtaken = |a: &&Done| {
@@ -182,7 +182,7 @@ fn catches_a_register_that_lost_a_write() {
                 .iter()
                 .any(|write| write.writes() && write.reply.revision == found.modified);
             if acknowledged && found.version == 1 && found.create > 20 {
-                // As if the write had never been, and there had been no other.
+                // Make the read find no key, as if the key's only write were lost.
                 reply(history, read.completed).data = Data::Version(None);
                 return true;
             }
@@ -310,7 +310,7 @@ fn catches_a_write_applied_twice() {
 }
 
 #[test]
-fn catches_a_value_of_nobody() {
+fn catches_a_phantom_value() {
     for workload in [Workload::Register, Workload::Counter] {
         caught("phantom-value", workload, |history, done| {
             let read = done
@@ -440,7 +440,7 @@ fn catches_a_balance_that_no_transfer_leaves() {
 #[test]
 fn catches_a_revision_that_no_write_made() {
     caught("unexplained-revision", Workload::Set, |history, done| {
-        // From one moment on, every revision is one too many more than there are unknown writes.
+        // Raise all revisions above 50 by more than the writes with an unknown outcome can explain.
         let unknown = history.operations().unwrap();
         let unknown = unknown
             .iter()

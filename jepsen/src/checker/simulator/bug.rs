@@ -1,36 +1,37 @@
-//! What is wrong with the store on purpose, now and then.
+//! Deliberate bugs for the simulated store.
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-/// What is wrong with the store, now and then.
+/// A deliberate bug of the simulated store. It affects a random fraction of the operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// Nothing.
+    /// The store is correct.
     None,
     /// Reads are answered from an earlier revision.
     StaleReads,
-    /// A write is acknowledged and not made.
+    /// A write is acknowledged but not applied.
     LostWrites,
-    /// A write is made and reported as failed.
+    /// A write is applied but reported as failed.
     FailedWrites,
-    /// A write is made twice.
+    /// A write is applied twice.
     RepeatedWrites,
-    /// Transactions read what was there when they began, and write without another look.
+    /// Transactions read the state at their invocation, and write without checking for conflicts.
     BlindUpdates,
-    /// Transactions read what was there when they began, and fail only if a list that they write
-    /// has changed since: snapshot isolation.
+    /// Snapshot isolation: transactions read the state at their invocation, and fail only if a list that they write has
+    /// changed since.
     Snapshots,
     /// The steps of a transaction take effect one at a time.
     HalfTransactions,
-    /// A transfer is paid and not received, or takes more than there is.
+    /// A transfer debits one account without crediting the other, or overdraws an account.
     LooseMoney,
-    /// Reads of ranges leave a key out.
+    /// Range reads omit a key.
     MissingKeys,
-    /// Serializable reads go back to an earlier state of the node.
+    /// A node answers a serializable read from an older state than it has already shown.
     NodesGoBack,
 }
 
-/// When the bug strikes. Its choices are its own, so that a store without a bug makes the same history.
+/// Decides when the bug is triggered. It has its own random generator, so it does not change the simulation's other
+/// random choices.
 pub(super) struct Strikes {
     pub(super) bug: Bug,
     random: StdRng,
@@ -46,14 +47,14 @@ impl Strikes {
         }
     }
 
-    /// Whether this bug is there and strikes now, as it does in this share of the cases.
+    /// Returns whether `bug` is enabled and is triggered now, which happens with the probability `share`.
     pub(super) fn now(&mut self, bug: Bug, share: f64) -> bool {
         let strikes = self.bug == bug && self.random.random_bool(share);
         self.count += u64::from(strikes);
         strikes
     }
 
-    /// How many revisions a stale read is behind.
+    /// Returns a random number of revisions by which a stale read lags.
     pub(super) fn lag(&mut self) -> i64 {
         self.random.random_range(1..20)
     }

@@ -1,22 +1,22 @@
-//! The nodes of the simulated store: how far each has come, and which one is down.
+//! The nodes of the simulated store: the revision that each has applied, and which one is down.
 
 use rand::{RngExt, rngs::StdRng};
 
 use crate::history::{NodeId, Phase};
 
-/// Nodes that answer.
+/// The number of simulated nodes.
 const NODES: usize = 3;
 
-/// How far each node has come, as serializable reads have shown, and the fault of one.
+/// The revision that each simulated node has applied, and the current node fault.
 pub(super) struct Nodes {
     reached: [i64; NODES],
-    /// The number of the fault, its node, and what it has come to.
+    /// The current fault: its number, its node and its phase.
     fault: Option<(u64, NodeId, Phase)>,
     faults: u64,
 }
 
 impl Nodes {
-    /// All at one revision.
+    /// Creates nodes that have all applied `revision`.
     pub(super) fn at(revision: i64) -> Self {
         Self {
             reached: [revision; NODES],
@@ -25,7 +25,7 @@ impl Nodes {
         }
     }
 
-    /// The node that a client asks.
+    /// Returns the node to which a client sends its requests.
     pub(super) fn of(client: u64) -> NodeId {
         client % NODES as u64 + 1
     }
@@ -38,14 +38,14 @@ impl Nodes {
         self.reached[node as usize - 1]
     }
 
-    /// A node applies what it has got, of a store at `revision`; how far that is.
+    /// Advances a node to a random revision of at most `revision`, and returns the node's new revision.
     pub(super) fn catch_up(&mut self, node: NodeId, revision: i64, random: &mut StdRng) -> i64 {
         let reached = &mut self.reached[node as usize - 1];
         *reached = random.random_range(*reached..=revision);
         *reached
     }
 
-    /// All go back with the store.
+    /// Rolls back every node that is ahead of `revision`.
     pub(super) fn go_back(&mut self, revision: i64) {
         for reached in &mut self.reached {
             *reached = (*reached).min(revision);
@@ -56,7 +56,7 @@ impl Nodes {
         self.fault.is_some()
     }
 
-    /// The fault of a node begins, or goes on: its number, what it comes to, and its node.
+    /// Starts a node fault or advances the current one. Returns the fault's number, new phase and node.
     pub(super) fn next_phase(&mut self, random: &mut StdRng) -> (u64, Phase, NodeId) {
         let (fault, node, phase) = match self.fault {
             None => {
@@ -66,7 +66,7 @@ impl Nodes {
             }
             Some((fault, node, Phase::Begin)) => (fault, node, Phase::Broken),
             Some((fault, node, Phase::Broken)) => {
-                // It starts again with whatever it has on its disk.
+                // The node restarts from its disk, which may hold any earlier revision.
                 let reached = &mut self.reached[node as usize - 1];
                 *reached = random.random_range(1..=*reached);
                 (fault, node, Phase::Heal)

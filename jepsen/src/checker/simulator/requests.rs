@@ -1,4 +1,4 @@
-//! What the clients of the simulation ask.
+//! Generates the operations of the simulated clients.
 
 use rand::RngExt;
 
@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl Run {
-    /// What a client asks next.
+    /// Returns a random operation of the configured workload.
     pub(super) fn choose(&mut self) -> Op {
         self.values += 1;
         let value = self.values;
@@ -57,7 +57,7 @@ impl Run {
             }
             Workload::Bank if chance < 70 && self.config.keys > 1 => {
                 let other = self.random.random_range(1..self.config.keys);
-                // Some are not to be covered where the store must refuse them and does not.
+                // With the `LooseMoney` bug, use larger amounts so that some transfers overdraw their account.
                 let most = if self.config.bug == Bug::LooseMoney {
                     40
                 } else {
@@ -80,7 +80,7 @@ impl Run {
         }
     }
 
-    /// What reads everything back.
+    /// Returns the final reads, which cover all data of the workload.
     pub(super) fn all_reads(&self) -> Vec<Op> {
         let mut reads = Vec::new();
         for key in 0..self.config.keys {

@@ -1,4 +1,5 @@
-//! The store of the simulation: every version of every key, one operation at a time, with its bug.
+//! The simulated store. It keeps every version of every key, executes one operation at a time, and can have a
+//! deliberate bug.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +9,16 @@ use crate::{
     history::{Data, Kind, Op, Reply, Step, Value, Version},
 };
 
-/// Every version of every key.
+/// A sequential multi-version key-value store for simulations.
 pub(super) struct Store {
     pub(super) revision: i64,
-    /// Ascending by revision; `None` where the key was deleted.
+    /// The versions of each key, sorted by revision. `None` marks a delete.
     keys: BTreeMap<StoreKey, Vec<(i64, Option<Version>)>>,
     pub(super) strikes: Strikes,
 }
 
 impl Store {
-    /// An empty store is at revision 1.
+    /// Creates an empty store, which is at revision 1.
     pub(super) fn empty(strikes: Strikes) -> Self {
         Self {
             revision: 1,
@@ -39,7 +40,7 @@ impl Store {
             .collect()
     }
 
-    /// Goes back to an older state, as if nothing had happened since.
+    /// Rolls the store back to `revision` and discards all later versions.
     pub(super) fn go_back(&mut self, revision: i64) {
         self.revision = revision;
         for versions in self.keys.values_mut() {
@@ -52,7 +53,7 @@ impl Store {
         self.get(key, self.revision)
     }
 
-    /// Writes at the present revision, which the caller has advanced.
+    /// Writes a key at the current revision. The caller must advance the revision first.
     pub(super) fn put(&mut self, key: StoreKey, value: Value) {
         let revision = self.revision;
         let before = self.get(key, revision - 1);
@@ -68,7 +69,7 @@ impl Store {
             .push((revision, Some(version)));
     }
 
-    /// Makes a write that the bug may lose or repeat.
+    /// Applies a write, unless the store's bug loses or repeats it.
     fn write(&mut self, key: StoreKey, value: i64) {
         if self.strikes.now(Bug::LostWrites, 0.1) {
             return;
@@ -80,7 +81,7 @@ impl Store {
         }
     }
 
-    /// The revision as of which a read is answered.
+    /// Returns the revision at which to answer a read: the current one, or an older one with the `StaleReads` bug.
     fn as_of(&mut self) -> i64 {
         if self.strikes.now(Bug::StaleReads, 0.2) {
             return (self.revision - self.strikes.lag()).max(1);
@@ -102,7 +103,7 @@ impl Store {
         Data::Versions(present)
     }
 
-    /// The list that a key holds at a revision.
+    /// Returns the list that a key holds at a revision.
     pub(super) fn list(&self, key: u64, revision: i64) -> Vec<i64> {
         match self.get(StoreKey::of(key), revision).map(|held| held.value) {
             Some(Value::List(list)) => list,
@@ -110,7 +111,7 @@ impl Store {
         }
     }
 
-    /// Executes an operation that began at revision `began`: whether it succeeded, and the reply.
+    /// Executes an operation that was invoked at revision `began`. Returns the kind of its completion, and the reply.
     pub(super) fn execute(&mut self, op: &Op, began: i64) -> (Kind, Option<Reply>) {
         let mut kind = Kind::Ok;
         let data = match op {
@@ -214,7 +215,7 @@ impl Store {
         (kind, Some(reply))
     }
 
-    /// What the steps of a transaction read. None if it failed.
+    /// Executes a list transaction. Returns the results of its steps, or `None` if it failed.
     fn transact(&mut self, steps: &[Step], began: i64) -> Option<Data> {
         let writes = steps.iter().any(|step| matches!(step, Step::Append { .. }));
         let early =

@@ -1,4 +1,4 @@
-//! Between which events a node ran without a break and kept its files.
+//! Finds the periods in which a node ran without interruption and kept its files.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -7,8 +7,8 @@ use crate::{
     nemesis::{fault::SetsBack, names},
 };
 
-/// Who may have less after a nemesis of this name than before. Recorded histories may name a group, of which it was one,
-/// and faults that are not made any more.
+/// Returns which nodes may have an older state after a fault of this nemesis. In a recorded history, the name may also
+/// be that of a group of faults, or of a fault that no longer exists.
 fn sets_back(nemesis: &str) -> SetsBack {
     let Ok(faults) = names::parse(nemesis) else {
         return SetsBack::Named;
@@ -17,17 +17,17 @@ fn sets_back(nemesis: &str) -> SetsBack {
     worst.unwrap_or(SetsBack::Nobody)
 }
 
-/// For each node, when it was in doubt what it has.
+/// For each node: the faults that may have reset it to an older state.
 #[derive(Default)]
 pub(super) struct Uptime {
-    nodes: HashMap<NodeId, Doubts>,
+    nodes: HashMap<NodeId, Interruptions>,
 }
 
 #[derive(Default)]
-struct Doubts {
-    /// Events of faults that end a run of the node, ascending.
+struct Interruptions {
+    /// The events of the faults that interrupt the node, sorted.
     breaks: Vec<u64>,
-    /// First and last event of the making or healing of a fault, by the first.
+    /// The first and last event of each period in which a fault was being injected or healed, sorted.
     unsettled: Vec<(u64, u64)>,
 }
 
@@ -35,9 +35,10 @@ impl Uptime {
     pub(super) fn new(history: &History) -> Self {
         let mut faults: BTreeMap<u64, Vec<(u64, &FaultEvent)>> = BTreeMap::new();
         for (event, fault) in history.faults() {
-            // A look changes nothing.
-            let looked = matches!(fault.phase, Phase::Seen | Phase::Unseen | Phase::Disproved);
-            if !looked && sets_back(&fault.nemesis) != SetsBack::Nobody {
+            // These phases only report the effect of a fault. They do not change any node.
+            let is_observation =
+                matches!(fault.phase, Phase::Seen | Phase::Unseen | Phase::Disproved);
+            if !is_observation && sets_back(&fault.nemesis) != SetsBack::Nobody {
                 faults
                     .entry(fault.fault)
                     .or_default()
@@ -48,46 +49,49 @@ impl Uptime {
             What::Client(client) => Some(client.node),
             What::Fault(_) => None,
         });
-        let everybody: BTreeSet<NodeId> = asked.collect();
+        let all_nodes: BTreeSet<NodeId> = asked.collect();
         let mut uptime = Self::default();
         for events in faults.values() {
-            // The nodes may be chosen only after the fault has begun.
+            // Collect the nodes from all events, because a nemesis may choose them after the fault has begun.
             let named = events.iter().flat_map(|(_, fault)| &fault.nodes);
             let named: BTreeSet<NodeId> = named.copied().collect();
             let sets_back = sets_back(&events[0].1.nemesis);
-            // One that is being made, or was given up half way, may have hit anybody.
-            let nodes = match sets_back == SetsBack::Named && !named.is_empty() {
-                true => named,
-                false => everybody.clone(),
+            // A fault that names no nodes is still being injected or was aborted. It may have affected any node.
+            let nodes = if sets_back == SetsBack::Named && !named.is_empty() {
+                named
+            } else {
+                all_nodes.clone()
             };
             for node in nodes {
-                let doubts = uptime.nodes.entry(node).or_default();
+                let interruptions = uptime.nodes.entry(node).or_default();
                 for (at, (index, fault)) in events.iter().enumerate() {
-                    doubts.breaks.push(*index);
+                    interruptions.breaks.push(*index);
                     if matches!(fault.phase, Phase::Begin | Phase::Heal | Phase::Error) {
                         let next = events.get(at + 1).map(|(next, _)| *next);
                         let next = next.filter(|_| sets_back != SetsBack::FromThenOn);
-                        doubts.unsettled.push((*index, next.unwrap_or(u64::MAX)));
+                        interruptions
+                            .unsettled
+                            .push((*index, next.unwrap_or(u64::MAX)));
                     }
                 }
             }
         }
-        for doubts in uptime.nodes.values_mut() {
-            doubts.breaks.sort_unstable();
-            doubts.unsettled.sort_unstable();
+        for interruptions in uptime.nodes.values_mut() {
+            interruptions.breaks.sort_unstable();
+            interruptions.unsettled.sort_unstable();
         }
         uptime
     }
 
-    /// Number of the run of the node in which everything between two events happened; `None` if
-    /// there was a break between them, or may have been.
+    /// Returns the number of the node's uninterrupted period that contains the events `from` to `to`. Returns `None` if
+    /// a fault may have interrupted the node between them.
     pub(super) fn run(&self, node: NodeId, from: u64, to: u64) -> Option<usize> {
-        let Some(doubts) = self.nodes.get(&node) else {
+        let Some(interruptions) = self.nodes.get(&node) else {
             return Some(0);
         };
-        let run = doubts.breaks.partition_point(|at| *at < from);
-        let unbroken = doubts.breaks.get(run).is_none_or(|at| *at > to);
-        let settled = doubts
+        let run = interruptions.breaks.partition_point(|at| *at < from);
+        let unbroken = interruptions.breaks.get(run).is_none_or(|at| *at > to);
+        let settled = interruptions
             .unsettled
             .iter()
             .all(|(begin, end)| *begin > to || *end < from);

@@ -1,4 +1,4 @@
-//! Compares each read with the most that earlier reads of its node had shown.
+//! Compares each serializable read with the highest revisions that earlier reads on the same node showed.
 
 use std::collections::HashMap;
 
@@ -8,25 +8,25 @@ use crate::{
     history::{Key, NodeId},
 };
 
-/// The most that completed reads of one run of a node had shown.
+/// The highest revisions that completed reads have shown in one uninterrupted period of a node.
 #[derive(Default)]
 struct Watermark<'r, 'a> {
     run: usize,
-    /// The read with the highest revision of the store.
+    /// The read that showed the highest store revision.
     store: Option<&'r Read<'a>>,
-    /// For each key the read with its highest revision.
+    /// For each key: the read that showed its highest mod revision.
     keys: HashMap<Key, &'r Read<'a>>,
 }
 
-/// What was shown before a read began.
+/// The reads with the highest store revision and key revision on a node at the time when another read began.
 struct Before<'r, 'a> {
     store: Option<&'r Read<'a>>,
     key: Option<&'r Read<'a>>,
     run: usize,
 }
 
-/// Goes through the reads of all nodes with a replica in the order of events; gives the number of reads that
-/// had something to be compared with, and the anomalies.
+/// Checks in event order that no node with a replica goes back to an older revision. Returns the number of reads that
+/// were compared with an earlier read, and the anomalies.
 pub(super) fn judge(
     reads: &[Read<'_>],
     writes: &Writes,
@@ -36,7 +36,7 @@ pub(super) fn judge(
     let mut events: Vec<(u64, usize)> = Vec::with_capacity(2 * reads.len());
     for (at, read) in reads.iter().enumerate() {
         let operation = &read.operation;
-        // A client that talks to any node says nothing of one.
+        // Node 0 means that the client may use any node, so its reads say nothing about a specific node.
         if operation.node != 0 && had_replica(operation.node) {
             events.push((operation.invoked, at));
             events.push((operation.completed, at));
@@ -120,7 +120,7 @@ fn went_back(before: &Before<'_, '_>, read: &Read<'_>, writes: &Writes) -> Optio
     };
     (has < had).then(|| {
         let shows = if has == 0 {
-            "the key as missing, which nobody deleted,".to_owned()
+            "the key as missing, although no client deleted it,".to_owned()
         } else {
             format!("its revision {has}")
         };

@@ -1,4 +1,4 @@
-//! Histories of one lease of two seconds. It is granted at 0 ms and renewed at 1,000 ms.
+//! Tests the lease checker. Each history has one lease of two seconds, granted at 0 ms and renewed at 1,000 ms.
 
 use std::ops::Range;
 
@@ -24,7 +24,7 @@ impl Script {
         self
     }
 
-    /// Probes that find the keys, one every 100 ms.
+    /// Adds probes that find the lease's keys, one every 100 ms.
     fn alive(&mut self, times: Range<u64>, term: u64) -> &mut Self {
         for at in times.step_by(100) {
             self.probe(at, term, &[1]);

@@ -1,4 +1,4 @@
-//! Histories of one lock. Lease 1 holds it from the start, with token 10. Lease 2 waits for it.
+//! Tests the lock checker. In each history, lease 1 holds the lock first, with token 10, and lease 2 waits for it.
 
 use super::*;
 use crate::workload::store::LOCK_LOST;

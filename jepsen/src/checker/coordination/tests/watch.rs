@@ -1,4 +1,4 @@
-//! Histories of watches. Three changes make the revisions 2, 4 and 6.
+//! Tests the watch checker. In each history, three transactions create the revisions 2, 4 and 6.
 
 use super::*;
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
 const NEXT: Call = Call::Next { watch: 1 };
 const FINISH: Call = Call::Finish { watch: 1 };
 
-/// A version that the change at revision `modified` has put.
+/// Returns the version that the transaction at revision `modified` wrote.
 fn version(create: i64, modified: i64, version: i64) -> Version {
     Version {
         value: Value::Number(modified * 10),
@@ -47,7 +47,7 @@ fn events(revision: i64) -> Vec<WatchEvent> {
     }
 }
 
-/// The three changes, of which `unknown` get no answer, and an open watch.
+/// Builds a history with the three transactions and an open watch. The revisions in `unknown` get no reply.
 fn opened(from: i64, unknown: &[i64]) -> Script {
     let mut script = Script::default();
     for revision in [2, 4, 6] {
@@ -99,7 +99,7 @@ fn complete_watches_are_valid() {
             script.deliver(&[4, 6]).finish().is("watch", Verdict::Valid);
         }
     }
-    // The last change may never have happened.
+    // The last transaction has an unknown outcome, so the watch need not deliver it.
     let mut script = opened(1, &[6]);
     script.deliver(&[2, 4]).finish().is("watch", Verdict::Valid);
 }
