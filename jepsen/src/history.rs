@@ -1,14 +1,14 @@
-//! What happened in a run: the only input of the checkers.
+//! The history of a run, which is the input of the checkers.
 //!
-//! A history is a list of events in the order in which the harness saw them. A client operation
-//! makes two: its invocation, and its completion, which is one of
+//! A history is a list of events in the order in which the harness saw them. A client operation has two events: its
+//! invocation and its completion. The completion is one of:
 //!
-//! - **ok**: it took effect, and this is what it answered;
-//! - **fail**: it did not take effect and never will;
-//! - **info**: it may have taken effect, or may yet. The process that invoked it makes no further
-//!   operation; its worker goes on under a new process number (Jepsen's rule).
+//! - **ok**: the operation took effect, and the event has its reply;
+//! - **fail**: the operation did not take effect and never will;
+//! - **info**: the outcome is unknown, and the operation may still take effect. Its process invokes no further
+//!   operation; the worker continues under a new process number (Jepsen's rule).
 //!
-//! Faults are events too, so that a report can say what was broken when.
+//! Faults are events too, so that a report can show when each fault was active.
 
 pub mod backup;
 pub mod call;
@@ -19,11 +19,11 @@ use std::collections::{BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 
-/// Number of a key within its workload; how it is spelled in the store is the workload's affair.
+/// The number of a key within its workload. The workload decides the key's name in the store.
 pub type Key = u64;
-/// Number of a node, as the cluster counts them: 1 and up.
+/// The number of a node in the cluster, starting at 1.
 pub type NodeId = u64;
-/// Number of a keyspace in a run that has made some of its own: 1 and up. 0 is the one that clients reach who name none.
+/// The number of a keyspace that the run created, starting at 1. 0 is the default keyspace.
 pub type KeyspaceId = u64;
 
 /// A value in the store, as the workloads use them.
@@ -39,14 +39,14 @@ pub enum Value {
 /// A key at one revision, as the store reported it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Version {
-    /// What it held.
+    /// The key's value in this version.
     pub value: Value,
-    /// Revision that created the key.
+    /// The create revision: the revision of the write that last created the key.
     pub create: i64,
-    /// Revision of this version.
+    /// The mod revision: the revision of the write that created this version.
     #[serde(rename = "mod")]
     pub modified: i64,
-    /// Writes since the key was created, counted from 1.
+    /// The number of writes since the key was created, starting at 1.
     pub version: i64,
 }
 
@@ -56,20 +56,20 @@ pub struct Version {
 pub enum Step {
     /// Appends an element, unique for its key, to a list.
     Append {
-        /// The list.
+        /// The key of the list to append to.
         key: Key,
-        /// What is appended.
+        /// The element to append.
         value: i64,
     },
-    /// Reads a list. What it held stands in the reply, under the same position.
+    /// Reads a list. The reply has the result at the same position as this step.
     Read {
-        /// The list.
+        /// The key of the list to read.
         key: Key,
     },
 }
 
 impl Step {
-    /// The list that it is about.
+    /// Returns the key of the list that this step reads or appends to.
     pub fn key(&self) -> Key {
         match self {
             Step::Append { key, .. } | Step::Read { key } => *key,
@@ -77,119 +77,116 @@ impl Step {
     }
 }
 
-/// What was asked.
+/// The request of a client operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "f", rename_all = "kebab-case")]
 pub enum Op {
     /// Reads one key. Replies with [`Data::Version`].
     Read {
-        /// The key.
+        /// The key to read.
         key: Key,
-        /// Answered by the node from what it has, perhaps old.
+        /// Whether the node answers from its local state, which may be stale.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         serializable: bool,
     },
-    /// Writes one key, whatever it holds. Replies with [`Data::None`].
+    /// Writes one key unconditionally. Replies with [`Data::None`].
     Write {
-        /// The key.
+        /// The key to write.
         key: Key,
-        /// Unique among the values ever written to this key.
+        /// The value to write. No other write to this key uses the same value.
         value: i64,
     },
-    /// Deletes one key. Replies with [`Data::Count`]: 1, or 0 if there was none (then no revision
-    /// was made).
+    /// Deletes one key. Replies with [`Data::Count`]: 1, or 0 if the key did not exist, which creates no revision.
     Delete {
-        /// The key.
+        /// The key to delete.
         key: Key,
     },
-    /// Writes `new` if the key holds `old`. If it does not, the completion is *fail* and its reply
-    /// tells what the key held: [`Data::Version`], as of the reply's revision.
+    /// Compare-and-set: writes `new` if the key holds `old`. Otherwise the completion is *fail*, and its reply has the
+    /// key's [`Data::Version`] at the reply's revision.
     Cas {
-        /// The key.
+        /// The key to compare and set.
         key: Key,
-        /// What the key must hold.
+        /// The value that the key must hold.
         old: i64,
-        /// What it holds afterwards, unique among the values ever written to this key.
+        /// The value to write. No other write to this key uses the same value.
         new: i64,
     },
     /// Adds an element to a set: each element is a key of its own. Replies with [`Data::None`].
     Add {
-        /// The set.
+        /// The number of the set to add to.
         set: u64,
-        /// The element, unique in the run. It is its own key and its own value.
+        /// The element, which is unique in the run. It is stored as both key and value.
         element: i64,
     },
     /// Reads a set with one range read. Replies with [`Data::Versions`], keyed by the element.
     ReadSet {
-        /// The set.
+        /// The number of the set to read.
         set: u64,
     },
     /// A transaction on lists: reads all of its keys, then writes the appended lists if none of the
     /// keys has changed since. A conflict is *fail*. Replies with [`Data::Steps`].
     Txn {
-        /// In order. A read sees the appends of the same transaction before it.
+        /// The steps, in order. A read sees the earlier appends of the same transaction.
         steps: Vec<Step>,
     },
-    /// Writes the accounts 0 up to `accounts`, all in one transaction, before anything else is asked
-    /// of them. Replies with [`Data::None`].
+    /// Creates the accounts `0..accounts` in one transaction, before they are used. Replies with [`Data::None`].
     OpenAccounts {
-        /// How many.
+        /// The number of accounts to create.
         accounts: u64,
-        /// What each holds.
+        /// The initial balance of each account.
         balance: i64,
     },
-    /// Moves an amount between two accounts, if neither has changed since they were read and the
-    /// first holds enough. Replies with [`Data::Versions`]: the two accounts **before** it.
+    /// Moves an amount between two accounts, if neither has changed since they were read and the first holds enough.
+    /// Replies with [`Data::Versions`]: the two accounts **before** the transfer.
     Transfer {
-        /// Pays.
+        /// The account to debit.
         from: Key,
-        /// Is paid.
+        /// The account to credit.
         to: Key,
-        /// How much.
+        /// The amount to move between the accounts.
         amount: i64,
     },
     /// Reads all accounts with one range read. Replies with [`Data::Versions`].
     ReadAccounts,
-    /// A blind put that the client repeats under a retry id until its outcome is known. The key's
-    /// version counts how often any of them took effect. Replies with [`Data::Version`]: the key
-    /// **before** it.
+    /// An unconditional put that the client retries under a retry id until its outcome is known. The key's version
+    /// counts the increments. Replies with [`Data::Version`]: the key **before** the put.
     Increment {
-        /// The counter.
+        /// The key of the counter to increment.
         key: Key,
-        /// Value that is put, unique in the run.
+        /// The value to put. It is unique in the run, so it identifies this increment.
         id: i64,
     },
     /// Reads one counter. Replies with [`Data::Version`].
     ReadCounter {
-        /// The counter.
+        /// The key of the counter to read.
         key: Key,
     },
-    /// Reads back every version of a key that the store still has, newest first. Replies with
-    /// [`Data::Chain`]. Made at the end of a run, when nothing else runs.
+    /// Reads every version of a key that the store still has, newest first. Replies with [`Data::Chain`]. Used at the
+    /// end of a run, when no other operations are running.
     ReadChain {
-        /// The key.
+        /// The key whose versions are read.
         key: Key,
     },
     /// An operation of the workloads `watch`, `lease` and `lock`.
     Coordinate(call::Call),
 }
 
-/// What was answered.
+/// The data in the reply to an operation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Data {
-    /// Nothing but the acknowledgement.
+    /// The reply is only an acknowledgement.
     #[default]
     None,
     /// One key; `None` if it did not exist.
     Version(Option<Version>),
     /// The keys of a range that existed, all at one revision, sorted by key.
     Versions(Vec<(Key, Version)>),
-    /// For each step of a transaction in order: what a read saw, `None` for an append.
+    /// One entry per step of a transaction: the list that a read saw, or `None` for an append.
     Steps(Vec<Option<Vec<i64>>>),
     /// Versions of one key, newest first.
     Chain(Vec<Version>),
-    /// Keys deleted.
+    /// The number of keys that were deleted.
     Count(i64),
     /// The answer to an [`Op::Coordinate`].
     Call(call::Answer),
@@ -198,9 +195,9 @@ pub enum Data {
 /// The answer to an operation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Reply {
-    /// Revision in the header of the answer: of the write, or as of which was read.
+    /// The revision in the response header: that of the write, or that at which the data was read.
     pub revision: i64,
-    /// What was answered.
+    /// The result of the operation, such as the versions that it read.
     #[serde(default)]
     pub data: Data,
 }
@@ -209,180 +206,180 @@ pub struct Reply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// It begins.
+    /// The client starts the operation.
     Invoke,
-    /// It took effect.
+    /// The operation took effect.
     Ok,
-    /// It did not, and never will.
+    /// The operation did not take effect and never will.
     Fail,
-    /// Whether it took effect is not known.
+    /// It is unknown whether the operation took effect.
     Info,
 }
 
-/// An event of a client operation.
+/// The invocation or the completion of a client operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClientEvent {
-    /// Logical process: sequential, and done after an *info*.
+    /// The logical process. It runs one operation at a time, and ends after an *info* completion.
     pub process: u64,
-    /// Node that the client of the process talks to; 0 if it may talk to any.
+    /// The node to which the client sends its requests; 0 if it may use any node.
     pub node: NodeId,
-    /// Keyspace that it asks.
+    /// The keyspace that the operation addresses.
     #[serde(default, skip_serializing_if = "is_unnamed")]
     pub keyspace: KeyspaceId,
-    /// Kind of the event.
+    /// Whether this is the invocation, or which kind of completion.
     pub kind: Kind,
-    /// What was asked; the same in both events.
+    /// The request. It is the same in the invocation and the completion.
     pub op: Op,
-    /// On completion, what was answered, if anything was.
+    /// The reply, if this is a completion and the client received one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reply: Option<Reply>,
-    /// On completion, what went wrong, in words.
+    /// The error message, if this is the completion of an unsuccessful operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Part of the last writes and the final reads, made when all was healed.
+    /// Whether the operation is one of the final writes or reads, which run after all faults are healed.
     #[serde(default, rename = "final", skip_serializing_if = "std::ops::Not::not")]
     pub last: bool,
 }
 
-/// Name in the cluster of a keyspace that a run has made.
+/// Returns the name under which a run creates a keyspace in the cluster.
 pub fn keyspace_name(keyspace: KeyspaceId) -> String {
     format!("jepsen-{keyspace}")
 }
 
-/// Whether it is the keyspace that clients reach who name none.
+/// Returns whether this is the default keyspace, which clients use if they name none.
 pub(crate) fn is_unnamed(keyspace: &KeyspaceId) -> bool {
     *keyspace == 0
 }
 
-/// What a nemesis did.
+/// A step in the life of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// Begins to break something.
+    /// The nemesis starts to inject the fault.
     Begin,
-    /// It is broken now.
+    /// The injection is complete, and the fault is active.
     Broken,
-    /// Its effect was seen from outside.
+    /// An external check confirmed the fault's effect.
     Seen,
-    /// Whether it took effect cannot be told from outside.
+    /// No external check can tell whether the fault took effect.
     Unseen,
-    /// It had no effect, as seen from outside: the fault was not made.
+    /// An external check showed that the fault had no effect.
     Disproved,
-    /// It could not be broken; nothing was done.
+    /// The fault could not be injected, and nothing was changed.
     Skipped,
-    /// Begins to heal.
+    /// The nemesis starts to heal the fault.
     Heal,
-    /// It is whole again.
+    /// The nemesis has finished healing the fault.
     Healed,
-    /// The harness could not do what it wanted to do; the run is no pass.
+    /// The harness failed to inject or heal the fault, so the run cannot pass.
     Error,
 }
 
-/// An event of a nemesis.
+/// An event that records one phase of a fault.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FaultEvent {
     /// Name of the nemesis, such as `kill-leader`.
     pub nemesis: String,
-    /// Number of the fault in the run; all its events carry it.
+    /// The number of the fault within the run. All events of one fault have the same number.
     pub fault: u64,
-    /// What happens.
+    /// The phase that the fault enters with this event.
     pub phase: Phase,
-    /// Nodes that are hit.
+    /// The nodes that the fault affects.
     #[serde(default)]
     pub nodes: Vec<NodeId>,
-    /// In words, such as `node 2 (leader) killed` or why it was skipped.
+    /// A description, such as `node 2 (leader) killed` or the reason why the fault was skipped.
     #[serde(default)]
     pub detail: String,
 }
 
-/// Something that happened.
+/// One entry of a history: a client event or a fault event, with its position and time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Event {
     /// Position in the history of the run, counted from 0.
     pub index: u64,
-    /// Nanoseconds since the run began, never less than the event before.
+    /// Nanoseconds since the run began. Never less than the time of the previous event.
     pub time: u64,
-    /// What happened.
+    /// The client event or fault event.
     #[serde(flatten)]
     pub what: What,
 }
 
-/// Who did it.
+/// The content of an event, by its source.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum What {
-    /// A client.
+    /// A client invoked or completed an operation.
     Client(ClientEvent),
-    /// A nemesis.
+    /// A nemesis reported a phase of a fault.
     Fault(FaultEvent),
 }
 
-/// The events of a run, in order, or those that are about one of its keyspaces.
+/// The events of a run in order, or only those that concern one keyspace.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct History {
-    /// Their indices ascend, and are their positions in the history of the whole run.
+    /// The events in ascending order of their index, which is their position in the history of the whole run.
     pub events: Vec<Event>,
 }
 
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Outcome<'a> {
-    /// It took effect.
+    /// The operation took effect and returned this reply.
     Ok(&'a Reply),
-    /// It did not take effect; the reply, if there is one, is a reading.
+    /// The operation did not take effect. A reply, if present, shows the state that it found.
     Fail(Option<&'a Reply>),
-    /// Its outcome is not known: *info*, or no completion at all.
+    /// The operation may or may not have taken effect: it completed with *info*, or not at all.
     Unknown,
 }
 
 /// An invocation with its completion.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation<'a> {
-    /// Who.
+    /// The logical client process that invoked the operation.
     pub process: u64,
-    /// Through which node; 0 for any.
+    /// The node that received the request; 0 if the client may use any node.
     pub node: NodeId,
-    /// What was asked.
+    /// The request that the client sent.
     pub op: &'a Op,
-    /// Index of the invocation's event.
+    /// The index of the invocation event.
     pub invoked: u64,
-    /// Time of it, in nanoseconds.
+    /// The time of the invocation, in nanoseconds since the run began.
     pub invoked_at: u64,
-    /// Index of the completion's event; `u64::MAX` while the outcome is unknown, because it may
-    /// take effect at any later time.
+    /// The index of the completion event. `u64::MAX` if the outcome is unknown, because the operation may take effect
+    /// at any later time.
     pub completed: u64,
-    /// Time of it; `u64::MAX` while the outcome is unknown.
+    /// The time of the completion, in nanoseconds since the run began. `u64::MAX` if the outcome is unknown.
     pub completed_at: u64,
-    /// How it ended.
+    /// Whether the operation took effect, and its reply.
     pub outcome: Outcome<'a>,
-    /// Part of the final reads.
+    /// Whether the operation is one of the final writes or reads, which run after all faults are healed.
     pub last: bool,
 }
 
 impl Operation<'_> {
-    /// Whether this ended before the other began.
+    /// Returns whether this operation completed before `other` was invoked.
     pub fn precedes(&self, other: &Operation<'_>) -> bool {
         self.completed < other.invoked
     }
 }
 
-/// Why a history cannot be what a run wrote.
+/// The error for a history that no run can have produced.
 #[derive(Debug, thiserror::Error)]
 #[error("event {index}: {problem}")]
 pub struct Malformed {
-    /// Index of the event.
+    /// The index of the first invalid event.
     pub index: u64,
-    /// What is wrong.
+    /// A description of what is wrong with the event.
     pub problem: String,
 }
 
 impl History {
-    /// The operations, in the order of their invocations.
+    /// Pairs invocations with their completions, and returns the operations in the order of their invocations.
     ///
     /// # Errors
     ///
-    /// A completion without an invocation, a process that does two things at once or goes on after
-    /// an *info*, an index out of order, or a time that goes back.
+    /// Fails on a completion without an invocation, a process that runs two operations at once or continues after an
+    /// *info*, an index out of order, or a decreasing time.
     pub fn operations(&self) -> Result<Vec<Operation<'_>>, Malformed> {
         let mut operations: Vec<Operation<'_>> = Vec::with_capacity(self.events.len() / 2);
         let mut open: HashMap<u64, Option<usize>> = HashMap::new();
@@ -409,7 +406,7 @@ impl History {
             if client.kind == Kind::Invoke {
                 if slot.is_some() {
                     return Err(malformed(
-                        "its process has not completed the operation before",
+                        "its process has not completed the previous operation",
                     ));
                 }
                 *slot = Some(operations.len());
@@ -427,14 +424,16 @@ impl History {
                 continue;
             }
             let Some(at) = *slot else {
-                return Err(malformed("it completes what was not invoked"));
+                return Err(malformed("it completes an operation that was not invoked"));
             };
             let operation = &mut operations[at];
             if *operation.op != client.op {
-                return Err(malformed("it completes another operation than was invoked"));
+                return Err(malformed(
+                    "its operation differs from the one that was invoked",
+                ));
             }
             if client.kind == Kind::Info {
-                // The slot stays taken: the process is done.
+                // Keep the operation open, so that any later invocation by this process is rejected.
                 continue;
             }
             *slot = None;
@@ -449,7 +448,7 @@ impl History {
         Ok(operations)
     }
 
-    /// The keyspaces that were asked, ascending.
+    /// Returns the keyspaces that clients used.
     pub fn keyspaces(&self) -> BTreeSet<KeyspaceId> {
         let asked = self.events.iter().filter_map(|event| match &event.what {
             What::Client(client) => Some(client.keyspace),
@@ -458,8 +457,8 @@ impl History {
         asked.collect()
     }
 
-    /// What was asked of one keyspace, and what was broken meanwhile. Nothing is atomic across keyspaces, so each has a
-    /// history of its own.
+    /// Returns the client events of one keyspace, and all fault events. No operation spans keyspaces, so each keyspace
+    /// can be checked separately.
     pub fn of_keyspace(&self, keyspace: KeyspaceId) -> History {
         let about = |event: &&Event| match &event.what {
             What::Client(client) => client.keyspace == keyspace,
@@ -470,7 +469,7 @@ impl History {
         }
     }
 
-    /// The events of nemeses.
+    /// Returns the fault events, in order.
     pub fn faults(&self) -> impl Iterator<Item = (&Event, &FaultEvent)> {
         self.events.iter().filter_map(|event| match &event.what {
             What::Fault(fault) => Some((event, fault)),
@@ -478,7 +477,7 @@ impl History {
         })
     }
 
-    /// Time of the last event, in nanoseconds.
+    /// Returns the time of the last event, in nanoseconds.
     pub fn duration(&self) -> u64 {
         self.events.last().map_or(0, |event| event.time)
     }

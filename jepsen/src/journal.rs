@@ -1,5 +1,5 @@
-//! What the harness has broken and not yet mended, on disk before it is done: so that somebody else
-//! can mend it when the harness cannot any more.
+//! An on-disk journal of the faults that the harness has injected and not yet healed. Another process can use it to
+//! heal them if the harness dies.
 //!
 //! ```text
 //!   {"harness":{"pid":4711,"started":81234,"boot":"0f3c…"}}
@@ -7,10 +7,10 @@
 //!   {"mended":{"id":1}}
 //! ```
 //!
-//! - A fault that outlives the harness is noted, and the note synced, before the fault is made. One that
-//!   cannot be noted is not made.
-//! - What is noted and not mended may be broken, or not yet: a remedy must do no harm to what is whole.
-//! - Remedies need nothing but the journal: the file that described the cluster may be gone.
+//! - A fault that can outlive the harness is recorded and synced before it is injected. If that fails, the fault is not
+//!   injected.
+//! - An open entry may or may not have taken effect, so its remedy must be harmless on a healthy node.
+//! - A remedy needs only the journal, because the file that described the cluster may be gone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,40 +24,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::{cluster::process::Identity, history::NodeId};
 
-/// Its name in the directory of a run.
+/// The file name of the journal in a run's directory.
 pub const JOURNAL: &str = "broken.jsonl";
 
-/// How something is mended.
+/// The action that heals a fault.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Remedy {
-    /// A command for `sh -c` mends it, as the file of an existing cluster says.
+    /// Run a command with `sh -c`. It comes from the file that describes an existing cluster.
     Command {
-        /// The node that it mends.
+        /// The node that the command repairs.
         node: NodeId,
-        /// Its field in the file, such as `start`.
+        /// The name of the command in the cluster file, such as `start`.
         name: String,
         /// The command, with its placeholders filled in.
         script: String,
-        /// Seconds that it may take.
+        /// The command's timeout, in seconds.
         within_seconds: f64,
-        /// Where the node answers when it is mended: `host:port`.
+        /// The `host:port` at which the node responds after the repair.
         direct: String,
     },
-    /// A process of this machine must not go on without its harness.
+    /// End a local process that must not outlive its harness.
     End {
-        /// The node that it is.
+        /// The node that the process runs.
         node: NodeId,
-        /// Identity of the process.
+        /// Identifies the process by more than its pid, because pids are reused.
         process: Identity,
     },
 }
 
-/// A line of the file.
+/// One JSON line of the journal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Line {
-    /// The first: whose journal it is.
+    /// Identifies the harness process that wrote the following lines.
     Harness(Identity),
     Broken {
         id: u64,
@@ -69,22 +69,22 @@ enum Line {
     },
 }
 
-/// Something that is noted as broken and not as mended.
+/// A fault that the journal records as injected and not yet healed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Open {
-    /// Its number in the journal.
+    /// The fault's number in the journal.
     pub id: u64,
-    /// In words, such as `node 2 is killed`.
+    /// A description of the fault, such as `node 2 is killed`.
     pub what: String,
-    /// What mends it.
+    /// The action that heals the fault.
     pub remedy: Remedy,
 }
 
-/// Directories of the journals that this process writes at the moment: what is told of them when it
-/// has to end without mending.
+/// The directories of the journals that this process has open. They are reported to the user if the process must exit
+/// without healing its faults.
 static IN_USE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
-/// The journal of a run that goes on.
+/// The open fault journal of a running harness.
 #[derive(Debug)]
 pub struct Journal {
     dir: PathBuf,
@@ -98,11 +98,11 @@ struct State {
 }
 
 impl Journal {
-    /// The journal in this directory, which exists; appended to if there is one.
+    /// Opens the journal in an existing directory. Appends to the file if it exists, and creates it otherwise.
     ///
     /// # Errors
     ///
-    /// The file cannot be written.
+    /// Fails if the file cannot be written.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let path = dir.join(JOURNAL);
         let known = match fs::read_to_string(&path) {
@@ -122,37 +122,38 @@ impl Journal {
             }),
         };
         journal.append(&Line::Harness(Identity::own()?), true)?;
-        // The name of the file must outlive a crash as well.
+        // Sync the directory, so that the file's name also survives a crash.
         File::open(dir)?.sync_all()?;
         IN_USE.lock().insert(journal.dir.clone());
         Ok(journal)
     }
 
-    /// Notes what is about to be broken. Returns its number once that is on disk.
+    /// Records a fault that is about to be injected. Returns the fault's number after the record is written.
     ///
     /// # Errors
     ///
-    /// It is not on disk, and so must not be done.
+    /// Fails if the record cannot be written. The caller must then not inject the fault.
     pub fn breaking(&self, what: impl Into<String>, remedy: Remedy) -> io::Result<u64> {
         let id = {
             let mut state = self.state.lock();
             state.next += 1;
             state.next - 1
         };
-        // A process ends with the machine; what a command has done to another machine does not.
+        // Sync only commands: their effect on another machine outlives a crash of this one, but a local process does
+        // not.
         let sync = matches!(remedy, Remedy::Command { .. });
         let what = what.into();
         self.append(&Line::Broken { id, what, remedy }, sync)?;
         Ok(id)
     }
 
-    /// Notes that something is mended. If that cannot be noted, it is mended once more by who reads the
-    /// journal, which does no harm.
+    /// Records that a fault is healed. A write error is ignored: a later reader then heals the fault again, which is
+    /// harmless.
     pub fn mended(&self, id: u64) {
         let _ = self.append(&Line::Mended { id }, false);
     }
 
-    /// The directory that it is in.
+    /// Returns the directory that contains the journal.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -162,10 +163,7 @@ impl Journal {
         text.push('\n');
         let mut state = self.state.lock();
         state.file.write_all(text.as_bytes())?;
-        match sync {
-            true => state.file.sync_data(),
-            false => Ok(()),
-        }
+        if sync { state.file.sync_data() } else { Ok(()) }
     }
 }
 
@@ -175,25 +173,25 @@ impl Drop for Journal {
     }
 }
 
-/// Directories of the journals that this process writes at the moment.
+/// Returns the directories of the journals that this process has open.
 pub fn in_use() -> Vec<PathBuf> {
     IN_USE.lock().iter().cloned().collect()
 }
 
-/// A journal as it was left.
+/// The contents of a journal that a harness left on disk.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Left {
-    /// The process that wrote it last.
+    /// The last harness process that opened the journal.
     pub harness: Option<Identity>,
-    /// What it had broken and not mended, in the order in which that was done.
+    /// The faults that are not healed, in the order of their injection.
     pub open: Vec<Open>,
 }
 
-/// Reads the journal in a directory; `None` if there is none.
+/// Reads the journal in a directory. Returns `None` if there is no journal.
 ///
 /// # Errors
 ///
-/// It is there and cannot be read.
+/// Fails if the file exists but cannot be read.
 pub fn read(dir: &Path) -> io::Result<Option<Left>> {
     let text = match fs::read_to_string(dir.join(JOURNAL)) {
         Ok(text) => text,
@@ -217,7 +215,7 @@ pub fn read(dir: &Path) -> io::Result<Option<Left>> {
     Ok(Some(Left { harness, open }))
 }
 
-/// The lines that are whole. One that a crash has cut was not synced, so what it says was not done.
+/// Parses the complete lines of a journal. A line that a crash cut off was not synced, so its fault was not injected.
 fn lines(text: &str) -> Vec<Line> {
     let whole = text.lines().map(serde_json::from_str);
     whole.filter_map(Result::ok).collect()
@@ -238,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_mended_is_left_even_if_the_last_line_is_cut() {
+    fn unhealed_faults_stay_open_even_if_the_last_line_is_cut() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(read(dir.path()).unwrap(), None);
         let journal = Journal::open(dir.path()).unwrap();
@@ -249,7 +247,7 @@ mod tests {
         drop(journal);
         assert!(!in_use().contains(&dir.path().to_owned()));
         let path = dir.path().join(JOURNAL);
-        // Other versions of this program read and write the same words.
+        // The format must stay the same, because other versions of this program read and write it.
         let text = fs::read_to_string(&path).unwrap();
         let mended = format!(r#"{{"mended":{{"id":{first}}}}}"#);
         assert!(text.lines().any(|line| line == mended), "{text}");

@@ -1,4 +1,4 @@
-//! What the continuous backup of a run gave back: `restores.json`.
+//! The results of restoring a run's continuous backup, as stored in `restores.json`.
 
 use std::fmt;
 
@@ -6,40 +6,40 @@ use serde::{Deserialize, Serialize};
 
 use super::{Key, KeyspaceId, Version, is_unnamed};
 
-/// Revisions that are restored besides the newest state, for each keyspace.
+/// The number of random earlier revisions that are restored for each keyspace, besides the newest state.
 pub const RANDOM_RESTORES: usize = 3;
 
 /// The backup of one keyspace at the end of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Backup {
-    /// The keyspace of the load.
+    /// The keyspace that the workload used and that was backed up.
     #[serde(default, skip_serializing_if = "is_unnamed")]
     pub keyspace: KeyspaceId,
     /// The last revision of the live keyspace.
     pub revision: i64,
     /// The revision at which the live keyspace is compacted; -1 or 0 if it never was.
     pub compact_revision: i64,
-    /// `holdfast recover` has run, so the keyspace has begun a second history in the archive.
+    /// Whether `holdfast recover` has run, which starts a second history of the keyspace in the archive.
     pub is_recovered: bool,
-    /// What `holdfastctl restore --list` has shown.
+    /// The restorable revision ranges, as listed by `holdfastctl restore --list`.
     pub periods: Vec<Period>,
-    /// The newest state, then the random revisions.
+    /// The restore of the newest state, followed by the restores of random revisions.
     pub restores: Vec<Restore>,
 }
 
-/// Consecutive revisions that the archive offers.
+/// A range of consecutive revisions that can be restored from the archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Period {
-    /// The argument for `--history`.
+    /// The id of the history that this range belongs to, as passed to `holdfastctl restore --history`.
     pub history: String,
-    /// The revision of a base.
+    /// The revision of the base snapshot with which the range starts.
     pub first_revision: i64,
-    /// The end of the changes that follow the base without a gap.
+    /// The last revision of the changes that follow the base snapshot without a gap.
     pub last_revision: i64,
 }
 
 impl Period {
-    /// Whether it offers this revision.
+    /// Returns whether this revision can be restored from this range.
     pub fn has(&self, revision: i64) -> bool {
         (self.first_revision..=self.last_revision).contains(&revision)
     }
@@ -61,7 +61,7 @@ pub struct Restored {
     pub revision: i64,
     /// The keys under the prefix of the run.
     pub entries: Vec<Entry>,
-    /// Describes each key under that prefix whose name or value no workload writes.
+    /// A description of each key under the run's prefix whose name or value no workload writes.
     pub unreadable: Vec<String>,
     /// Describes each key that differs from the live keyspace at this revision. `None` if the revision is compacted.
     pub live_differences: Option<Vec<String>>,
@@ -70,11 +70,11 @@ pub struct Restored {
 /// A restored key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
-    /// What the key is to its workload.
+    /// The key's role and number in its workload.
     pub name: Name,
-    /// An empty value is an empty list.
+    /// The key's value, revisions and version counter. An empty value is stored as an empty list.
     pub version: Version,
-    /// The number of its lease in the history, or 0.
+    /// The number that the history uses for the key's lease; 0 if the key has no lease.
     pub lease: u64,
 }
 
@@ -84,22 +84,22 @@ pub struct Entry {
 pub enum Name {
     /// A register, list, account or counter.
     Key(Key),
-    /// A set, and one of its elements.
+    /// A set element: the number of the set, and the element.
     Element(u64, i64),
     /// A key of the workload `watch`.
     Watched(Key),
-    /// A lease, and which of its two keys.
+    /// One of the two keys of a lease: the number of the lease, and 0 or 1.
     Leased(u64, usize),
-    /// The key that the probes of leases write.
+    /// The key that a lease probe writes while it reads all leased keys.
     Probe,
     /// The key that this lock protects.
     Guarded(Key),
-    /// A lock, and the lease of a client that holds it or waits for it.
+    /// The key of a client that holds or waits for a lock: the lock, and the client's lease.
     Contender(Key, u64),
 }
 
 impl Name {
-    /// The lease to which the key is attached, or 0.
+    /// Returns the number of the lease to which the key is attached, or 0.
     pub fn lease(self) -> u64 {
         match self {
             Name::Leased(lease, _) | Name::Contender(_, lease) => lease,

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Key, Value, Version};
 
-/// What a client of watches, leases or locks asked.
+/// An operation of the workloads `watch`, `lease` and `lock`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "call", rename_all = "kebab-case")]
 pub enum Call {
-    /// Changes watched keys in one transaction. Replies with [`Data::Versions`](super::Data): the keys before it.
+    /// Changes watched keys in one transaction. Replies with [`Data::Versions`](super::Data): their previous versions.
     Change {
         /// The value that is put. It identifies the change.
         value: i64,
@@ -23,76 +23,76 @@ pub enum Call {
     },
     /// Opens a watch of all watched keys, with previous values.
     Watch {
-        /// The watch.
+        /// The unique number of the new watch.
         watch: u64,
         /// The first revision. 0 asks for everything after the revision of the reply.
         from: i64,
     },
     /// Receives one message of a watch. Replies with [`Answer::Events`] or [`Answer::Compacted`].
     Next {
-        /// The watch.
+        /// The number of the watch to receive from.
         watch: u64,
     },
-    /// A linearizable read after the faults, through the node of a watch. The watch must reach its revision.
+    /// A linearizable read through a watch's node, after the faults. The watch must then reach the read's revision.
     Finish {
-        /// The watch.
+        /// The number of the watch that must catch up.
         watch: u64,
     },
     /// Grants a lease. Replies with [`Answer::Ttl`].
     Grant {
-        /// The lease.
+        /// The unique number of the new lease.
         lease: u64,
         /// The lock that the lease is for, if any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         lock: Option<Key>,
     },
-    /// Puts the keys of a lease.
+    /// Puts the two test keys of a lease, attached to that lease.
     Attach {
-        /// The lease.
+        /// The number of the lease to attach the keys to.
         lease: u64,
     },
     /// Renews a lease. Replies with [`Answer::Ttl`].
     KeepAlive {
-        /// The lease.
+        /// The number of the lease to renew.
         lease: u64,
     },
     /// Revokes a lease.
     Revoke {
-        /// The lease.
+        /// The number of the lease to revoke.
         lease: u64,
     },
-    /// Reads all leased keys in a transaction that also writes. So it shows that the leader could have ended leases.
-    /// Replies with [`Answer::Leased`].
+    /// Reads all leased keys in a transaction that also writes. Success proves that the leader could commit, and so
+    /// could have revoked expired leases. Replies with [`Answer::Leased`].
     Probe,
     /// Waits for a lock of the Lock service.
     Lock {
-        /// The lock.
+        /// The number of the lock to acquire.
         lock: Key,
-        /// Identifies the holder. Each lease asks once.
+        /// The lease that identifies the holder. Each lease requests a lock only once.
         lease: u64,
     },
     /// Reads the fencing token of a held lock: the create revision of its key. Replies with [`Answer::Token`].
     Token {
-        /// The holder.
+        /// The lease that identifies the lock's holder.
         lease: u64,
     },
     /// Writes the key that a lock protects, if the holder's key still has this token.
     Guarded {
-        /// The lock.
+        /// The lock that protects the written key.
         lock: Key,
-        /// The holder.
+        /// The lease that identifies the lock's holder.
         lease: u64,
         /// The holder's fencing token.
         token: i64,
     },
     /// Releases a lock.
     Unlock {
-        /// The holder.
+        /// The lease that identifies the lock's holder.
         lease: u64,
     },
 }
 
-/// What a [`Call`] was answered.
+/// The reply to a [`Call`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Answer {
@@ -106,7 +106,7 @@ pub enum Answer {
     Leased {
         /// The Raft term of the reply.
         term: u64,
-        /// In ascending order.
+        /// The numbers of the leases whose keys exist, in ascending order.
         leases: Vec<u64>,
     },
     /// A fencing token.
@@ -116,7 +116,7 @@ pub enum Answer {
 /// One event of a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchEvent {
-    /// The key.
+    /// The number of the watched key that changed.
     pub key: Key,
     /// The revision of the change.
     pub revision: i64,
@@ -127,7 +127,7 @@ pub struct WatchEvent {
 }
 
 impl Call {
-    /// Its name in reports.
+    /// Returns the name of this kind of call in reports.
     pub fn name(&self) -> &'static str {
         match self {
             Call::Change { .. } => "watch-change",

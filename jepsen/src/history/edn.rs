@@ -1,6 +1,6 @@
-//! Histories in Jepsen's form, for Knossos and Elle.
+//! Writes histories in Jepsen's EDN format, for the checkers Knossos and Elle.
 //!
-//! One operation map a line, in the order of the history, as `jepsen.history` reads them.
+//! Each line is one operation map, in the order of the history, as `jepsen.history` expects.
 //!
 //! | operation | `:f` | `:value` invoked | `:value` when ok |
 //! | --- | --- | --- | --- |
@@ -14,23 +14,22 @@
 //! | transfer | `:transfer` | `{:from a :to b :amount n}` | the same |
 //! | read of the accounts | `:read` | `nil` | `{0 10, 1 7}` |
 //! | increment | `:add` | `1` | the same |
-//! | read of a counter | `:read` | `nil` | times that it was incremented |
-//! | read of all versions; watches, leases and locks | left out: no model of Jepsen's has it; the indices then have a gap | | |
+//! | read of a counter | `:read` | `nil` | the number of increments |
+//! | read of all versions; watches, leases and locks | omitted, because Jepsen has no model for them; this leaves a gap in the indices | | |
 //!
-//! `:type` is `:invoke`, `:ok`, `:fail` or `:info`. What failed or is not known carries the value
-//! that was invoked: a compare-and-set that found another value is `:fail`, whatever it found.
-//! `[k v]` stand for tuples of `jepsen.independent`, which EDN has no form for: a reader makes them, as
-//! `docs/fault-testing.md` shows. Sets and counters are such pairs too, `[set x]` and `[k 1]`, if the history
-//! has more than one of them.
+//! `:type` is `:invoke`, `:ok`, `:fail` or `:info`. A `:fail` or `:info` line repeats the value of the invocation, so a
+//! failed compare-and-set does not show the value that it found. `[k v]` stands for a tuple of `jepsen.independent`.
+//! EDN has no syntax for these, so the reader must convert them, as `docs/fault-testing.md` shows. Sets and counters
+//! also use such pairs, `[set x]` and `[k 1]`, if the history has more than one of them.
 //!
-//! A key that does not exist is `:absent`, not `nil`: Knossos takes a read of `nil` as one that fits any
-//! state. Its model begins there: `(knossos.model/cas-register :absent)`.
+//! A missing key is `:absent`, not `nil`, because Knossos lets a read of `nil` match any state. The model must start in
+//! that state: `(knossos.model/cas-register :absent)`.
 //!
-//! More keys: `:error` says what went wrong, `:serializable true` marks a read that may be old (leave
-//! those out before a check of linearizability), `:final? true` the reads made after healing.
+//! `:error` has the error message. `:serializable true` marks a read that may be stale; remove those before checking
+//! linearizability. `:final? true` marks the reads after all faults were healed.
 //!
-//! A fault is `{:process :nemesis, :type :info, :f :kill-leader}` with `:value` in words, and
-//! `:fault` (its number), `:phase` and `:nodes`.
+//! A fault is `{:process :nemesis, :type :info, :f :kill-leader}`, with a description in `:value`, its number in
+//! `:fault`, and `:phase` and `:nodes`.
 
 use std::{
     collections::BTreeSet,
@@ -42,14 +41,14 @@ use super::{
     ClientEvent, Data, Event, FaultEvent, History, Kind, Op, Phase, Reply, Step, Value, What,
 };
 
-/// What a key holds that does not exist.
+/// The EDN value of a key that does not exist.
 const ABSENT: &str = ":absent";
 
-/// Writes a history; see the table above.
+/// Writes a history as EDN, in the format that the module's documentation describes.
 ///
 /// # Errors
 ///
-/// Those of the writer.
+/// Returns any error of the writer.
 pub fn write(history: &History, out: &mut impl io::Write) -> io::Result<()> {
     let tuples = Tuples::of(history);
     for event in &history.events {
@@ -60,7 +59,7 @@ pub fn write(history: &History, out: &mut impl io::Write) -> io::Result<()> {
     Ok(())
 }
 
-/// Which workloads need tuples because there is more than one object.
+/// Whether set and counter operations need `[key value]` tuples, because the history has several sets or counters.
 struct Tuples {
     sets: bool,
     counters: bool,
@@ -85,13 +84,13 @@ impl Tuples {
         }
     }
 
-    /// The operation map of an event, if it has one.
+    /// Returns the EDN operation map of an event, or `None` if the export omits the event.
     fn line(&self, event: &Event) -> Option<String> {
         let mut line = format!("{{:index {} :time {} ", event.index, event.time);
         match &event.what {
             What::Client(client) => self.client(client, &mut line)?,
             What::Fault(fault) => {
-                write_fault(fault, &mut line).expect("a string takes every write");
+                write_fault(fault, &mut line).expect("writing to a string cannot fail");
             }
         }
         line.push('}');
@@ -105,7 +104,7 @@ impl Tuples {
             (Kind::Ok, None) => None,
             _ => Some(asked.clone()),
         };
-        // An answer that does not belong to the question says nothing about the effect.
+        // A reply that does not match its request says nothing about the effect, so export it as `:info`.
         let (kind, error) = match answered {
             Some(_) => (client.kind, client.error.as_deref()),
             None => (Kind::Info, Some("the answer is of another operation")),
@@ -133,7 +132,8 @@ impl Tuples {
         let value = answered.unwrap_or(asked);
         let process = client.process;
         let mut put = |text: fmt::Arguments<'_>| {
-            line.write_fmt(text).expect("a string takes every write");
+            line.write_fmt(text)
+                .expect("writing to a string cannot fail");
         };
         put(format_args!(
             ":process {process} :type :{kind} :f :{f} :value {value}"
@@ -153,8 +153,8 @@ impl Tuples {
         Some(())
     }
 
-    /// The `:value` of an operation: as invoked, or as answered. `None` if it has none, or if the
-    /// answer is of another kind.
+    /// Returns the EDN `:value` of an invocation, or of a completion if `reply` is given. Returns `None` if the
+    /// operation is not exported, or if the reply does not match it.
     fn value(&self, op: &Op, reply: Option<&Reply>) -> Option<String> {
         let data = reply.map(|reply| &reply.data);
         let tuple = |wanted: bool, key: u64, value: String| {
@@ -247,7 +247,7 @@ fn write_fault(fault: &FaultEvent, line: &mut String) -> fmt::Result {
         Phase::Healed => "healed",
         Phase::Error => "error",
     };
-    // A name may hold what ends a keyword.
+    // Replace the characters of a nemesis name that are not safe in an EDN keyword.
     let f: String = fault
         .nemesis
         .chars()
@@ -286,7 +286,7 @@ fn spaced<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     items.join(" ")
 }
 
-/// A string as EDN spells it.
+/// Displays a string as an EDN string literal.
 struct Quoted<'a>(&'a str);
 
 impl Display for Quoted<'_> {

@@ -1,18 +1,16 @@
-//! Histories as lines of JSON: what a run writes while it goes on, and what `check` reads.
+//! Records and reads histories as JSON lines. A run writes this file while it runs, and the command `check` reads it.
 //!
 //! ```text
 //! workers, nemesis ──▶ record ──▶ events in memory ─────────────▶ finish: the History
 //!                        └──────▶ lines not yet written ──▶ flusher ──▶ history.jsonl
 //! ```
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - Index and time are taken under one lock, so the order of the indices is the order of the times
-//!   and the order of the lines.
-//! - Nobody who records waits for the disk. A thread of the recorder writes what has gathered every
-//!   [`FLUSH_INTERVAL`]; a harness that is killed loses at most that much, and leaves whole lines up
-//!   to the last, which [`read`] tells from a history that is complete.
-//! - A write that fails is told by [`Recorder::finish`]; recording goes on in memory.
+//! - Index and time are assigned under one lock, so indices, times and lines have the same order.
+//! - Recording never waits for the disk. A background thread writes the buffered lines every [`FLUSH_INTERVAL`]. A
+//!   killed harness loses at most that interval. Only the last line can be cut off, and [`read`] detects that.
+//! - After a failed write, recording continues in memory, and [`Recorder::finish`] returns the error.
 
 use std::{
     collections::BTreeMap,
@@ -31,22 +29,22 @@ use super::{Event, FaultEvent, History, Kind, Phase, What};
 /// How long an event may wait before it is written to the file.
 pub const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Events of clients so far, by kind.
+/// The number of client events recorded so far, by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Operations invoked.
+    /// The number of operations that were invoked.
     pub invoked: u64,
-    /// Operations that took effect.
+    /// The number of operations that took effect.
     pub ok: u64,
-    /// Operations that did not take effect.
+    /// The number of operations that did not take effect.
     pub fail: u64,
-    /// Operations whose outcome is not known.
+    /// The number of operations whose outcome is unknown.
     pub info: u64,
 }
 
-/// Takes down what happens in a run; shared by all workers and the nemesis.
+/// Records the history of a run in memory and in a file. All workers and the nemesis share it.
 ///
-/// Dropping it writes what has gathered.
+/// Dropping the recorder writes the buffered lines to the file.
 pub struct Recorder {
     shared: Arc<Shared>,
     flusher: Mutex<Option<JoinHandle<()>>>,
@@ -54,11 +52,11 @@ pub struct Recorder {
 
 struct Shared {
     started: Instant,
-    /// Held for an append to two vectors, never during I/O.
+    /// This lock is held only to append an event in memory, never during I/O.
     log: Mutex<Log>,
-    /// Held while writing. Taken before `log`, so that lines reach the file in order.
+    /// This lock is held while writing the file. It is taken before `log`, so that lines reach the file in order.
     output: Mutex<Output>,
-    /// Set once, to end the flusher.
+    /// Set once, to stop the thread that writes the file.
     stopped: Mutex<bool>,
     wake: Condvar,
 }
@@ -66,19 +64,19 @@ struct Shared {
 #[derive(Default)]
 struct Log {
     events: Vec<Event>,
-    /// Index of the next event; not the length of `events` once that has been taken.
+    /// The index of the next event. It differs from the length of `events` after `finish` has taken them.
     next: u64,
     /// Lines that are not in the file yet.
     pending: Vec<u8>,
     counts: Counts,
-    /// Faults that have begun and are not over.
+    /// The last event of each active fault, by fault number.
     faults: BTreeMap<u64, FaultEvent>,
     finished: bool,
 }
 
 struct Output {
     file: File,
-    /// The first one; nothing is written after it.
+    /// The first write error. Nothing more is written after an error.
     error: Option<io::Error>,
 }
 
@@ -87,7 +85,7 @@ impl Recorder {
     ///
     /// # Errors
     ///
-    /// The file exists or cannot be created, or no thread can be started.
+    /// Fails if the file exists or cannot be created, or if the writer thread cannot start.
     pub fn create(path: &Path) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             started: Instant::now(),
@@ -111,11 +109,11 @@ impl Recorder {
         })
     }
 
-    /// Appends an event and returns its index. After [`Recorder::finish`] the event is dropped, and
-    /// the index is that of no event.
+    /// Appends an event and returns its index. After [`Recorder::finish`], the event is dropped and the index is
+    /// unused.
     pub fn record(&self, what: What) -> u64 {
-        // The costly part of the line is made before the lock is taken; index and time are put in
-        // front of it. The result is what serde makes of the `Event`.
+        // Serialize the event before taking the lock, because that is the expensive part. Index and time are prepended
+        // under the lock. The result equals serde's output for the whole `Event`.
         let json = serde_json::to_vec(&what).expect("events have only strings for keys");
         let mut log = self.shared.log.lock();
         let index = log.next;
@@ -126,7 +124,7 @@ impl Recorder {
         let time = u64::try_from(self.shared.started.elapsed().as_nanos())
             .expect("a run lasts less than 584 years");
         write!(log.pending, "{{\"index\":{index},\"time\":{time},")
-            .expect("a vector takes every write");
+            .expect("writing to a vector cannot fail");
         log.pending.extend_from_slice(&json[1..]);
         log.pending.push(b'\n');
         match &what {
@@ -150,32 +148,31 @@ impl Recorder {
         index
     }
 
-    /// Time since the run began.
+    /// Returns the time since the run began.
     pub fn elapsed(&self) -> Duration {
         self.shared.started.elapsed()
     }
 
-    /// Events of clients so far.
+    /// Returns the number of client events so far, by kind.
     pub fn counts(&self) -> Counts {
         self.shared.log.lock().counts
     }
 
-    /// Looks at the events so far. Nothing is recorded meanwhile.
-    pub fn with_events<T>(&self, look: impl FnOnce(&[Event]) -> T) -> T {
-        look(&self.shared.log.lock().events)
+    /// Calls `inspect` with the events so far. Recording blocks until it returns.
+    pub fn with_events<T>(&self, inspect: impl FnOnce(&[Event]) -> T) -> T {
+        inspect(&self.shared.log.lock().events)
     }
 
-    /// The last event of each fault that has begun and is not over, by its number.
+    /// Returns the last event of each active fault, sorted by fault number.
     pub fn present_faults(&self) -> Vec<FaultEvent> {
         self.shared.log.lock().faults.values().cloned().collect()
     }
 
-    /// Writes and syncs what has gathered, and hands out the history. A second call hands out an
-    /// empty one.
+    /// Writes and syncs the buffered lines, and returns the history. A second call returns an empty history.
     ///
     /// # Errors
     ///
-    /// The first error in writing the file: it is not complete then.
+    /// Returns the first error in writing the file. The file is then incomplete.
     pub fn finish(&self) -> io::Result<History> {
         let events = {
             let mut log = self.shared.log.lock();
@@ -236,59 +233,59 @@ pub enum ReadError {
     /// The file cannot be opened or read.
     #[error("cannot read {path}: {source}")]
     Io {
-        /// The file.
+        /// The path of the history file.
         path: PathBuf,
-        /// Why.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// There is no event in it.
+    /// The file contains no events.
     #[error("{path}: the history is empty")]
     Empty {
-        /// The file.
+        /// The path of the history file.
         path: PathBuf,
     },
-    /// A line is not an event.
+    /// A line is not a valid JSON event.
     #[error("{path}, line {line}: not an event of a history: {source}")]
     Json {
-        /// The file.
+        /// The path of the history file.
         path: PathBuf,
-        /// The line.
+        /// The number of the invalid line, starting at 1.
         line: u64,
-        /// What is wrong with it, and at which column.
+        /// The parser's error, which includes the column.
         source: serde_json::Error,
     },
-    /// An event is missing, or stands twice.
-    #[error("{path}, line {line}: event {found} where event {expected} belongs")]
+    /// An event is missing or duplicated: a line has an unexpected index.
+    #[error("{path}, line {line}: found event {found}, expected event {expected}")]
     Index {
-        /// The file.
+        /// The path of the history file.
         path: PathBuf,
-        /// The line.
+        /// The number of the line with the wrong index, starting at 1.
         line: u64,
-        /// Index that belongs there.
+        /// The event index that this line should have.
         expected: u64,
-        /// Index that stands there.
+        /// The event index that this line has.
         found: u64,
     },
-    /// The file ends in the middle of a line: the run that wrote it did not end well.
+    /// The file ends in the middle of a line, because the run that wrote it was aborted.
     #[error(
         "{path}: the history is truncated at line {line}; {complete} complete events precede it"
     )]
     Truncated {
-        /// The file.
+        /// The path of the history file.
         path: PathBuf,
-        /// The line that is cut off.
+        /// The number of the incomplete line, starting at 1.
         line: u64,
-        /// Events before it; [`read_prefix`] gives them.
+        /// The number of events before the incomplete line. [`read_prefix`] returns these events.
         complete: u64,
     },
 }
 
-/// Reads a history that is complete.
+/// Reads a complete history from a file.
 ///
 /// # Errors
 ///
-/// See [`ReadError`]. A file that was cut off between two lines cannot be told from a complete one
-/// here; the number of events in `results.json` tells it.
+/// See [`ReadError`]. This function cannot detect a file that was cut off between two lines. To detect that, compare
+/// the number of events with `results.json`.
 pub fn read(path: &Path) -> Result<History, ReadError> {
     let (history, cut) = read_prefix(path)?;
     match cut {
@@ -301,12 +298,12 @@ pub fn read(path: &Path) -> Result<History, ReadError> {
     }
 }
 
-/// Reads what there is of a history whose last line may be cut off, and the number of that line.
-/// The operations that were open at the end have an unknown outcome, as ever.
+/// Reads a history whose last line may be cut off. Also returns the number of that line, if it is cut off. Operations
+/// without a completion have an unknown outcome.
 ///
 /// # Errors
 ///
-/// See [`ReadError`]; not [`ReadError::Truncated`] unless nothing precedes the line.
+/// See [`ReadError`]. Returns [`ReadError::Truncated`] only if the first line is cut off.
 pub fn read_prefix(path: &Path) -> Result<(History, Option<u64>), ReadError> {
     let io = |source| ReadError::Io {
         path: path.to_owned(),

@@ -1,4 +1,4 @@
-//! The lines that Jepsen's checkers are given, operation by operation.
+//! Tests the EDN export of each kind of operation.
 
 use super::*;
 use crate::history::Version;
@@ -30,7 +30,7 @@ fn event(kind: Kind, op: &Op, data: Option<Data>) -> ClientEvent {
     }
 }
 
-/// The lines of an operation that ends so, without index, time and process.
+/// Returns the EDN lines of an invocation and its completion, without index, time and process.
 fn lines(op: &Op, kind: Kind, data: Option<Data>) -> [String; 2] {
     let text = write_string(&history(vec![
         What::Client(event(Kind::Invoke, op, None)),

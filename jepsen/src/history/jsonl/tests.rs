@@ -1,4 +1,4 @@
-//! What is recorded is read back; what is damaged is told apart.
+//! Tests that recorded histories are read back unchanged, and that damaged files give the right error.
 
 use std::{fs, sync::Arc};
 
@@ -89,7 +89,7 @@ fn what_is_recorded_is_read_back() {
     assert_eq!(history.events.len(), samples().len());
     history.operations().unwrap();
     assert_eq!(read(&path).unwrap(), history);
-    // The lines are what serde makes of the events.
+    // Each line must equal serde's output for its event.
     for (line, event) in fs::read_to_string(&path)
         .unwrap()
         .lines()
@@ -97,7 +97,7 @@ fn what_is_recorded_is_read_back() {
     {
         assert_eq!(line, serde_json::to_string(event).unwrap());
     }
-    // A straggler is dropped, from the memory and from the file.
+    // An event that is recorded after `finish` reaches neither the returned history nor the file.
     recorder.record(samples().remove(0));
     assert_eq!(recorder.finish().unwrap().events.len(), 0);
     drop(recorder);
@@ -155,7 +155,7 @@ fn a_file_that_exists_is_not_overwritten() {
     assert_eq!(fs::read_to_string(&path).unwrap(), "precious");
 }
 
-/// Two lines of a good history.
+/// Returns the first two lines of a valid history file.
 fn two_lines() -> String {
     samples()
         .into_iter()
@@ -178,7 +178,7 @@ fn a_history_cut_off_anywhere_in_its_last_line_is_truncated() {
     let path = dir.path().join("history.jsonl");
     let text = two_lines();
     let first = text.find('\n').unwrap() + 1;
-    // Without its newline the last line is still whole.
+    // Cut off more than the final newline, because the last line is still complete without it.
     for cut in first + 1..text.len() - 1 {
         fs::write(&path, &text[..cut]).unwrap();
         match read(&path) {
@@ -209,7 +209,7 @@ fn a_history_cut_off_anywhere_in_its_last_line_is_truncated() {
 }
 
 #[test]
-fn damage_is_told_with_its_line() {
+fn damage_is_reported_with_its_line() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("history.jsonl");
     assert!(matches!(read(&path), Err(ReadError::Io { .. })));
