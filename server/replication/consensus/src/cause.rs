@@ -6,7 +6,7 @@ use holdfast_host::Cause;
 use holdfast_store::state::StateError;
 use holdfast_wal::Failure;
 
-/// Like [`Cause::of`], but it also sees failures of the log and of the state store.
+/// Returns the cause of an error, like [`Cause::of`]. Also recognizes wrapped errors of the log and the state store.
 pub fn cause_of(error: &io::Error) -> Cause {
     Cause::of_wrapped(error, |inner| {
         let of_state = inner.downcast_ref::<StateError>().map(Cause::from);

@@ -5,13 +5,13 @@
 //!                                        └─ elsewhere ────▶ transport.forward ─▶ handle_forward there
 //!   API ─ linearizable() ──▶ read batcher ─┬─ leader here ─▶ index batcher ─▶ a quorum confirms
 //!                                          └─ elsewhere ───▶ transport.forward ─▶ index batcher there
-//!                               then wait until applied that far, then read local state
+//!                               then wait until that index is applied, and read local state
 //!   API ─ no_staler_than() ─▶ local state if it is known to be fresh enough, or else as linearizable()
 //! ```
 //!
 //! - A request is proposed at most once, unless it carries a retry id. After [`GroupError::LeaderLost`] or
 //!   [`GroupError::TimedOut`], the caller must find out whether it took effect.
-//! - Reads that arrive during a round share the next round, never the running one.
+//! - Linearizable reads that arrive during a read-index round share the next round, never the running one.
 //! - Everything in flight is bounded. At the bound, a request is refused at once.
 
 mod admission;
@@ -75,45 +75,45 @@ use crate::{
     watch::{Hub, HubSlot},
 };
 
-/// Why a group did not do what was asked.
+/// Why a Raft group did not complete a request.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum GroupError {
-    /// Too much is in flight. Nothing was done.
+    /// Too many requests are in flight. The request had no effect.
     #[error("too many requests are in flight")]
     Overloaded,
-    /// It would grow the data, and the voters with room on their disks are no quorum. Nothing was done.
-    #[error("too few nodes have room on their disks")]
+    /// The request would add data, but the voters with free disk space are not a quorum. The request had no effect.
+    #[error("too few nodes have free disk space")]
     NoSpace,
-    /// It adds to the data of a keyspace that has reached its limit. Nothing was done.
+    /// The request would add data to a keyspace that has reached its quota. The request had no effect.
     #[error("{0}")]
     Full(String),
-    /// The keyspace was asked more often within a second than it allows. Nothing was done.
+    /// The keyspace has exceeded its limit of requests per second. The request had no effect.
     #[error("{why}")]
     TooFast {
-        /// Which limit, and whose.
+        /// The message for the client. It names the limit, the keyspace and its owner.
         why: String,
-        /// When it may be asked again.
+        /// How long the client should wait before it retries.
         wait: Duration,
     },
-    /// No leader was found in time. Nothing was done.
+    /// No leader was found before the deadline. The request had no effect.
     #[error("no leader was found in time")]
     NoLeader,
     /// The leader was lost while the request was in flight: it may or may not take effect.
     #[error("the leader was lost while the request was in flight")]
     LeaderLost,
-    /// The time was up while the request was in flight: it may or may not take effect.
-    #[error("the time was up while the request was in flight")]
+    /// The deadline passed while the request was in flight: it may or may not take effect.
+    #[error("the deadline passed while the request was in flight")]
     TimedOut,
-    /// Not every node that would apply it knows the operation. Nothing was done.
-    #[error("not every node knows the operation: {0}")]
+    /// Some replicas run a version that does not support the operation. The request had no effect.
+    #[error("not every node supports the operation: {0}")]
     Unsupported(String),
-    /// The group does not run on this node. Nothing was done.
+    /// The group does not run on this node. The request had no effect.
     #[error("the group does not run on this node: {0}")]
     Stopped(String),
 }
 
 impl GroupError {
-    /// The request may yet take effect.
+    /// Returns whether the failed request may still take effect.
     #[cfg(test)]
     pub fn effect_unknown(&self) -> bool {
         matches!(self, Self::LeaderLost | Self::TimedOut)
@@ -123,60 +123,60 @@ impl GroupError {
 /// The answer to a proposal, with the term in which it was applied.
 #[derive(Debug)]
 pub struct Proposed {
-    /// The answer, the same on every replica.
+    /// The result of applying the command. It is the same on every replica.
     pub answer: Answer,
-    /// Term of the entry.
+    /// The Raft term of the log entry that holds the command.
     pub term: u64,
 }
 
-/// Bounds of a group, from the configuration.
+/// The limits of one Raft group, from the node's configuration.
 #[derive(Clone, Debug)]
 pub struct GroupLimits {
-    /// Proposals under way from this node.
+    /// The most proposals that this node may have in flight.
     pub proposals_in_flight_max: usize,
-    /// Their encoded bytes.
+    /// The most encoded bytes that the proposals in flight may have in total.
     pub proposals_in_flight_bytes_max: usize,
-    /// Reads that wait for a round.
+    /// The most linearizable reads that may wait for a read-index round.
     pub reads_waiting_max: usize,
-    /// Time in which reads find a leader unless the quorum is lost: that of an election and the
-    /// detection before it.
+    /// The time to detect a failed leader and elect a new one. If no quorum is confirmed for longer, the leader counts
+    /// as lost.
     pub leader_silence_max: Duration,
-    /// How old the proof of a quorum becomes that no read asked for, while all is well: it comes with
-    /// heartbeats and is passed on by looks.
+    /// The maximum age of the latest quorum confirmation in a healthy group without reads. The leader gets such
+    /// confirmations from heartbeats, and the other nodes get them by polling the leader.
     pub proof_age_max: Duration,
-    /// It may grow on disks that are nearly full: what is in it is small, and needed to make room.
+    /// The group may grow on nearly full disks. Set for `system`, whose data is small and is needed to free space.
     pub uses_reserve: bool,
 }
 
-/// One group on this node.
+/// This node's replica of one keyspace: a Raft group, with its proposals, reads, leases and watches.
 pub struct Group {
     keyspace: String,
-    /// The name that has replaced `keyspace`.
+    /// The final name of a keyspace that was restored under a temporary name. It overrides `keyspace`.
     renamed: std::sync::OnceLock<String>,
     node_id: NodeId,
     raft: RaftGroup,
     log: GroupLog,
     transport: Arc<dyn PeerTransport>,
     suspicions: watch::Receiver<Arc<Suspicions>>,
-    /// This node leads and hears no quorum.
+    /// Set while this node is the leader but cannot reach a quorum.
     powerless: AtomicBool,
     degraded: degraded::Degraded,
-    /// Writes that were asked for on this node.
+    /// The number of writes that clients have sent to this node.
     writes: AtomicU64,
-    /// In which order voters should lead, by placement. Held for a copy only.
+    /// The voters, in the order in which placement prefers them as leader. The lock is held only to copy the list.
     election_order: RwLock<Arc<[NodeId]>>,
     raising: Raising,
     admission: Admission,
     quota: Quota,
     leases: leases::Leases,
     read_confirmation: ReadConfirmation,
-    /// Leader side: confirms the leadership with a quorum, for all reads here together.
+    /// On the leader: confirms the leadership with a quorum, once for all waiting reads.
     index_batcher: ReadBatcher<Result<u64, ReadIndexError>>,
-    /// Reader side: gets an index from the leader and waits until it is applied here.
+    /// On any replica: gets a read index from the leader, and waits until it is applied locally.
     read_batcher: ReadBatcher<Result<(), GroupError>>,
     confirmation: Mutex<Confirmation>,
     freshness: Mutex<Freshness>,
-    /// How long reads may find no leader before it counts as lost.
+    /// How long reads may fail to find a leader before the leader counts as lost.
     leader_silence_max: Duration,
     proof_age_max: Duration,
     uses_reserve: bool,
@@ -194,10 +194,10 @@ crate::thread_safe! {
 }
 
 impl Group {
-    /// Puts the group to work. The tasks it starts end when the group is dropped or stops.
+    /// Creates the group and starts its background tasks. They end when the group is dropped or stops.
     #[allow(
         clippy::too_many_arguments,
-        reason = "each is another part of the node; they are put together in one place"
+        reason = "each argument is a separate component of the node, and one place assembles them"
     )]
     pub fn new(
         keyspace: String,
@@ -246,7 +246,7 @@ impl Group {
                     async move {
                         match weak.upgrade() {
                             Some(group) => group.read_round_unless_degraded().await,
-                            // The group is gone; so are those who wait.
+                            // The group was dropped, so no reader is waiting.
                             None => std::future::pending().await,
                         }
                     }
@@ -266,12 +266,12 @@ impl Group {
         group
     }
 
-    /// Id of the group.
+    /// Returns the id of the Raft group. It is never reused in a cluster.
     pub fn id(&self) -> GroupId {
         self.raft.id()
     }
 
-    /// Keyspace that the group replicates.
+    /// Returns the name of the keyspace that the group replicates.
     pub fn keyspace(&self) -> &str {
         self.renamed.get().unwrap_or(&self.keyspace)
     }
@@ -286,54 +286,54 @@ impl Group {
         self.writes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Writes that clients have sent to this node since the group started here.
+    /// Returns the number of writes that clients have sent to this node since the group started on it.
     pub fn writes(&self) -> u64 {
         self.writes.load(Ordering::Relaxed)
     }
 
-    /// In which order voters stand for election where their logs are equal; empty as long as nobody has said.
+    /// Returns the order in which voters with equal logs campaign. Empty until placement has set it.
     pub fn election_order(&self) -> Arc<[NodeId]> {
         self.election_order.read().clone()
     }
 
-    /// Says in which order voters should stand.
+    /// Sets the order in which voters with equal logs campaign.
     pub fn set_election_order(&self, order: &[NodeId]) {
         if **self.election_order.read() != *order {
             *self.election_order.write() = Arc::from(order);
         }
     }
 
-    /// The consensus below, for messages of peers.
+    /// Returns the underlying Raft instance, which handles the messages of peers.
     pub fn raft(&self) -> &RaftGroup {
         &self.raft
     }
 
-    /// Local state: what is published, and a view that holds at least that much.
+    /// Returns the applied position that readers may see, and a view of the store that includes it.
     pub fn read(&self) -> (Published, View) {
         self.raft.shared().read()
     }
 
-    /// As [`Self::read`], for a read that takes its time: what it may see stays until it is done.
+    /// Like [`Self::read`], for a long read. Garbage collection keeps the visible versions until the pin is dropped.
     pub fn read_pinned(&self) -> (Published, View, Pin) {
         self.raft.shared().read_pinned()
     }
 
-    /// The recent events of the keyspace, for watchers.
+    /// Returns the hub that holds the recent events of the keyspace for watchers. Starts the hub if necessary.
     pub fn watch_hub(&self) -> Arc<Hub> {
         self.watch_hub.get(self.raft.shared())
     }
 
-    /// Follows who leads.
+    /// Subscribes to changes of the leader and the term.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.raft.leadership()
     }
 
-    /// State of the group as this node sees it.
+    /// Returns the Raft status of the group as this node sees it.
     pub fn status(&self) -> Status {
         self.raft.status()
     }
 
-    /// First index that the log still holds, and the checkpoint's index.
+    /// Returns the first index that the log still holds, and the last applied index that is durable in the store.
     pub fn log_bounds(&self) -> (u64, u64) {
         let purged = self.log.state().purged;
         let first = purged.map_or(0, |pos| pos.index + 1);
@@ -343,22 +343,22 @@ impl Group {
         )
     }
 
-    /// Syncs of the log of this node, which the group shares with all others.
+    /// Returns how often the write-ahead log was synced. All groups of the node share this count.
     pub fn log_syncs(&self) -> u64 {
         self.log.log_syncs()
     }
 
-    /// The group's part of the node's log.
+    /// Returns the group's part of the node's write-ahead log.
     pub fn log(&self) -> &GroupLog {
         &self.log
     }
 
-    /// Proposals from this node that have no answer yet.
+    /// Returns the number of proposals from this node that have no answer yet.
     pub fn proposals_in_flight(&self) -> usize {
         self.admission.in_flight()
     }
 
-    /// Bytes that the group's entries take in the log.
+    /// Returns the bytes that the group's entries take in the log.
     fn live_log_bytes(&self) -> u64 {
         self.log.live_bytes()
     }
@@ -370,7 +370,8 @@ impl Group {
         let _ = collected.wait_for(|done| *done >= revision).await;
     }
 
-    /// Whether this node leads and hears no quorum of the voters: what it takes would wait for nothing.
+    /// Returns whether this node is the leader but cannot reach a quorum. It then refuses requests instead of letting
+    /// them wait.
     pub fn is_powerless(&self) -> bool {
         self.powerless.load(Ordering::Relaxed)
     }
@@ -379,15 +380,16 @@ impl Group {
         self.powerless.store(powerless, Ordering::Relaxed);
     }
 
-    /// Whether a majority of the voters holds the leader for dead: another is elected now, and nothing
-    /// that is sent to this one is answered.
+    /// Returns whether a majority of the voters suspects `leader`. An election then follows, and requests to that
+    /// leader would get no answer.
     fn is_dead(&self, leader: NodeId) -> bool {
         let suspicions = self.suspicions.borrow().clone();
         let Some(suspicion) = suspicions.suspicion(self.node_id, leader) else {
             return false;
         };
         let (_, known) = self.raft.election_state();
-        // The detector never meets a node of a version without one. Its heartbeats show that it is alive.
+        // The failure detector always suspects an old version that has no detector. Raft heartbeats show that such a
+        // node is alive.
         let recent = known.heard_age_max.min(suspicion.since.elapsed());
         let is_alive = suspicion.session == 0 && known.heard_age.is_some_and(|age| age < recent);
         !is_alive && suspicions.is_suspected(leader, &known.voters)
@@ -398,7 +400,7 @@ impl Group {
     }
 }
 
-/// Time left until `deadline`.
+/// Returns the time left until `deadline`.
 fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }

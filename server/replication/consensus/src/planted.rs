@@ -1,4 +1,4 @@
-//! The bodies of planted bugs that are too long for their hooks.
+//! The implementations of planted bugs that are too long to be inline in `planted!`.
 
 pub(crate) mod elections;
 pub(crate) mod log;

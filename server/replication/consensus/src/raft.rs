@@ -41,7 +41,7 @@ pub mod transport;
 mod type_config;
 mod voters;
 
-/// What the bodies of planted bugs need.
+/// The internals that the planted bugs use.
 #[cfg(feature = "planted-bugs")]
 pub(crate) mod planted {
     pub(crate) use super::{
@@ -113,7 +113,7 @@ use crate::limits;
 
 type Raft = openraft::Raft<TypeConfig, GroupStateMachine>;
 
-/// Timing and retention of a group. Checked by the configuration before it gets here.
+/// The timeouts and replication limits of a group. The configuration has already validated them.
 #[derive(Clone, Debug)]
 pub struct Tuning {
     /// Interval between two heartbeats of a leader.
@@ -122,28 +122,29 @@ pub struct Tuning {
     pub election_timeout_min: Duration,
     /// Longest election timeout, and length of the leader's lease on its followers' votes.
     pub election_timeout_max: Duration,
-    /// Length of the phases in which a leader without a quorum falls silent and probes again.
+    /// How long a leader without a quorum stays silent, and then probes its followers, in alternating phases.
     pub quorum_loss_probe_interval: Duration,
     /// Most entries in one append message.
     pub max_payload_entries: u64,
-    /// Longest time in which a peer confirms none of the entries that it was sent.
+    /// How long a peer may leave the entries that it was sent unacknowledged before its stream is closed.
     pub append_silence_max: Duration,
-    /// Longest silence of the receiver of a snapshot, while it receives and while it installs.
+    /// How long the receiver of a snapshot may send no acknowledgement, during the transfer and during the
+    /// installation.
     pub snapshot_stall_max: Duration,
-    /// How fast snapshots are sent; one for all groups of a node.
+    /// The limit on the bandwidth of outgoing snapshots. All groups of a node share it.
     pub snapshot_rate: Arc<SnapshotRate>,
 }
 
 /// Why a leader could not confirm a read.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ReadIndexError {
-    /// Another node leads, if one is named.
+    /// This node is not the leader. Holds the current leader, if one is known.
     #[error("this node does not lead the group")]
     NotLeader(Option<NodeId>),
     /// No quorum answered in time.
     #[error("no quorum confirmed the leadership in time")]
     NoQuorum,
-    /// Too many wait for a confirmation.
+    /// Too many reads are waiting for a confirmation.
     #[error("too many reads are waiting")]
     Overloaded,
     /// The group does not run on this node.
@@ -151,39 +152,39 @@ pub enum ReadIndexError {
     Stopped(String),
 }
 
-/// Who leads, as this node sees it.
+/// The leader and the term of a group, as this node sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The leader, if one is known.
     pub leader: Option<NodeId>,
-    /// Present term.
+    /// The current Raft term.
     pub term: u64,
-    /// Why the group has stopped on this node.
+    /// Why the group has stopped on this node. `None` while it runs.
     pub stopped: Option<String>,
 }
 
-/// State of a group on this node.
+/// The Raft status of a group on this node.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
-    /// Who leads.
+    /// The leader and the term.
     pub leadership: Leadership,
-    /// Voters of the present membership.
+    /// The voters of the current membership.
     pub voters: Vec<NodeId>,
     /// Last index in the log.
     pub last_log_index: u64,
     /// Last index known to be committed.
     pub committed_index: u64,
-    /// On the leader: the last index known to match, by peer.
+    /// On the leader: the last index that each peer is known to have replicated.
     pub matched: BTreeMap<NodeId, Option<u64>>,
-    /// Nodes that only listen, by the present membership.
+    /// The learners of the current membership.
     pub learners: Vec<NodeId>,
-    /// The membership changes: two sets of voters must agree, or the last change is not committed yet.
+    /// A membership change is in progress: the group is in joint consensus, or the last change is not committed yet.
     pub changing: bool,
-    /// The new voters, while two sets must agree.
+    /// The new voters during joint consensus. Empty otherwise.
     pub joining: BTreeSet<NodeId>,
 }
 
-/// One group on this node.
+/// The openraft instance of one group on this node.
 #[derive(Clone)]
 pub struct RaftGroup {
     id: GroupId,
@@ -191,66 +192,66 @@ pub struct RaftGroup {
     raft: Raft,
     shared: Arc<SharedState>,
     leadership: watch::Receiver<Leadership>,
-    /// Commands that wait to share an entry.
+    /// Commands that wait to be batched into one log entry.
     sharing: Arc<propose::Sharing>,
     disk_space: Arc<DiskSpace>,
     incoming_dir: PathBuf,
-    /// Held while a snapshot is received: one at a time. What was received last.
+    /// The last installed snapshot. Locked while a snapshot is received, so that only one arrives at a time.
     receiving: Arc<tokio::sync::Mutex<Option<snapshot_receiver::Received>>>,
-    /// How far the group had applied when a snapshot began to arrive, or when it started, if there may be a spool.
+    /// The applied index at the start of the group or of the last incoming snapshot. `None` without a spool file.
     spooled_at: Arc<Mutex<Option<u64>>>,
-    /// What is being installed.
+    /// The snapshot that is being installed.
     installing: Arc<snapshot_receiver::Installing>,
     /// Locked for writing while the state is switched to a snapshot. Appends wait for it.
     switching: Arc<tokio::sync::RwLock<()>>,
     snapshot_stall_max: Duration,
     snapshot_rate: Arc<SnapshotRate>,
-    /// Snapshots on their way to followers.
+    /// The snapshots that are being sent to followers.
     sending: Arc<snapshot_transfers::Sending>,
     acks: Arc<acks::Acks>,
     acked_states: Arc<AckedStates>,
-    memory: Arc<election::Memory>,
-    /// Its sender goes with the state machine.
+    timing: Arc<election::Timing>,
+    /// Closes when the state machine is dropped.
     machine: watch::Receiver<()>,
-    /// Set once nothing of this group may read the log any more.
+    /// Set when this instance of the group may no longer read the log.
     log_left: Arc<AtomicBool>,
 }
 
 crate::thread_safe! {
     RaftGroup {
         id, node_id, raft, shared, leadership, sharing, disk_space, incoming_dir, receiving, spooled_at, installing,
-        switching, snapshot_stall_max, snapshot_rate, sending, acks, acked_states, memory, machine, log_left
+        switching, snapshot_stall_max, snapshot_rate, sending, acks, acked_states, timing, machine, log_left
     }
 }
 
-/// What a group is made of.
+/// The components from which a Raft group is started.
 pub struct Parts {
-    /// Id of the group.
+    /// The id of the group. It is never reused in a cluster.
     pub group_id: GroupId,
-    /// This node.
+    /// The member id of this node.
     pub node_id: NodeId,
     /// The group's part of the shared log.
     pub log: GroupLog,
-    /// The group's state.
+    /// The store that holds the group's applied state.
     pub store: Arc<StateStore>,
-    /// The way to other nodes.
+    /// Sends messages to other nodes.
     pub transport: Arc<dyn PeerTransport>,
-    /// Timing.
+    /// The timeouts and replication limits.
     pub tuning: Tuning,
-    /// The room on the disks of this node and its peers.
+    /// The free disk space of this node and its peers.
     pub room: Arc<DiskSpace>,
-    /// Where snapshots are received.
+    /// The directory for the spool files of incoming snapshots.
     pub incoming_dir: PathBuf,
-    /// What other nodes have promised to this one.
+    /// The votes and entries that other nodes have acknowledged to this node.
     pub promises: Arc<AckedStates>,
-    /// What the groups of this node remember of the newest versions.
+    /// The cache of the newest version of recently written keys. All groups of the node share it.
     pub newest: Arc<VersionCache>,
-    /// Where the group says what it is doing.
+    /// The state machine reports its activity to this monitor, which detects stalls.
     pub stall_monitor: Arc<StallMonitor>,
 }
 
 impl RaftGroup {
-    /// Starts the group from what its log and its store hold.
+    /// Starts the group from the contents of its log and its store.
     pub fn start(parts: Parts) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             let Parts {
@@ -283,7 +284,8 @@ impl RaftGroup {
                 max_in_snapshot_log_to_keep: u64::MAX,
                 replication_lag_threshold: u64::MAX,
                 install_snapshot_timeout: millis(tuning.snapshot_stall_max),
-                // Nobody looks at the stages of entries, and the room for them is set aside for each group.
+                // openraft's statistics on the stages of entries are not used, and it would allocate their buffer for
+                // each group.
                 log_stage_capacity: Some(1),
                 ..Default::default()
             };
@@ -294,8 +296,9 @@ impl RaftGroup {
             #[cfg(feature = "planted-bugs")]
             let machine = crate::planted::state::opened(machine, &log, node_id);
             let (heartbeat, lease) = (tuning.heartbeat_interval, tuning.election_timeout_max);
-            let memory = election::Memory::new(log.clone(), heartbeat, lease);
-            // What is applied again at a start is no sign that the group gets on without a snapshot.
+            let timing = election::Timing::new(log.clone(), heartbeat, lease);
+            // Use the end of the log: replaying entries at a start does not show that a partly received snapshot is
+            // obsolete.
             let applied = log.state().last.map_or(0, |last| last.index);
             let log = LogStore::new(log);
             let observer = Observer {
@@ -311,7 +314,7 @@ impl RaftGroup {
             let raft = Raft::new(node_id, config, network, log, machine)
                 .await
                 .map_err(|e| StartError::Raft(e.to_string()))?;
-            let leadership = election::follow_leadership(&raft, memory.clone());
+            let leadership = election::follow_leadership(&raft, timing.clone());
             Ok(Self {
                 id: group_id,
                 node_id,
@@ -330,35 +333,35 @@ impl RaftGroup {
                 sending,
                 acks,
                 acked_states,
-                memory,
+                timing,
                 machine: life,
                 log_left,
             })
         })
     }
 
-    /// Id of the group.
+    /// Returns the id of the group. It is never reused in a cluster.
     pub fn id(&self) -> GroupId {
         self.id
     }
 
-    /// State that readers use.
+    /// Returns the applied state that readers share with the state machine.
     pub fn shared(&self) -> &Arc<SharedState> {
         &self.shared
     }
 
-    /// The room on the disks of this node and its peers.
+    /// Returns the free disk space of this node and its peers.
     pub fn room(&self) -> &DiskSpace {
         &self.disk_space
     }
 
-    /// Follows who leads.
+    /// Subscribes to changes of the leader and the term.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }
 
-    /// Writes the first membership into an empty log. Every first voter may do so with the same
-    /// members; a log that holds anything is left as it is.
+    /// Writes the first membership into an empty log. Every founding voter may call this with the same members. A log
+    /// that is not empty stays unchanged.
     pub fn initialize(
         &self,
         voters: BTreeMap<NodeId, Voter>,
@@ -371,12 +374,12 @@ impl RaftGroup {
         })
     }
 
-    /// Followers whose logs lost what they had confirmed to this node.
+    /// Returns the followers that have lost entries which they had acknowledged to this node.
     pub fn broken_promises(&self) -> Vec<Broken> {
         self.acked_states.broken(self.id)
     }
 
-    /// State of the group as this node sees it.
+    /// Returns the Raft status of the group as this node sees it.
     pub fn status(&self) -> Status {
         self.status_of(self.raft.metrics().borrow_watched().clone())
     }
@@ -412,27 +415,24 @@ impl RaftGroup {
         }
     }
 
-    /// Tells the leader core to hand its leadership to `to`. Whether it worked is seen in
-    /// [`Self::leadership`].
+    /// Starts a transfer of the leadership to `to`. [`Self::leadership`] shows whether it succeeds.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), ProposeError> {
-        self.memory.hands_over(self.leadership.borrow().term);
+        self.timing.hands_over(self.leadership.borrow().term);
         let done = self.raft.trigger().transfer_leader(to).await;
         done.map_err(|e| ProposeError::Stopped(e.to_string()))
     }
 
-    /// The entry after which followers need the log that are being sent a snapshot.
+    /// Returns the lowest index of the snapshots that are being sent. Their receivers need the log after that index.
     pub fn needed_after(&self) -> Option<u64> {
         self.sending.needs_after()
     }
 
-    /// Gives up sending entries up to `index`: the log has grown too long for a follower that is slower than the
-    /// writes, and which gets a snapshot instead.
+    /// Stops sending entries up to `index`, so that they can be purged. A slow follower gets a snapshot instead.
     pub fn leave_behind(&self, index: u64) {
         self.sending.leave_behind(index);
     }
 
-    /// Makes the present state durable, then lets the log go up to `upto`, which is never past
-    /// what is durable.
+    /// Makes the applied state durable, then purges the log up to `upto`. Never purges beyond the durable state.
     pub async fn checkpoint_and_purge(&self, upto: u64) -> Result<(), ProposeError> {
         let stopped = |e: Fatal<TypeConfig>| ProposeError::Stopped(e.to_string());
         self.raft.trigger().snapshot().await.map_err(stopped)?;
@@ -445,18 +445,20 @@ impl RaftGroup {
             .await
             .map_err(|e| ProposeError::Stopped(e.to_string()))?;
         planted!(LogPurgedPastDurable => return self.raft.trigger().purge_log(upto).await.map_err(stopped));
-        // What was applied again after a start counts as a checkpoint for openraft, and may be in memory only.
+        // openraft treats the entries that were replayed at a start as checkpointed, but their writes may be only in
+        // memory.
         let store = self.shared.store();
         if *store.durable_applied().borrow() < upto {
             let flushed = tokio::time::timeout(limits::CHECKPOINT_WAIT_MAX, store.flush()).await;
-            let flushed = flushed.map_err(|_| ProposeError::Stopped("the state hangs".into()))?;
+            let flushed = flushed
+                .map_err(|_| ProposeError::Stopped("flushing the state store timed out".into()))?;
             flushed.map_err(|e| ProposeError::Stopped(e.to_string()))?;
         }
         let upto = upto.min(*store.durable_applied().borrow());
         self.raft.trigger().purge_log(upto).await.map_err(stopped)
     }
 
-    /// Removes superseded versions, `records_max` records at most. Returns whether more is left.
+    /// Runs one step of garbage collection over at most `records_max` records. Returns whether more work is left.
     pub async fn gc_step(&self, records_max: usize) -> Result<bool, ProposeError> {
         let step = self
             .raft
@@ -469,7 +471,7 @@ impl RaftGroup {
         step.map_err(|e: io::Error| ProposeError::Stopped(e.to_string()))
     }
 
-    /// Compact revision up to which superseded versions have been removed.
+    /// Returns the compact revision up to which superseded versions have been removed.
     pub async fn collected_to(&self) -> Result<i64, ProposeError> {
         self.raft
             .with_state_machine(|machine| {
@@ -484,13 +486,13 @@ impl RaftGroup {
 /// Why a group could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The timing does not fit together.
+    /// openraft rejected the configured timeouts.
     #[error("raft configuration: {0}")]
     Config(openraft::ConfigError),
     /// The state could not be loaded.
     #[error("loading the state: {0}")]
     State(#[from] io::Error),
-    /// The core refused.
+    /// openraft failed to start or to initialize the group.
     #[error("starting the group: {0}")]
     Raft(String),
 }

@@ -2,7 +2,7 @@
 
 use tokio::sync::Semaphore;
 
-/// Places for proposals. A proposal holds its place until it is answered or given up.
+/// Limits the proposals in flight. A proposal holds a permit until it is answered or abandoned.
 pub(super) struct Admission {
     places: Semaphore,
     places_max: usize,
@@ -10,7 +10,7 @@ pub(super) struct Admission {
     bytes_max: usize,
 }
 
-/// A place that is held.
+/// The permit of one proposal. Dropping it frees the capacity.
 pub(super) struct Place<'a> {
     _place: tokio::sync::SemaphorePermit<'a>,
     _bytes: tokio::sync::SemaphorePermit<'a>,
@@ -26,13 +26,13 @@ impl Admission {
         }
     }
 
-    /// Places that are held.
+    /// Returns the number of proposals that hold a permit.
     pub(super) fn in_flight(&self) -> usize {
         self.places_max - self.places.available_permits()
     }
 
-    /// A place for a proposal of `bytes`, at once or not at all. One that is larger than the whole
-    /// bound gets in when nothing else is in flight.
+    /// Returns a permit for a proposal of `bytes` without waiting, or `None` at the limit. A proposal that exceeds the
+    /// byte limit by itself is admitted when no other is in flight.
     pub(super) fn enter(&self, bytes: usize) -> Option<Place<'_>> {
         let bytes = u32::try_from(bytes.min(self.bytes_max)).unwrap_or(u32::MAX);
         Some(Place {
@@ -47,24 +47,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_house_refuses_and_a_place_left_is_free_again() {
+    fn proposals_are_refused_at_the_limit_until_a_permit_is_dropped() {
         let admission = Admission::new(2, 100);
-        let first = admission.enter(10).expect("the house is empty");
-        let _second = admission.enter(10).expect("one place is left");
-        assert!(admission.enter(10).is_none(), "two places, both taken");
+        let first = admission.enter(10).expect("nothing is in flight");
+        let _second = admission.enter(10).expect("one permit is left");
+        assert!(admission.enter(10).is_none(), "both permits are taken");
         drop(first);
         assert!(admission.enter(10).is_some());
     }
 
     #[test]
-    fn bytes_are_bounded_and_a_giant_gets_in_alone() {
+    fn bytes_are_bounded_and_an_oversized_proposal_is_admitted_alone() {
         let admission = Admission::new(10, 100);
-        let some = admission.enter(60).expect("the house is empty");
+        let some = admission.enter(60).expect("nothing is in flight");
         assert!(
             admission.enter(60).is_none(),
             "120 bytes do not fit into 100"
         );
-        assert!(admission.enter(1000).is_none(), "not while others are in");
+        assert!(admission.enter(1000).is_none(), "another is in flight");
         drop(some);
         assert!(admission.enter(1000).is_some());
     }

@@ -1,7 +1,7 @@
 //! Decides whether the replica on this node is degraded, so that other nodes should answer its clients.
 //!
-//! It is degraded if it has stopped, if its disk or its state machine stalls, or if it is far behind its leader. A
-//! quorum of the other voters must be healthy, because otherwise no other node would do better.
+//! A replica is degraded if it has stopped, if its disk or its state machine stalls, or if it is far behind its leader.
+//! A quorum of the other voters must be healthy, because otherwise no other node would do better.
 
 use std::time::{Duration, Instant};
 
@@ -13,16 +13,16 @@ use tokio::sync::watch;
 use super::{Group, health::is_well};
 use crate::{limits, raft::Voters};
 
-/// Whether a replica is degraded.
+/// Tracks whether the local replica is degraded: stopped, stalled, or far behind its leader.
 #[derive(Default)]
 pub(super) struct Degraded {
     is_degraded: watch::Sender<bool>,
-    /// When the replica last had a symptom.
+    /// When the replica was last seen stopped, stalled, or far behind its leader.
     symptom_at: Mutex<Option<Instant>>,
 }
 
 impl Group {
-    /// Whether other nodes should answer the clients of this replica.
+    /// Returns whether the replica is stopped, stalled or far behind, so that other nodes should answer its clients.
     pub fn is_degraded(&self) -> bool {
         *self.degraded.is_degraded.borrow()
     }
@@ -48,7 +48,8 @@ impl Group {
         let was_degraded = self.is_degraded();
         let mut symptom_at = self.degraded.symptom_at.lock();
         if !voters.is_quorum(|voter| voter != self.node_id && is_well(suspicions, voter)) {
-            // Otherwise all replicas would be degraded at once after a stall of a disk that they share.
+            // No healthy quorum could take over. Without this rule, a stall of a shared disk would degrade all replicas
+            // at once.
             *symptom_at = None;
         } else if self.has_symptom(suspicions, was_degraded, now) {
             *symptom_at = Some(now);
@@ -60,14 +61,15 @@ impl Group {
         is_degraded
     }
 
-    /// A smaller symptom keeps a replica degraded than makes it so. That prevents flapping.
+    /// Returns whether the replica is stopped, stalled or lagging. The thresholds are lower for a replica that is
+    /// already degraded, which prevents flapping.
     fn has_symptom(&self, suspicions: &Suspicions, is_degraded: bool, now: Instant) -> bool {
         let (stall_max, lag_max) = if is_degraded {
             (Duration::ZERO, limits::DEGRADED_HOLD)
         } else {
             (limits::DEGRADED_AFTER_STALL, limits::DEGRADED_AFTER_LAG)
         };
-        // This code runs on the event loop, so a stall of that loop is over.
+        // Ignore a stall of the event loop: this code runs on that loop, so the stall has ended.
         let stall = suspicions.stalled(self.node_id);
         let stall = stall.filter(|stall| stall.part != Part::EventLoop);
         let (leader, has_stopped) = {

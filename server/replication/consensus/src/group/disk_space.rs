@@ -23,12 +23,12 @@ use crate::{
     raft::{NodeId, Voters},
 };
 
-/// Whether the voters that are not short are a quorum.
+/// Returns whether the voters with free disk space form a quorum.
 fn a_quorum_has_space(voters: &Voters, short: &BTreeSet<NodeId>) -> bool {
     voters.is_quorum(|id| !short.contains(&id))
 }
 
-/// Whether a command adds to the data. One that does not decode adds nothing.
+/// Returns whether a command adds data. A command that cannot be decoded adds none.
 fn grows(command: Bytes) -> bool {
     match Command::decode(command).map(|command| command.op) {
         Ok(Some(Op::Put(_) | Op::LeaseGrant(_))) => true,
@@ -37,7 +37,8 @@ fn grows(command: Bytes) -> bool {
     }
 }
 
-/// A restore needs disk space. The keyspace's own limit does not stop it half way.
+/// Returns whether a command is part of a restore. A restore needs disk space, but is exempt from the keyspace's quota,
+/// which would stop it halfway.
 fn is_restore(command: Bytes) -> bool {
     Command::decode(command).is_ok_and(|command| matches!(command.op, Some(Op::Restore(_))))
 }
@@ -46,7 +47,7 @@ fn is_grant(command: Bytes) -> bool {
     Command::decode(command).is_ok_and(|command| matches!(command.op, Some(Op::LeaseGrant(_))))
 }
 
-/// Either branch may be taken. Transactions nest within the bound that `mvcc::validate` sets.
+/// Returns whether either branch of a transaction has a put. `mvcc::validate` bounds the depth of the recursion.
 fn txn_grows(txn: &TxnRequest) -> bool {
     let mut operations = txn.success.iter().chain(&txn.failure);
     operations.any(|operation| match &operation.request {
@@ -57,7 +58,7 @@ fn txn_grows(txn: &TxnRequest) -> bool {
 }
 
 impl Group {
-    /// The nodes that are short of space, as far as this node knows.
+    /// Returns the nodes that are known to be short of disk space.
     fn short_nodes(&self) -> BTreeSet<NodeId> {
         let disk_space = self.raft.room();
         let mut short = disk_space.short_peers();
@@ -67,8 +68,8 @@ impl Group {
         short
     }
 
-    /// Lets a proposal in, or refuses it because it grows the data and too few have room for it, or the keyspace has
-    /// reached its limit.
+    /// Refuses a proposal that adds data if too few voters have free disk space, or if the keyspace has reached a
+    /// limit.
     pub(super) fn admit_growth(&self, command: &Bytes) -> Result<(), GroupError> {
         let short = self.short_nodes();
         if !self.uses_reserve
@@ -84,7 +85,7 @@ impl Group {
         Ok(())
     }
 
-    /// Hands the leadership to a voter that has room, if this node leads and has none.
+    /// Transfers the leadership to a voter with free disk space, if this node leads and its disk is nearly full.
     async fn hand_over_if_disk_is_full(&self) {
         let short = self.short_nodes();
         let status = self.status();
@@ -99,16 +100,16 @@ impl Group {
         let Some((&target, _)) = target else {
             return;
         };
-        let deadline = Instant::now() + limits::ROOM_HAND_OVER_EVERY / 2;
+        let deadline = Instant::now() + limits::DISK_FULL_HAND_OVER_EVERY / 2;
         match self.hand_over(Some(target), deadline).await {
             Ok(leader) => tracing::info!(
                 group = self.id(),
                 leader,
                 "leadership handed over, because the disk here is nearly full"
             ),
-            // Nobody who can take it has room now; it is asked again and again.
+            // No voter with free disk space has caught up. The transfer is retried regularly, so this is no warning.
             Err(error @ HandOverError::NobodyReady(_)) => {
-                tracing::debug!(group = self.id(), target, %error, "no voter with room has the log");
+                tracing::debug!(group = self.id(), target, %error, "no voter with free disk space has caught up");
             }
             Err(error) => tracing::warn!(
                 group = self.id(),
@@ -124,7 +125,7 @@ pub(super) fn spawn(group: &Arc<Group>) {
     tokio::spawn(leave_when_short(Arc::downgrade(group)));
 }
 
-/// Costs nothing while there is room: it waits for the lack of it.
+/// Transfers the leadership whenever the local disk is nearly full. The task sleeps while there is enough space.
 async fn leave_when_short(group: Weak<Group>) {
     let Some((mut short, mut leadership)) = group
         .upgrade()
@@ -147,7 +148,7 @@ async fn leave_when_short(group: Weak<Group>) {
             if leader == Some(group.node_id) {
                 group.hand_over_if_disk_is_full().await;
                 drop(group);
-                tokio::time::sleep(limits::ROOM_HAND_OVER_EVERY).await;
+                tokio::time::sleep(limits::DISK_FULL_HAND_OVER_EVERY).await;
                 continue;
             }
         }
@@ -171,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_full_disk_of_three_blocks_nobody_and_two_do() {
+    fn one_full_disk_of_three_does_not_block_writes_but_two_do() {
         let voters = Voters::new([1, 2, 3]);
         for short in 1..=3 {
             assert!(a_quorum_has_space(&voters, &[short].into()));
@@ -180,12 +181,12 @@ mod tests {
         assert!(!a_quorum_has_space(&Voters::new([1]), &[1].into()));
         assert!(
             a_quorum_has_space(&Voters::new([1]), &[2].into()),
-            "no voter of ours"
+            "node 2 is not a voter"
         );
     }
 
     #[test]
-    fn only_what_puts_or_grants_grows_the_data() {
+    fn only_puts_and_lease_grants_grow_the_data() {
         let encoded = |op| {
             let command = Command {
                 op: Some(op),
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn during_a_change_each_set_of_voters_needs_room() {
+    fn during_a_change_each_set_of_voters_needs_disk_space() {
         let voters = Voters::joint(&[[1, 2, 3].into(), [1, 4, 5].into()]);
         assert!(!a_quorum_has_space(&voters, &[4, 5].into()));
         assert!(a_quorum_has_space(&voters, &[3, 5].into()));

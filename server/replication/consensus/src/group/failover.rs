@@ -46,7 +46,7 @@ use holdfast_detector::Suspicions;
 
 use self::{
     poll::Asked,
-    suspicion::{Cause, Known, LeaderSuspicion, Look, Pace},
+    suspicion::{Action, Cause, Known, LeaderSuspicion, Pace},
 };
 use super::{Group, health};
 use crate::{
@@ -54,67 +54,67 @@ use crate::{
     raft::{ElectionState, GroupId, NodeId, PeerTransport, Surroundings, Voters},
 };
 
-/// The round trips to the peers, as the detector has measured them of late.
+/// Returns the recent round-trip time to each peer, as measured by the failure detector.
 pub type RoundTrips = dyn Fn() -> Vec<(NodeId, Duration)> + Send + Sync;
 
-/// Watches over the leaders of all groups of a node.
+/// Monitors the leaders of all groups of a node, and starts an election when one fails.
 pub struct Failover {
     me: NodeId,
     transport: Arc<dyn PeerTransport>,
     suspicions: watch::Receiver<Arc<Suspicions>>,
     round_trips: Box<RoundTrips>,
-    /// Never held across a wait.
+    /// The monitored groups. The lock is never held across an `await`.
     groups: Mutex<BTreeMap<GroupId, Watched>>,
-    /// Never locked before `groups`.
+    /// Lock order: `groups` first, then `peers`.
     peers: Mutex<BTreeMap<NodeId, Peer>>,
-    /// Never locked together with another lock.
+    /// This lock is never held together with another lock.
     recent_stalls: Mutex<degraded::RecentStalls>,
-    /// Whether a replica on this node was degraded at the last look.
+    /// Whether a replica on this node was degraded at the last check.
     was_degraded: AtomicBool,
-    /// Woken when there is something to look at.
-    stirred: Notify,
+    /// Wakes the failover loop, so that it checks all groups at once.
+    wake: Notify,
     campaigns: Semaphore,
     hand_overs: Semaphore,
 }
 
-/// A group and what is thought of its leader.
+/// The failover state of one monitored group.
 struct Watched {
     group: Weak<Group>,
     suspicion: LeaderSuspicion,
-    /// Where peers said that they stand when they asked, since this node asked last.
-    told: BTreeMap<NodeId, ElectionState>,
-    /// The term in which its leader said that it does not lead, and when.
+    /// The election states that peers have sent in their own polls since this node's last poll.
+    peer_states: BTreeMap<NodeId, ElectionState>,
+    /// The term in which the leader reported that it no longer leads, and the time of that report.
     resigned: Option<(u64, Instant)>,
-    /// Since when this leader has heard no quorum, and its connections neither.
+    /// Since when this node, as the leader, has suspected so many voters that the rest is not a quorum.
     unheard_since: Option<Instant>,
-    /// When this leader last tried to hand over because it is sick.
+    /// When this node last tried to transfer its leadership because of a stall.
     handed_over_at: Option<Instant>,
 }
 
-/// What is known of a peer beside the suspicions.
+/// What failover tracks about a peer: its restarts and its response times.
 #[derive(Default)]
 struct Peer {
     session: Option<u64>,
-    /// When it was first seen in another start than before.
+    /// When this node noticed the peer's latest restart.
     restarted_at: Option<Instant>,
-    /// The round trip of late, as the detector measures it.
+    /// The recent round-trip time to the peer, as measured by the failure detector.
     round_trip: Duration,
     /// How long the last answer to a poll took.
     answered_after: Duration,
-    /// Polls in a row that it did not answer in time.
+    /// The number of consecutive polls that the peer did not answer in time.
     missed: u32,
     suspected: bool,
 }
 
 impl Peer {
-    /// How long a question and its answer take.
+    /// Returns how long the peer is expected to take to answer a poll.
     fn answers_after(&self) -> Duration {
         self.round_trip.max(self.answered_after)
     }
 }
 
 impl Failover {
-    /// Of the node `me`, with what its detector publishes and measures.
+    /// Creates the failover of node `me`. `suspicions` and `round_trips` come from its failure detector.
     pub fn new(
         me: NodeId,
         transport: Arc<dyn PeerTransport>,
@@ -130,24 +130,24 @@ impl Failover {
             peers: Mutex::default(),
             recent_stalls: Mutex::default(),
             was_degraded: AtomicBool::new(false),
-            stirred: Notify::new(),
+            wake: Notify::new(),
             campaigns: Semaphore::new(limits::CAMPAIGNS_MAX),
             hand_overs: Semaphore::new(limits::HAND_OVERS_MAX),
         })
     }
 
-    /// Watches over a group, for as long as it runs.
+    /// Monitors the leader of a group until the group stops.
     pub fn watch(self: &Arc<Self>, group: &Arc<Group>) {
         let watched = Watched {
             group: Arc::downgrade(group),
             suspicion: LeaderSuspicion::default(),
-            told: BTreeMap::new(),
+            peer_states: BTreeMap::new(),
             resigned: None,
             unheard_since: None,
             handed_over_at: None,
         };
         self.groups.lock().insert(group.id(), watched);
-        self.stirred.notify_one();
+        self.wake.notify_one();
         let failover = Arc::downgrade(self);
         let mut leadership = group.leadership();
         tokio::spawn(async move {
@@ -156,7 +156,7 @@ impl Failover {
                 let Some(failover) = failover.upgrade() else {
                     return;
                 };
-                failover.stirred.notify_one();
+                failover.wake.notify_one();
                 if stopped {
                     return;
                 }
@@ -164,28 +164,28 @@ impl Failover {
         });
     }
 
-    /// Looks at all groups whenever something happens, for as long as it is polled.
+    /// Runs the failover loop, which checks all groups after each event and at regular intervals.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut suspicions = self.suspicions.clone();
             loop {
-                let next = self.look();
+                let next = self.check();
                 tokio::select! {
                     changed = suspicions.changed() => {
                         if changed.is_err() {
                             tracing::error!(
-                                "the failure detector of this node has ended: until the node is started again, only \
-                                 the timers of the groups find a leader that is dead, some seconds later"
+                                "the failure detector of this node has stopped: until the node is restarted, \
+                                 only Raft's election timeouts detect a failed leader, which takes several seconds"
                             );
                             return;
                         }
                         suspicions.borrow_and_update();
                         self.suspicions_changed();
                     }
-                    () = self.stirred.notified() => {}
+                    () = self.wake.notified() => {}
                     () = tokio::time::sleep_until(next.into()) => {
                         if next.elapsed() > limits::FAILOVER_OVERSLEPT_MIN {
-                            // Others may have been elected while this node did not run.
+                            // This node was paused, and other leaders may have been elected meanwhile.
                             self.beat_all();
                         }
                     }
@@ -194,7 +194,7 @@ impl Failover {
         })
     }
 
-    /// Takes in changed suspicions.
+    /// Handles an update from the failure detector: notes the peers that have restarted or are reachable again.
     fn suspicions_changed(self: &Arc<Self>) {
         let suspicions = self.suspicions.borrow().clone();
         let now = Instant::now();
@@ -202,7 +202,7 @@ impl Failover {
         {
             let mut groups = self.groups.lock();
             for watched in groups.values_mut() {
-                watched.suspicion.stir(now);
+                watched.suspicion.poll_now(now);
             }
             let mut peers = self.peers.lock();
             let suspected: BTreeSet<NodeId> =
@@ -224,7 +224,7 @@ impl Failover {
             }
         }
         if returned {
-            // A leader is followed again, or learns that another was elected.
+            // A peer is reachable again. After a heartbeat, it follows this leader or reports a newer one.
             self.beat_all();
         }
     }
@@ -242,7 +242,7 @@ impl Failover {
         running.filter(led).collect()
     }
 
-    /// Takes in how far the peers are.
+    /// Updates the round-trip times to the peers.
     fn measure(&self) {
         let round_trips = (self.round_trips)();
         let mut peers = self.peers.lock();
@@ -251,11 +251,12 @@ impl Failover {
         }
     }
 
-    /// Looks at every group, polls those whose leader is suspected, and tells when to look again.
-    fn look(self: &Arc<Self>) -> Instant {
+    /// Checks every group, and polls the voters of the groups whose leader is suspected. Returns the time of the next
+    /// check.
+    fn check(self: &Arc<Self>) -> Instant {
         let now = Instant::now();
         let suspicions = self.suspicions_with_recent_stalls(now);
-        let mut next = now + limits::FAILOVER_LOOK_EVERY;
+        let mut next = now + limits::FAILOVER_CHECK_EVERY;
         let mut degraded_replicas = 0;
         let mut asked = Vec::new();
         self.measure();
@@ -276,11 +277,11 @@ impl Failover {
                     is_dead: &|node| is_dead(&suspicions, node, &surroundings.voters, self.me),
                     resigned: self.has_resigned(watched, &election, &surroundings, now),
                 };
-                match watched.suspicion.look(&known, now) {
-                    Look::Settled => {}
-                    Look::Wait(until) => next = next.min(until),
-                    Look::Ask(cause) => {
-                        watched.told.clear();
+                match watched.suspicion.check(&known, now) {
+                    Action::Settled => {}
+                    Action::Wait(until) => next = next.min(until),
+                    Action::Ask(cause) => {
+                        watched.peer_states.clear();
                         asked.push(Asked {
                             id: *id,
                             group: group.clone(),
@@ -290,8 +291,8 @@ impl Failover {
                         });
                     }
                 }
-                let check = self.check_power(watched, &group, &suspicions, &surroundings, now);
-                next = next.min(check.unwrap_or(next));
+                let due = self.check_power(watched, &group, &suspicions, &surroundings, now);
+                next = next.min(due.unwrap_or(next));
                 self.hand_over_if_sick(watched, &group, &suspicions, now);
                 if group.judge_degraded(&suspicions, &surroundings.voters, now) {
                     degraded_replicas += 1;
@@ -300,7 +301,7 @@ impl Failover {
             }
         }
         self.log_degraded(degraded_replicas);
-        if let Some(at) = degraded::next_look(&suspicions, now) {
+        if let Some(at) = degraded::next_check(&suspicions, now) {
             next = next.min(at);
         }
         if !asked.is_empty() {
@@ -309,8 +310,7 @@ impl Failover {
         next
     }
 
-    /// Whether the leader that this node follows has said that it does not lead, or was started anew,
-    /// since it was heard.
+    /// Returns whether the leader has restarted or has reported that it no longer leads, since its last Raft message.
     fn has_resigned(
         &self,
         watched: &Watched,
@@ -322,10 +322,10 @@ impl Failover {
             return false;
         };
         let term = election.ballot.term;
-        let said = watched
+        let reported = watched
             .resigned
             .is_some_and(|(resigned_in, at)| resigned_in == term && at > heard_at);
-        said || self.restarted_since(election.ballot.node, heard_at)
+        reported || self.restarted_since(election.ballot.node, heard_at)
     }
 
     fn restarted_since(&self, node: NodeId, at: Instant) -> bool {
@@ -334,8 +334,8 @@ impl Failover {
         restarted_at.is_some_and(|restarted| restarted > at)
     }
 
-    /// A leader that hears no quorum of voters, neither by the detector nor by its own messages, has no
-    /// power: requests are refused instead of waiting. Tells when to look again.
+    /// Marks a leader as powerless if neither the failure detector nor Raft reaches a quorum. Such a leader refuses
+    /// requests instead of letting them wait. Returns the time of the next check.
     fn check_power(
         &self,
         watched: &mut Watched,
@@ -357,7 +357,7 @@ impl Failover {
         let silent = now.duration_since(since).min(quorum_age);
         let powerless = silent >= limits::POWERLESS_AFTER;
         group.set_powerless(powerless);
-        // The detector may be cut off where the groups are not.
+        // Send a heartbeat: Raft's connections may still work while those of the failure detector are cut.
         let probed = group.clone();
         tokio::spawn(async move { probed.raft().beat().await });
         (!powerless).then(|| now + limits::POWERLESS_AFTER / 2)
@@ -376,8 +376,8 @@ impl Failover {
     }
 }
 
-/// Whether others may stand against a node: a majority of the voters holds it for dead, or it says itself
-/// that it hears no majority, or is so sick that it should have handed over.
+/// Returns whether other voters may campaign against `node`. They may if a majority suspects it, if it reports that it
+/// reaches no quorum, or if it has stalled for too long without transferring its leadership.
 fn is_dead(suspicions: &Suspicions, node: NodeId, voters: &Voters, me: NodeId) -> bool {
     node != me
         && (suspicions.is_suspected(node, voters)

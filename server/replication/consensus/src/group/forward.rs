@@ -1,4 +1,4 @@
-//! Serves the requests that other nodes forward to this node because they take it for the leader.
+//! Serves the requests that other nodes forward to this node because they believe that it is the leader.
 
 use holdfast_mvcc as mvcc;
 use holdfast_proto::peer::{self, forward, forward_error::Kind, forward_reply::Reply};
@@ -8,7 +8,7 @@ use super::{Group, GroupError, propose::Attempt};
 use crate::raft::ReadIndexError;
 
 impl Group {
-    /// Answers a forwarded request. Nothing is forwarded a second time: the sender decides.
+    /// Answers a forwarded request. It is never forwarded again: the sender decides where to retry.
     pub async fn handle_forward(&self, request: peer::Forward) -> peer::ForwardReply {
         let id = request.id;
         let reply = match request.request {
@@ -18,7 +18,7 @@ impl Group {
                 Err(error) => unconfirmed(error),
             },
             Some(forward::Request::Leases(query)) => {
-                // Boxed, so that forwarded writes do not carry room for it.
+                // Boxed, so that this large future does not enlarge the future of every forwarded write.
                 let times = Box::pin(self.lease_times_here(&query)).await;
                 times.map_or_else(unconfirmed, Reply::Leases)
             }
@@ -35,7 +35,7 @@ impl Group {
     }
 
     async fn forwarded_command(&self, command: bytes::Bytes) -> Reply {
-        // A node of a later version may have sent it. In the log it would stop the group here.
+        // Reject an unknown command from a newer node. Once in the log, it would stop the group on this node.
         let may_share = match mvcc::decode(command.clone()) {
             Ok(command) => command.op.as_ref().is_some_and(mvcc::should_share),
             Err(unknown) => return error(Kind::Unsupported, None, &unknown.to_string()),
@@ -58,7 +58,7 @@ impl Group {
     }
 }
 
-/// The reply of a node that could not confirm that it leads.
+/// Builds the reply of a node that could not confirm its leadership.
 fn unconfirmed(why: ReadIndexError) -> Reply {
     match why {
         ReadIndexError::NotLeader(other) => error(Kind::NotLeader, other, ""),
@@ -68,7 +68,7 @@ fn unconfirmed(why: ReadIndexError) -> Reply {
     }
 }
 
-/// An error reply; `leader` 0 stands for "not known".
+/// Builds an error reply. An unknown leader is encoded as 0.
 pub fn error(kind: Kind, leader: Option<u64>, message: &str) -> Reply {
     Reply::Error(peer::ForwardError {
         kind: kind.into(),

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use super::{Group, health::is_well, left};
 use crate::{limits, raft::NodeId};
 
-/// Time that one transfer may take before the next voter is tried, beside four round trips.
+/// The time that one leadership transfer may take before the next voter is tried. Four round trips are added.
 const TRANSFER_WAIT: Duration = Duration::from_millis(500);
 
-/// Why a leadership was not handed over.
+/// Why a leadership transfer failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandOverError {
     /// This node does not lead the group.
@@ -21,16 +21,17 @@ pub enum HandOverError {
     /// The target is not a voter of the group.
     #[error("node {0} is not a voter of the group")]
     NotAVoter(NodeId),
-    /// No voter has enough of the log.
-    #[error("no other voter has the log: {0}")]
+    /// No other voter has caught up with the leader's log.
+    #[error("no other voter has caught up: {0}")]
     NobodyReady(String),
-    /// The transfer was not done in time.
-    #[error("the transfer was not done in time")]
+    /// No new leader was elected before the deadline.
+    #[error("the leadership transfer timed out")]
     TimedOut,
 }
 
 impl Group {
-    /// Hands the leadership to `to`, or to the voter with most of the log. Returns the new leader.
+    /// Transfers the leadership to `to`, or by default to the healthy voter with the longest log. Returns the new
+    /// leader.
     pub async fn hand_over(
         &self,
         to: Option<NodeId>,
@@ -49,7 +50,7 @@ impl Group {
             return Ok(self.node_id);
         }
         let suspicions = self.suspicions.borrow().clone();
-        // Whoever is well first, then who has most of the log.
+        // Prefer healthy voters, and among them the longest log.
         let mut ready: Vec<(bool, u64, NodeId)> = status
             .matched
             .iter()

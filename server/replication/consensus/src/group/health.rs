@@ -9,7 +9,7 @@ use crate::{
     raft::{NodeId, Voters},
 };
 
-/// Whether this node hears a node, and that node reports no long stall.
+/// Returns whether `node` is healthy: this node does not suspect it, and it reports no long stall.
 pub(super) fn is_well(suspicions: &Suspicions, node: NodeId) -> bool {
     suspicions.suspicion(suspicions.me(), node).is_none()
         && suspicions
@@ -17,15 +17,16 @@ pub(super) fn is_well(suspicions: &Suspicions, node: NodeId) -> bool {
             .is_none_or(|stall| stall < limits::WELL_STALL_MAX)
 }
 
-/// Whether a leader on this node should have handed over by now, to voters that could take it.
+/// Returns whether `node` has stalled for so long that it should have transferred its leadership, and a healthy quorum
+/// could take over.
 pub(super) fn is_overdue(suspicions: &Suspicions, node: NodeId, voters: &Voters) -> bool {
     let stall = suspicions.stall(node);
     stall.is_some_and(|stall| stall >= limits::SICK_OVERDUE_AFTER)
         && voters.is_quorum(|voter| voter != node && is_well(suspicions, voter))
 }
 
-/// Whether a node says itself that it hears no majority of these voters, and has not for a while. What it
-/// sends arrives, and no answer gets back to it.
+/// Returns whether `node` reports that it has heard from no quorum of the voters for a while. That happens in a one-way
+/// partition: its messages arrive, but the answers do not reach it.
 pub(super) fn hears_no_quorum(suspicions: &Suspicions, node: NodeId, voters: &Voters) -> bool {
     let hears = |voter| {
         let suspicion = suspicions.suspicion(node, voter);

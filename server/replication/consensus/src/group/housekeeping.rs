@@ -8,19 +8,19 @@ use std::{
 use super::{Group, versions};
 use crate::limits;
 
-/// How much of the log stays behind the checkpoint, for followers that were away.
+/// How many applied entries the log keeps, so that a lagging follower can catch up without a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub struct Retention {
-    /// Entries kept.
+    /// The most applied entries that the log keeps.
     pub log_entries_max: u64,
-    /// Bytes kept.
+    /// The most bytes of entries that the log keeps.
     pub log_bytes_max: u64,
 }
 
-/// Bytes of a group that stay in the log while the disk is nearly full: the log gives way before
-/// anything is refused for longer than need be.
+/// The bytes of log that a group keeps while the disk is nearly full. A short log frees space, so that writes are
+/// refused for as short a time as possible.
 const SHORT_LOG_BYTES: u64 = 1024 * 1024;
-/// Interval between two looks at the log.
+/// The pause between two checks of the log's size, and between two attempts of a delayed garbage collection.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn spawn(group: &Arc<Group>, retention: Retention) {
@@ -29,8 +29,8 @@ pub(super) fn spawn(group: &Arc<Group>, retention: Retention) {
     tokio::spawn(versions::raise(Arc::downgrade(group)));
 }
 
-/// Index up to which the log may go, if it is worth it: with a tenth of slack, so that a
-/// checkpoint is not made for a handful of entries.
+/// Returns the index up to which to purge the log, if it exceeds `retention`. The entry limit has 10% of slack, so that
+/// no checkpoint is made for only a few entries.
 fn purge_target(retention: Retention, first: u64, applied: u64, bytes: u64) -> Option<u64> {
     let held = (applied + 1).saturating_sub(first);
     let entries_max = retention.log_entries_max;
@@ -43,29 +43,35 @@ fn purge_target(retention: Retention, first: u64, applied: u64, bytes: u64) -> O
     None
 }
 
-/// Index up to which the log may go that is purged up to `target`, if all after `needed_after` is to stay.
-fn sparing(retention: Retention, target: u64, needed_after: Option<u64>, held: (u64, u64)) -> u64 {
+/// Lowers the purge `target` to keep the entries after `needed_after`, which a follower needs after its snapshot. Keeps
+/// `target` if the log is already far too long.
+fn target_for_snapshots(
+    retention: Retention,
+    target: u64,
+    needed_after: Option<u64>,
+    held: (u64, u64),
+) -> u64 {
     match needed_after {
-        Some(index) if !is_too_much(retention, held) => target.min(index),
+        Some(index) if !is_far_too_long(retention, held) => target.min(index),
         _ => target,
     }
 }
 
-/// Whether so many entries and bytes are held that no follower is worth more.
-fn is_too_much(retention: Retention, (entries, bytes): (u64, u64)) -> bool {
+/// Returns whether the log exceeds its retention by so much that it must be purged even if a follower needs it.
+fn is_far_too_long(retention: Retention, (entries, bytes): (u64, u64)) -> bool {
     let factor = limits::LOG_FOR_SNAPSHOTS_FACTOR;
     entries > retention.log_entries_max.saturating_mul(factor)
         || bytes > retention.log_bytes_max.saturating_mul(factor)
 }
 
-/// Entries differ in size; half of them is about half of the bytes. One entry stays.
+/// Returns the index that purges half of the applied entries, and so about half of the bytes. One entry always stays.
 fn half_target(first: u64, applied: u64) -> Option<u64> {
     let held = (applied + 1).saturating_sub(first);
     (held > 1).then(|| first + held / 2)
 }
 
-/// Looks at the log when something was applied, or room became short, and at most so often. What could not
-/// be purged is tried again.
+/// Purges the log as needed. Checks it after entries were applied or the free disk space changed, at most once per
+/// [`POLL_INTERVAL`]. Retries a purge that failed.
 async fn purge(group: Weak<Group>, retention: Retention) {
     let Some((mut published, mut short)) = group
         .upgrade()
@@ -101,7 +107,8 @@ async fn purge(group: Weak<Group>, retention: Retention) {
 }
 
 impl Group {
-    /// Purges what need not stay. Whether nothing is left to do until something happens.
+    /// Purges the entries that exceed `retention`. Returns true if no purge was due, so that the caller can wait for a
+    /// change.
     async fn purge_if_due(&self, retention: Retention, short: bool) -> bool {
         let Some(applied) = self.read().0.index else {
             return true;
@@ -117,13 +124,15 @@ impl Group {
             return true;
         };
         let held = ((applied + 1).saturating_sub(first), live_bytes);
-        if short || is_too_much(retention, held) {
-            // Else one that confirms more slowly than clients write would hold it for ever.
+        if short || is_far_too_long(retention, held) {
+            // Stop waiting for slow followers. A follower that is slower than the clients would block the purge
+            // forever.
             self.raft.leave_behind(target);
         }
-        let upto = match short {
-            true => target,
-            false => sparing(retention, target, self.raft.needed_after(), held),
+        let upto = if short {
+            target
+        } else {
+            target_for_snapshots(retention, target, self.raft.needed_after(), held)
         };
         if upto < first {
             return false;
@@ -165,11 +174,11 @@ async fn collect_garbage(group: Weak<Group>) {
             (is_left, *group.collected.borrow())
         };
         if is_left {
-            // A snapshot in progress holds the rest back.
+            // A running snapshot or read has pinned the remaining versions. Try again later.
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
-        // Another compaction may have come meanwhile.
+        // Wait for the next compaction. It may have been applied already.
         if published
             .until(|now| now.revisions.compact > collected)
             .await
@@ -202,8 +211,8 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_snapshot_on_its_way_stays_up_to_a_bound() {
-        let up_to = |needed_after, held| sparing(KEEP, 500, needed_after, held);
+    fn entries_after_a_snapshot_in_transfer_are_kept_up_to_a_bound() {
+        let up_to = |needed_after, held| target_for_snapshots(KEEP, 500, needed_after, held);
         assert_eq!(up_to(None, (1_500, 0)), 500);
         assert_eq!(up_to(Some(300), (1_500, 0)), 300);
         assert_eq!(up_to(Some(900), (1_500, 0)), 500);

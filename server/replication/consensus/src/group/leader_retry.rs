@@ -17,42 +17,41 @@ use tokio::sync::watch;
 use super::{Group, left};
 use crate::raft::{Leadership, NodeId};
 
-/// How long after a leader was replaced its answer may still arrive, if it lives and the request may be sent
-/// to the next one as well.
+/// How long a request that is safe to retry still waits for the answer of a replaced leader that is alive.
 const GRACE: Duration = Duration::from_millis(50);
-/// Whoever was asked in vain may simply not know yet: how long until it is asked again.
+/// The pause before a failed attempt is retried. The node that was asked may not know the new leader yet.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// One request after the leader.
+/// The retry state of one request that must reach the leader.
 pub(super) struct LeaderRetry<'a> {
     group: &'a Group,
-    /// What was seen of the leadership when the last attempt began.
+    /// The leadership as it was when the last attempt began.
     leadership: watch::Receiver<Leadership>,
-    /// Who leads, according to whoever was asked last.
+    /// The leader that was named in the last answer.
     hint: Option<NodeId>,
-    /// The last one was followed at once.
+    /// The previous redirect was followed without a pause.
     followed: bool,
     deadline: Instant,
-    /// The request must not be sent twice: whoever was asked is waited for as long as it lives.
+    /// The request must not be sent twice. So an attempt waits for a replaced leader as long as that node is alive.
     asks_once: bool,
 }
 
-/// How one attempt ended.
+/// The outcome of one attempt to reach the leader.
 pub(super) enum Asked<T> {
-    /// What the node that was asked answered.
+    /// The node answered with this value.
     Answered(T),
-    /// Another leads now, and nothing was answered.
+    /// The leader was replaced before it answered.
     Deposed,
-    /// Nobody is known to lead, so nobody was asked.
+    /// No leader is known, so the request was not sent.
     NoLeader,
-    /// The deadline passed, and nothing was answered.
+    /// The deadline passed without an answer.
     OutOfTime,
-    /// The group does not run here any more, so nobody was asked.
+    /// The group has stopped on this node, so the request was not sent.
     Stopped(String),
 }
 
 impl Group {
-    /// Retries that end by `deadline`.
+    /// Creates the retry state for a request that must reach the leader before `deadline`.
     pub(super) fn leader_retry(&self, deadline: Instant) -> LeaderRetry<'_> {
         LeaderRetry {
             group: self,
@@ -66,15 +65,15 @@ impl Group {
 }
 
 impl LeaderRetry<'_> {
-    /// A leader that was replaced and lives is waited for, instead of leaving open what became of the
-    /// request: it answers once its disk goes on, or once it learns that the entry is gone.
+    /// Makes attempts wait for a replaced leader that is still alive, so that the outcome of the request is known. Such
+    /// a leader answers when its disk recovers, or when it learns that its entry was overwritten.
     #[must_use]
     pub(super) fn asking_once(mut self, asks_once: bool) -> Self {
         self.asks_once = asks_once;
         self
     }
 
-    /// Asks whoever is to be asked, until it answers, is replaced, or the time is up.
+    /// Sends the request to the presumed leader. Waits until it answers or is replaced, or the deadline passes.
     pub(super) async fn ask<F: Future>(
         &mut self,
         ask: impl FnOnce(NodeId) -> F,
@@ -90,7 +89,7 @@ impl LeaderRetry<'_> {
             return Asked::NoLeader;
         };
         tokio::select! {
-            // An answer that is there counts, however late it was looked for.
+            // Prefer an answer that has arrived, even if the deadline has passed too.
             biased;
             answer = ask(leader) => Asked::Answered(answer),
             () = self.deposed(leader) => Asked::Deposed,
@@ -98,31 +97,33 @@ impl LeaderRetry<'_> {
         }
     }
 
-    /// Who is to be asked next, if the node that was asked named one.
+    /// Sets the node to ask next: the leader that the last answer named, if any.
     pub(super) fn hint(&mut self, other: Option<NodeId>) {
         self.hint = other;
     }
 
-    /// Whether there is time to ask again; if so, once there is a reason to.
+    /// Waits until the next attempt should start. Returns false if the deadline has passed.
     pub(super) async fn again(&mut self) -> bool {
-        // While a leadership is handed over the two name each other.
+        // Pause at every second redirect: during a leadership transfer, two nodes name each other as the leader.
         self.followed = self.hint.is_some() && !self.followed;
         if !self.followed {
             let pause = PAUSE.min(left(self.deadline));
-            // Both ends of the pause lead to the same next step.
+            // Retry after the pause or after a change of the leader, whichever comes first.
             let _ = tokio::time::timeout(pause, self.leadership.changed()).await;
         }
         !left(self.deadline).is_zero()
     }
 
-    /// Waits until the leadership has moved to another node than `leader`, and longer if it lives: a little,
-    /// for an answer that is on its way may still arrive, or as long as it does, if nobody else may be asked.
-    /// A leader that hangs answers nothing and breaks no connection.
+    /// Waits until `leader` has been replaced. This ends an attempt on a leader that hangs without closing its
+    /// connection.
+    ///
+    /// If the old leader is alive, its answer may still arrive. The wait then continues for [`GRACE`], or, for a
+    /// request that must not be sent twice, until the old leader is suspected.
     async fn deposed(&self, leader: NodeId) {
         let mut seen = self.leadership.clone();
         loop {
             if seen.changed().await.is_err() {
-                // The group stops; whoever waits learns it from its own attempt.
+                // The group is stopping. The caller learns that from the request itself.
                 std::future::pending::<()>().await;
             }
             let now = seen.borrow_and_update().leader;
@@ -136,7 +137,7 @@ impl LeaderRetry<'_> {
                 return tokio::time::sleep(GRACE).await;
             }
             if suspicions.changed().await.is_err() {
-                // The node stops, and the connection to the leader with it.
+                // The node is stopping, which also closes the connection to the leader and ends the request.
                 std::future::pending::<()>().await;
             }
         }

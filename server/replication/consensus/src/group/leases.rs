@@ -40,10 +40,10 @@ use crate::{
     raft::{NodeId, ReadIndexError},
 };
 
-/// What a group knows of the time of its leases.
+/// The in-memory lease state of a group. The leader uses it to track deadlines.
 #[derive(Default)]
 pub(super) struct Leases {
-    /// Set while this node leads and has loaded the leases.
+    /// The lease table. Set only while this node is the leader and has loaded the leases.
     term: watch::Sender<Option<Arc<LeaseTerm>>>,
     /// The keyspace has reached [`limits::lease::LEASES_MAX`].
     is_full: AtomicBool,
@@ -61,15 +61,15 @@ impl Leases {
     }
 }
 
-/// The leases during one term of this node as the leader.
+/// The lease table that this node keeps during one term as the leader.
 struct LeaseTerm {
     term: u64,
-    /// The state machine takes this lock too. No other lock is taken under it.
+    /// The deadlines of all leases. The state machine also takes this lock. No other lock is taken while it is held.
     deadlines: Mutex<Deadlines>,
-    /// Signals the first lease in an empty table.
+    /// Wakes the expiry task when an empty table gets its first lease.
     granted: Notify,
-    /// Locked for writing from the choice of checkpoints until they are committed, and for reading while
-    /// checkpoints are removed. So a removal follows its checkpoint in the log.
+    /// Orders the removal of a lease checkpoint after that checkpoint in the log. Locked for writing from the choice of
+    /// checkpoints until their commit, and for reading while checkpoints are removed.
     checkpoint_order: RwLock<()>,
 }
 
@@ -85,13 +85,13 @@ impl LeaseTerm {
 }
 
 impl Group {
-    /// The number of leases, if this node leads.
+    /// Returns the number of leases, or `None` if this node is not the leader.
     pub fn lease_count(&self) -> Option<usize> {
         let leases = self.leases.term.borrow().clone()?;
         Some(leases.deadlines.lock().len())
     }
 
-    /// Asks the leader for the time of leases. Asks each new leader again, until `deadline`.
+    /// Renews leases or reads their remaining TTL, on the leader. Retries with each new leader until `deadline`.
     pub async fn lease_times(
         &self,
         query: &LeaseQuery,
@@ -101,7 +101,7 @@ impl Group {
             self.linearizable(deadline).await?;
             let (published, _) = self.read();
             if published.version < mvcc::LEASES {
-                // There are no leases, and the leader may not know the question.
+                // The keyspace's version has no leases yet, and an old leader may not understand the query.
                 return Ok(LeaseTimes {
                     times: vec![Time::default(); query.ids.len()],
                     revision: published.revisions.current,
@@ -127,7 +127,7 @@ impl Group {
         }
     }
 
-    /// One attempt. The error names the node to ask next, if one is known.
+    /// Sends a lease query to `leader` once. The error names the node to ask next, if one is known.
     async fn ask_lease_times(
         &self,
         leader: NodeId,
@@ -157,7 +157,7 @@ impl Group {
         }
     }
 
-    /// Answers a query if this node leads.
+    /// Answers a keep-alive or a TTL query, if this node is the leader.
     pub(super) async fn lease_times_here(
         &self,
         query: &LeaseQuery,
@@ -169,7 +169,7 @@ impl Group {
         let answer = async {
             let leases = self.lease_term().await;
             if query.renew {
-                // A keep-alive wins from its arrival on, also while the quorum is asked.
+                // Renew before the quorum confirms the leader, so that the lease cannot expire during that wait.
                 leases.deadlines.lock().renew(&query.ids, Instant::now());
             }
             self.confirm_term(leases.term).await?;
@@ -201,7 +201,8 @@ impl Group {
         loaded.expect("the sender lives in the group")
     }
 
-    /// Succeeds if this node still led in `term` after the call began, and has applied all that was committed.
+    /// Confirms with a quorum that this node still leads in `term`, and waits until it has applied all committed
+    /// entries.
     async fn confirm_term(&self, term: u64) -> Result<(), ReadIndexError> {
         let index = self.leader_index().await?;
         let mut published = self.raft.shared().watch();
@@ -211,7 +212,8 @@ impl Group {
         }
     }
 
-    /// Renews leases, and waits until the answer also holds under a later leader.
+    /// Renews leases. Waits for their pending revocations and removes their checkpoints, so that the answer also holds
+    /// under a later leader.
     async fn renew(&self, leases: &LeaseTerm, ids: &[i64]) -> Result<Vec<Time>, ReadIndexError> {
         let mut published = self.raft.shared().watch();
         let renewed = loop {
@@ -236,7 +238,8 @@ impl Group {
         Ok(renewed.times)
     }
 
-    /// Appends to this node's log, without admission control. True if the command was applied.
+    /// Proposes a lease command on this node, without forwarding and without the limit on proposals in flight. Returns
+    /// whether the command was applied.
     async fn propose_as_leader(&self, op: Op, may_share: bool) -> bool {
         let command = Command {
             min_version: mvcc::LEASES,

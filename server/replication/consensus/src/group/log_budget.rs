@@ -25,18 +25,18 @@ use crate::limits;
 struct Plan {
     /// Segments to relocate.
     relocate: Vec<u64>,
-    /// Group, and the index up to which it is to be purged.
+    /// For each group, the index up to which to purge its log.
     purge: BTreeMap<u64, u64>,
 }
 
-/// Frees `over_bytes` or a little more, if there is so much to free. A disk that `is_short` also gets all that is
-/// cheap to free.
+/// Plans how to free at least `over_bytes` of the log, if possible. If the disk `is_short` of space, also relocates
+/// every segment with little live data.
 fn plan(uses: &[SegmentUse], segment_bytes: u64, over_bytes: u64, is_short: bool) -> Plan {
     let mut uses: Vec<&SegmentUse> = uses.iter().collect();
     let needed = over_bytes.div_ceil(segment_bytes) as usize;
     let little = segment_bytes / limits::LOG_VACATE_FRACTION;
     let mut plan = Plan::default();
-    // Least first: most room for the bytes that are written again.
+    // Start with the segments that have the least live data: they free the most space per rewritten byte.
     uses.sort_by_key(|used| (used.live_bytes, used.segment));
     let cheap = uses.partition_point(|used| used.live_bytes <= little);
     let rest = uses.split_off(cheap);
@@ -49,7 +49,8 @@ fn plan(uses: &[SegmentUse], segment_bytes: u64, over_bytes: u64, is_short: bool
     let mut oldest = rest;
     oldest.sort_by_key(|used| used.segment);
     for used in oldest.iter().take(needed.saturating_sub(cheap)) {
-        // Without what holds much of it, the rest can be moved; without one that does, all must go.
+        // Purge the groups that hold much of the segment, and relocate the rest later. If no group holds much, purge
+        // all of them.
         let much = used.held.values().any(|held| held.bytes > little);
         for (&group, held) in &used.held {
             if held.bytes > little || !much {
@@ -61,8 +62,10 @@ fn plan(uses: &[SegmentUse], segment_bytes: u64, over_bytes: u64, is_short: bool
     plan
 }
 
-/// Keeps the log within `budget_bytes` until the log fails. `running` tells which groups run now: those
-/// that wait for their state come later, and what they hold of the log is moved meanwhile, not purged.
+/// Keeps the node's write-ahead log within `budget_bytes`. Runs until the log fails.
+///
+/// `running` returns the groups that run now. A group that still waits for its state starts later. Until then, its
+/// entries are relocated but not purged.
 pub async fn keep_log_within(
     budget_bytes: u64,
     segment_bytes: u64,
@@ -85,7 +88,7 @@ pub async fn keep_log_within(
         }
         let groups = running();
         if groups.is_empty() {
-            // Nothing is written: the log stays as it was found, or was left.
+            // No group runs, so the log does not grow. Leave it unchanged.
             over_since = None;
             continue;
         }
@@ -94,8 +97,8 @@ pub async fn keep_log_within(
             tracing::warn!(
                 over_bytes,
                 budget_bytes,
-                "the log of this node stays over its budget: a keyspace applies nothing, or its \
-                 entries are still being sent; see which with `holdfastctl status`"
+                "the log of this node stays over its budget: a keyspace is not applying entries, or its \
+                 entries are still being sent; `holdfastctl status` shows which keyspace"
             );
             over_since = None;
         }
@@ -110,14 +113,14 @@ pub async fn keep_log_within(
                 if log.failure().is_some() {
                     return;
                 }
-                // A group that went meanwhile has nothing left to move.
+                // The group was dropped meanwhile, so its entries need no relocation.
                 if error.get_ref().is_some_and(|why| why.is::<GroupDropped>()) {
                     continue;
                 }
                 tracing::warn!(
                     segment,
                     %error,
-                    "entries of the log cannot be moved; those that the state holds are purged"
+                    "cannot relocate the entries of a log segment; purging its applied entries instead"
                 );
                 let held = uses.iter().filter(|used| used.segment == segment);
                 for (&group, held) in held.flat_map(|used| &used.held) {
@@ -133,10 +136,12 @@ pub async fn keep_log_within(
                 continue;
             };
             let mut upto = upto.min(applied);
-            match over_bytes < (limits::LOG_FOR_SNAPSHOTS_FACTOR - 1) * budget_bytes {
-                // What follows a snapshot that is being sent: else the next one would have to follow it.
-                true => upto = upto.min(group.raft.needed_after().unwrap_or(upto)),
-                false => group.raft.leave_behind(upto),
+            if over_bytes < (limits::LOG_FOR_SNAPSHOTS_FACTOR - 1) * budget_bytes {
+                // Keep the entries after a snapshot that is being sent. Otherwise the follower would need another
+                // snapshot.
+                upto = upto.min(group.raft.needed_after().unwrap_or(upto));
+            } else {
+                group.raft.leave_behind(upto);
             }
             if upto < group.log_bounds().0 {
                 continue;
@@ -161,7 +166,7 @@ mod tests {
     use super::*;
     use crate::group::tests::{alone, late};
 
-    /// Groups, what each holds, and up to which index.
+    /// Builds the usage of a segment from tuples of group, bytes and last index.
     fn used(segment: u64, held: &[(u64, u64, u64)]) -> SegmentUse {
         let held = held
             .iter()
@@ -175,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_holds_little_is_moved_and_what_holds_much_is_purged_from_the_oldest_on() {
+    fn sparse_segments_are_relocated_and_full_ones_are_purged_oldest_first() {
         let uses = || {
             vec![
                 used(3, &[(1, 800, 90), (2, 100, 7)]),
@@ -194,13 +199,13 @@ mod tests {
         assert_eq!(
             more.purge,
             [(1, 95)].into(),
-            "what is little is moved later"
+            "small shares are relocated later"
         );
         let all = of(1 << 40).purge;
         assert_eq!(
             all,
             [(1, 95), (2, 12), (3, 99)].into(),
-            "little of each is much"
+            "small shares that fill a segment are purged"
         );
         assert_eq!(plan(&[], 1_000, 5, false), Plan::default());
         let short = plan(&uses(), 1_000, 0, true);
@@ -277,7 +282,7 @@ mod tests {
         };
         let segment_bytes = u64::from(SEGMENT_BYTES);
         let kept_within = keep_log_within(budget_bytes, segment_bytes, log.clone(), disk, running);
-        // Aborted with the test.
+        // Dropping the set at the end of the test aborts the task.
         let mut beside = tokio::task::JoinSet::new();
         beside.spawn(kept_within);
         let within = async {
@@ -291,7 +296,7 @@ mod tests {
         let now = log.group(2).unwrap().read(0..u64::MAX, usize::MAX).unwrap();
         assert_eq!(now, kept, "moved, not purged");
         assert!(busy.log_bounds().0 > 0, "the busy one was purged");
-        // Both go on.
+        // Both groups still accept writes.
         for group in groups {
             group.propose(put(1), late()).await.unwrap();
         }

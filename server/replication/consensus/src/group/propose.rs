@@ -14,23 +14,24 @@ use prost::Message;
 use super::{Group, GroupError, Proposed, leader_retry::Asked};
 use crate::raft::{NodeId, ProposeError, TransportError};
 
-/// How one attempt ended.
+/// The outcome of one attempt to propose a command.
 pub(super) enum Attempt {
     Done(Proposed),
-    /// Nothing was appended; somebody else may lead.
+    /// The command was not appended to the log. Holds the current leader, if one is known.
     NotAppended(Option<NodeId>),
-    /// It may have been appended.
+    /// The command may have been appended to the log.
     Unknown,
     Failed(GroupError),
 }
 
-/// Whether a command may be offered again that may have been appended.
+/// Returns whether a command has a retry id. Only such a command may be proposed again after an unknown outcome.
 fn takes_effect_once(command: &Command) -> bool {
     planted!(DuplicateOnForwardTimeout => return true);
     !command.client_id.is_empty()
 }
 
-/// Whether an answer tells nothing of earlier offers of the command.
+/// Returns whether the retry table has forgotten the client or the request. An earlier attempt may then have taken
+/// effect.
 fn is_forgotten(answer: &Answer) -> bool {
     let Some(answer::Result::Error(error)) = &answer.result else {
         return false;
@@ -44,9 +45,8 @@ fn is_forgotten(answer: &Answer) -> bool {
 impl Group {
     /// Proposes a command and waits for its answer, until `deadline`.
     ///
-    /// While nothing has been appended the command is offered to every new leader. Once its fate
-    /// is unknown it is offered again only if it carries a retry id, because then the retry table
-    /// makes sure that it takes effect once.
+    /// A command that was not appended is retried with every new leader. After an unknown outcome, it is retried only
+    /// if it carries a retry id. The retry table then ensures that it takes effect at most once.
     pub async fn propose(
         &self,
         mut command: Command,
@@ -71,7 +71,7 @@ impl Group {
         let mut retry = self
             .leader_retry(deadline)
             .asking_once(!takes_effect_once(&command));
-        let mut in_doubt = false;
+        let mut may_be_applied = false;
         loop {
             let offer = |leader| self.offer(leader, encoded.clone(), may_share);
             let attempt = match retry.ask(offer).await {
@@ -79,25 +79,25 @@ impl Group {
                 Asked::Deposed => Attempt::Unknown,
                 Asked::NoLeader => Attempt::NotAppended(None),
                 Asked::OutOfTime => return Err(GroupError::TimedOut),
-                Asked::Stopped(_) if in_doubt => return Err(GroupError::LeaderLost),
+                Asked::Stopped(_) if may_be_applied => return Err(GroupError::LeaderLost),
                 Asked::Stopped(why) => return Err(GroupError::Stopped(why)),
             };
             match attempt {
-                // This offer was refused and an earlier one may have taken effect: the caller, who has
-                // sent the request once, must not take it for refused.
-                Attempt::Done(proposed) if in_doubt && is_forgotten(&proposed.answer) => {
+                // This attempt was refused, but an earlier one may have taken effect. The caller sent the request only
+                // once, so it must see an unknown outcome instead of a refusal.
+                Attempt::Done(proposed) if may_be_applied && is_forgotten(&proposed.answer) => {
                     return Err(GroupError::LeaderLost);
                 }
                 Attempt::Done(proposed) => return Ok(proposed),
-                // The earlier attempt may yet take effect, whatever became of this one.
-                Attempt::Failed(_) if in_doubt => return Err(GroupError::LeaderLost),
+                // This attempt failed, but an earlier one may still take effect.
+                Attempt::Failed(_) if may_be_applied => return Err(GroupError::LeaderLost),
                 Attempt::Failed(error) => return Err(error),
                 Attempt::NotAppended(other) => retry.hint(other),
                 Attempt::Unknown if !takes_effect_once(&command) => {
                     return Err(GroupError::LeaderLost);
                 }
                 Attempt::Unknown => {
-                    in_doubt = true;
+                    may_be_applied = true;
                     if !command.retried {
                         command.retried = true;
                         encoded = command.encode_to_vec().into();
@@ -105,7 +105,7 @@ impl Group {
                 }
             }
             if !retry.again().await {
-                return Err(if in_doubt {
+                return Err(if may_be_applied {
                     GroupError::TimedOut
                 } else {
                     GroupError::NoLeader
@@ -122,7 +122,8 @@ impl Group {
         }
     }
 
-    /// Offers a command to this node. One that `may_share` an entry with others may find itself in one.
+    /// Proposes a command to the local Raft instance. If `may_share`, the command may be batched with others in one
+    /// entry.
     pub(super) async fn offer_here(&self, command: Bytes, may_share: bool) -> Attempt {
         if self.is_powerless() {
             return Attempt::NotAppended(None);
@@ -130,10 +131,11 @@ impl Group {
         if let Err(error) = self.admit_growth(&command) {
             return Attempt::Failed(error);
         }
-        let proposed = match may_share {
-            true => self.raft.propose_shared(command).await,
-            // Boxed because it is rare and large, and every proposal would carry room for it.
-            false => Box::pin(self.raft.propose(command)).await,
+        let proposed = if may_share {
+            self.raft.propose_shared(command).await
+        } else {
+            // Boxed, so that this rare and large future does not enlarge the future of every proposal.
+            Box::pin(self.raft.propose(command)).await
         };
         match proposed {
             Ok(done) => Attempt::Done(Proposed {
@@ -174,7 +176,7 @@ impl Group {
                     term: applied.term,
                 }),
                 Err(e) => {
-                    tracing::error!(leader, error = %e, "an answer of the leader does not decode");
+                    tracing::error!(leader, error = %e, "cannot decode an answer of the leader");
                     Attempt::Unknown
                 }
             },

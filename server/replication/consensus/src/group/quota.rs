@@ -3,12 +3,12 @@
 //! ```text
 //!   request ─▶ bucket of this node ─▶ propose ─▶ leader: counted + proposed since > limit? ─▶ refuse what adds
 //!                                                      ▲
-//!                                       count, when it is worth it, beside the requests
+//!                                       count the bytes in the background, when needed
 //! ```
 //!
-//! Both limits are checked before a command is proposed, never when it is applied. An answer must be the same on
-//! every replica, but replicas can see different limits and sizes. So the byte limit is soft: writes that are in
-//! flight while the leader counts are accepted.
+//! Both limits are checked before a command is proposed, never when it is applied. An answer must be the same on every
+//! replica, but replicas can see different limits and sizes. So the byte limit is soft: writes are accepted while the
+//! leader counts the bytes of the keyspace.
 //!
 //! - A keyspace without limits checks only one flag.
 //! - Deletions, compactions and revocations are always accepted, because they free space. etcd's alarm NOSPACE does
@@ -33,14 +33,14 @@ use parking_lot::Mutex;
 use super::{Group, GroupError};
 use crate::limits;
 
-/// What a keyspace may use; 0 stands for no limit.
+/// The quota of a keyspace. A limit of 0 means no limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceLimits {
-    /// Bytes of keys and values, those of older versions included until they are compacted.
+    /// The most bytes of keys and values. Old versions count until they are compacted.
     pub bytes_max: u64,
-    /// Requests a second that one node takes.
+    /// The most requests per second that each node accepts.
     pub requests_per_second_max: u64,
-    /// Whom to ask, for those who are refused.
+    /// The keyspace's owner. Errors name the owner, so that a refused client knows whom to contact.
     pub owner: String,
 }
 
@@ -53,15 +53,15 @@ impl KeyspaceLimits {
     }
 }
 
-/// How far the requests of a keyspace have used its rate up.
+/// The rate limiter for the requests of a keyspace.
 ///
-/// A token bucket that holds those of a second, kept as the moment at which it is full again (the generic cell rate
-/// algorithm, ITU-T I.371).
+/// This token bucket holds the tokens of one second. It stores only the time at which it is full again (the generic
+/// cell rate algorithm, ITU-T I.371).
 #[derive(Default)]
 struct Bucket(Option<Instant>);
 
 impl Bucket {
-    /// Takes a token, or says how long until there is one.
+    /// Takes a token, or returns the time until the next token is available.
     fn take(&mut self, per_second: u64, now: Instant) -> Result<(), Duration> {
         const SECOND: Duration = Duration::from_secs(1);
         let token = Duration::from_nanos(1_000_000_000 / per_second.clamp(1, 1_000_000_000));
@@ -76,37 +76,39 @@ impl Bucket {
     }
 }
 
-/// A finished count.
+/// The result of counting the bytes of a keyspace.
 #[derive(Clone, Copy, Debug)]
 struct Count {
     bytes: u64,
-    /// Of the leader that counted: what others have proposed since is not known.
+    /// The term in which this leader counted. The count is invalid in later terms, because it lacks the writes of other
+    /// leaders.
     term: u64,
-    /// When it may be made again for those who are refused.
+    /// The earliest time at which a refused write may trigger a new count.
     again_at: Instant,
 }
 
-/// What the leader knows of the size of a keyspace.
+/// The leader's estimate of the size of a keyspace.
 #[derive(Default)]
 struct Usage {
     counted: Option<Count>,
-    /// Bytes proposed since.
+    /// The bytes that were proposed since the last count.
     since: u64,
-    /// As many had been proposed when the count under way began.
+    /// The value of `since` when the running count began. `None` if no count is running.
     counting_from: Option<u64>,
 }
 
-/// What becomes of a command that adds to the data.
+/// The quota's decision about a command that adds data.
 #[derive(Debug, PartialEq, Eq)]
 struct Judged {
-    /// Bytes in use, if they are too many.
+    /// The bytes in use, if the command is refused.
     refused_at: Option<u64>,
-    /// It is time to count.
+    /// The caller must start a new count of the keyspace's bytes.
     count: bool,
 }
 
 impl Usage {
-    /// Part of the limit that may be proposed after a count before it is too old to refuse anybody.
+    /// A count is stale after `1 / STALE_PART` of the quota has been proposed. Writes are not refused on an estimate
+    /// from a stale count.
     const STALE_PART: u64 = 64;
 
     fn judge(&mut self, bytes: u64, max: u64, term: u64, now: Instant) -> Judged {
@@ -126,7 +128,7 @@ impl Usage {
                     count: !is_counting && now >= count.again_at,
                 }
             }
-            // What is known does not suffice to refuse anybody.
+            // The count is missing or stale. Accept the write, and count again.
             _ => Judged {
                 refused_at: None,
                 count: !is_counting,
@@ -141,7 +143,7 @@ impl Usage {
         judged
     }
 
-    /// A count has ended; `None` if it failed, and then the next command begins another.
+    /// Records the result of a count. `None` means that it failed, and the next write starts another count.
     fn counted(&mut self, count: Option<Count>) {
         let from = self.counting_from.take().unwrap_or(0);
         if let Some(count) = count {
@@ -151,7 +153,7 @@ impl Usage {
     }
 }
 
-/// The limits of a group, and how far they are used.
+/// The quota of a keyspace, and its current usage.
 #[derive(Default)]
 pub(super) struct Quota {
     is_limited: AtomicBool,
@@ -167,14 +169,14 @@ struct State {
 }
 
 impl Group {
-    /// Says what the keyspace may use.
+    /// Sets the quota of the keyspace.
     pub fn set_limits(&self, limits: KeyspaceLimits) {
         let is_limited = limits.bytes_max > 0 || limits.requests_per_second_max > 0;
         self.quota.state.lock().limits = limits;
         self.quota.is_limited.store(is_limited, Ordering::Relaxed);
     }
 
-    /// Lets a request of a client in, or refuses it because this node has taken too many within a second.
+    /// Refuses a client's request if the keyspace has exceeded its requests per second on this node.
     pub fn admit_request(&self) -> Result<(), GroupError> {
         if !self.quota.is_limited.load(Ordering::Relaxed) {
             return Ok(());
@@ -187,7 +189,7 @@ impl Group {
         let taken = state.requests.take(per_second, Instant::now());
         taken.map_err(|wait| GroupError::TooFast {
             why: format!(
-                "keyspace {:?}{} takes {per_second} requests a second on each node \
+                "keyspace {:?}{} accepts {per_second} requests a second on each node \
                  (requests_per_second_max); ask again in {} ms",
                 self.keyspace(),
                 state.limits.owner(),
@@ -197,8 +199,8 @@ impl Group {
         })
     }
 
-    /// Lets a command that adds to the data in, or refuses it because the keyspace has reached its limit.
-    /// `adds` says whether it does, and is asked only if that matters.
+    /// Refuses a command that adds data if the keyspace has reached `bytes_max`. `adds` returns whether the command
+    /// adds data, and is called only if the keyspace has that limit.
     pub(super) fn admit_bytes(
         &self,
         bytes: usize,
@@ -235,14 +237,14 @@ impl Group {
             return Ok(());
         };
         Err(GroupError::Full(format!(
-            "keyspace {:?}{} holds {used} bytes of {max} at most (bytes_max); delete keys and compact",
+            "keyspace {:?}{} holds {used} bytes, and its limit is {max} (bytes_max); delete keys and compact",
             self.keyspace(),
             state.limits.owner(),
         )))
     }
 }
 
-/// Bytes of the data of a group. The files are compressed, so their size does not bound it.
+/// Counts the bytes of a group's data with a scan. The size of the files is no substitute, because they are compressed.
 fn count(store: &StateStore) -> Option<u64> {
     let view = store.view();
     let spans = [mvcc::versions_span(), mvcc::leases_span()].into_iter();
@@ -256,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_s_worth_of_requests_gets_in_at_once_and_then_one_at_a_time() {
+    fn the_bucket_allows_a_burst_of_one_second_and_then_a_steady_rate() {
         let begun = Instant::now();
         let at = |ms| begun + Duration::from_millis(ms);
         let mut bucket = Bucket::default();
@@ -296,7 +298,7 @@ mod tests {
         assert_eq!(usage.judge(10, MAX, 1, now), admitted(false), "one count");
         counted(&mut usage, 30_000, 1, now);
         assert_eq!(usage.judge(20_000, MAX, 1, now), admitted(false));
-        // Much was proposed since: a new count is to tell, and nobody is refused before.
+        // The count is stale now, so the write is accepted and starts a new count.
         assert_eq!(usage.judge(20_000, MAX, 1, now), admitted(true));
         counted(&mut usage, 63_990, 1, now);
         assert_eq!(usage.judge(10, MAX, 1, now), admitted(false));

@@ -19,84 +19,82 @@ use crate::{
 
 /// Why a leader gave no read index.
 pub(super) enum NoIndex {
-    /// Ask again, the node named if one is.
+    /// Retry, on the given node if the answer named a leader.
     Ask(Option<NodeId>),
-    /// A queue on the way is full.
+    /// A queue on this node or on the leader is full.
     Overloaded,
 }
 
-/// What this node knows of the leader's quorum. A leader that gives a read index has just heard from one,
-/// and one that is asked says when it last did.
+/// This node's evidence that the leader has a quorum. Each read index is such evidence. So is the leader's answer to
+/// the regular poll, which says when a quorum last followed it.
 ///
-/// - `in_vain_since` is older than every question that was asked after the last index came.
+/// - `unconfirmed_since` is no later than any read-index request since the last confirmation.
 #[derive(Debug, Default)]
 pub(super) struct Confirmation {
     /// The latest time at which a quorum is known to have followed the leader.
     given: Option<Instant>,
-    /// Since when every question of a read has been in vain.
-    in_vain_since: Option<Instant>,
-    /// Since when leaders are asked without any read.
-    looked_at_since: Option<Instant>,
-    /// An index that was committed and is not applied here yet, and since when that is known.
+    /// Since when all read-index requests have been without success.
+    unconfirmed_since: Option<Instant>,
+    /// When the regular poll of the leader began. The poll confirms the quorum even without reads.
+    polled_since: Option<Instant>,
+    /// An index that is committed but not applied locally, and when this node learned of it.
     behind: Option<(u64, Instant)>,
 }
 
 impl Confirmation {
     fn asked(&mut self, at: Instant) {
-        self.in_vain_since.get_or_insert(at);
+        self.unconfirmed_since.get_or_insert(at);
     }
 
     fn given(&mut self, asked: Instant) {
         self.given = self.given.max(Some(asked));
-        self.in_vain_since = None;
+        self.unconfirmed_since = None;
     }
 
     fn led(&mut self, acked: Instant, committed: u64, applied: u64) {
         self.given = self.given.max(Some(acked));
-        if self.in_vain_since.is_some_and(|since| since <= acked) {
-            self.in_vain_since = None;
+        if self.unconfirmed_since.is_some_and(|since| since <= acked) {
+            self.unconfirmed_since = None;
         }
         if self.behind.is_none_or(|(index, _)| index <= applied) {
             self.behind = (committed > applied).then(|| (committed, Instant::now()));
         }
     }
 
-    /// For how long nothing has shown a quorum, as far as anybody asked. A proof that no read asked for is
-    /// as old as `proof_age_max` when all is well.
-    fn in_vain(&self, proof_age_max: Duration) -> Duration {
-        let asked = self.in_vain_since.map(|at| at.elapsed());
-        let looks = self
-            .looked_at_since
-            .max(self.looked_at_since.and(self.given));
-        let looked = looks.map(|at| at.elapsed().saturating_sub(proof_age_max));
-        asked.max(looked).unwrap_or_default()
+    /// Returns for how long reads and polls have failed to confirm a quorum. For polls, `proof_age_max` is subtracted,
+    /// because their confirmations can be that old in a healthy group.
+    fn unconfirmed(&self, proof_age_max: Duration) -> Duration {
+        let asked = self.unconfirmed_since.map(|at| at.elapsed());
+        let last_poll = self.polled_since.max(self.polled_since.and(self.given));
+        let polled = last_poll.map(|at| at.elapsed().saturating_sub(proof_age_max));
+        asked.max(polled).unwrap_or_default()
     }
 }
 
 impl Group {
-    /// Whether a leader showed not longer than `age_max` ago that a quorum follows it, and nothing has
-    /// shown since that it is lost.
+    /// Returns whether a quorum has confirmed the leader within `age_max`, and the leader has not been lost since.
     pub fn led_within(&self, age_max: Duration) -> bool {
         let given = self.confirmation.lock().given;
         given.is_some_and(|at| at.elapsed() <= age_max) && !self.leader_is_lost()
     }
 
-    /// Whether nothing has shown that a leader has a quorum for longer than electing one takes.
+    /// Returns whether no quorum has confirmed a leader for longer than an election takes. Returns true sooner if the
+    /// leader is also unknown, suspected or cut off.
     pub fn leader_is_lost(&self) -> bool {
-        let in_vain = self.confirmation.lock().in_vain(self.proof_age_max);
-        in_vain > self.leader_silence_max
+        let unconfirmed = self.confirmation.lock().unconfirmed(self.proof_age_max);
+        unconfirmed > self.leader_silence_max
             || (self.seems_leaderless()
-                && (in_vain > limits::LEADER_LOSS_SHOWN_AFTER || self.sees_no_quorum()))
+                && (unconfirmed > limits::LEADER_LOSS_SHOWN_AFTER || self.sees_no_quorum()))
     }
 
-    /// Whether this node holds so many voters for dead that those it hears are no quorum.
+    /// Returns whether the voters that this node does not suspect are too few for a quorum.
     fn sees_no_quorum(&self) -> bool {
         let suspicions = self.suspicions.borrow().clone();
         let heard = |node| suspicions.suspicion(self.node_id, node).is_none();
         !self.raft.voters().is_quorum(heard)
     }
 
-    /// Whether something else than reads in vain speaks against the leader.
+    /// Returns whether the leader is unknown or suspected, or is this node and reaches no quorum.
     fn seems_leaderless(&self) -> bool {
         let leader = self.leadership().borrow().leader;
         let Some(leader) = leader else {
@@ -105,7 +103,8 @@ impl Group {
         if self.leads(leader) {
             return self.is_powerless();
         }
-        // A later proof outweighs a suspicion. A node of a version without the detector is always suspected.
+        // A later confirmation by a quorum overrides a suspicion. This matters for old versions without a failure
+        // detector, which are always suspected.
         let proven = self.confirmation.lock().given;
         let suspicions = self.suspicions.borrow();
         let suspicion = suspicions.suspicion(self.node_id, leader);
@@ -119,41 +118,42 @@ impl Group {
         }
     }
 
-    /// Waits until the leader is lost. A leader that was lost has a moment to be found again.
+    /// Waits until the leader is lost. The first check comes after a short pause, so that a lost leader can be found
+    /// again.
     pub async fn leader_lost(&self) {
         loop {
-            tokio::time::sleep(limits::LEADER_LOSS_LOOK_EVERY).await;
+            tokio::time::sleep(limits::LEADER_LOSS_CHECK_EVERY).await;
             if self.leader_is_lost() {
                 return;
             }
         }
     }
 
-    /// Leaders are asked now whether a quorum follows them, and will be again.
+    /// Records that this node now polls the leader regularly. From then on, missing confirmations of a quorum count as
+    /// a lost leader.
     pub fn looked_at(&self) {
         let mut confirmation = self.confirmation.lock();
-        confirmation
-            .looked_at_since
-            .get_or_insert_with(Instant::now);
+        confirmation.polled_since.get_or_insert_with(Instant::now);
     }
 
-    /// A node says that it leads, that a quorum followed it at `acked`, and what is committed.
+    /// Records the answer of the leader `by` to a poll: a quorum followed it at `acked`, and `committed` is its commit
+    /// index.
     pub fn led(&self, by: NodeId, acked: Instant, committed: u64) {
-        // Who has not heard of a new leader goes on with what it knows.
+        // Ignore the answer unless `by` is the leader that this node knows.
         if self.leadership().borrow().leader == Some(by) {
             let applied = self.raft.shared().applied_index().unwrap_or(0);
             self.confirmation.lock().led(acked, committed, applied);
         }
     }
 
-    /// The leader, unless it is known that no quorum follows it.
+    /// Returns the leader, unless it has lost its quorum.
     pub fn proven_leader(&self) -> Option<NodeId> {
         let leader = self.leadership().borrow().leader;
         leader.filter(|_| !self.leader_is_lost())
     }
 
-    /// The leader, if a quorum follows it and this node has applied what was committed: then a
-    /// linearizable read is served here.
+    /// Returns the leader if this node can serve linearizable reads: a quorum follows the leader, and this replica
+    /// keeps up with the commits.
     pub fn serving_leader(&self) -> Option<NodeId> {
         let leader = self.leadership().borrow().leader?;
         if self.leader_is_lost() {
@@ -166,10 +166,10 @@ impl Group {
         serves.then_some(leader)
     }
 
-    /// Waits until local state holds everything that was acknowledged before this call.
+    /// Waits until the local state has every write that was acknowledged before this call.
     ///
-    /// A queue on the way that is full because no leader answers is the lack of a leader, not of
-    /// room: whoever asks later, or elsewhere, may well be served.
+    /// If a queue is full because no leader answers, the error is `NoLeader` instead of `Overloaded`. A retry later or
+    /// on another node may then succeed.
     pub async fn linearizable(&self, deadline: Instant) -> Result<(), GroupError> {
         if let Some(why) = self.leadership().borrow().stopped.clone() {
             return Err(GroupError::Stopped(why));
@@ -177,7 +177,9 @@ impl Group {
         let done = match tokio::time::timeout(left(deadline), self.read_batcher.join()).await {
             Ok(Ok(done)) => done,
             Ok(Err(JoinError::Full)) => Err(GroupError::Overloaded),
-            Ok(Err(JoinError::Ended)) => Err(GroupError::Stopped("its reads have ended".into())),
+            Ok(Err(JoinError::Ended)) => {
+                Err(GroupError::Stopped("it no longer serves reads".into()))
+            }
             Err(_) => Err(GroupError::TimedOut),
         };
         match done {
@@ -186,13 +188,13 @@ impl Group {
         }
     }
 
-    /// Since when this replica lacks an entry that the leader has reported as committed.
+    /// Returns since when this replica has failed to apply an entry that the leader reported as committed.
     pub(super) fn behind_since(&self) -> Option<Instant> {
         let (index, since) = self.confirmation.lock().behind?;
         (self.raft.shared().applied_index() < Some(index)).then_some(since)
     }
 
-    /// A round of reads that ends when the replica is degraded, so that the reads can go to another node.
+    /// Runs one read-index round. Fails as soon as the replica is degraded, so that the reads can go to another node.
     pub(super) async fn read_round_unless_degraded(self: Arc<Self>) -> Result<(), GroupError> {
         if !self.is_degraded() {
             let group = self.clone();
@@ -200,16 +202,15 @@ impl Group {
             tokio::select! {
                 biased;
                 done = &mut round => return done,
-                // The round goes on, because openraft logs an error for every question that is abandoned.
+                // Let the round finish in the background, because openraft logs an error for every abandoned request.
                 () = self.until_degraded() => drop(tokio::spawn(round)),
             }
         }
         Err(GroupError::Stopped("its replica is degraded".into()))
     }
 
-    /// One round of reads: an index from the leader, then that index applied here. It goes on
-    /// until it succeeds, finds a queue on its way full, or has gone on for longer than any of
-    /// its callers waits.
+    /// Runs one read-index round: gets a read index from the leader, and waits until it is applied locally. Retries
+    /// until it succeeds, finds a queue full, or has taken longer than any caller waits.
     async fn read_round(&self) -> Result<(), GroupError> {
         let deadline = Instant::now() + limits::READ_ROUND_MAX;
         let mut retry = self.leader_retry(deadline);
@@ -229,7 +230,7 @@ impl Group {
                     let mut published = self.raft.shared().watch();
                     let applied = published.until(|p| p.index >= Some(index));
                     return match tokio::time::timeout(left(deadline), applied).await {
-                        // The sender lives as long as the group's state.
+                        // The wait cannot fail, because the sender lives as long as the group's state.
                         Ok(_) => {
                             self.learn_read_index(index, asked);
                             Ok(())
@@ -249,7 +250,7 @@ impl Group {
         }
     }
 
-    /// The read index of the leader.
+    /// Asks `leader` for a read index once.
     async fn ask_index(&self, leader: NodeId) -> Result<u64, NoIndex> {
         if self.leads(leader) {
             return match self.leader_index().await {
@@ -313,38 +314,44 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_lost_when_neither_reads_nor_looks_find_its_quorum() {
+    fn a_leader_is_lost_when_neither_reads_nor_polls_confirm_its_quorum() {
         let mut quiet = Confirmation::default();
-        assert!(quiet.in_vain(Duration::ZERO) <= SILENCE, "nobody has asked");
+        assert!(
+            quiet.unconfirmed(Duration::ZERO) <= SILENCE,
+            "no read or poll yet"
+        );
         quiet.given(ago(60 * SILENCE));
         assert!(
-            quiet.in_vain(Duration::ZERO) <= SILENCE,
-            "nor since the last read"
+            quiet.unconfirmed(Duration::ZERO) <= SILENCE,
+            "no request since the last read"
         );
-        quiet.looked_at_since = Some(ago(SILENCE / 2));
+        quiet.polled_since = Some(ago(SILENCE / 2));
         assert!(
-            quiet.in_vain(Duration::ZERO) <= SILENCE,
-            "the looks have just begun"
+            quiet.unconfirmed(Duration::ZERO) <= SILENCE,
+            "the polls have just begun"
         );
-        quiet.looked_at_since = Some(ago(60 * SILENCE));
-        assert!(quiet.in_vain(60 * SILENCE) <= SILENCE, "proofs are old");
+        quiet.polled_since = Some(ago(60 * SILENCE));
         assert!(
-            quiet.in_vain(Duration::ZERO) > SILENCE,
-            "and have found nothing"
+            quiet.unconfirmed(60 * SILENCE) <= SILENCE,
+            "confirmations may be that old"
+        );
+        assert!(
+            quiet.unconfirmed(Duration::ZERO) > SILENCE,
+            "the polls have confirmed no quorum"
         );
         quiet.led(ago(SILENCE / 2), 0, 0);
-        assert!(quiet.in_vain(Duration::ZERO) <= SILENCE);
+        assert!(quiet.unconfirmed(Duration::ZERO) <= SILENCE);
 
         let mut read = Confirmation::default();
         read.asked(ago(2 * SILENCE));
-        assert!(read.in_vain(Duration::ZERO) > SILENCE);
+        assert!(read.unconfirmed(Duration::ZERO) > SILENCE);
         read.led(ago(3 * SILENCE), 0, 0);
         assert!(
-            read.in_vain(Duration::ZERO) > SILENCE,
-            "the quorum is older than the question"
+            read.unconfirmed(Duration::ZERO) > SILENCE,
+            "the confirmation is older than the request"
         );
         read.led(ago(SILENCE / 2), 0, 0);
-        assert!(read.in_vain(Duration::ZERO) <= SILENCE);
+        assert!(read.unconfirmed(Duration::ZERO) <= SILENCE);
     }
 
     #[test]
@@ -356,7 +363,7 @@ mod tests {
         let since = confirmation.behind;
         assert_eq!(since.map(|(index, _)| index), Some(9));
         confirmation.led(Instant::now(), 20, 8);
-        assert_eq!(confirmation.behind, since, "it stays as old as it is");
+        assert_eq!(confirmation.behind, since, "the start of the lag is kept");
         confirmation.led(Instant::now(), 20, 9);
         assert_eq!(confirmation.behind.map(|(index, _)| index), Some(20));
         confirmation.led(Instant::now(), 20, 20);

@@ -1,19 +1,19 @@
 //! Lets many callers share one round of work. A caller that arrives during a round joins the next one.
 //!
-//! A linearizable read needs a leadership check that *began after* the read arrived. So a caller may share only a
-//! round that has not begun. Two rounds may overlap. More may overlap when rounds are long because peers are far
-//! away. Those begin at even intervals, so a caller waits little longer than its own round.
+//! A linearizable read needs a leadership check that *began after* the read arrived. So a caller may share only a round
+//! that has not begun. Two rounds may overlap. More may overlap when rounds are long because peers are far away. Long
+//! rounds begin at even intervals, so a caller waits little longer than its own round takes.
 //!
 //! ```text
-//!   short     ├──1──┤├──3──┤          a round begins when one of two has ended
+//!   short     ├──1──┤├──3──┤          a round begins when one of the two running rounds ends
 //!               ├──2──┤├──4──┤
-//!   long      ├────────1────────┤     and with callers always waiting, each eighth of a round
+//!   long      ├────────1────────┤     while callers wait, a round begins every eighth of a round's length
 //!             ├────────2────────┤
 //!               ├────────3────────┤
 //!                 ├────────4────────┤
 //! ```
 //!
-//! A caller that gives up frees its place at once. So the bound counts only callers that still wait, however long
+//! A caller that gives up leaves the queue at once. So the bound counts only callers that still wait, however long
 //! earlier rounds take.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -24,29 +24,30 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// Rounds under way at the same time.
+/// The most read-index rounds that run at the same time, if rounds are short.
 const OVERLAP: usize = 2;
-/// The same of rounds that take at least [`LONG`].
+/// The most read-index rounds that run at the same time, if a round takes at least [`LONG`].
 const OVERLAP_OF_LONG: usize = 8;
-/// The shortest round of which a part is worth waiting for: timers count in milliseconds.
+/// Rounds of at least this length start at even intervals. For shorter rounds, the interval would be below the timers'
+/// resolution of one millisecond.
 const LONG: Duration = Duration::from_millis(8);
 
 /// Why a caller got no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum JoinError {
-    /// Too many wait for a round to begin.
+    /// Too many callers are waiting for the next round.
     Full,
-    /// The rounds have ended.
+    /// The batcher has shut down.
     Ended,
 }
 
-/// A shared piece of work with a result for all who joined.
+/// Runs one round of work, such as a read-index request, for all waiting callers. Each of them gets the result.
 pub(super) struct ReadBatcher<T> {
     waiting_max: usize,
     queue: Arc<Queue<T>>,
 }
 
-/// Where callers wait for a round to begin.
+/// The callers that wait for the next round.
 struct Queue<T> {
     waiting: Mutex<Waiting<T>>,
     arrived: Notify,
@@ -55,14 +56,14 @@ struct Queue<T> {
 /// - A caller is in `callers` from its arrival until its round begins or it gives up.
 struct Waiting<T> {
     callers: BTreeMap<u64, oneshot::Sender<T>>,
-    /// Number of the next caller.
+    /// The key that the next caller gets in `callers`.
     next: u64,
-    /// Nobody can join any more.
+    /// The batcher was dropped, so no further round starts.
     closed: bool,
 }
 
 impl<T: Clone + Send + 'static> ReadBatcher<T> {
-    /// Rounds that run `round`, with at most `waiting_max` callers waiting for one to begin.
+    /// Creates a batcher that calls `round` for each round. At most `waiting_max` callers may wait for the next one.
     pub(super) fn new<F, Fut>(waiting_max: usize, round: F) -> Self
     where
         F: Fn() -> Fut + Send + 'static,
@@ -83,14 +84,14 @@ impl<T: Clone + Send + 'static> ReadBatcher<T> {
         }
     }
 
-    /// Joins the next round. When too many are waiting, that is said at once. A future that is
-    /// dropped has given its place up.
+    /// Waits for the result of the next round. Fails at once if the queue is full. Dropping the future leaves the
+    /// queue.
     pub(super) async fn join(&self) -> Result<T, JoinError> {
         let (tx, rx) = oneshot::channel();
         let number = {
             let mut waiting = self.queue.waiting.lock();
             if waiting.callers.len() >= self.waiting_max {
-                // A round that nobody waits for takes nobody's place. It was begun before others came.
+                // A placeholder from `begin_another` must not displace a real caller. It is always the first entry.
                 let unwaited = waiting.callers.first_entry();
                 match unwaited.filter(|first| first.get().is_closed()) {
                     Some(first) => drop(first.remove()),
@@ -110,7 +111,7 @@ impl<T: Clone + Send + 'static> ReadBatcher<T> {
         rx.await.map_err(|_| JoinError::Ended)
     }
 
-    /// Has a round begin for whoever comes later, though nobody may wait for it.
+    /// Requests a round in the background, even if no caller is waiting. Later reads benefit from its result.
     pub(super) fn begin_another(&self) {
         let mut waiting = self.queue.waiting.lock();
         if waiting.callers.is_empty() {
@@ -122,7 +123,7 @@ impl<T: Clone + Send + 'static> ReadBatcher<T> {
         }
     }
 
-    /// Callers that wait for a round to begin.
+    /// Returns the number of callers that wait for a round to begin.
     #[cfg(test)]
     pub(super) fn waiting(&self) -> usize {
         self.queue.waiting.lock().callers.len()
@@ -136,7 +137,7 @@ impl<T> Drop for ReadBatcher<T> {
     }
 }
 
-/// A caller's place among those who wait, left with it.
+/// A guard that removes a caller from the queue when it is dropped.
 struct Place<'a, T> {
     queue: &'a Queue<T>,
     number: u64,
@@ -144,12 +145,12 @@ struct Place<'a, T> {
 
 impl<T> Drop for Place<'_, T> {
     fn drop(&mut self) {
-        // A caller whose round has begun is not there any more.
+        // If the caller's round has begun, its entry is already gone.
         self.queue.waiting.lock().callers.remove(&self.number);
     }
 }
 
-/// The rounds under way.
+/// Tracks the running rounds, and decides when the next one may begin.
 #[derive(Default)]
 struct Pace {
     seen: Mutex<Seen>,
@@ -159,9 +160,9 @@ struct Pace {
 #[derive(Default)]
 struct Seen {
     running: usize,
-    /// When the last one began.
+    /// When the latest round began.
     begun: Option<Instant>,
-    /// How long the last one took that has ended.
+    /// The duration of the round that ended last.
     took: Duration,
 }
 
@@ -170,7 +171,7 @@ struct Seen {
 enum Next {
     Now,
     At(Instant),
-    /// As soon as one has ended.
+    /// As soon as a running round ends.
     AfterOne,
 }
 
@@ -191,11 +192,11 @@ impl Pace {
     async fn until_next(&self) {
         loop {
             let next = self.seen.lock().next(Instant::now());
-            // A round that ends before this waits has left a permit.
+            // No wake-up is lost: a round that ends before this wait leaves a permit in `ended`.
             match next {
                 Next::Now => return,
                 Next::AfterOne => self.ended.notified().await,
-                // Either way it is looked at again.
+                // After a wake-up or a timeout, the loop checks again.
                 Next::At(due) => drop(timeout_at(due, self.ended.notified()).await),
             }
         }
@@ -211,7 +212,7 @@ impl Pace {
     }
 }
 
-/// One round, until it is dropped.
+/// A guard that counts a round as running until it is dropped.
 struct Underway {
     pace: Arc<Pace>,
     begun: Instant,
@@ -244,7 +245,7 @@ where
             std::mem::take(&mut waiting.callers)
         };
         if joined.is_empty() {
-            // One that arrives before this waits has left a permit.
+            // No wake-up is lost: a caller that arrives before this wait leaves a permit in `arrived`.
             queue.arrived.notified().await;
             continue;
         }
@@ -268,7 +269,7 @@ mod tests {
 
     use super::*;
 
-    /// Rounds that tell their number, from 1, once they may end.
+    /// A batcher whose rounds block until the test releases them. Each round returns its number, starting at 1.
     struct Gated {
         batcher: Arc<ReadBatcher<usize>>,
         begun: Arc<AtomicUsize>,
@@ -302,8 +303,8 @@ mod tests {
             tokio::spawn(async move { batcher.join().await })
         }
 
-        /// Callers of as many rounds as run at a time. The rounds have begun and do not end by themselves,
-        /// as while a quorum is lost.
+        /// Starts the maximum number of concurrent rounds, and returns their callers. The rounds block, as they do
+        /// without a quorum.
         async fn running(&self) -> Vec<JoinHandle<Result<usize, JoinError>>> {
             let mut running = Vec::new();
             for expected in 1..=OVERLAP {
@@ -315,14 +316,14 @@ mod tests {
             running
         }
 
-        /// Waits until so many callers wait for a round to begin.
+        /// Waits until `callers` callers are queued for the next round.
         async fn until_waiting(&self, callers: usize) {
             while self.batcher.waiting() < callers {
                 tokio::task::yield_now().await;
             }
         }
 
-        /// Ten rounds may end.
+        /// Allows ten rounds to end.
         fn open(&self) {
             self.gate.add_permits(10);
         }
@@ -349,7 +350,7 @@ mod tests {
         }
     }
 
-    /// Mean time in milliseconds until the round of a caller begins, if one arrives each millisecond.
+    /// Returns the mean time in milliseconds until a caller's round begins, if one caller arrives each millisecond.
     fn mean_wait_ms(round_ms: u64) -> f64 {
         let start = Instant::now();
         let (mut seen, mut ends, mut waiting, mut waits) =
@@ -395,7 +396,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_caller_too_many_is_told_at_once() {
+    async fn a_full_queue_refuses_a_caller_at_once() {
         let gated = Gated::new(1);
         let mut placed = gated.running().await;
         placed.push(gated.join());
@@ -405,17 +406,20 @@ mod tests {
         for caller in placed {
             assert!(caller.await.expect("no panic").is_ok());
         }
-        assert!(gated.batcher.join().await.is_ok(), "there is room again");
+        assert!(
+            gated.batcher.join().await.is_ok(),
+            "the queue is free again"
+        );
     }
 
     #[tokio::test]
-    async fn a_round_that_nobody_waits_for_takes_no_place() {
+    async fn a_background_round_does_not_displace_a_caller() {
         let gated = Gated::new(1);
         let running = gated.running().await;
         gated.batcher.begin_another();
         assert_eq!(gated.batcher.waiting(), 1);
         let caller = gated.join();
-        // It is neither refused nor beside the other.
+        // The caller replaces the placeholder: it is not refused, and the queue does not grow.
         tokio::task::yield_now().await;
         assert_eq!(gated.batcher.waiting(), 1);
         assert_eq!(gated.batcher.join().await, Err(JoinError::Full));
@@ -439,7 +443,7 @@ mod tests {
             for caller in late {
                 assert!(caller.await.expect_err("given up").is_cancelled());
             }
-            assert_eq!(gated.batcher.waiting(), 0, "nobody waits any more");
+            assert_eq!(gated.batcher.waiting(), 0, "the queue is empty");
         }
         let last = gated.join();
         gated.until_waiting(1).await;

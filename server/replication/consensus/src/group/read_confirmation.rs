@@ -1,12 +1,13 @@
 //! Gives out a read index on the leader, after a quorum has confirmed that no later leader exists.
 //!
 //! ```text
-//!   local reads ────────▶ index batcher ─▶ all voters are asked ─▶ the nearest answer, and the index is valid
+//!   local reads ────────▶ index batcher ─▶ all voters are asked ─▶ the first quorum of answers confirms it
 //!   another voter asks ─▶ its request is its ack ─┬─ three voters: that is a quorum, the index is valid
 //!                                                 └─ more voters: the others are asked as well
 //! ```
 //!
-//! If a voter does not know this request or answers slowly, its answers to heartbeats confirm the leader instead.
+//! If a voter's version lacks the confirmation request, or the voter answers slowly, its answers to heartbeats confirm
+//! the leader instead.
 
 use std::{pin::pin, sync::Arc};
 
@@ -20,7 +21,7 @@ use crate::{
     raft::{NodeId, PeerTransport, RaftGroup, ReadClaim, ReadIndexAck, ReadIndexError},
 };
 
-/// Asks the voters of a group.
+/// Confirms a read index by asking the voters of a group for their terms.
 #[derive(Clone)]
 pub(super) struct ReadConfirmation {
     raft: RaftGroup,
@@ -32,7 +33,8 @@ impl ReadConfirmation {
         Self { raft, transport }
     }
 
-    /// The read index, if this node leads, for a read that arrived before this call and before `ack` was given.
+    /// Returns a confirmed read index, if this node is the leader. It is valid for reads that arrived before this call
+    /// and before `ack` was created.
     pub(super) async fn read_index(
         &self,
         ack: Option<ReadIndexAck>,
@@ -49,7 +51,8 @@ impl ReadConfirmation {
         }
     }
 
-    /// The read index as soon as a quorum has confirmed it; `None` if there is no index or no quorum.
+    /// Returns the read index as soon as a quorum has confirmed it. Returns `None` if this node has no index to give,
+    /// or no quorum confirms it.
     async fn confirmed(&self, ack: Option<ReadIndexAck>) -> Option<u64> {
         let mut claim = self.raft.claim_read_index().await?;
         if let Some(ack) = ack {
@@ -91,7 +94,7 @@ impl ReadConfirmation {
 }
 
 impl Group {
-    /// The read index for another node, if this one leads.
+    /// Answers another node's request for a read index, if this node is the leader.
     pub(super) async fn index_for(&self, question: peer::ReadIndex) -> Result<u64, ReadIndexError> {
         let peer::ReadIndex { voter, term } = question;
         if voter == 0 || self.is_powerless() {
@@ -102,7 +105,7 @@ impl Group {
             .await
     }
 
-    /// The read index, if this node leads; shared with all who ask at the same time.
+    /// Returns a confirmed read index, if this node is the leader. Concurrent callers share one confirmation.
     pub(super) async fn leader_index(&self) -> Result<u64, ReadIndexError> {
         if self.is_powerless() {
             return Err(ReadIndexError::NoQuorum);

@@ -21,67 +21,71 @@ use crate::{
     raft::{MemberChange, MembersError, NodeId, Status},
 };
 
-/// Why the members of a group were not changed, as far as is known.
+/// Why a membership change was refused or did not finish.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeMembersError {
     /// This node does not lead the group.
     #[error("this node does not lead the group; node {0:?} does")]
     NotLeader(Option<NodeId>),
-    /// It was decided for other members.
+    /// The change was planned for a membership that is no longer current.
     #[error(
-        "voters are {voters:?} and learners {learners:?}, which is not what the change was decided for"
+        "the change was planned for other members: the voters are now {voters:?} and the learners {learners:?}"
     )]
     OtherMembers {
-        /// Present voters.
+        /// The current voters.
         voters: Vec<NodeId>,
-        /// Present learners.
+        /// The current learners.
         learners: Vec<NodeId>,
     },
-    /// One change at a time.
-    #[error("another change of the members is under way")]
+    /// Another membership change is still in progress.
+    #[error("another membership change is in progress")]
     Changing,
-    /// No change was broken off.
-    #[error("the voters do not change")]
+    /// The request was to finish an interrupted change of the voters, but there is none.
+    #[error("there is no interrupted change of the voters to finish")]
     NothingToEnd,
-    /// A node is to vote that cannot yet.
-    #[error("node {node} is to vote: {why}")]
+    /// A node cannot become a voter yet.
+    #[error("node {node} cannot become a voter yet: {why}")]
     NotReady {
-        /// The node.
+        /// The node that should become a voter.
         node: NodeId,
-        /// What is in the way.
+        /// The reason, for example that the node lacks entries.
         why: String,
     },
-    /// A node is to listen that would not understand.
+    /// A node cannot become a learner, because its version is unknown or older than that of the keyspace.
     #[error("node {node} cannot join: {why}")]
-    Unversed {
-        /// The node.
+    UnsupportedVersion {
+        /// The node that should become a learner.
         node: NodeId,
-        /// What it lacks.
+        /// The reason, with the versions if they are known.
         why: String,
     },
-    /// Whoever leads hands over before it leaves.
-    #[error("node {0} leads, and is not to vote: it has to hand over first")]
+    /// The change would remove the leader from the voters. The leader must transfer its leadership first.
+    #[error(
+        "node {0} is the leader: it must transfer its leadership before it stops being a voter"
+    )]
     LeaderLeaves(NodeId),
-    /// It would leave too few.
-    #[error("{fit} of {voters:?} are well and caught up, and {needed} of them decide")]
+    /// The old or the new voters would have no quorum of healthy, up-to-date nodes.
+    #[error(
+        "{fit} of the voters {voters:?} are healthy and caught up, but a quorum needs {needed}"
+    )]
     NoQuorum {
-        /// The voters, old or new.
+        /// The old or the new set of voters, whichever lacks a quorum.
         voters: BTreeSet<NodeId>,
-        /// How many are well and have the log.
+        /// The number of these voters that are healthy and caught up.
         fit: usize,
-        /// A majority.
+        /// The size of a majority of these voters.
         needed: usize,
     },
-    /// It was begun, and what became of it is not known.
-    #[error("the change was begun and not seen to end in time; it may yet take effect")]
+    /// The change was started, but its outcome is unknown.
+    #[error("the membership change timed out; it may still take effect")]
     TimedOut,
-    /// Consensus refused it, or ended.
+    /// Raft refused the change, or the group has stopped.
     #[error("{0}")]
     Refused(String),
 }
 
 impl Group {
-    /// Changes the members of this group, which had these voters and learners when the change was decided.
+    /// Changes the members of this group. `seen` holds the voters and learners for which the change was planned.
     pub async fn change_members(
         &self,
         seen: (&BTreeSet<NodeId>, &BTreeSet<NodeId>),
@@ -94,13 +98,13 @@ impl Group {
             node == self.node_id || is_well(&suspicions, node)
         })?;
         if let MemberChange::AddLearner(node, _) = change
-            && let Some(why) = self.unknown_to(node)
+            && let Some(why) = self.version_mismatch(node)
         {
-            return Err(ChangeMembersError::Unversed { node, why });
+            return Err(ChangeMembersError::UnsupportedVersion { node, why });
         }
         if change == MemberChange::End && !status.joining.contains(&self.node_id) {
-            let heir = self.hand_over_to_one_of(&status.joining, deadline).await;
-            return Err(ChangeMembersError::NotLeader(heir));
+            let successor = self.hand_over_to_one_of(&status.joining, deadline).await;
+            return Err(ChangeMembersError::NotLeader(successor));
         }
         let changed = self.raft.change_members(members, change);
         match tokio::time::timeout(left(deadline), changed).await {
@@ -111,22 +115,22 @@ impl Group {
         }
     }
 
-    /// A leader that is to leave has somebody take over who stays.
+    /// Transfers the leadership to one of the voters that remain after a membership change. Returns the new leader.
     async fn hand_over_to_one_of(
         &self,
-        heirs: &BTreeSet<NodeId>,
+        successors: &BTreeSet<NodeId>,
         deadline: Instant,
     ) -> Option<NodeId> {
-        for heir in heirs {
-            if let Ok(leader) = self.hand_over(Some(*heir), deadline).await {
+        for successor in successors {
+            if let Ok(leader) = self.hand_over(Some(*successor), deadline).await {
                 return Some(leader);
             }
         }
         None
     }
 
-    /// Voters and learners, if this node leads the group and they do not change: a quorum has confirmed that since
-    /// this was asked.
+    /// Returns the voters and learners, after a quorum has confirmed that this node is the leader. Returns `None`
+    /// without that confirmation, or during a membership change.
     pub async fn confirmed_members(&self) -> Option<BTreeSet<NodeId>> {
         self.leader_index().await.ok()?;
         let status = self.status();
@@ -146,9 +150,10 @@ fn check(
         return Err(ChangeMembersError::NotLeader(status.leadership.leader));
     }
     if *change == MemberChange::End {
-        return match status.joining.is_empty() {
-            true => Err(ChangeMembersError::NothingToEnd),
-            false => Ok(()),
+        return if status.joining.is_empty() {
+            Err(ChangeMembersError::NothingToEnd)
+        } else {
+            Ok(())
         };
     }
     if status.changing {
@@ -181,9 +186,9 @@ fn check(
     };
     for node in new.difference(&present).copied() {
         let why = if !status.learners.contains(&node) {
-            "it does not listen yet".to_owned()
+            "it is not a learner yet".to_owned()
         } else if !is_well(node) {
-            "it is not well".to_owned()
+            "it is unreachable or stalled".to_owned()
         } else if !has_log(node) {
             match lags.get(&node) {
                 Some(lag) => format!("it lacks {lag} entries"),
@@ -224,7 +229,8 @@ mod tests {
 
     const ME: NodeId = 1;
 
-    /// This node leads 1, 2 and 3, and 4 listens; whom it has heard of lacks so many of 5,000 entries.
+    /// Returns the status of a leader with voters 1, 2 and 3, learner 4 and 5,000 entries. `lags` gives the number of
+    /// entries that each peer lacks.
     fn leads(lags: &[(NodeId, u64)]) -> Status {
         let matched = lags.iter().map(|(node, lag)| (*node, Some(5_000 - lag)));
         Status {
@@ -236,7 +242,7 @@ mod tests {
             voters: vec![1, 2, 3],
             learners: vec![4],
             last_log_index: 5_000,
-            // Whom it has not heard of yet is there all the same.
+            // Raft also lists a peer that has not answered yet.
             matched: [(4, None)].into_iter().chain(matched).collect(),
             ..Default::default()
         }
@@ -251,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_caught_up_may_vote_and_nobody_else() {
+    fn only_a_healthy_learner_that_has_caught_up_may_become_a_voter() {
         let caught_up = leads(&[(2, 0), (3, 0), (4, 10)]);
         assert_eq!(checked(&caught_up, &[1, 2, 4], &[]), Ok(()));
         let not_ready = |refused: Result<(), ChangeMembersError>| match refused {
@@ -269,7 +275,7 @@ mod tests {
     #[test]
     fn a_change_that_leaves_no_quorum_is_refused_before_it_starts() {
         let one_left = leads(&[(3, 0), (4, 0)]);
-        // Two of the old ones decide, and 2 of 1, 3 and 4.
+        // Nodes 1 and 3 are a quorum of the old voters, and of the new voters too.
         assert_eq!(checked(&one_left, &[1, 3, 4], &[2]), Ok(()));
         let refused = checked(&one_left, &[1, 2, 4], &[2, 3]);
         assert!(
@@ -313,8 +319,8 @@ mod tests {
             check(ME, status, seen, &MemberChange::RemoveLearner(4), &|_| true)
         };
         assert_eq!(check(&status, (&voters, &learners)), Ok(()));
-        let nobody = BTreeSet::new();
-        let others = check(&status, (&voters, &nobody));
+        let none = BTreeSet::new();
+        let others = check(&status, (&voters, &none));
         assert!(matches!(
             others,
             Err(ChangeMembersError::OtherMembers { .. })
@@ -344,11 +350,11 @@ mod tests {
         let late = || Instant::now() + Duration::from_secs(60);
         let settled =
             async || scripted::until("it is committed", || !group.status().changing).await;
-        let (me, nobody, joins) = ([1].into(), BTreeSet::new(), [2].into());
+        let (me, none, joins) = ([1].into(), BTreeSet::new(), [2].into());
         settled().await;
         group.raising.versions.heard(2, VERSION);
         let change = |learners, change| group.change_members((&me, learners), change, late());
-        let joined = change(&nobody, MemberChange::AddLearner(2, Voter::default()));
+        let joined = change(&none, MemberChange::AddLearner(2, Voter::default()));
         joined.await.unwrap();
         settled().await;
         assert_eq!(group.confirmed_members().await, Some([1, 2].into()));
@@ -371,7 +377,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_know_the_version_of_the_state_does_not_join() {
+    async fn a_node_with_an_unknown_or_older_version_cannot_join() {
         let dir = tempfile::tempdir().unwrap();
         let log = scripted::open_log(&dir.path().join("log"));
         let group = alone(1, &log, dir.path()).await;
@@ -384,7 +390,7 @@ mod tests {
             refused.unwrap_err().to_string()
         };
         let silent = join().await;
-        assert!(silent.contains("not said yet"), "{silent}");
+        assert!(silent.contains("not announced"), "{silent}");
         group.raising.versions.heard(2, VERSION - 1);
         let old = join().await;
         assert!(old.contains("only"), "{old}");

@@ -8,8 +8,8 @@
 //!   the leader      └─▶ names an index ──┘
 //! ```
 //!
-//! Every linearizable read leaves such evidence. So does the query that the node's transport sends to each peer twice
-//! a second, for all groups together. A group therefore pays nothing for it.
+//! Every linearizable read gives such a bound. So does the poll that the node's transport sends to each peer twice a
+//! second. That poll covers all groups together, so it costs a single group nothing.
 //!
 //! Only requests with a tighter bound start a read round, and all waiting requests share it. The round begins when
 //! half of the allowed age has passed. So in a steady stream of such requests, later ones need not wait.
@@ -21,32 +21,32 @@ use std::time::{Duration, Instant};
 
 use super::{Group, GroupError};
 
-/// Since when what this node shows is the newest, as far as it knows.
+/// Tracks how stale the local state can be.
 ///
-/// - All that was acknowledged before `shown` is in the state that reads see.
-/// - All that was acknowledged before the time in `awaited` stands at its index or before it, which was not
-///   applied when that was learned.
+/// - The readable state has every write that was acknowledged before `shown`.
+/// - `awaited` is a read index that is not applied yet, and its time. The index covers every write that was
+///   acknowledged before that time.
 #[derive(Debug, Default)]
 pub(super) struct Freshness {
     shown: Option<Instant>,
     awaited: Option<(u64, Instant)>,
-    /// When a round was begun last that nobody had to wait for.
+    /// When this node last started a read-index round in the background.
     renewed: Option<Instant>,
 }
 
 impl Freshness {
-    /// A leader has named `index` as holding all that was acknowledged before `at`.
+    /// Records that the read index `index` covers every write that was acknowledged before `at`.
     fn learn(&mut self, index: u64, at: Instant, applied: Option<u64>) {
         let shown = self.shown(applied);
         if Some(index) <= applied {
             self.shown = shown.max(Some(at));
         } else {
-            // The oldest stays: a node that is always a little behind would else never reach any.
+            // Keep the oldest pending index. Otherwise a replica that always lags a little would never reach one.
             self.awaited.get_or_insert((index, at));
         }
     }
 
-    /// Before which time all that was acknowledged is shown, with so much applied.
+    /// Returns the latest time before which every acknowledged write is readable, given the applied index.
     fn shown(&mut self, applied: Option<u64>) -> Option<Instant> {
         if let Some((_, at)) = self.awaited.take_if(|(index, _)| Some(*index) <= applied) {
             self.shown = self.shown.max(Some(at));
@@ -54,7 +54,7 @@ impl Freshness {
         self.shown
     }
 
-    /// Whether a round should begin, though what is shown is only so old and may be `max` old.
+    /// Returns whether to start a read-index round in the background, because `staleness` has passed half of `max`.
     fn renews(&mut self, staleness: Duration, max: Duration, now: Instant) -> bool {
         let recently = |at: Instant| now.saturating_duration_since(at) < max / 2;
         let renews = staleness > max / 2 && !self.renewed.is_some_and(recently);
@@ -65,27 +65,27 @@ impl Freshness {
     }
 }
 
-/// A bound on the age of a read that was not met in time.
+/// The error of a read whose staleness limit could not be met in time.
 #[derive(Debug)]
 pub struct TooStale {
-    /// How old what this node shows may be, if that is known.
+    /// The upper bound on the age of the local state, if one is known.
     pub staleness: Option<Duration>,
-    /// How old it was allowed to be.
+    /// The staleness limit of the read.
     pub max: Duration,
-    /// Why nothing newer was found.
+    /// Why the attempt to catch up with the leader failed.
     pub why: GroupError,
 }
 
 impl Group {
-    /// All that was acknowledged before `at` stands at `index` or before it.
+    /// Records that the read index `index` covers every write that was acknowledged before `at`.
     pub fn learn_read_index(&self, index: u64, at: Instant) {
         let applied = self.raft.shared().applied_index();
         self.freshness.lock().learn(index, at, applied);
     }
 
-    /// The same from this node itself, if it leads.
+    /// Updates the staleness bound from this node's own commit index, if it is the leader.
     pub fn learn_own_read_index(&self) {
-        // The time first: the age is told a moment later, and an older time claims less.
+        // Read the clock before the age. The computed time is then slightly too early, which is safe.
         let now = Instant::now();
         if let Some(read) = self.raft.past_read_index()
             && let Some(at) = now.checked_sub(read.age)
@@ -94,8 +94,8 @@ impl Group {
         }
     }
 
-    /// How old what this node shows may be at most, if that is known. Whoever wants to know it of a read asks
-    /// before it looks at the state.
+    /// Returns an upper bound on the age of the local state, if one is known. To get the bound for a read, call this
+    /// before reading the state.
     pub fn staleness(&self) -> Option<Duration> {
         self.staleness_at(Instant::now())
     }
@@ -106,8 +106,8 @@ impl Group {
         Some(now.saturating_duration_since(shown))
     }
 
-    /// Waits until this node shows all that was acknowledged longer than `max` before this call, and tells how
-    /// old what it shows may have been at that moment. It waits for no longer than finding a leader takes.
+    /// Waits until the local state has every write that was acknowledged more than `max` before this call. Returns an
+    /// upper bound on the age of the state. Waits no longer than an election takes.
     pub async fn no_staler_than(
         &self,
         max: Duration,
@@ -127,7 +127,7 @@ impl Group {
         let deadline = deadline.min(now + self.leader_silence_max);
         match self.linearizable(deadline).await {
             Ok(()) => Ok(Duration::ZERO),
-            // Something else may have shown meanwhile that this is new enough.
+            // Another read or a poll may have shown meanwhile that the state is fresh enough.
             Err(why) => known().ok_or_else(|| TooStale {
                 staleness: self.staleness(),
                 max,
@@ -143,7 +143,7 @@ mod tests {
 
     use super::*;
 
-    /// A clock that stands where the test puts it.
+    /// Returns a function that converts milliseconds since the start of the test to an `Instant`.
     fn clock() -> impl Fn(u64) -> Instant {
         let start = Instant::now();
         move |ms| start + Duration::from_millis(ms)
@@ -153,7 +153,7 @@ mod tests {
     fn state_is_as_old_as_the_last_question_whose_index_is_applied() {
         let at = clock();
         let mut freshness = Freshness::default();
-        assert_eq!(freshness.shown(Some(100)), None, "nobody has asked");
+        assert_eq!(freshness.shown(Some(100)), None, "no read index yet");
         freshness.learn(0, at(5), None);
         assert_eq!(freshness.shown(None), None, "nothing is applied");
         freshness.learn(5, at(10), Some(5));
@@ -173,7 +173,7 @@ mod tests {
     fn a_node_that_is_always_behind_still_learns_how_far() {
         let at = clock();
         let mut freshness = Freshness::default();
-        // Each question is answered with an index ten ahead, and five are applied between two of them.
+        // Each read index is ten entries ahead, and the replica applies five entries between two requests.
         for step in 0..100 {
             let applied = Some(5 * step);
             freshness.learn(5 * step + 10, at(step), applied);
@@ -182,9 +182,9 @@ mod tests {
         }
     }
 
-    /// Questions, answers, acknowledgements and applying in every order.
+    /// Runs read-index requests, their answers, writes and applying in random order.
     #[test]
-    fn nothing_is_missing_that_was_acknowledged_before_the_time_that_is_told() {
+    fn every_write_acknowledged_before_the_reported_time_is_applied() {
         for seed in 0..300 {
             let mut rng = StdRng::seed_from_u64(seed);
             let at = clock();
@@ -192,7 +192,7 @@ mod tests {
             // When the write at each index was acknowledged.
             let mut acknowledged = vec![at(0)];
             let (mut questions, mut answers) = (Vec::new(), Vec::new());
-            let (mut applied, mut told) = (0, 0);
+            let (mut applied, mut reported) = (0, 0);
             for now in 1..1_000 {
                 let last = acknowledged.len() as u64 - 1;
                 match rng.random_range(0..5) {
@@ -212,14 +212,14 @@ mod tests {
                 let Some(shown) = freshness.shown(Some(applied)) else {
                     continue;
                 };
-                told += 1;
+                reported += 1;
                 let missing = acknowledged[applied as usize + 1..].iter().min();
                 assert!(
                     missing.is_none_or(|at| *at >= shown),
                     "seed {seed}, step {now}"
                 );
             }
-            assert!(told > 0, "seed {seed}: nothing was told");
+            assert!(reported > 0, "seed {seed}: no bound was reported");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A group between a scripted network and real consensus: what callers are told.
+//! Tests the results that callers get from a group with real Raft and a scripted network.
 
 mod old_peers;
 mod read_index_ack;
@@ -29,14 +29,14 @@ use holdfast_wal::Log;
 
 use crate::raft::{
     TransportError, Voter,
-    scripted::{self, Fate, NEVER, Script},
+    scripted::{self, Eventual, NEVER, Script},
 };
 
 const OTHER: NodeId = 2;
-/// Time after which reads in vain are the lack of a leader.
+/// The time without a read index after which the leader counts as lost.
 const SILENCE: Duration = Duration::from_millis(500);
 
-/// A network that answers forwarded requests as written down, then no more.
+/// A network that answers forwarded requests from a list. When the list is empty, requests hang.
 #[derive(Default)]
 struct Network {
     answers: Mutex<VecDeque<Result<Reply, TransportError>>>,
@@ -44,7 +44,7 @@ struct Network {
 }
 
 impl Script for Network {
-    fn forward(&self, _: NodeId, _: peer::Forward) -> Fate<peer::ForwardReply> {
+    fn forward(&self, _: NodeId, _: peer::Forward) -> Eventual<peer::ForwardReply> {
         self.forwarded.fetch_add(1, Ordering::Relaxed);
         match self.answers.lock().pop_front() {
             Some(answer) => Box::pin(std::future::ready(answer.map(|reply| peer::ForwardReply {
@@ -62,7 +62,7 @@ struct Node {
     _dir: TempDir,
 }
 
-/// A group of one voter on a log that others share. Its own housekeeping purges nothing.
+/// Starts a group with one voter on a shared log. Its own retention never purges the log.
 pub(super) async fn alone(id: GroupId, log: &Log, dir: &Path) -> Arc<Group> {
     let retention = Retention {
         log_entries_max: u64::MAX / 2,
@@ -78,7 +78,7 @@ pub(super) async fn alone(id: GroupId, log: &Log, dir: &Path) -> Arc<Group> {
     group
 }
 
-/// A group with these other nodes and suspicions, in which nothing happens by itself.
+/// Starts a group with the given peers and failure detector reports. Its Raft timers never fire.
 pub(super) async fn among(
     others: Arc<dyn PeerTransport>,
     suspicions: watch::Receiver<Arc<Suspicions>>,
@@ -92,7 +92,7 @@ pub(super) async fn among(
     group_with(1, &log, &dir.join("state"), others, suspicions, retention).await
 }
 
-/// Three voters in three zones.
+/// Returns three voters in three zones.
 pub(super) fn voters() -> BTreeMap<NodeId, Voter> {
     let voter = |id: NodeId| {
         let voter = Voter {
@@ -104,7 +104,7 @@ pub(super) fn voters() -> BTreeMap<NodeId, Voter> {
     [1, OTHER, 3].map(voter).into()
 }
 
-/// A group in which nothing happens by itself.
+/// Starts a group whose Raft timers never fire.
 async fn group(
     id: GroupId,
     log: &Log,
@@ -150,7 +150,7 @@ async fn group_with(
     )
 }
 
-/// Node 1 of a group in which nothing happens by itself.
+/// Starts node 1 of a group whose Raft timers never fire. Its forwarded requests get `answers`.
 async fn node(answers: impl IntoIterator<Item = Result<Reply, TransportError>>) -> Node {
     let dir = tempfile::tempdir().unwrap();
     let log = scripted::open_log(&dir.path().join("log"));
@@ -187,7 +187,7 @@ impl Node {
             .unwrap();
     }
 
-    /// The other node leads, and says so once.
+    /// Makes this node a follower of `OTHER`, with a single heartbeat.
     async fn follow(&self) {
         let heartbeat = peer::AppendRequest {
             group_id: 1,
@@ -202,7 +202,7 @@ impl Node {
         self.until_led_by(OTHER).await;
     }
 
-    /// This node leads, and hears of nobody any more.
+    /// Makes this node the leader. Its followers answer nothing after the election.
     async fn lead(&self) {
         let voters = voters();
         self.group.raft().initialize(voters).await.unwrap();
@@ -241,7 +241,7 @@ pub(super) fn late() -> Instant {
     Instant::now() + NEVER
 }
 
-/// What must come now comes within a minute, whatever the machine does besides.
+/// Awaits an answer that must not wait for the request's deadline. The timeout of a minute allows for a busy machine.
 async fn now<T>(answer: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(60), answer)
         .await
@@ -280,7 +280,7 @@ async fn two_nodes_that_name_each_other_are_not_asked_without_a_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proposal_whose_fate_is_unknown_is_never_refused_as_not_done() {
+async fn a_proposal_with_an_unknown_outcome_is_never_reported_as_refused() {
     for second in [full(), refused(Kind::Overloaded)] {
         let node = node([lost(), second]).await;
         node.follow().await;
@@ -291,10 +291,10 @@ async fn a_proposal_whose_fate_is_unknown_is_never_refused_as_not_done() {
     }
 }
 
-/// A client that sent its request once registers again when it is told that it is not known, and sends
-/// the request under the new id: that must not be one which this node has offered before.
+/// A client that gets `ClientUnknown` registers again and resends its write under the new id. So it must not get that
+/// error if an earlier attempt of this node may have taken effect.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_was_forgotten_between_two_offers_is_not_told_that_nothing_was_done() {
+async fn a_client_that_is_forgotten_between_two_attempts_gets_an_unknown_outcome() {
     for kind in [ErrorKind::ClientUnknown, ErrorKind::RetryForgotten] {
         let forgotten = || {
             let answer = Answer {
@@ -316,7 +316,7 @@ async fn a_client_that_was_forgotten_between_two_offers_is_not_told_that_nothing
         assert!(error.effect_unknown(), "{error}");
         assert_eq!(node.network.forwarded.load(Ordering::Relaxed), 2);
 
-        // The first offer is the only one: the answer is what it is.
+        // Without an earlier attempt, the error is passed to the caller unchanged.
         node.network.answers.lock().push_back(forgotten());
         let answered = now(node.group.propose(put("client"), late())).await;
         let answered = answered.unwrap().answer.result;
@@ -334,7 +334,7 @@ async fn a_read_that_finds_a_queue_full_is_refused_at_once() {
         node.follow().await;
         let error = now(node.group.linearizable(late())).await;
         assert!(matches!(error, Err(GroupError::Overloaded)), "{error:?}");
-        assert!(!node.group.led_within(NEVER), "nobody gave an index");
+        assert!(!node.group.led_within(NEVER), "no leader gave a read index");
     }
 }
 
@@ -342,7 +342,7 @@ async fn a_read_that_finds_a_queue_full_is_refused_at_once() {
 async fn a_leader_with_too_many_rounds_refuses_the_next_question() {
     let node = node([]).await;
     node.lead().await;
-    // No quorum answers, so these never end: as many as run at a time, and one that waits.
+    // No quorum answers, so these requests hang. They fill the running rounds and the queue of length one.
     let ask = || {
         let group = node.group.clone();
         let question = peer::Forward {
@@ -376,7 +376,7 @@ async fn a_leader_is_known_for_as_long_as_its_last_read_index_is_young() {
     let node = node([Ok(index)]).await;
     node.follow().await;
     assert!(!node.group.led_within(NEVER), "not asked yet");
-    // Nothing is applied here, so the read itself goes on waiting.
+    // This node applies nothing, so the read keeps waiting after it has got its read index.
     let waiting = {
         let group = node.group.clone();
         tokio::spawn(async move { group.linearizable(late()).await })
@@ -402,7 +402,7 @@ async fn reads_that_wait_for_a_lost_leader_are_not_too_many_but_leaderless() {
         let group = node.group.clone();
         asked.spawn(async move { group.linearizable(late()).await });
     };
-    // The leader never answers: the rounds are taken, then the only place to wait.
+    // The leader never answers, so the reads fill the running rounds and then the queue of length one.
     let full = now(async {
         loop {
             ask();
@@ -427,8 +427,8 @@ async fn reads_that_wait_for_a_lost_leader_are_not_too_many_but_leaderless() {
     .await;
     let refused = now(node.group.linearizable(late())).await;
     assert!(matches!(refused, Err(GroupError::NoLeader)), "{refused:?}");
-    assert_eq!(node.group.proven_leader(), None, "nobody follows it");
-    // Those who wait give up: their places are free, and whoever comes waits for his own time.
+    assert_eq!(node.group.proven_leader(), None, "the leader is lost");
+    // After the waiting reads are cancelled, the queue is free. A new read waits until its own deadline.
     asked.shutdown().await;
     let soon = Instant::now() + Duration::from_millis(20);
     let waited = now(node.group.linearizable(soon)).await;
@@ -475,7 +475,7 @@ async fn an_operation_that_the_state_was_not_raised_to_is_not_proposed() {
         "{refused:?}"
     );
     assert_eq!(node.network.forwarded.load(Ordering::Relaxed), 0);
-    // Nobody has said yet what it knows, so there is nothing to wait for.
+    // No peer has announced its version yet, so the call fails without waiting.
     let why = now(node
         .group
         .raised_to(holdfast_mvcc::REGISTRATION, Instant::now()))
@@ -483,7 +483,7 @@ async fn an_operation_that_the_state_was_not_raised_to_is_not_proposed() {
     assert!(why.is_err());
 }
 
-/// With one voter that has said nothing, or that knows less, the leader proposes nothing new.
+/// The leader does not raise the version while a voter's version is unknown or older.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_version_is_raised_only_when_every_voter_has_said_that_it_knows_it() {
     let node = node([]).await;
@@ -494,7 +494,7 @@ async fn a_version_is_raised_only_when_every_voter_has_said_that_it_knows_it() {
     versions.heard(3, 0);
     assert_eq!(node.group.due(), None, "3 does not know it");
     versions.heard(3, holdfast_mvcc::VERSION);
-    // The voters are known a moment after the leader is.
+    // The membership becomes visible a moment after the leader does.
     let due = || node.group.due().map(|settings| settings.version);
     scripted::until("raising", || due() == Some(holdfast_mvcc::VERSION)).await;
 }

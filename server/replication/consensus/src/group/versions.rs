@@ -8,8 +8,8 @@
 //!   introductions ──▶ MemberVersions ──▶ raise(): leads? all members known? ──▶ SetSettings
 //! ```
 //!
-//! A member that is downgraded after that stops at the first thing that it does not know. Its error says which
-//! version to start instead.
+//! A member that is downgraded afterwards stops at the first command or record that it does not support. Its error says
+//! which version to start instead.
 
 use std::{
     collections::BTreeMap,
@@ -27,30 +27,30 @@ use tokio::sync::watch;
 use super::Group;
 use crate::raft::NodeId;
 
-/// Pause before the version is tried to be raised again, when nothing has changed meanwhile.
+/// The pause before a failed attempt to raise the state machine version is repeated.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// How long one try may take.
+/// The timeout of one attempt to raise the state machine version.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the members of the cluster have said.
+/// The state machine version that each member of the cluster has announced.
 pub struct MemberVersions {
-    said: watch::Sender<BTreeMap<NodeId, u32>>,
+    announced: watch::Sender<BTreeMap<NodeId, u32>>,
     /// The latest version that the enabled features allow.
     allowed: AtomicU32,
 }
 
 impl MemberVersions {
-    /// Of the node `me`, which has heard of nobody yet.
+    /// Creates the table for node `me`. At first it holds only that node's own version.
     pub fn new(me: NodeId) -> Arc<Self> {
         Arc::new(Self {
-            said: watch::Sender::new(BTreeMap::from([(me, VERSION)])),
+            announced: watch::Sender::new(BTreeMap::from([(me, VERSION)])),
             allowed: AtomicU32::new(VERSION),
         })
     }
 
-    /// Raises no state beyond this version. An older program could not run it any more.
+    /// Sets the highest version to which a group may be raised. A raised state cannot be run by older releases.
     pub fn allow(&self, version: u32) {
-        self.said
+        self.announced
             .send_if_modified(|_| self.allowed.swap(version, Ordering::Relaxed) != version);
     }
 
@@ -58,65 +58,69 @@ impl MemberVersions {
         self.allowed.load(Ordering::Relaxed).min(VERSION)
     }
 
-    /// A member has said its version; 0 is what one says that has no such word.
+    /// Records the version that a member has announced. A release that announces no version sends 0, which counts as 1.
     pub fn heard(&self, node: NodeId, version: u32) {
-        self.said.send_if_modified(|said| {
+        self.announced.send_if_modified(|announced| {
             let version = version.max(1);
-            said.insert(node, version) != Some(version)
+            announced.insert(node, version) != Some(version)
         });
     }
 
-    /// The latest version that all of these have said that they know, or those that have said
-    /// nothing yet.
+    /// Returns the highest version that all `members` support. The error lists the members that have announced no
+    /// version yet.
     fn common(&self, members: &[NodeId]) -> Result<u32, Vec<NodeId>> {
-        let said = self.said.borrow();
-        let silent = members.iter().filter(|node| !said.contains_key(node));
+        let announced = self.announced.borrow();
+        let silent = members.iter().filter(|node| !announced.contains_key(node));
         let silent: Vec<NodeId> = silent.copied().collect();
         if !silent.is_empty() {
             return Err(silent);
         }
-        Ok(members.iter().map(|node| said[node]).min().unwrap_or(1))
+        Ok(members
+            .iter()
+            .map(|node| announced[node])
+            .min()
+            .unwrap_or(1))
     }
 }
 
-/// With what a group takes part in a cluster of several versions.
+/// What a group needs to raise its state machine version during a rolling upgrade.
 #[derive(Clone)]
 pub struct Raising {
-    /// What the members have said.
+    /// The versions that the members have announced.
     pub versions: Arc<MemberVersions>,
-    /// Settings that a state gets which has none.
+    /// The settings that the state gets when it is raised from version 1, which has none.
     pub first_settings: Settings,
 }
 
 impl Group {
-    /// Version that the state has been raised to, as far as this node has applied.
+    /// Returns the state machine version of the locally applied state.
     pub fn version(&self) -> u32 {
         self.read().0.version
     }
 
-    /// Voters and learners.
+    /// Returns the voters and learners.
     fn members(&self) -> Vec<NodeId> {
         let status = self.status();
         [status.voters, status.learners].concat()
     }
 
-    /// Why a node may not join, if it would stop at what it does not know.
-    pub(super) fn unknown_to(&self, node: NodeId) -> Option<String> {
+    /// Returns why `node` may not join the group, if its version is unknown or older than that of the state.
+    pub(super) fn version_mismatch(&self, node: NodeId) -> Option<String> {
         let version = self.version();
         match self.raising.versions.common(&[node]) {
-            Err(_) => Some("it has not said yet which version it knows".to_owned()),
+            Err(_) => Some("it has not announced its version yet".to_owned()),
             Ok(known) if known < version => Some(format!(
-                "it knows version {known} only, and the state has version {version}"
+                "it supports only version {known}, and the state has version {version}"
             )),
             Ok(_) => None,
         }
     }
 
-    /// Waits until the state has been raised to `version`, unless a member stands in the way. Says what
-    /// it waits for when it gives up.
+    /// Waits until the state machine version is at least `version`. Fails at once if a member or a disabled feature
+    /// prevents that. The error says what is missing.
     pub async fn raised_to(&self, version: u32, deadline: Instant) -> Result<(), String> {
         let mut published = self.raft.shared().watch();
-        let mut versions = self.raising.versions.said.subscribe();
+        let mut versions = self.raising.versions.announced.subscribe();
         loop {
             if published.now().version >= version {
                 return Ok(());
@@ -127,10 +131,12 @@ impl Group {
             }
             let members = self.members();
             let in_the_way = match self.raising.versions.common(&members) {
-                Err(silent) => Some(format!("nodes {silent:?} have not said their version yet")),
-                // There is nobody before the first membership is applied.
+                Err(silent) => Some(format!(
+                    "nodes {silent:?} have not announced their version yet"
+                )),
+                // The list of members is empty until the first membership is applied.
                 Ok(common) if common < version && !members.is_empty() => {
-                    Some(format!("a member knows version {common} only"))
+                    Some(format!("a member supports only version {common}"))
                 }
                 Ok(_) => None,
             };
@@ -141,7 +147,7 @@ impl Group {
                 changed = published.changed() => if changed.is_err() {
                     return Err("the group is shut down".to_owned());
                 },
-                // Its sender lives in `self`.
+                // This wait cannot fail, because the sender lives in `self`.
                 _ = versions.changed() => {}
                 () = tokio::time::sleep_until(deadline.into()) => {
                     return Err("the version was not raised in time".to_owned());
@@ -150,8 +156,8 @@ impl Group {
         }
     }
 
-    /// What the state is to be raised to now: nothing unless this node leads and all members know a later
-    /// version than the present one.
+    /// Returns the settings that raise the state machine version, if this node leads and all members support a later
+    /// version.
     pub(super) fn due(&self) -> Option<Settings> {
         let known = self.version();
         let leader = self.leadership().borrow().leader;
@@ -164,7 +170,7 @@ impl Group {
             Some(common.min(self.raising.versions.allowed())).filter(|version| *version > known)?;
         let settings = match known {
             1 => self.raising.first_settings,
-            // It has settings of its own.
+            // From version 2 on, the state already has settings.
             _ => Settings::default(),
         };
         Some(Settings {
@@ -186,20 +192,20 @@ impl Group {
             Ok(_) => tracing::info!(
                 group = self.id(),
                 version,
-                "all members know this version; the state was raised to it"
+                "raised the state machine version, because all members support it"
             ),
             Err(e) => tracing::debug!(group = self.id(), error = %e, "version not raised yet"),
         }
     }
 }
 
-/// Raises the version of a group whenever it may be, until it is that of this program.
+/// Raises the state machine version of a group whenever possible, until it reaches the version of this release.
 ///
-/// What it waits for are events: another leader, another word of a member, something applied, such as the
-/// first membership. Only what was tried in vain is tried again after a while.
+/// The task wakes when the leader changes, a member announces its version, or an entry is applied. It uses a timer only
+/// to retry a failed attempt.
 pub(super) async fn raise(group: Weak<Group>) {
     let Some((mut leadership, mut versions, mut published)) = group.upgrade().map(|group| {
-        let versions = group.raising.versions.said.subscribe();
+        let versions = group.raising.versions.announced.subscribe();
         (group.leadership(), versions, group.raft.shared().watch())
     }) else {
         return;
@@ -238,20 +244,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_all_voters_know_is_what_the_least_of_them_said_and_nothing_while_one_is_silent() {
+    fn the_common_version_is_the_lowest_one_and_is_unknown_while_a_voter_is_silent() {
         let versions = MemberVersions::new(1);
         let voters = [1, 2, 3];
         assert_eq!(versions.common(&voters), Err(vec![2, 3]));
         versions.heard(2, VERSION + 1);
         versions.heard(3, 0);
-        assert_eq!(versions.common(&voters), Ok(1), "3 has no such word");
+        assert_eq!(versions.common(&voters), Ok(1), "3 announces no version");
         versions.heard(3, VERSION);
         assert_eq!(versions.common(&voters), Ok(VERSION));
         versions.heard(3, 1);
-        assert_eq!(
-            versions.common(&voters),
-            Ok(1),
-            "3 was started with an earlier program"
-        );
+        assert_eq!(versions.common(&voters), Ok(1), "3 was downgraded");
     }
 }

@@ -14,24 +14,31 @@ use std::time::Duration;
 /// refused. The leader checks it once a [`TICK`], so it is a soft bound.
 pub const LEASES_MAX: usize = 2_000_000;
 
-/// Longest pause between two confirmations of a leader that has leases.
+/// Longest pause between two quorum checks of a leader that has leases. Each check also expires the leases that are
+/// due.
 pub const TICK: Duration = Duration::from_millis(200);
-/// Shortest pause between two confirmations while nothing is due. Leases that run out within it share a batch.
+/// Shortest pause between two checks for expired leases while none is due. Leases that expire within it share a batch.
 pub const TICK_MIN: Duration = Duration::from_millis(20);
-/// How far the clock of leases runs after a confirmation. At the bound: it stops until the next one.
+/// How far the clock of the leases runs after a quorum has confirmed the leader. At the bound: it stops until the next
+/// confirmation.
 pub const CLOCK_STEP_MAX: Duration = Duration::from_millis(500);
-/// A lease that was not renewed for this long gets a checkpoint, if at least as much time remains.
+/// The leader writes the remaining TTL of a lease to the log if the lease was not renewed for this long, and at least
+/// as much time remains.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Leases that the leader checks and revokes between two confirmations. At the bound: cut.
+/// Most leases that the leader checks and revokes between two quorum checks. At the bound: the rest follows in the next
+/// batch.
 pub const EXPIRY_BATCH_MAX: usize = 2048;
-/// Bytes of the keys of an expired lease that shares a log entry with others. Beyond: it gets its own entry.
+/// Most bytes of keys that an expired lease may have for its revocation to share a log entry. A larger lease gets its
+/// own entry.
 pub const SHARED_EXPIRY_BYTES_MAX: usize = 4096;
-/// Leases that a new leader loads while it holds the lock of their table. At the bound: cut.
+/// Most leases that a new leader loads each time it locks the lease table. At the bound: it releases the lock and
+/// continues.
 pub const LOAD_BATCH_MAX: usize = 1024;
 
 const _: () = assert!(2 * TICK.as_millis() < CLOCK_STEP_MAX.as_millis());
-// A client that renews after a third of the shortest TTL must survive one step without an answer.
+// A client that renews after a third of the shortest TTL must keep its lease if the leader cannot answer for
+// `CLOCK_STEP_MAX`.
 const _: () = assert!(
     CLOCK_STEP_MAX.as_millis() < holdfast_mvcc::LEASE_TTL_SECONDS_MIN as u128 * 1000 * 2 / 3
 );

@@ -9,13 +9,13 @@ use holdfast_planted::planted;
 static TERM: AtomicU64 = AtomicU64::new(0);
 static INHERITED: AtomicBool = AtomicBool::new(false);
 
-/// True for the first call after the term has changed.
+/// Returns true for the first call after the term has changed.
 pub(crate) fn is_new_term(term: u64) -> bool {
     let before = TERM.fetch_max(term, Ordering::Relaxed);
     before != 0 && before < term
 }
 
-/// What a new leader makes of a lease that it finds in the state.
+/// Gives a wrong TTL to a lease that a new leader loads from the state, if such a bug is enabled.
 pub(crate) fn inherited(mut lease: Lease) -> Lease {
     INHERITED.store(true, Ordering::Relaxed);
     planted!(LeaseEndsEarly => lease.ttl_seconds = 0);
@@ -23,7 +23,7 @@ pub(crate) fn inherited(mut lease: Lease) -> Lease {
     lease
 }
 
-/// Whether this process has found leases as a new leader.
+/// Returns whether this process has loaded leases as a new leader.
 pub(crate) fn has_inherited() -> bool {
     INHERITED.load(Ordering::Relaxed)
 }

@@ -7,7 +7,7 @@ use holdfast_proto::peer::TransferLeaderRequest;
 
 use crate::raft::planted::Membership;
 
-/// While voters are replaced, the old ones decide alone.
+/// Reduces a joint membership to its old voters, so that the new voters do not count for a quorum.
 pub(crate) fn with_the_old_voters_only(both: Membership) -> Membership {
     let nodes = both.nodes().map(|(id, node)| (*id, node.clone()));
     let nodes: BTreeMap<_, _> = nodes.collect();
@@ -16,7 +16,7 @@ pub(crate) fn with_the_old_voters_only(both: Membership) -> Membership {
     Membership::new(sets, nodes).expect("all voters are among the nodes")
 }
 
-/// Spares the next leader the wait for the end of the log: whoever hands over has looked.
+/// Removes the last log id from a leadership transfer, so that the new leader does not wait until it has the whole log.
 pub(crate) fn without_the_end_of_the_log(
     mut request: TransferLeaderRequest,
 ) -> TransferLeaderRequest {

@@ -11,11 +11,11 @@ use crate::raft::{
     planted::{GroupStateMachine, log_id},
 };
 
-/// Whether this node acts as one of an earlier version that skips what it does not know.
+/// Whether this node imitates an older version that skips unknown commands.
 static IS_OLDER: AtomicBool = AtomicBool::new(false);
 
-/// A state machine as it is at the start of a node: perhaps moved, without applying, to the next entry of
-/// the log or to where the log begins.
+/// Moves the applied position of a starting state machine without applying entries, if such a bug is enabled. It skips
+/// one entry, or all entries up to the start of the log.
 pub(crate) fn opened(
     mut machine: GroupStateMachine,
     log: &GroupLog,
@@ -40,7 +40,7 @@ pub(crate) fn opened(
     machine
 }
 
-/// Whether this node does not know the operation, and skips it.
+/// Returns whether this node pretends not to know the command, and skips it.
 pub(crate) fn is_skipped(command: &Command) -> bool {
     IS_OLDER.load(Ordering::Relaxed) && command.min_version > 1
 }

@@ -7,8 +7,8 @@
 //! ```text
 //!   leader    ── append ──▶ follower     the leader keeps what the follower acknowledged
 //!             ◀── matched ──
-//!   leader    ── append + its own flushed index ──▶ the follower keeps that of the leader
-//!   candidate ◀── vote granted ──                   the candidate keeps that of the voter
+//!   leader    ── append + its own flushed index ──▶ the follower keeps the leader's index
+//!   candidate ◀── vote granted ──                   the candidate keeps the voter's term
 //! ```
 //!
 //! A [`Reach`] is the term of the vote that a node has on disk, then the last index of its log. It never decreases
@@ -28,12 +28,12 @@ use super::{
     type_config::{GroupId, NodeId},
 };
 
-/// How far a node's memory of a group goes. Ordered by term, then index.
+/// How far a node's durable Raft state reaches in one group. Ordered by term, then by index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Reach {
     /// Term of the last vote.
     pub term: u64,
-    /// Index up to which there are entries.
+    /// The last index of the node's log.
     pub index: u64,
 }
 
@@ -43,9 +43,13 @@ impl std::fmt::Display for Reach {
     }
 }
 
-/// How far the memory on this node's disk goes. A state that was loaded from a snapshot stands for
-/// the entries up to it, and for the term of the last: what the log held of an earlier term behind
-/// that was not committed, and is cut off.
+/// Returns the term and the last index that this node has on disk for a group.
+///
+/// A state that was loaded from a snapshot counts for the entries up to its index, and for the term of its last entry.
+/// Later log entries of an earlier term were not committed, and are truncated.
+///
+/// `store` is `None` for a group that the node has left. The log alone then gives the result, because it remembers its
+/// last position after a purge.
 ///
 /// Without a state, as of a group that the node has left, the log tells it alone: its end stays known when its
 /// entries go.
@@ -71,13 +75,13 @@ pub fn reach_of(log: &GroupLog, store: Option<&StateStore>) -> std::io::Result<R
 /// A follower's log conflicts at an index that the follower had confirmed to the same leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Broken {
-    /// The follower.
+    /// The follower that has lost entries.
     pub node: NodeId,
-    /// The group.
+    /// The group in which the entries were lost.
     pub group: GroupId,
-    /// What it had confirmed.
-    pub promised: Reach,
-    /// Where its log does not match any more.
+    /// The term and the index that the follower had acknowledged.
+    pub acked: Reach,
+    /// The index at which the follower's log no longer matches.
     pub conflict: u64,
 }
 
@@ -86,19 +90,19 @@ impl std::fmt::Display for Broken {
         let Self {
             node,
             group,
-            promised,
+            acked,
             conflict,
         } = self;
         write!(
             f,
-            "the log of node {node} lost entries of group {group}: it had confirmed {promised}, and \
+            "the log of node {node} lost entries of group {group}: it had acknowledged {acked}, and \
              does not match at index {conflict}"
         )
     }
 }
 
-/// Whether the node of this log has promised nothing to any other in this group: it has voted for
-/// nobody but itself, won no election, and knows of nothing that is committed.
+/// Returns whether this node has acknowledged nothing to other nodes in a group: it has voted for no other node, has
+/// won no election, and knows of no committed entry.
 pub fn has_promised_nothing(log: &GroupLog, me: NodeId) -> Result<bool, super::DecodeError> {
     let state = log.state();
     let vote = state
@@ -112,9 +116,9 @@ pub fn has_promised_nothing(log: &GroupLog, me: NodeId) -> Result<bool, super::D
     Ok(own && empty && state.purged.is_none())
 }
 
-/// What other nodes have promised to this one, by node and group.
+/// The highest term and index that each other node has acknowledged to this node, by group.
 ///
-/// - A promise that was seen to be broken is known as such until the node has made good on it.
+/// - A node that has lost acknowledged entries stays in `broken` until it has acknowledged that index again.
 #[derive(Debug, Default)]
 pub struct AckedStates {
     kept: Mutex<BTreeMap<(NodeId, GroupId), Reach>>,
@@ -122,7 +126,7 @@ pub struct AckedStates {
 }
 
 impl AckedStates {
-    /// Keeps a promise. An earlier one of more stays.
+    /// Records an acknowledgement, unless a higher one is already recorded.
     pub fn keep(&self, node: NodeId, group: GroupId, reach: Reach) {
         let mut kept = self.kept.lock();
         let known = kept.entry((node, group)).or_default();
@@ -134,51 +138,51 @@ impl AckedStates {
         if broken.is_empty() {
             return;
         }
-        broken.retain(|at, broken| *at != (node, group) || reach.index < broken.promised.index);
+        broken.retain(|at, broken| *at != (node, group) || reach.index < broken.acked.index);
     }
 
-    /// Notes that a follower's log conflicts at `index` with that of the leader of `term`, who had
-    /// its confirmation up to there. Raises the alarm the first time.
+    /// Records that a follower rejected an append of the leader of `term` with a conflict at `index`. If the follower
+    /// had acknowledged that index in the same term, it has lost data. That is logged once.
     pub fn conflict(&self, node: NodeId, group: GroupId, term: u64, index: u64) {
-        let Some(promised) = self.get(node, group) else {
+        let Some(acked) = self.get(node, group) else {
             return;
         };
-        if promised.term != term || promised.index < index {
+        if acked.term != term || acked.index < index {
             return;
         }
         let found = Broken {
             node,
             group,
-            promised,
+            acked,
             conflict: index,
         };
         if self.broken.lock().insert((node, group), found).is_none() {
             tracing::error!(
-                "{found}. It must not vote again, and what it acknowledged may be held by fewer \
-                 nodes than is needed; stop it, and put its data directory back as it last was"
+                "{found}. It must not vote again, and acknowledged writes may now be on too few \
+                 nodes; stop it, and restore the latest state of its data directory"
             );
         }
     }
 
-    /// Acknowledgements in a group that a node has lost and not yet regained.
+    /// Returns the acknowledgements in a group that followers have lost and not yet regained.
     pub fn broken(&self, group: GroupId) -> Vec<Broken> {
         let broken = self.broken.lock();
         let of_group = broken.values().filter(|broken| broken.group == group);
         of_group.copied().collect()
     }
 
-    /// Forgets a group that is no more.
+    /// Removes all records of a dropped group.
     pub fn forget(&self, group: GroupId) {
         self.kept.lock().retain(|(_, of), _| *of != group);
         self.broken.lock().retain(|(_, of), _| *of != group);
     }
 
-    /// What one node has promised in one group.
+    /// Returns the highest term and index that `node` has acknowledged in `group`.
     pub fn get(&self, node: NodeId, group: GroupId) -> Option<Reach> {
         self.kept.lock().get(&(node, group)).copied()
     }
 
-    /// What one node has promised, by group.
+    /// Returns the highest term and index that `node` has acknowledged in each group.
     pub fn of(&self, node: NodeId) -> Vec<(GroupId, Reach)> {
         let kept = self.kept.lock();
         kept.range((node, GroupId::MIN)..=(node, GroupId::MAX))
@@ -192,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_promise_never_falls() {
+    fn a_recorded_acknowledgement_never_decreases() {
         let acked_states = AckedStates::default();
         let at = |term, index| Reach { term, index };
         acked_states.keep(2, 1, at(3, 10));
@@ -208,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conflict_below_what_was_confirmed_in_the_term_is_known_until_it_is_made_good() {
+    fn a_conflict_at_an_acknowledged_index_is_reported_until_the_follower_catches_up() {
         let acked_states = AckedStates::default();
         let at = |term, index| Reach { term, index };
         acked_states.keep(2, 1, at(3, 10));
@@ -227,7 +231,7 @@ mod tests {
             (1, 2, 10)
         );
         assert_eq!(acked_states.broken(2), []);
-        // It is not by a smaller promise that it is made good.
+        // An acknowledgement of a lower index does not clear the alarm.
         acked_states.keep(2, 1, at(4, 9));
         assert_eq!(acked_states.broken(1).len(), 1);
         acked_states.keep(2, 1, at(4, 10));

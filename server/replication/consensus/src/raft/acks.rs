@@ -1,4 +1,4 @@
-//! When this leader sent the last request that each follower has acknowledged.
+//! Records when this leader sent the last request that each follower has acknowledged.
 //!
 //! openraft keeps such times too, but matches answers to requests by log position. Several requests can end at the
 //! same position, so an old answer can get the send time of a later request. Reads must not depend on that. Here an
@@ -14,7 +14,8 @@ use super::{NodeId, Voters};
 /// The acknowledgements that one group has received on this node.
 #[derive(Default)]
 pub(super) struct Acks {
-    /// Term and send time, by follower. The follower had not voted in a later term at that time.
+    /// For each follower: the term and the send time of the last request that it acknowledged. The follower had not
+    /// voted in a later term at that time.
     latest: Mutex<BTreeMap<NodeId, (u64, Instant)>>,
     recorded: Notify,
 }
@@ -36,7 +37,8 @@ impl Acks {
         self.recorded.notified()
     }
 
-    /// The latest time at which a quorum still followed `leader` in `term`, by the answers of other nodes.
+    /// Returns the latest time at which a quorum still followed `leader` in `term`, according to the followers'
+    /// answers.
     pub(super) fn quorum_time(
         &self,
         leader: NodeId,

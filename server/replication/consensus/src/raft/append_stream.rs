@@ -6,8 +6,8 @@
 //! ```text
 //!   openraft ─ requests ─▶ [Requests] ─▶ transport ─▶ peer
 //!        ▲                    │ counts      │
-//!        └─── answers ◀── [Answers] ◀───────┘     silent for too long: first the requests end, then
-//!                                                 the answers do, with an error
+//!        └─── answers ◀── [Answers] ◀───────┘     after a timeout, the requests end first, and then
+//!                                                 the answers end with an error
 //! ```
 //!
 //! - **Silence** is the time in which a request waits and no answer arrives. Every answer resets it, however many
@@ -42,7 +42,7 @@ use super::{
 };
 use crate::limits;
 
-/// The silences of one peer of one group, over all the streams to it.
+/// Counts the consecutive acknowledgement timeouts of one peer in one group, across all append streams to it.
 #[derive(Clone)]
 pub(super) struct Silences {
     group_id: GroupId,
@@ -52,7 +52,7 @@ pub(super) struct Silences {
 }
 
 impl Silences {
-    /// Of a peer whose first silence may last `first`.
+    /// Creates the counter for a peer. `first` is the timeout before any doubling.
     pub(super) fn new(group_id: GroupId, to: NodeId, first: Duration) -> Self {
         Self {
             group_id,
@@ -62,7 +62,7 @@ impl Silences {
         }
     }
 
-    /// How long the present silence may last.
+    /// Returns the current timeout for an acknowledgement. It doubles with each consecutive timeout.
     fn allowed(&self) -> Duration {
         let doubled = self.in_a_row.load(Ordering::Relaxed);
         self.first * 2_u32.pow(doubled.min(limits::APPEND_SILENCES_DOUBLED_MAX))
@@ -72,16 +72,16 @@ impl Silences {
         let silences = self.in_a_row.swap(0, Ordering::Relaxed);
         if silences > 0 {
             let (group, node) = (self.group_id, self.to);
-            tracing::info!(group, node, silences, "the node confirms entries again");
+            tracing::info!(group, node, silences, "the node acknowledges entries again");
         }
     }
 
-    /// The peer confirms more slowly than clients write, and the log does not wait for it any more.
+    /// Logs that the peer is too slow and gets a snapshot instead of entries. Returns the error that ends the stream.
     fn leave_behind(&self) -> TransportError {
         tracing::warn!(
             group = self.group_id,
             node = self.to,
-            "the node confirms entries more slowly than they come; it gets a snapshot, and the log here is purged"
+            "the node is slower than the clients' writes; it gets a snapshot, and the local log is purged"
         );
         TransportError::Lost {
             to: self.to,
@@ -89,7 +89,7 @@ impl Silences {
         }
     }
 
-    /// The silence lasted too long. Told once for all that follow each other.
+    /// Counts a timeout, and returns the error that ends the stream. Logs only the first of consecutive timeouts.
     fn give_up(&self) -> TransportError {
         let silent = self.allowed();
         if self.in_a_row.fetch_add(1, Ordering::Relaxed) == 0 {
@@ -97,8 +97,8 @@ impl Silences {
                 group = self.group_id,
                 node = self.to,
                 ?silent,
-                "the node answers but confirms no entries: look at its disk and at its log. Others go \
-                 on, the log here is purged without it, and it gets a snapshot if it needs one"
+                "the node answers but confirms no entries: check its disk and its log. The other nodes \
+                 continue, the local log is purged without waiting for it, and it gets a snapshot if it needs one"
             );
         }
         TransportError::Lost {
@@ -108,7 +108,7 @@ impl Silences {
     }
 }
 
-/// Opens a stream that is given up when the peer is silent for too long.
+/// Opens an append stream that fails if the peer acknowledges nothing for too long.
 pub(super) async fn open(
     transport: &dyn PeerTransport,
     silences: Silences,
@@ -144,33 +144,34 @@ pub(super) async fn open(
     }
 }
 
-/// What requests and answers share.
+/// The state that the request side and the answer side of an append stream share.
 struct Flow {
-    /// Empty once the answers have ended. A request is read under the lock, so none is being read then.
+    /// The source of requests. `None` once the answers have ended. Requests are read under this lock, so no read is
+    /// running after it is set to `None`.
     requests: Mutex<Option<BoxStream<peer::AppendRequest>>>,
     sending: Arc<Sending>,
     waiting: Mutex<Waiting>,
 }
 
 struct Waiting {
-    /// The peer would be sent entries that the log is to be without.
+    /// The peer needs entries that must be purged, so the stream must end.
     is_left_behind: bool,
     /// Requests that the transport took and that have no answer yet.
     unanswered: u64,
-    /// When the last answer came or, if none waited, the first request after it was taken.
+    /// When the current wait for an answer began: at the last answer, or at the first request after an idle period.
     since: Instant,
-    /// Wakes the stream of answers when there is something to wait for.
+    /// Wakes the stream of answers when a request starts waiting or the peer is left behind.
     answers: Option<Waker>,
 }
 
 impl Flow {
     fn end_requests(&self) {
-        // Dropped outside the lock: it may wake others.
+        // Drop the stream outside the lock, because dropping it may wake other tasks.
         let requests = self.requests.lock().take();
         drop(requests);
     }
 
-    /// The log does not wait for the peer any more.
+    /// Marks the peer as too far behind, which ends the stream of answers with an error.
     fn leave_behind(&self) {
         let mut waiting = self.waiting.lock();
         waiting.is_left_behind = true;
@@ -196,18 +197,20 @@ impl Flow {
         waiting.since = Instant::now();
     }
 
-    /// Since when an answer is awaited, if one is, or that no more are. `waker` is woken when that changes.
+    /// Returns since when an answer is awaited, or `None` if no request is pending. Fails if the peer is too far
+    /// behind. `waker` is woken when the result changes.
     fn waits_since(&self, waker: &Waker) -> Result<Option<Instant>, LeftBehind> {
         let mut waiting = self.waiting.lock();
         waiting.answers = Some(waker.clone());
-        match waiting.is_left_behind {
-            true => Err(LeftBehind),
-            false => Ok((waiting.unanswered > 0).then_some(waiting.since)),
+        if waiting.is_left_behind {
+            Err(LeftBehind)
+        } else {
+            Ok((waiting.unanswered > 0).then_some(waiting.since))
         }
     }
 }
 
-/// The peer is to get a snapshot.
+/// The peer is too far behind, and must get a snapshot instead of entries.
 struct LeftBehind;
 
 struct Requests(Arc<Flow>);
@@ -236,7 +239,7 @@ impl Stream for Requests {
     }
 }
 
-/// The answers, in the order of the requests.
+/// The peer's answers on an append stream, in the order of the requests.
 pub(super) struct Answers {
     answers: BoxStream<Result<peer::AppendResponse, TransportError>>,
     silences: Silences,
@@ -256,7 +259,8 @@ impl Stream for Answers {
                 }
                 Some(Err(_)) | None => self.flow.end_requests(),
             }
-            // The peer ends its answers when the requests have ended; openraft has to begin anew all the same.
+            // The peer ends its answers normally after the requests end. openraft needs an error to restart
+            // replication.
             if answer.is_none() && self.flow.waits_since(context.waker()).is_err() {
                 return Poll::Ready(Some(Err(self.silences.leave_behind())));
             }

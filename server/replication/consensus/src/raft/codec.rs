@@ -18,7 +18,7 @@ const KIND_BLANK: u8 = 0;
 pub(super) const KIND_COMMAND: u8 = 1;
 pub(super) const KIND_MEMBERSHIP: u8 = 2;
 
-/// A message or a stored entry that does not decode.
+/// The error for a message or a stored entry that cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 #[error("{what} does not decode: {why}")]
 pub struct DecodeError {
@@ -78,7 +78,7 @@ pub(super) fn vote_from_wire(vote: Option<peer::Vote>) -> Result<Vote, DecodeErr
     })
 }
 
-/// 17 bytes: term, node (both little endian), committed.
+/// Encodes a vote in 17 bytes: term and node (both little endian), then the flag `committed`.
 pub(super) fn vote_to_bytes(vote: &Vote) -> Bytes {
     let mut out = Vec::with_capacity(17);
     out.extend_from_slice(&vote.leader_id.term.to_le_bytes());
@@ -103,7 +103,7 @@ pub(super) fn vote_from_bytes(bytes: &[u8]) -> Result<Vote, DecodeError> {
     })
 }
 
-/// 16 bytes: term, index (both little endian).
+/// Encodes a log id in 16 bytes: term and index (both little endian).
 pub(super) fn log_id_to_bytes(id: &LogId) -> Bytes {
     let mut out = Vec::with_capacity(16);
     out.extend_from_slice(&id.leader_id.term.to_le_bytes());
@@ -196,7 +196,7 @@ fn entry_from_wire(entry: peer::Entry) -> Result<Entry, DecodeError> {
 pub(super) type AppendEntriesRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
 pub(super) type StreamAppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
 
-/// `flushed` is the last index that the leader has flushed in its own log.
+/// Encodes an append request. `flushed` is the last index that the leader has flushed in its own log.
 pub(super) fn append_to_wire(
     group_id: u64,
     request: AppendEntriesRequest,

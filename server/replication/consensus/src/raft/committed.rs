@@ -1,7 +1,7 @@
 //! Compares what two replicas of a group have committed.
 //!
-//! Raft guarantees that one committed log is a prefix of the other. That fails only if a quorum was put back to old
-//! copies of its disks and went on from there. The cluster then has two histories, and neither may replace the other.
+//! Raft guarantees that one committed log is a prefix of the other. That fails only if a quorum was restored from old
+//! copies of its disks and continued from there. The cluster then has two histories, and neither may replace the other.
 
 use std::io;
 
@@ -12,14 +12,15 @@ use super::{codec::log_id_from_bytes, state_machine::decode_applied};
 
 /// The log of a group, and the last entry that this node knows to be committed.
 pub struct CommittedLog {
-    /// The log.
+    /// The group's part of the node's write-ahead log.
     pub log: GroupLog,
-    /// The entry. The log lacks it if the state came from a snapshot.
+    /// The position of the last committed entry. The log lacks that entry if the state came from a snapshot.
     pub last: LogPos,
 }
 
 impl CommittedLog {
-    /// Returns `None` if nothing is known to be committed.
+    /// Reads the last committed position from the log and the store. Returns `None` if no entry is known to be
+    /// committed.
     pub fn read(log: GroupLog, store: &StateStore) -> io::Result<Option<Self>> {
         let applied = match store.applied_record() {
             Some(record) => decode_applied(&record)?.applied,
@@ -34,7 +35,8 @@ impl CommittedLog {
         Ok(known.max().map(|last| Self { log, last }))
     }
 
-    /// Whether a replica that has committed `theirs` has another history. Purged entries cannot be compared.
+    /// Returns whether a replica that has committed the entry `theirs` has a diverged history. Purged entries cannot be
+    /// compared.
     pub fn differs_from(&self, theirs: LogPos) -> bool {
         differs(self.last, theirs, |index| self.log.term_of(index))
     }
@@ -47,7 +49,8 @@ fn differs(own: LogPos, theirs: LogPos, term_of: impl Fn(u64) -> Option<u64>) ->
     if theirs.index == own.index || theirs.term > own.term {
         return theirs.term != own.term;
     }
-    // A log without the committed entry may still hold entries that were never committed.
+    // Compare terms only if the log has this node's last committed entry. Otherwise it may hold entries that were never
+    // committed.
     term_of(own.index) == Some(own.term)
         && term_of(theirs.index).is_some_and(|term| term != theirs.term)
 }

@@ -8,8 +8,8 @@
 //!
 //! - A demoted voter stays a learner until it is removed. So it receives all committed entries while clients may
 //!   still reach it.
-//! - If the leader fails during a change, both sets of voters keep deciding together. That is safe.
-//!   [`MemberChange::End`] ends it.
+//! - If the leader fails during a change, the group stays in joint consensus. That is safe. [`MemberChange::End`]
+//!   completes the change.
 
 use std::collections::BTreeSet;
 
@@ -27,38 +27,38 @@ use super::{
 /// One change of the members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// A node listens from now on.
+    /// Adds a node as a learner.
     AddLearner(NodeId, Voter),
-    /// A node that listens leaves.
+    /// Removes a learner.
     RemoveLearner(NodeId),
-    /// Exactly these vote, by joint consensus; voters that are not among them listen.
+    /// Makes exactly these nodes the voters, by joint consensus. Former voters become learners.
     Voters(BTreeSet<NodeId>),
-    /// The new voters of a change that was broken off decide alone.
+    /// Completes an interrupted change of the voters: leaves joint consensus, and keeps only the new voters.
     End,
 }
 
-/// Which membership was looked at.
+/// Identifies the membership on which a change is based, by the log id of its entry.
 pub struct SeenMembers(Option<LogId>);
 
-/// Why members were not changed.
+/// Why Raft did not change the members.
 #[derive(Debug)]
 pub enum MembersError {
-    /// Another node leads, if one is named.
+    /// This node is not the leader. Holds the current leader, if one is known.
     NotLeader(Option<NodeId>),
-    /// It was refused, or the group has ended.
+    /// Raft refused the change, or the group has stopped.
     Refused(String),
 }
 
 impl RaftGroup {
-    /// The state of the group, and which membership it is of.
+    /// Returns the status of the group, and the id of its membership for [`Self::change_members`].
     pub fn members(&self) -> (Status, SeenMembers) {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let seen = SeenMembers(*metrics.membership_config.log_id());
         (self.status_of(metrics), seen)
     }
 
-    /// Changes the members, unless they are others by now than those that were seen. Returns once the change is
-    /// committed. Whoever does not wait for the end leaves it to go on.
+    /// Changes the members, unless the membership has changed since [`Self::members`] was called. Returns when the
+    /// change is committed. Dropping the future does not cancel the change.
     pub async fn change_members(
         &self,
         SeenMembers(last_membership_log_id): SeenMembers,
@@ -70,7 +70,7 @@ impl RaftGroup {
             }
             MemberChange::RemoveLearner(node) => ChangeMembers::RemoveNodes([node].into()),
             MemberChange::Voters(voters) => ChangeMembers::ReplaceAllVoters(voters),
-            // Nobody more than the new voters.
+            // Adding no voters makes openraft leave joint consensus with the new voters.
             MemberChange::End => ChangeMembers::AddVoterIds(BTreeSet::new()),
         };
         let seen = Precondition::LastMembershipLogId {
@@ -78,7 +78,7 @@ impl RaftGroup {
         };
         let raft = self.raft.clone();
         let replaced_voters_listen = !holdfast_planted::forgets_replaced_voters();
-        // A change between its two steps is not left there because nobody waits any more.
+        // Use a separate task, so that a cancelled caller does not leave the group in joint consensus.
         let changed = tokio::spawn(async move {
             let changed = raft.change_membership_if(change, replaced_voters_listen, [seen]);
             changed.await
@@ -93,7 +93,7 @@ impl RaftGroup {
         }
     }
 
-    /// Leaves a change between its two steps, as the loss of its leader does.
+    /// Leaves the group in joint consensus, as a leader does that fails during a membership change.
     #[cfg(test)]
     pub async fn break_off_a_change(&self) {
         let metrics = self.raft.metrics().borrow_watched().clone();

@@ -26,85 +26,85 @@ use super::{
 };
 use crate::limits;
 
-/// A vote: the highest term that a node has seen, and for whom it voted in it.
+/// A node's Raft vote: the highest term that it has seen, and the node that it voted for in that term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ballot {
-    /// The term.
+    /// The highest term that the voter has seen.
     pub term: u64,
-    /// The candidate, or the leader.
+    /// The candidate or leader that got the vote.
     pub node: NodeId,
-    /// A quorum voted for it: it is, or was, the leader of the term.
+    /// A quorum has voted for `node`, so it is or was the leader of the term.
     pub committed: bool,
 }
 
-/// The end of a log. Votes go to those whose log ends at least there.
+/// The position of the last log entry. A voter grants its vote only to a candidate whose log ends at least as late.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     /// Term of the last entry.
     pub term: u64,
-    /// Its index.
+    /// Index of the last entry.
     pub index: u64,
 }
 
-/// Where a node stands in a group.
+/// A node's vote, log position and role in a group. Voters exchange it when they suspect their leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ElectionState {
-    /// Its vote.
+    /// The node's latest vote.
     pub ballot: Ballot,
-    /// The end of its log.
+    /// The position of the node's last log entry.
     pub log_end: LogEnd,
-    /// It leads in the term of its vote, and a quorum followed it a lease ago at most.
+    /// The node is the leader in the term of its vote, and a quorum has followed it within the leader lease.
     pub leads: bool,
-    /// Its vote is one for a candidate and was cast a moment ago, or it is about to cast one for itself:
-    /// an election may be under way.
+    /// An election may be running: the node has just voted for a candidate, or is about to campaign.
     pub settling: bool,
 }
 
-/// What a node knows of a group beside its election state. It is not sent to peers.
+/// The local timing data and the voters that failover needs. Unlike [`ElectionState`], this is not sent to peers.
 #[derive(Clone, Debug)]
 pub struct Surroundings {
-    /// The voters of the present membership.
+    /// The voters of the current membership.
     pub voters: Voters,
-    /// How long ago the vote was cast. A vote that was found on disk is as old as the start.
+    /// The time since this node cast its vote. For a vote that was read from disk, the time since the group started.
     pub ballot_age: Duration,
-    /// How long ago the leader of the vote's term was heard, if it was since the start.
+    /// The time since the last message from the leader of the current term. `None` if none has arrived since the start.
     pub heard_age: Option<Duration>,
-    /// On a leader: how long ago it sent what a quorum has answered, or that it leads since then.
+    /// On a leader: the age of the last request that a quorum acknowledged, or the time since its election if that is
+    /// shorter.
     pub quorum_age: Option<Duration>,
-    /// The longest time between two signs of life of a leader that is well.
+    /// The longest expected interval between two messages of a healthy leader.
     pub heard_age_max: Duration,
-    /// Time in which an election finds a leader.
+    /// The time that a successful election is expected to take.
     pub settles_within: Duration,
 }
 
-/// Time in which an election finds a leader whose voters are so far apart: the votes take a round trip, and
-/// the first word of the leader half of one.
+/// Returns the time that a successful election is expected to take. The votes take one round trip, and the leader's
+/// first message takes half of one.
 pub fn settles_within(round_trip: Duration) -> Duration {
     limits::ELECTION_SETTLES_WITHIN + 2 * round_trip
 }
 
-/// What a group remembers for its election state.
+/// Records when a group last voted, heard its leader, campaigned and began a leadership transfer.
 ///
 /// - Times are nanoseconds since `epoch`.
-pub(super) struct Memory {
+pub(super) struct Timing {
     epoch: Instant,
     log: GroupLog,
     lease: Duration,
     heard_age_max: Duration,
-    /// The longest round trip to a voter, as it was measured.
+    /// The longest measured round-trip time to a voter.
     round_trip: AtomicU64,
-    /// Term of the leader that was heard last, plus one; 0 while none was.
+    /// The highest term of a leader that has sent a message, plus one. 0 before the first message.
     heard_term: AtomicU64,
     heard_at: AtomicU64,
-    /// The last vote that was seen.
+    /// This node's latest vote, and when it was first observed.
     cast: Mutex<Option<Cast>>,
-    /// The term in which this leader began to hand its leadership over, and when.
+    /// The term in which this leader began a leadership transfer, and when.
     handing_over: Mutex<Option<(u64, Instant)>>,
     /// The last campaign of this node.
     campaign: Mutex<Option<Campaign>>,
 }
 
-/// A vote and when it was first seen: 0 if it was found on disk.
+/// A vote, and when it was first observed. The time is 0 for a vote that was read from disk.
 #[derive(Clone, Copy)]
 struct Cast {
     term: u64,
@@ -112,17 +112,17 @@ struct Cast {
     at: u64,
 }
 
-/// A campaign whose vote is not cast yet, as far as is known.
+/// A campaign of this node that has been decided, but whose vote for itself is not visible yet.
 #[derive(Clone, Copy)]
 struct Campaign {
-    /// The term out of which it leads.
+    /// The node's term before the campaign.
     out_of: u64,
-    /// It waits for others of this node; else its vote is on the way to the disk.
+    /// True while the campaign waits for other campaigns on this node. False while its vote is being written to disk.
     queued: bool,
     since: Instant,
 }
 
-impl Memory {
+impl Timing {
     pub(super) fn new(log: GroupLog, heartbeat_interval: Duration, lease: Duration) -> Arc<Self> {
         Arc::new(Self {
             epoch: Instant::now(),
@@ -151,8 +151,8 @@ impl Memory {
         Duration::from_nanos(self.round_trip.load(Ordering::Relaxed))
     }
 
-    /// How long ago a vote was cast that is seen now. Whoever sees it first begins the count: a vote may be
-    /// looked at before the task that follows the votes has run.
+    /// Returns the age of the current vote. The first call that sees a new vote records its time, because a caller may
+    /// see it before the task that follows the votes does.
     fn ballot_age(&self, ballot: Ballot) -> Duration {
         let mut cast = self.cast.lock();
         let known = Cast::seen(*cast, ballot, self.time());
@@ -160,13 +160,13 @@ impl Memory {
         self.age(known.at)
     }
 
-    /// A message of a leader has come.
+    /// Records that a message from a leader has arrived.
     pub(super) fn heard(&self, vote: Option<&peer::Vote>) {
         let Some(vote) = vote.filter(|vote| vote.committed) else {
             return;
         };
         let term = vote.term.saturating_add(1);
-        // A leader of an earlier term is refused.
+        // Ignore a leader of an earlier term, whose messages Raft rejects.
         if self.heard_term.fetch_max(term, Ordering::Relaxed) <= term {
             self.heard_at.store(self.time(), Ordering::Relaxed);
         }
@@ -196,20 +196,21 @@ impl Memory {
         *self.campaign.lock() = None;
     }
 
-    /// Whether this node is about to vote for itself.
+    /// Returns whether this node is about to vote for itself.
     fn campaigns(&self, term: u64) -> bool {
         let campaign = *self.campaign.lock();
         campaign.is_some_and(|campaign| {
-            let age_max = match campaign.queued {
-                true => limits::CAMPAIGN_QUEUED_MAX,
-                false => limits::CAMPAIGN_SYNC_MAX,
+            let age_max = if campaign.queued {
+                limits::CAMPAIGN_QUEUED_MAX
+            } else {
+                limits::CAMPAIGN_SYNC_MAX
             };
             campaign.out_of == term && campaign.since.elapsed() < age_max
         })
     }
 
-    /// Whether a leader's attempt to hand over in this term took too long: until somebody else is
-    /// elected it takes no writes.
+    /// Returns whether a leadership transfer in this term has taken too long. The old leader accepts no writes until
+    /// another node is elected.
     fn is_stuck(&self, term: u64) -> bool {
         let handing_over = *self.handing_over.lock();
         handing_over.is_some_and(|(began_in, at)| {
@@ -224,7 +225,7 @@ impl Cast {
             term, committed, ..
         } = ballot;
         match known {
-            // An older vote comes from metrics that are older.
+            // Keep the known vote. An older one comes from outdated metrics.
             Some(known) if (known.term, known.committed) >= (term, committed) => known,
             Some(_) => Self {
                 term,
@@ -249,7 +250,7 @@ fn ballot(vote: &Vote) -> Ballot {
 }
 
 impl ElectionState {
-    /// As it is told to other nodes.
+    /// Encodes the election state for a poll or its answer.
     pub fn to_wire(self, group_id: GroupId) -> peer::Standing {
         peer::Standing {
             group_id,
@@ -267,7 +268,7 @@ impl ElectionState {
         }
     }
 
-    /// From what another node tells.
+    /// Decodes the election state that a peer has sent.
     pub fn from_wire(wire: &peer::Standing) -> Result<Self, DecodeError> {
         let vote = codec::vote_from_wire(wire.vote)?;
         let end = wire.last_log_id.unwrap_or_default();
@@ -283,25 +284,25 @@ impl ElectionState {
     }
 }
 
-/// Whether a node is the only voter. Asked of all groups again and again, so it makes no list of them.
+/// Returns whether `node` is the only voter. It does not allocate, because it is called often for all groups.
 fn is_alone(membership: &Membership, node: NodeId) -> bool {
     let mut configs = membership.get_joint_config().iter();
     configs.all(|voters| voters.len() == 1 && voters.contains(&node))
 }
 
 impl RaftGroup {
-    /// Where this node stands, and what it knows beside.
+    /// Returns this node's election state, and the local timing data that failover needs.
     pub fn election_state(&self) -> (ElectionState, Surroundings) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let memory = &self.memory;
-        let log = memory.log.state();
+        let timing = &self.timing;
+        let log = timing.log.state();
         let end = log.last.max(log.purged);
         let membership = metrics.membership_config.membership();
         let voters = super::voters::voters_of(membership);
         let ballot = ballot(&metrics.vote);
-        let ballot_age = memory.ballot_age(ballot);
-        let settles_within = settles_within(memory.round_trip());
+        let ballot_age = timing.ballot_age(ballot);
+        let settles_within = settles_within(timing.round_trip());
         let quorum_age = metrics.state.is_leader().then(|| {
             let acked = metrics.last_quorum_acked.as_ref();
             let acked = acked.map(|at| at.into_inner().elapsed());
@@ -316,35 +317,35 @@ impl RaftGroup {
                 term: end.map_or(0, |end| end.term),
                 index: end.map_or(0, |end| end.index),
             },
-            leads: quorum_age.is_some_and(|age| age < memory.lease)
-                && !memory.is_stuck(ballot.term),
-            settling: memory.campaigns(ballot.term)
+            leads: quorum_age.is_some_and(|age| age < timing.lease)
+                && !timing.is_stuck(ballot.term),
+            settling: timing.campaigns(ballot.term)
                 || (!ballot.committed && ballot.term > 0 && ballot_age < settles_within),
         };
         let surroundings = Surroundings {
             voters,
             ballot_age,
-            heard_age: memory.heard_age(ballot.term),
+            heard_age: timing.heard_age(ballot.term),
             quorum_age,
-            heard_age_max: memory.heard_age_max,
+            heard_age_max: timing.heard_age_max,
             settles_within,
         };
         (election, surroundings)
     }
 
-    /// Takes the longest round trip to a voter, by which an election is given its time.
+    /// Sets the longest round-trip time to a voter. The time allowed for an election grows with it.
     pub fn set_round_trip(&self, round_trip: Duration) {
         let nanos = u64::try_from(round_trip.as_nanos()).unwrap_or(u64::MAX);
-        self.memory.round_trip.store(nanos, Ordering::Relaxed);
+        self.timing.round_trip.store(nanos, Ordering::Relaxed);
     }
 
-    /// The longest round trip to a voter that was taken last.
+    /// Returns the longest round-trip time to a voter, as last measured.
     pub fn round_trip(&self) -> Duration {
-        self.memory.round_trip()
+        self.timing.round_trip()
     }
 
-    /// Time since this node, as the leader, last asked something that a quorum answered; none if it does
-    /// not lead, or nothing was answered yet.
+    /// Returns the age of the last request of this leader that a quorum acknowledged. Returns `None` if this node is
+    /// not the leader, or no quorum has answered yet.
     pub fn quorum_age(&self) -> Option<Duration> {
         let leads = {
             let server = self.raft.server_metrics();
@@ -363,61 +364,60 @@ impl RaftGroup {
         }
     }
 
-    /// Last index that this node knows to be committed.
+    /// Returns the last index that this node knows to be committed.
     pub fn committed_index(&self) -> u64 {
         let data = self.raft.data_metrics();
         let committed = data.borrow_watched().local_committed;
         committed.map_or(0, |id| id.index)
     }
 
-    /// Says that a campaign from this election state is to begin as soon as others of this node are decided:
-    /// until it has, or is given up, others take an election for under way.
+    /// Records that a campaign waits for other campaigns on this node. Until it starts or is abandoned, polls report a
+    /// running election.
     pub fn queue_campaign(&self, election: &ElectionState) {
-        self.memory.campaign(election.ballot.term, true);
+        self.timing.campaign(election.ballot.term, true);
     }
 
-    /// Gives up a campaign that was queued.
-    pub fn give_campaign_up(&self) {
-        self.memory.ends_campaign();
+    /// Abandons a queued campaign.
+    pub fn abandon_campaign(&self) {
+        self.timing.ends_campaign();
     }
 
-    /// Stands for election at once, with votes that are granted in spite of leases.
+    /// Campaigns at once. Voters grant their votes even while the leader's lease is valid.
     ///
-    /// Whoever calls this must know that no leader is to be disturbed. Nothing happens if this node's
-    /// vote has changed since `election` was looked at.
+    /// The caller must be sure that the group has no working leader. Does nothing if this node's vote has changed since
+    /// `election` was read.
     pub async fn campaign(&self, election: &ElectionState) -> Result<(), ProposeError> {
         let stopped = |why: &dyn std::fmt::Display| ProposeError::Stopped(why.to_string());
         let vote = self.raft.with_raft_state(|state| *state.vote_ref());
         let vote = vote.await.map_err(|e| stopped(&e))?;
         let seen = election.ballot;
         if (vote.leader_id.term, vote.leader_id.voted_for) != (seen.term, seen.node) {
-            self.give_campaign_up();
+            self.abandon_campaign();
             return Ok(());
         }
         if vote.committed != seen.committed {
-            // A leader that has restarted knows of its own leadership from its disk only, and there it
-            // stays until the next vote is cast. That is cast here; leases are respected by it, and not by
-            // the campaign after it.
-            self.give_campaign_up();
+            // A restarted leader has its committed vote only on disk, where it stays until the next vote. An ordinary
+            // election replaces it. That election respects leader leases, but the next campaign does not.
+            self.abandon_campaign();
             let elected = self.raft.trigger().elect(false).await;
             return elected.map_err(|e| stopped(&e));
         }
-        self.memory.campaign(seen.term, false);
+        self.timing.campaign(seen.term, false);
         let request = TransferLeaderRequest::new(vote, self.node_id, None);
         let transfer = self.raft.handle_transfer_leader(request);
         let begun = tokio::time::timeout(limits::CAMPAIGN_BEGINS_WITHIN, transfer).await;
         if !matches!(begun, Ok(Ok(Ok(())))) {
-            self.give_campaign_up();
+            self.abandon_campaign();
         }
         match begun {
             Ok(Ok(Ok(()))) => Ok(()),
-            // The vote has changed, or is on its way to the disk.
+            // The vote has changed, or is still being written to disk.
             Ok(Ok(Err(_))) | Err(_) => Ok(()),
             Ok(Err(e)) => Err(stopped(&e)),
         }
     }
 
-    /// Starts an election of the ordinary kind, with a pre-vote first.
+    /// Starts an ordinary election, with a pre-vote first.
     #[cfg(test)]
     pub(super) async fn elect(&self) -> Result<(), ProposeError> {
         let done = self.raft.trigger().elect(true).await;
@@ -426,24 +426,23 @@ impl RaftGroup {
 
     /// Sends a heartbeat at once, if this node leads.
     pub async fn beat(&self) {
-        // A group that has stopped needs none.
+        // Ignore the error: a stopped group needs no heartbeat.
         let _ = self.raft.trigger().heartbeat().await;
     }
 }
 
-/// Keeps a tokio watch of the leadership, which `group/` and the API wait on.
+/// Publishes changes of the leader and the term on a tokio watch channel, which `group/` and the API wait on.
 ///
-/// The metrics of the server change with the vote and the leadership only. Those of the whole core are sent
-/// whenever it does anything, each tick of its timers among it, and hundreds of groups are not to wake for
-/// that.
-pub(super) fn follow_leadership(raft: &Raft, memory: Arc<Memory>) -> watch::Receiver<Leadership> {
+/// It follows openraft's server metrics, which change only with the vote and the leadership. The full metrics change at
+/// every timer tick, and would wake hundreds of groups needlessly.
+pub(super) fn follow_leadership(raft: &Raft, timing: Arc<Timing>) -> watch::Receiver<Leadership> {
     let (tx, rx) = watch::channel(Leadership::default());
     let (mut server, whole) = (raft.server_metrics(), raft.metrics());
     tokio::spawn(async move {
         loop {
             let now = {
                 let m = server.borrow_and_update();
-                memory.ballot_age(ballot(&m.vote));
+                timing.ballot_age(ballot(&m.vote));
                 Leadership {
                     leader: m.current_leader,
                     term: m.vote.leader_id.term,
@@ -459,7 +458,7 @@ pub(super) fn follow_leadership(raft: &Raft, memory: Arc<Memory>) -> watch::Rece
             });
             tokio::select! {
                 changed = server.changed() => if changed.is_err() {
-                    // The core has ended, and said why in the other metrics before.
+                    // openraft has stopped. It has written the reason to the full metrics before.
                     let why = whole.borrow_watched().running_state.as_ref().err().map(ToString::to_string);
                     tx.send_modify(|seen| {
                         seen.leader = None;
@@ -479,7 +478,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_vote_is_as_old_as_the_first_look_at_it() {
+    fn the_age_of_a_vote_counts_from_its_first_observation() {
         let ballot = |term, committed| Ballot {
             term,
             node: 1,

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A snapshot that ends inside the local log is not installed. openraft would move its record of the end of the log
-//! back, and would not apply the entries behind the snapshot until the next write. The entries are applied from the
-//! log instead.
+//! back, and would not apply the entries after the snapshot until the next write. The entries are applied from the log
+//! instead.
 
 use std::{io, sync::Arc};
 
@@ -27,7 +27,8 @@ use super::{
 };
 
 impl RaftGroup {
-    /// Brings the group up to a snapshot from the leader with this `vote`. Returns the vote of this node.
+    /// Installs a snapshot from the leader with this `vote`, unless the local log already has its entries. Returns this
+    /// node's vote.
     pub(super) async fn install(
         &self,
         vote: Vote,
@@ -93,7 +94,7 @@ impl RaftGroup {
         }
     }
 
-    /// Loads the snapshot beside the running state.
+    /// Loads the snapshot into a new generation of the store, while the current state stays in use.
     async fn stage(
         &self,
         vote: Vote,
@@ -105,7 +106,8 @@ impl RaftGroup {
         let shared = self.shared.clone();
         let load = move || data.load(shared.store(), index).map(Replacement::stage);
         let mut loading = tokio::task::spawn_blocking(load);
-        // openraft refuses the snapshot of a former leader, and that of the next leader waits for this load.
+        // Cancel the load if the term changes. openraft would refuse the old leader's snapshot, and the new leader's
+        // snapshot waits for this load.
         let mut leadership = self.leadership();
         let obsolete =
             leadership.wait_for(|now| now.term > vote.leader_id.term || now.stopped.is_some());

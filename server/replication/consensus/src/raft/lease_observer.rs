@@ -12,7 +12,8 @@ pub type LeaseChange = (i64, Option<Lease>);
 
 type Callback = Box<dyn Fn(&[LeaseChange]) + Send>;
 
-/// Holds at most one observer. It runs on the thread that applies, so it must be short.
+/// Holds at most one callback for changes of leases. The callback runs on the state machine's thread, so it must be
+/// fast.
 #[derive(Default)]
 pub struct LeaseObserver(Mutex<Option<Callback>>);
 
@@ -22,7 +23,7 @@ impl LeaseObserver {
         *self.0.lock() = callback;
     }
 
-    /// Writes records with `write`, then reports the leases among them.
+    /// Writes records with `write`, then reports the changed leases among them to the observer.
     pub(super) fn around<E>(
         &self,
         writes: Vec<Write>,

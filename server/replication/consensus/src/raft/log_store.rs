@@ -39,11 +39,11 @@ use super::{
 };
 use crate::limits;
 
-/// An entry that is needed and not there: an error of the machine, which stops the group.
+/// A gap in the log: an entry that must be applied is missing. This local failure stops the group.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "entry {expected} was to come, and {} did: the log of this node has a hole. Stop the node, keep a \
-     copy of its data directory, and let a new one take its place",
+    "expected entry {expected}, but found {}: the log of this node has a gap. Stop the node, keep a \
+     copy of its data directory, and replace it with a new node",
     found.map_or("none".to_owned(), |found| format!("entry {found}"))
 )]
 pub(super) struct Hole {
@@ -51,7 +51,7 @@ pub(super) struct Hole {
     found: Option<u64>,
 }
 
-/// Checks that the entry at `found` is the one that is due.
+/// Fails unless the index `found` is the `expected` one.
 pub(super) fn check_next(expected: u64, found: Option<u64>) -> Result<(), Hole> {
     planted!(EntrySkipped => return Ok(()));
     if found == Some(expected) {
@@ -60,13 +60,13 @@ pub(super) fn check_next(expected: u64, found: Option<u64>) -> Result<(), Hole> 
     Err(Hole { expected, found })
 }
 
-/// Most bytes of entries that are read at once to be applied.
+/// Returns the most bytes of entries that are read at once for applying.
 fn apply_bytes_max() -> usize {
     planted!(EntrySkipped => return 4 << 10);
     limits::APPEND_BYTES_MAX as usize
 }
 
-/// Where reading goes on after an entry.
+/// Returns the index to read after `index`. It is a function so that a planted bug can skip an entry.
 fn after(index: u64) -> u64 {
     planted!(EntrySkipped => return index + 2);
     index + 1
@@ -80,8 +80,8 @@ pub struct LogStore {
     left: Arc<AtomicBool>,
 }
 
-/// Last index of a log that is on disk. Told by the log's writer in the order of the changes, so it
-/// is right whenever no change is under way, and never too high in a log that only grows.
+/// The last log index that is on disk. The log's writer updates it in the order of its changes. So it is exact while no
+/// change is pending, and never too high while the log only grows.
 #[derive(Debug, Default)]
 pub(super) struct Flushed(AtomicU64);
 
@@ -100,7 +100,7 @@ impl Flushed {
 }
 
 impl LogStore {
-    /// The store of the group that `log` belongs to. What the log holds now is on disk.
+    /// Creates the storage for a group's log. All entries that `log` holds now must be on disk.
     pub fn new(log: GroupLog) -> Self {
         let last = log.state().last.map_or(0, |last| last.index);
         let flushed = Arc::new(Flushed(AtomicU64::new(last)));
@@ -115,25 +115,26 @@ impl LogStore {
         self.flushed.clone()
     }
 
-    /// Set once the group has stopped: what reads on behalf of its consensus finds nothing from then on. The
-    /// log may be that of another start of the group, which cuts and appends.
+    /// Returns the flag that is set when the group has stopped. Reads then fail, because a restarted instance of the
+    /// group may be changing the log.
     pub(super) fn left(&self) -> Arc<AtomicBool> {
         self.left.clone()
     }
 
     fn check_in_use(&self) -> io::Result<()> {
-        match self.left.load(Ordering::Acquire) {
-            true => Err(io::Error::new(
+        if self.left.load(Ordering::Acquire) {
+            Err(io::Error::new(
                 io::ErrorKind::NotConnected,
                 "the group has stopped on this node",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
     fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let entries = self.read_any(range, bytes_max)?;
-        // Afterwards: what was read is of the time before.
+        // Check after the read. If the group is still running now, no later instance has changed these entries.
         self.check_in_use()?;
         Ok(entries)
     }
@@ -146,8 +147,8 @@ impl LogStore {
             .collect()
     }
 
-    /// The first entries of `range`, every one of which must be there. A range without an end is over
-    /// where the log is.
+    /// Reads the first entries of `range` for applying, and fails if they are missing. An unbounded range ends at the
+    /// end of the log.
     fn read_due(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         let open_ended = range.end == u64::MAX;
         let start = range.start;
@@ -161,11 +162,11 @@ impl LogStore {
     }
 }
 
-/// A completion that can be waited for.
+/// Returns a callback for the log's writer, and a future that resolves when the callback is called.
 fn completion() -> (Done, impl Future<Output = io::Result<()>>) {
     let (tx, rx) = oneshot::channel();
     let done: Done = Box::new(move |result| {
-        // A receiver that is gone belongs to a group that is being stopped.
+        // The receiver is dropped only if the group is stopping.
         let _ = tx.send(result);
     });
     (done, async move {
@@ -219,7 +220,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        // A node that catches up may apply far more than fits into memory at once.
+        // Read in batches: a node that catches up may apply far more entries than fit into memory.
         let store = self.clone();
         let range = bounds(&range);
         let batches = stream::unfold(Some(range), move |rest| {
@@ -291,7 +292,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        // It only spares work after a restart; nothing is lost when it is old or missing.
+        // The stored commit index only saves work after a restart. It may be outdated or missing without harm.
         match committed {
             Some(committed) => self.log.save_committed(log_id_to_bytes(&committed)),
             None => Ok(()),
@@ -304,7 +305,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(None);
         };
         let committed = log_id_from_bytes(&bytes)?;
-        // The mark may be newer on disk than the entries that it speaks of.
+        // The commit index can reach the disk before the entries that it covers.
         Ok(match state.last {
             Some(last) if last.index < committed.index => Some(from_pos(last)),
             _ => Some(committed),
@@ -322,7 +323,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<_> = entries.into_iter().map(entry_to_log).collect();
         #[cfg(feature = "planted-bugs")]
-        let entries = crate::planted::log::without_those_it_has(&self.log, entries);
+        let entries = crate::planted::log::without_known_indexes(&self.log, entries);
         let last = entries.last().map_or(0, |entry| entry.index);
         let flushed = self.flushed.clone();
         let done = move |result: io::Result<()>| {
@@ -340,7 +341,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let last = last.map(|id| id.index);
         let mark = self.flushed.clone();
         let done: Done = Box::new(move |result| {
-            // Before anything that is appended behind it is flushed.
+            // Lower the flushed index in the callback, before any later append is flushed.
             mark.cut(last.unwrap_or(0));
             done(result);
         });

@@ -16,7 +16,7 @@ use super::{
 /// Why a message of a peer was not answered.
 #[derive(Debug, thiserror::Error)]
 pub enum MessageError {
-    /// It does not decode.
+    /// The message cannot be decoded.
     #[error(transparent)]
     Malformed(#[from] DecodeError),
     /// The group has stopped on this node.
@@ -25,14 +25,14 @@ pub enum MessageError {
 }
 
 impl RaftGroup {
-    /// Peers go on asking a group that has stopped here, dozens of times a second, and consensus
-    /// would write an error to the node's log for each: on a disk that is full already.
+    /// Fails if the group has stopped. Peers keep sending dozens of messages per second, and openraft would log an
+    /// error for each, possibly on a disk that is already full.
     fn check_running(&self) -> Result<(), MessageError> {
         self.stopped()
             .map_or(Ok(()), |why| Err(MessageError::Stopped(why)))
     }
 
-    /// RequestVote or Pre-Vote.
+    /// Handles a RequestVote or Pre-Vote message.
     pub async fn handle_vote(
         &self,
         request: peer::VoteRequest,
@@ -60,19 +60,20 @@ impl RaftGroup {
         })
     }
 
-    /// Pipelined AppendEntries. The answers end with the requests, or with the first refusal.
+    /// Handles a stream of pipelined AppendEntries requests. The answers end when the requests end, or after the first
+    /// rejection.
     pub fn handle_append(
         &self,
         requests: impl Stream<Item = peer::AppendRequest> + Send + 'static,
     ) -> impl Stream<Item = Result<peer::AppendResponse, MessageError>> + Send + 'static {
         let running = self.check_running();
         let is_running = running.is_ok();
-        // A request that does not decode ends the stream: nothing after it can be in order.
-        let memory = self.memory.clone();
+        // An undecodable request ends the stream, because later requests would leave a gap.
+        let timing = self.timing.clone();
         let switching = self.switching.clone();
         let requests = requests
             .map(move |request| {
-                memory.heard(request.vote.as_ref());
+                timing.heard(request.vote.as_ref());
                 codec::append_from_wire(request)
             })
             .take_while(move |request| {
@@ -99,12 +100,12 @@ impl RaftGroup {
         futures_util::stream::iter(running.err().map(Err)).chain(answers)
     }
 
-    /// One heartbeat.
+    /// Handles one heartbeat of a leader.
     pub async fn handle_heartbeat(
         &self,
         request: peer::AppendRequest,
     ) -> Result<peer::AppendResponse, MessageError> {
-        self.memory.heard(request.vote.as_ref());
+        self.timing.heard(request.vote.as_ref());
         let request = codec::append_from_wire(request)?;
         self.check_running()?;
         let prev = request.prev_log_id;
@@ -116,7 +117,7 @@ impl RaftGroup {
         ))
     }
 
-    /// A snapshot of the present state, for a peer that asks: its header, then its chunks.
+    /// Streams a snapshot of the current state to a peer that asked for it: first the header, then the chunks.
     pub async fn stream_snapshot(
         &self,
     ) -> Result<impl Stream<Item = io::Result<peer::SnapshotChunk>> + Send + 'static, MessageError>
@@ -148,7 +149,7 @@ impl RaftGroup {
         Ok(futures_util::stream::once(std::future::ready(Ok(first))).chain(chunks))
     }
 
-    /// TimeoutNow. Answers why it was refused, or nothing.
+    /// Handles a leadership transfer (Raft's TimeoutNow). Returns the reason if this node refuses it.
     pub async fn handle_transfer_leader(
         &self,
         request: peer::TransferLeaderRequest,

@@ -1,10 +1,10 @@
 //! Implements openraft's network over a [`PeerTransport`].
 //!
 //! ```text
-//!  replication task ─┐ stream_append (long-lived) ─▶ transport.append      given up when silent
+//!  replication task ─┐ stream_append (long-lived) ─▶ transport.append      ends after a timeout
 //!  heartbeat worker ─┤ stream_append (one item)   ─▶ transport.heartbeat   merged with other groups
 //!  election          ─┤ vote, pre_vote             ─▶ transport.vote
-//!  snapshot task     ─┘ full_snapshot              ─▶ transport.snapshot    one rate for all
+//!  snapshot task     ─┘ full_snapshot              ─▶ transport.snapshot    shared rate limit
 //! ```
 //!
 //! A heartbeat is a `stream_append` of one request, and its stream of answers must end. If the stream stayed open,
@@ -55,9 +55,9 @@ type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotDat
 pub struct NetworkFactory {
     group_id: GroupId,
     transport: Arc<dyn PeerTransport>,
-    /// Learns from answers which peers are short of space.
+    /// Records which peers are short of disk space, as their answers report.
     disk_space: Arc<DiskSpace>,
-    /// Delays between attempts to reach a node that is not there.
+    /// The first and the longest delay between attempts to reach an unreachable node.
     backoff: (Duration, Duration),
     append_silence_max: Duration,
     snapshot_stall_max: Duration,
@@ -65,23 +65,23 @@ pub struct NetworkFactory {
     observer: Observer,
 }
 
-/// Keeps what followers and voters promise, and tells them how far this node's own log is flushed.
+/// Records the votes and entries that peers acknowledge. Also provides this node's flushed index for outgoing appends.
 #[derive(Clone)]
 pub(super) struct Observer {
     pub(super) group_id: GroupId,
     pub(super) acked_states: Arc<AckedStates>,
     pub(super) flushed: Arc<Flushed>,
-    /// The snapshots that it is sent.
+    /// The snapshots that are being sent to followers.
     pub(super) sending: Arc<Sending>,
     pub(super) acks: Arc<Acks>,
 }
 
-/// What a leader knew when it sent an append.
+/// The term and the send time of an append request. They are needed to interpret its answer.
 #[derive(Clone, Copy)]
 struct Sent {
     term: u64,
     at: Instant,
-    /// The follower had confirmed the entry before those that were sent.
+    /// The follower had already acknowledged the entry that precedes the sent entries.
     confirmed: bool,
 }
 
@@ -89,11 +89,11 @@ impl Observer {
     fn sent(&self, to: NodeId, request: &AppendEntriesRequest) -> Sent {
         let term = request.vote.leader_id.term;
         let before = request.prev_log_id.map_or(0, |id| id.index);
-        let promised = self.acked_states.get(to, self.group_id);
+        let acked = self.acked_states.get(to, self.group_id);
         Sent {
             term,
             at: Instant::now(),
-            confirmed: promised.is_some_and(|p| p.term == term && p.index >= before),
+            confirmed: acked.is_some_and(|p| p.term == term && p.index >= before),
         }
     }
 
@@ -109,7 +109,7 @@ impl Observer {
                 self.acked_states
                     .keep(from, self.group_id, Reach { term, index });
             }
-            // An answer may be late: what was confirmed after the request was sent does not count.
+            // A conflict proves data loss only if the follower had acknowledged the entry before this request was sent.
             Ok(Err(StreamAppendError::Conflict(at))) if sent.confirmed => {
                 self.acked_states
                     .conflict(from, self.group_id, term, at.index);
@@ -120,8 +120,7 @@ impl Observer {
 }
 
 impl NetworkFactory {
-    /// A factory whose clients retry an unreachable node soon: one that comes back is found within
-    /// [`limits::PEER_RETRY_MAX`].
+    /// Creates a factory whose clients retry an unreachable node at least every [`limits::PEER_RETRY_MAX`].
     pub(super) fn new(
         observer: Observer,
         transport: Arc<dyn PeerTransport>,
@@ -178,7 +177,7 @@ enum Purpose {
     Heartbeat,
 }
 
-/// The way from one group to one peer.
+/// The client with which one group sends Raft messages to one peer.
 pub struct Network {
     group_id: GroupId,
     target: NodeId,
@@ -306,8 +305,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 observer.answered(target, sent, &answer);
                 return Ok(stream::once(std::future::ready(answer)).boxed());
             }
-            // The request comes first, the connection second: openraft's pause after a failure is
-            // in its stream of requests, and a stream that cannot be opened is never read.
+            // Wait for the first request before connecting. openraft's backoff after a failure happens inside its
+            // stream of requests, which would never be read if the connection failed first.
             let Some(first) = input.next().await else {
                 return Ok(stream::empty().boxed());
             };

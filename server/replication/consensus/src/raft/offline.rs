@@ -26,22 +26,24 @@ use super::{
 };
 use crate::limits;
 
-/// A replica whose state and log fit together.
+/// A stopped replica whose state and log are consistent with each other.
 pub struct Replica {
     log: GroupLog,
     applied: Option<LogId>,
-    /// Its last entry.
+    /// The position of the replica's last log entry.
     pub last: LogPos,
-    /// The last entry that it knows to be committed.
+    /// The last index that the replica knows to be committed.
     pub committed: u64,
-    /// The applied voters, and all later ones. Any of them may have committed entries that this replica lacks.
+    /// The voters of the last committed membership and of each later one. Any of these sets may have committed entries
+    /// that this replica lacks.
     pub voters: Vec<Voters>,
     /// The nodes of the latest membership.
     pub nodes: BTreeMap<NodeId, Voter>,
 }
 
 impl Replica {
-    /// Reads a replica whose state has this applied record. `None` if it is empty, or its state is behind its log.
+    /// Reads a replica whose state has this applied record. Returns `None` if the replica is empty, or its log was
+    /// purged beyond its state.
     pub async fn read(log: GroupLog, applied_record: Option<&Bytes>) -> io::Result<Option<Self>> {
         let record = applied_record
             .map(|record| decode_applied(record))
@@ -88,12 +90,12 @@ impl Replica {
         Ok(Some(replica))
     }
 
-    /// The entries that the stored state lacks.
+    /// Returns the indexes of the log entries that the stored state has not applied.
     pub fn unapplied(&self) -> Range<u64> {
         self.applied.map_or(0, |applied| applied.index + 1)..self.last.index + 1
     }
 
-    /// Passes the commands of these entries on, each with the index of its entry.
+    /// Calls `apply` for each command in the entries of `range`, with the index of its entry.
     pub fn for_each_command(
         &self,
         range: Range<u64>,
@@ -137,7 +139,7 @@ impl Replica {
     }
 }
 
-/// The highest term and the highest index that a log has seen.
+/// Returns the term of a log's last vote, and its last index.
 pub fn extent(log: &GroupLog) -> io::Result<LogPos> {
     let reach = acked::reach_of(log, None)?;
     Ok(LogPos {
@@ -147,7 +149,7 @@ pub fn extent(log: &GroupLog) -> io::Result<LogPos> {
 }
 
 /// Makes `voter` the only voter, with the other `nodes` as learners, and commits `commands`. The new entries have the
-/// term of `after` and end beyond its index. Returns the last of them.
+/// term of `after` and end beyond its index. Returns the position of the last new entry.
 pub async fn take_over(
     replica: &Replica,
     after: LogPos,
@@ -189,7 +191,7 @@ pub async fn take_over(
     })
 }
 
-/// Discards a log up to `last`, which is beyond its end. Its node then fetches the state before the group starts.
+/// Purges a log up to `last`, which is beyond its end. At its next start, the node must fetch the state from a peer.
 pub async fn follow(log: &GroupLog, voter: NodeId, last: LogPos) -> io::Result<()> {
     let mut store = LogStore::new(log.clone());
     store.save_vote(&vote_for(voter, last.term)).await?;

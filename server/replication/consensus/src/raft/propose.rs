@@ -1,14 +1,14 @@
 //! Proposes commands, and batches concurrent ones into one entry.
 //!
-//! An entry costs each replica about as much as a small command does: a place in the log, a message, a responder and
-//! a turn of the state machine. So commands that are ready at the same moment share an entry. Under load, a batch
-//! also waits until it is as large as what is already in flight, for at most [`limits::ENTRY_LINGER_MAX`]. That saves
-//! syncs and messages on every replica. With few commands in flight, nothing waits.
+//! An entry costs each replica about as much as a small command does: a log record, a message, a responder and a call
+//! of the state machine. So commands that are ready at the same moment share an entry. Under load, a batch also waits
+//! until it has as many commands as are already in flight, for at most [`limits::ENTRY_LINGER_MAX`]. That saves syncs
+//! and messages on every replica. With few commands in flight, no command waits.
 //!
 //! ```text
-//!   propose_shared ─ command ─▶ [Sharing] ── first of them ──▶ a task, which lets everything that is ready
-//!        ▲                                                      run once, takes what has gathered, and
-//!        └─────────────── its own answer ◀── answers ◀── entry ─ proposes it
+//!   propose_shared ─ command ─▶ [Sharing] ── first command ──▶ a task, which yields once to other ready tasks,
+//!        ▲                                                      takes all waiting commands, and proposes
+//!        └─────────────── its own answer ◀── answers ◀── entry ─ them as one entry
 //! ```
 //!
 //! A single command becomes an entry unchanged. A batch needs a state that has been raised to [`mvcc::BATCHES`].
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::limits;
 
-/// A proposal that took its place in the log and was applied.
+/// A proposal that was committed and applied.
 #[derive(Debug)]
 pub struct Committed {
     /// Term of the entry.
@@ -34,17 +34,17 @@ pub struct Committed {
     /// Index of the entry.
     #[allow(dead_code, reason = "tests compare it with what the log holds")]
     pub index: u64,
-    /// What applying it answered.
+    /// The result of applying the command.
     pub answer: Answer,
 }
 
-/// Why a proposal was not seen to commit.
+/// Why a proposal failed, or why its outcome is unknown.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// Nothing was appended: safe to send to the leader, if one is named.
+    /// The command was not appended, so it is safe to retry. Holds the current leader, if one is known.
     #[error("this node does not lead the group")]
     NotLeader(Option<NodeId>),
-    /// The entry was appended and then lost its leader: it may or may not commit.
+    /// The entry was appended, but then the leader changed: it may or may not commit.
     #[error("the leader changed while the proposal was in flight")]
     Unknown,
     /// The group does not run on this node. Whether the entry commits is unknown.
@@ -52,13 +52,14 @@ pub enum ProposeError {
     Stopped(String),
 }
 
-/// Commands that wait to share an entry.
+/// Commands that wait to be batched into one log entry.
 ///
-/// - The caller that adds the first starts the task that takes them all. Admission bounds their number.
+/// - The caller that adds the first command starts the task that proposes them all. Admission control bounds their
+///   number.
 #[derive(Default)]
 pub(super) struct Sharing {
     batch: Mutex<Batch>,
-    /// Wakes that task when the batch becomes due.
+    /// Wakes the proposing task when the batch should not wait any longer.
     due: Notify,
 }
 
@@ -88,7 +89,7 @@ impl Sharing {
 
     /// Takes the waiting commands when they are due. They count as in flight from then on.
     async fn take(&self) -> Vec<Waiting> {
-        // Behind everything that is ready to run now, and that may have a command to add.
+        // Yield first, so that other tasks that are ready to run can add their commands.
         tokio::task::yield_now().await;
         if !self.batch.lock().is_due() {
             let due = async {
@@ -110,7 +111,7 @@ struct Waiting {
     answer: oneshot::Sender<Result<Committed, ProposeError>>,
 }
 
-/// What applying an entry gave: an answer for each of its commands.
+/// The result of applying an entry: one answer for each of its commands.
 struct Applied {
     term: u64,
     index: u64,
@@ -118,8 +119,7 @@ struct Applied {
 }
 
 impl RaftGroup {
-    /// Proposes an encoded command as an entry of its own. Dropping the future does not take the proposal
-    /// back.
+    /// Proposes an encoded command in an entry of its own. Dropping the future does not cancel the proposal.
     pub async fn propose(&self, command: Bytes) -> Result<Committed, ProposeError> {
         let Applied {
             term,
@@ -135,8 +135,8 @@ impl RaftGroup {
         })
     }
 
-    /// Proposes an encoded command, which [may share](mvcc::should_share) an entry with others. Dropping the future
-    /// takes the proposal back only before it had its turn.
+    /// Proposes an encoded command that [may share](mvcc::should_share) an entry with others. Dropping the future
+    /// cancels the proposal only while it still waits for its batch.
     pub async fn propose_shared(&self, command: Bytes) -> Result<Committed, ProposeError> {
         let (answer, answered) = oneshot::channel();
         let is_first = self.sharing.change(|batch| {
@@ -145,13 +145,13 @@ impl RaftGroup {
         });
         if is_first {
             let group = self.clone();
-            tokio::spawn(async move { group.propose_those_that_wait().await });
+            tokio::spawn(async move { group.propose_waiting().await });
         }
-        // The task ends without an answer only with the runtime.
+        // The proposing task drops the sender without an answer only when the runtime shuts down.
         answered.await.unwrap_or(Err(ProposeError::Unknown))
     }
 
-    async fn propose_those_that_wait(&self) {
+    async fn propose_waiting(&self) {
         let waiting = self.sharing.take().await;
         let commands = waiting.len();
         let may_share = self.shared.version() >= mvcc::BATCHES;
@@ -173,13 +173,13 @@ impl RaftGroup {
         self.sharing.change(|batch| batch.in_flight -= commands);
     }
 
-    /// Hands an entry to the consensus, in the order of the calls. What it gives is the future of the answers.
+    /// Submits an entry to openraft, in the order of the calls. Returns a future for the answers of its commands.
     async fn append(
         &self,
         entry: Bytes,
     ) -> Result<impl Future<Output = Result<Applied, ProposeError>> + '_, ProposeError> {
         if self.stopped().is_some() {
-            // Nothing is appended, and that is all that matters to whoever asks; why is known from the leadership.
+            // The caller only needs to know that nothing was appended. `leadership()` shows why the group has stopped.
             return Err(ProposeError::NotLeader(None));
         }
         let (responder, answer) = ProgressResponder::complete_only();
@@ -200,7 +200,8 @@ impl RaftGroup {
                     if to.leader_id.is_none()
                         && self.leadership.borrow().leader == Some(self.node_id)
                     {
-                        // It has not heard from a quorum for a lease; it may, as soon as it asks.
+                        // openraft refuses writes if no quorum has answered within the leader lease. A heartbeat can
+                        // renew that lease.
                         self.beat().await;
                     }
                     Err(ProposeError::NotLeader(to.leader_id))
@@ -217,7 +218,7 @@ impl RaftGroup {
 
 type Caller = oneshot::Sender<Result<Committed, ProposeError>>;
 
-/// Divides commands among entries, in order. Those whose callers have gone are left out.
+/// Divides commands among entries, in order. Skips the commands of cancelled callers.
 fn entries(
     waiting: Vec<Waiting>,
     may_share: bool,
@@ -244,7 +245,7 @@ fn entries(
     })
 }
 
-/// Gives each caller its own answer. One that has gone needs none.
+/// Sends each caller the answer to its own command, or the error of the whole entry.
 fn answer(callers: Vec<Caller>, applied: Result<Applied, ProposeError>) {
     match applied {
         Ok(Applied {

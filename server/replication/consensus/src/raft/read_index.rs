@@ -5,8 +5,8 @@
 //! read index includes that term in its request:
 //!
 //! ```text
-//!   follower  ── read index? I have not voted beyond term 7 ──▶ leader of term 7, itself one of three voters
-//!             ◀────────────── index 42 ─────────────────────── two of three: nobody else has to be asked
+//!   follower  ── read index? my last vote was in term 7 ──▶ leader of term 7, itself one of three voters
+//!             ◀────────────── index 42 ─────────────────── two of three: no other voter is asked
 //! ```
 //!
 //! - A later leader needs a vote from that quorum, and gets it only after the read arrived. So it had acknowledged no
@@ -31,18 +31,18 @@ use openraft::{
 use super::{NodeId, RaftGroup, ReadIndexError, Voters};
 use crate::limits;
 
-/// What a voter says of itself: it has voted in no later term.
+/// A voter's statement that it has not voted in any term after `term`. It counts towards the quorum of a read index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndexAck {
-    /// The voter.
+    /// The voter that makes the statement.
     pub voter: NodeId,
-    /// The term.
+    /// The term of the voter's last vote.
     pub term: u64,
 }
 
-/// The read index of a leader, which counts once a quorum has confirmed its term.
+/// A leader's read index that becomes valid once a quorum has confirmed the leader's term.
 ///
-/// - A voter acknowledges after this claim was made, or after its read arrived.
+/// - Each acknowledgement must have been created after the read arrived.
 #[derive(Clone, Debug)]
 pub struct ReadClaim {
     index: u64,
@@ -52,20 +52,20 @@ pub struct ReadClaim {
 }
 
 impl ReadClaim {
-    /// Takes the word of a voter.
+    /// Counts a voter's acknowledgement, unless the voter has voted in a later term.
     pub fn acknowledge(&mut self, ack: ReadIndexAck) {
         if ack.term <= self.term {
             self.acked_by.insert(ack.voter);
         }
     }
 
-    /// The index, once it counts.
+    /// Returns the read index if a quorum has confirmed it.
     pub fn confirmed(&self) -> Option<u64> {
         let acked_by = |voter| self.acked_by.contains(&voter);
         self.voters.is_quorum(acked_by).then_some(self.index)
     }
 
-    /// Voters that have not acknowledged.
+    /// Returns the voters that have not acknowledged yet.
     pub fn silent(&self) -> BTreeSet<NodeId> {
         let voters = self.voters.iter().copied();
         voters
@@ -74,18 +74,18 @@ impl ReadClaim {
     }
 }
 
-/// An index at or before which all stands that was acknowledged until some time ago, in any term.
+/// A read index from the recent past. It covers every write that any leader had acknowledged `age` ago.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PastReadIndex {
-    /// The index.
+    /// The log index that a replica must apply to have those writes.
     pub index: u64,
-    /// How long ago that time is.
+    /// The time since the read index was valid.
     pub age: Duration,
 }
 
 impl RaftGroup {
-    /// The index that a linearizable read must have applied (Raft thesis, section 6.4), confirmed
-    /// by a quorum after this call began. Only the leader can tell.
+    /// Returns the index that a linearizable read must wait for (Raft thesis, section 6.4). A quorum confirms it after
+    /// this call began. Fails if this node is not the leader.
     pub async fn read_index(&self) -> Result<u64, ReadIndexError> {
         planted!(DeposedLeaderReads => {
             let metrics = self.raft.metrics().borrow_watched().clone();
@@ -98,8 +98,9 @@ impl RaftGroup {
         }
         let mut confirmed = std::pin::pin!(self.confirmed_read_index());
         let deadline = tokio::time::Instant::now() + limits::READ_INDEX_MAX;
-        // openraft asks once for each read, and then not before the next heartbeat. Of one voter it asks one
-        // question at a time, so a needless one would hold up the next read for a round trip.
+        // openraft asks the voters once per read, and retries only with the next heartbeat, so retry sooner. But not
+        // too soon: it has one request in flight per voter, and a needless one would delay the next read by a round
+        // trip.
         let ask_every = limits::READ_BEAT_EVERY + 2 * self.round_trip();
         loop {
             tokio::select! {
@@ -151,7 +152,8 @@ impl RaftGroup {
         }
     }
 
-    /// What this node says of itself as a voter; none if the group has stopped here.
+    /// Returns this node's acknowledgement for a read index: the term of its last vote. Returns `None` if the group has
+    /// stopped.
     pub async fn read_index_ack(&self) -> Option<ReadIndexAck> {
         let term = self
             .raft
@@ -162,8 +164,9 @@ impl RaftGroup {
         })
     }
 
-    /// The read index that this node would give as the leader; none if it does not lead, or has committed nothing in
-    /// its term: what earlier leaders acknowledged may stand beyond what it knows to be committed.
+    /// Returns the leader's commit index as an unconfirmed read index. Returns `None` if this node is not the leader,
+    /// or has committed nothing in its term. In that case, earlier leaders may have acknowledged writes beyond its
+    /// commit index.
     pub async fn claim_read_index(&self) -> Option<ReadClaim> {
         let me = self.node_id;
         let claim = self.raft.with_raft_state(move |state| {
@@ -182,13 +185,13 @@ impl RaftGroup {
         claim.await.ok()?
     }
 
-    /// The read index of the time when this leader last asked what a quorum has answered; none if it does not
-    /// lead, or nothing was answered yet.
+    /// Returns a read index that was valid when this leader sent the last request that a quorum acknowledged. Returns
+    /// `None` if this node is not the leader, or no quorum has answered yet.
     ///
-    /// Whoever answered had voted for no later leader when it was asked, so none had acknowledged anything. What
-    /// earlier leaders acknowledged is known to be committed once an entry of this term is.
+    /// That quorum had voted for no later leader at that time, so no later leader had acknowledged a write. The commit
+    /// index covers the writes of earlier leaders once an entry of this term is committed.
     pub fn past_read_index(&self) -> Option<PastReadIndex> {
-        // The metrics are let go before anything else is looked at: consensus waits for whoever holds them.
+        // Release the metrics before taking any other lock, because openraft blocks while they are borrowed.
         let (committed, term, voters) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -206,7 +209,7 @@ impl RaftGroup {
                 .quorum_time(self.node_id, term, &voters)?
                 .elapsed()
         };
-        // What this node has acknowledged is applied here, and the metrics may not tell it yet.
+        // The metrics can lag behind the writes that this node has acknowledged. The applied index cannot.
         let applied = self.shared.applied_index().unwrap_or(0);
         Some(PastReadIndex {
             index: committed.max(applied),

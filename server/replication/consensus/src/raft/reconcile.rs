@@ -5,9 +5,9 @@
 //! *T*:
 //!
 //! ```text
-//!   log ends before S                 ─▶ the log goes on after S, what it held is covered by the state
-//!   the entry at S is not of term T   ─▶ it and all after it are cut off, then as above
-//!   the entry at S is of term T       ─▶ everything after it stays: this node may have acknowledged it
+//!   log ends before S                 ─▶ the log is purged up to S, because the state covers its entries
+//!   the entry at S is not of term T   ─▶ the log is truncated from S on, then as above
+//!   the entry at S is of term T       ─▶ all later entries stay: this node may have acknowledged them
 //! ```
 //!
 //! No committed entry is lost. An entry up to *S* is in the state, or was not committed. If the entry at *S* has
@@ -24,7 +24,7 @@ use super::{
     codec::log_id, log_store::LogStore, state_machine::decode_applied, type_config::LogId,
 };
 
-/// Brings the log in line with the state. Returns when that is durable.
+/// Aligns the log with the applied state. Returns when the change is durable.
 pub(super) async fn reconcile(log: &GroupLog, store: &StateStore) -> io::Result<()> {
     let Some(record) = store.applied_record() else {
         return Ok(());
@@ -35,7 +35,7 @@ pub(super) async fn reconcile(log: &GroupLog, store: &StateStore) -> io::Result<
     }
 }
 
-/// Brings the log in line with a state that has applied this entry.
+/// Aligns the log with a state whose last applied entry is `applied`.
 pub(super) async fn align(log: &GroupLog, applied: LogId) -> io::Result<()> {
     let applied = LogPos {
         term: applied.leader_id.term,
@@ -43,14 +43,14 @@ pub(super) async fn align(log: &GroupLog, applied: LogId) -> io::Result<()> {
     };
     let state = log.state();
     let Some(last) = state.last else {
-        // openraft lets an empty log go on behind the state.
+        // openraft itself makes an empty log continue after the applied entry.
         return Ok(());
     };
     if state
         .purged
         .is_some_and(|purged| purged.index > applied.index)
     {
-        // The state lacks what the log no longer has: it must be restored first.
+        // The log was purged beyond the state. The state must be restored from a peer first.
         return Ok(());
     }
     if last.index >= applied.index && log.term_of(applied.index) == Some(applied.term) {
@@ -63,7 +63,7 @@ pub(super) async fn align(log: &GroupLog, applied: LogId) -> io::Result<()> {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!(
-                "the log was purged up to {}, and the state has applied {applied}: they are of different \
+                "the log was purged up to {}, and the state has applied {applied}: they belong to different \
                  histories",
                 state.purged.unwrap_or(applied)
             ),
@@ -73,21 +73,22 @@ pub(super) async fn align(log: &GroupLog, applied: LogId) -> io::Result<()> {
         group = log.id(),
         log_ends_at = %last,
         state_is_at = %applied,
-        "the log ends with entries that were not committed; it goes on behind the state"
+        "the log ends with entries that were not committed; discarding them and continuing after the applied state"
     );
     let mut log_store = LogStore::new(log.clone());
     if last.index >= applied.index {
         let keep = applied.index.checked_sub(1);
-        // Only the index counts for what stays.
+        // `truncate_after` uses only the index, so the term may be unknown.
         let keep = keep.map(|index| log_id(log.term_of(index).unwrap_or(0), index));
         log_store.truncate_after(keep).await?;
     }
     log_store.purge(log_id(applied.term, applied.index)).await
 }
 
-/// Removes from the log what its state holds, before that goes: the node leaves the group. What stays is its vote,
-/// the end of its log, and entries of which it does not know whether they were committed. So it votes for nobody
-/// who lacks what it had acknowledged, if it is ever asked again; and its state can be had from any peer by then.
+/// Purges the applied entries from the log. Call it before deleting the state of a group that this node leaves.
+///
+/// The vote, the last log position and the unapplied entries stay. So if the node rejoins, it votes for no candidate
+/// that lacks an entry which it had acknowledged. It can fetch the state from any peer.
 pub async fn purge_applied(log: &GroupLog, store: &StateStore) -> io::Result<()> {
     let Some(record) = store.applied_record() else {
         return Ok(());

@@ -1,8 +1,8 @@
 //! The runtime under openraft: tokio, with the timers of all groups firing together.
 //!
-//! Each group has its own timer, which ticks five times per heartbeat, and openraft spreads their phases. With
-//! hundreds of idle groups, these ticks would be the largest cost. So ticks fire at marks that all groups of the
-//! process share, slightly fewer than two per heartbeat:
+//! Each group has its own timer, which ticks five times per heartbeat, and openraft spreads their phases. With hundreds
+//! of idle groups, these ticks would be the largest cost. So ticks are delayed to *marks*: points in time that all
+//! groups of the process share, slightly fewer than two per heartbeat:
 //!
 //! ```text
 //!   asked for      |  a   b  c    a b    c |  a  b    c   a  |
@@ -31,25 +31,26 @@ use openraft_rt_tokio::{TokioInstant, TokioRuntime};
 
 use crate::limits;
 
-/// Tokio, with common marks for timers.
+/// The tokio runtime, with openraft's timers rounded up to points in time that all groups share.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 
-/// Since when marks are counted.
+/// The origin of the grid of times at which openraft's timers fire.
 static EPOCH: LazyLock<TokioInstant> = LazyLock::new(TokioInstant::now);
 
-/// Nanoseconds from one mark to the next, as the group with the fastest heartbeat wants them; 0 while there is none.
+/// The nanoseconds between two times at which openraft's timers fire. The group with the fastest heartbeat sets it. 0
+/// until a group has started.
 static GRAIN: AtomicU64 = AtomicU64::new(0);
 
-/// Says that a group of this process sends heartbeats at this interval.
+/// Registers the heartbeat interval of a group, so that the shared timers fire often enough for it.
 pub fn set_heartbeat(interval: Duration) {
     let wanted = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX) / 16 * 9;
     let lowered = |grain| (grain == 0 || wanted < grain).then_some(wanted);
-    // It fails if it is as fast already.
+    // The update fails harmlessly if the timers already fire often enough.
     let _ = GRAIN.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lowered);
 }
 
-/// Time from `due` to the first mark that is not before it.
+/// Returns the time from `due` to the next multiple of `grain` nanoseconds.
 fn until_mark(due: Duration, grain: u64) -> Duration {
     let due = u64::try_from(due.as_nanos()).unwrap_or(u64::MAX);
     let past = due.checked_rem(grain).unwrap_or(0);
@@ -160,7 +161,7 @@ mod tests {
     #[test]
     fn marks_follow_the_fastest_heartbeat() {
         let ms = Duration::from_millis;
-        // Other tests of this process have groups too.
+        // Other tests in this process also set the interval, so check only an upper bound.
         set_heartbeat(ms(32));
         assert!(GRAIN.load(Ordering::Relaxed) <= 18_000_000);
         set_heartbeat(ms(3_200));
@@ -169,7 +170,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_wait_of_a_microsecond_is_none() {
-        // Marks are counted from before this test.
+        // Initialize the epoch, so that it lies in the past.
         LazyLock::force(&EPOCH);
         tokio::time::sleep(Duration::from_millis(5)).await;
         let wait = |time| Runtime::sleep_until(TokioInstant::now() + time).now_or_never();

@@ -1,8 +1,7 @@
-//! Groups in tests, whose other nodes do what the test has written down.
+//! Test helpers that run a real Raft group among scripted peers.
 //!
-//! A test says with a [`Script`] what the other nodes answer; what it does not mention never comes to an
-//! end, but for votes, which are granted. The log is a real one, the state is in memory, and nothing
-//! happens by itself unless the test has set another timing than [`quiet`].
+//! A [`Script`] defines the answers of the peers. Votes are always granted, and any request that the script does not
+//! handle hangs. The log is real, and the state is in memory. With the timing [`quiet`], no Raft timer fires.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
@@ -34,43 +33,56 @@ pub(crate) const NEVER: Duration = Duration::from_secs(3_600);
 
 /// Answers to append requests, in their order.
 pub(crate) type AppendAnswers = BoxStream<Result<peer::AppendResponse, TransportError>>;
-/// Acknowledgements of a transfer.
+/// The acknowledgements of a snapshot transfer.
 pub(crate) type SnapshotAcks = BoxStream<Result<peer::SnapshotAck, TransportError>>;
-/// What becomes of a message.
-pub(crate) type Fate<T> = BoxFuture<Result<T, TransportError>>;
+/// The future of a peer's answer to a message.
+pub(crate) type Eventual<T> = BoxFuture<Result<T, TransportError>>;
 
-/// What the other nodes do.
+/// Defines how the peers answer in a test. By default, a request hangs.
 pub(crate) trait Script: Send + Sync + 'static {
     fn append(
         &self,
         _to: NodeId,
         _requests: BoxStream<peer::AppendRequest>,
-    ) -> Fate<AppendAnswers> {
+    ) -> Eventual<AppendAnswers> {
         Box::pin(std::future::pending())
     }
 
-    fn heartbeat(&self, _to: NodeId, _request: peer::AppendRequest) -> Fate<peer::AppendResponse> {
+    fn heartbeat(
+        &self,
+        _to: NodeId,
+        _request: peer::AppendRequest,
+    ) -> Eventual<peer::AppendResponse> {
         Box::pin(std::future::pending())
     }
 
-    fn snapshot(&self, _to: NodeId, _chunks: BoxStream<peer::SnapshotChunk>) -> Fate<SnapshotAcks> {
+    fn snapshot(
+        &self,
+        _to: NodeId,
+        _chunks: BoxStream<peer::SnapshotChunk>,
+    ) -> Eventual<SnapshotAcks> {
         Box::pin(std::future::pending())
     }
 
-    fn forward(&self, _to: NodeId, _request: peer::Forward) -> Fate<peer::ForwardReply> {
+    fn forward(&self, _to: NodeId, _request: peer::Forward) -> Eventual<peer::ForwardReply> {
         Box::pin(std::future::pending())
     }
 
-    fn survey(&self, _to: NodeId, _request: peer::SurveyMessage) -> Fate<peer::SurveyMessage> {
+    fn survey(&self, _to: NodeId, _request: peer::SurveyMessage) -> Eventual<peer::SurveyMessage> {
         Box::pin(std::future::pending())
     }
 
-    /// A leader hands over. Nobody answers it.
+    /// Observes a leadership transfer. The request gets no answer.
     fn transfer_leader(&self, _to: NodeId, _request: &peer::TransferLeaderRequest) {}
 }
 
 impl<S: Script> PeerTransport for S {
-    fn vote(&self, _: NodeId, request: peer::VoteRequest, _: Duration) -> Fate<peer::VoteResponse> {
+    fn vote(
+        &self,
+        _: NodeId,
+        request: peer::VoteRequest,
+        _: Duration,
+    ) -> Eventual<peer::VoteResponse> {
         Box::pin(std::future::ready(Ok(peer::VoteResponse {
             vote: request.vote,
             granted: true,
@@ -83,7 +95,7 @@ impl<S: Script> PeerTransport for S {
         to: NodeId,
         request: peer::SurveyMessage,
         timeout: Duration,
-    ) -> Fate<peer::SurveyMessage> {
+    ) -> Eventual<peer::SurveyMessage> {
         let answer = Script::survey(self, to, request);
         Box::pin(async move {
             match tokio::time::timeout(timeout, answer).await {
@@ -101,34 +113,46 @@ impl<S: Script> PeerTransport for S {
         to: NodeId,
         request: peer::TransferLeaderRequest,
         _: Duration,
-    ) -> Fate<peer::TransferLeaderResponse> {
+    ) -> Eventual<peer::TransferLeaderResponse> {
         Script::transfer_leader(self, to, &request);
         Box::pin(std::future::pending())
     }
 
-    fn append(&self, to: NodeId, requests: BoxStream<peer::AppendRequest>) -> Fate<AppendAnswers> {
+    fn append(
+        &self,
+        to: NodeId,
+        requests: BoxStream<peer::AppendRequest>,
+    ) -> Eventual<AppendAnswers> {
         Script::append(self, to, requests)
     }
 
-    fn heartbeat(&self, to: NodeId, request: peer::AppendRequest) -> Fate<peer::AppendResponse> {
+    fn heartbeat(
+        &self,
+        to: NodeId,
+        request: peer::AppendRequest,
+    ) -> Eventual<peer::AppendResponse> {
         Script::heartbeat(self, to, request)
     }
 
-    fn snapshot(&self, to: NodeId, chunks: BoxStream<peer::SnapshotChunk>) -> Fate<SnapshotAcks> {
+    fn snapshot(
+        &self,
+        to: NodeId,
+        chunks: BoxStream<peer::SnapshotChunk>,
+    ) -> Eventual<SnapshotAcks> {
         Script::snapshot(self, to, chunks)
     }
 
-    fn forward(&self, to: NodeId, request: peer::Forward) -> Fate<peer::ForwardReply> {
+    fn forward(&self, to: NodeId, request: peer::Forward) -> Eventual<peer::ForwardReply> {
         Script::forward(self, to, request)
     }
 }
 
-/// Other nodes that nothing is heard of.
-pub(crate) struct Nobody;
+/// Peers that grant votes and answer nothing else.
+pub(crate) struct SilentPeers;
 
-impl Script for Nobody {}
+impl Script for SilentPeers {}
 
-/// The answer of a follower that has all that it was sent.
+/// Returns the answer of a follower that has accepted all entries of `request`.
 pub(crate) fn confirm(request: &peer::AppendRequest) -> peer::AppendResponse {
     let last = request.entries.last().map(|entry| peer::LogId {
         term: entry.term,
@@ -142,16 +166,16 @@ pub(crate) fn confirm(request: &peer::AppendRequest) -> peer::AppendResponse {
     }
 }
 
-/// A stream on which each request is answered at once.
+/// Returns a stream that answers each append request at once.
 pub(crate) fn answered(
     requests: BoxStream<peer::AppendRequest>,
     answer: impl Fn(&peer::AppendRequest) -> peer::AppendResponse + Send + 'static,
-) -> Fate<AppendAnswers> {
+) -> Eventual<AppendAnswers> {
     let answers: AppendAnswers = Box::pin(requests.map(move |request| Ok(answer(&request))));
     Box::pin(std::future::ready(Ok(answers)))
 }
 
-/// A log with small segments.
+/// Opens a log with small segments.
 pub(crate) fn open_log(dir: &Path) -> Log {
     let options = LogOptions {
         segment_bytes: 64 * 1024,
@@ -161,12 +185,12 @@ pub(crate) fn open_log(dir: &Path) -> Log {
     log
 }
 
-/// A state in memory.
+/// Opens a state store in memory.
 pub(crate) fn open_state(dir: &Path) -> Arc<StateStore> {
     open_state_on(dir, MemoryDisk::default())
 }
 
-/// A state on an engine of the test's own.
+/// Opens a state store on the given engine.
 pub(crate) fn open_state_on(dir: &Path, engine: impl OpenEngine + 'static) -> Arc<StateStore> {
     let options = StateOptions {
         engine: Arc::new(engine),
@@ -175,7 +199,7 @@ pub(crate) fn open_state_on(dir: &Path, engine: impl OpenEngine + 'static) -> Ar
     Arc::new(StateStore::open(dir, options).unwrap().store)
 }
 
-/// Timing with which nothing happens by itself.
+/// Returns timeouts so long that no heartbeat or election timer fires during a test.
 pub(crate) fn quiet() -> Tuning {
     Tuning {
         heartbeat_interval: NEVER,
@@ -189,7 +213,7 @@ pub(crate) fn quiet() -> Tuning {
     }
 }
 
-/// Timing of a leader that nobody replaces, however slow the machine is.
+/// Returns timeouts with regular heartbeats but no elections, however slow the machine is.
 pub(crate) fn of_a_lasting_leader() -> Tuning {
     Tuning {
         heartbeat_interval: Duration::from_millis(500),
@@ -225,7 +249,7 @@ pub(crate) async fn start(
     started.await.unwrap()
 }
 
-/// Node 1 of three, which leads and is followed. With it its log, and what is to be kept.
+/// Starts node 1 as the leader of three voters. Returns the group, its log, and the directory that the test must keep.
 pub(crate) async fn leader(
     peers: Arc<dyn PeerTransport>,
     tuning: Tuning,
@@ -237,7 +261,7 @@ pub(crate) async fn leader(
     let voters: BTreeMap<_, _> = (1..=3).map(|id| (id, Voter::default())).collect();
     raft.initialize(voters).await.unwrap();
     until_led(&raft, 1).await;
-    // A leader takes nothing before a quorum has followed it for the first time.
+    // openraft refuses writes until a quorum has answered the new leader once.
     let accepted = async {
         while raft.propose(put()).await.is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -254,7 +278,7 @@ pub(crate) async fn until_led(raft: &RaftGroup, term: u64) {
     within_a_minute("leader", known).await.unwrap();
 }
 
-/// The first entry of a log: who votes.
+/// Returns the first entry of a log: the membership with these voters.
 pub(crate) fn first_membership(voters: BTreeMap<NodeId, Voter>) -> peer::Entry {
     let membership = openraft::Membership::from(voters);
     peer::Entry {
@@ -265,7 +289,7 @@ pub(crate) fn first_membership(voters: BTreeMap<NodeId, Voter>) -> peer::Entry {
     }
 }
 
-/// A command of some size, encoded.
+/// Returns an encoded put with a value of 1,000 bytes.
 pub(crate) fn put() -> Bytes {
     let request = PutRequest {
         key: Bytes::from_static(b"k"),

@@ -9,7 +9,7 @@ use openraft::{Instant as _, async_runtime::WatchReceiver};
 use super::{NodeId, RaftGroup};
 
 impl RaftGroup {
-    /// The followers that have acknowledged nothing within `timeout`. Empty if this node does not lead.
+    /// Returns the followers that have acknowledged nothing within `timeout`. Empty if this node is not the leader.
     pub fn silent_followers(&self, timeout: Duration) -> Vec<NodeId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

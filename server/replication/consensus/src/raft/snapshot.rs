@@ -49,26 +49,26 @@ use super::{
 };
 use crate::limits;
 
-/// The data of a snapshot, wherever it is.
+/// The source of a snapshot's data.
 pub enum SnapshotData {
-    /// In this node's own store, read when needed.
+    /// The data is in this node's own store, and is read on demand.
     Live(Box<LiveSnapshot>),
-    /// None: a durable point of the state, which is all that purging the log needs.
+    /// The snapshot has no data. It only marks the applied state as durable, which is enough to purge the log.
     Checkpoint,
-    /// Received from a peer, complete.
+    /// The snapshot was received completely from a peer, and is in a spool file.
     Spooled {
-        /// The chunks.
+        /// The file that holds the received chunks.
         spool: SnapshotFile,
-        /// What the state has applied.
+        /// The encoded applied position and membership of the snapshot.
         applied_record: Bytes,
-        /// How far installing it has got.
+        /// The progress of the installation.
         progress: Arc<InstallProgress>,
     },
-    /// Received from a peer, and already loaded beside the running state.
+    /// The snapshot was received from a peer and is loaded into the store, but has not replaced the current state yet.
     Staged(Staged),
 }
 
-/// How far an installation has got, for who waits: a number that moves while it gets on.
+/// The progress of a snapshot's installation: a counter that grows with each loaded chunk, and a flag to cancel it.
 #[derive(Debug, Default)]
 pub struct InstallProgress {
     steps: AtomicU64,
@@ -91,7 +91,7 @@ impl InstallProgress {
 }
 
 impl SnapshotData {
-    /// Loads this snapshot beside the state of a group, and removes its spool. Blocks on the disk.
+    /// Loads this snapshot into a new generation of the store, and removes its spool file. Blocks on the disk.
     pub(super) fn load(self, store: &StateStore, index: u64) -> io::Result<Replacement<'_>> {
         let loaded: Result<_, LoadError> = match self {
             Self::Checkpoint => return Err(io::Error::other("a checkpoint has no data")),
@@ -133,7 +133,7 @@ impl SnapshotData {
         Ok(loaded?)
     }
 
-    /// Whether another node sent it.
+    /// Returns whether the snapshot came from another node.
     pub(super) fn is_received(&self) -> bool {
         matches!(self, Self::Spooled { .. } | Self::Staged(_))
     }
@@ -142,7 +142,7 @@ impl SnapshotData {
 /// Removes a spool that is no longer needed. Blocks on the disk.
 pub(super) fn remove_spool(spool: SnapshotFile) {
     if let Err(error) = spool.remove() {
-        tracing::warn!(%error, "the spool of a snapshot was not removed");
+        tracing::warn!(%error, "cannot remove the spool file of a snapshot");
     }
 }
 
@@ -167,7 +167,8 @@ impl From<LoadError> for io::Error {
     }
 }
 
-/// A picture of a group at one applied entry, held in place by a pin.
+/// A consistent view of a group's state at one applied entry. Its pin keeps garbage collection from removing the
+/// versions.
 pub struct LiveSnapshot {
     pub(super) _pin: Pin,
     pub(super) revisions: mvcc::Revisions,
@@ -181,7 +182,7 @@ impl LiveSnapshot {
         &self.applied_record
     }
 
-    /// All records, in the order of their keys: whoever loads them writes one run.
+    /// Calls `each` for all records in key order, so that the receiver can write them as one sorted run.
     fn for_each_record(
         &self,
         mut each: impl FnMut(Bytes, Bytes) -> Result<(), LoadError>,
@@ -210,26 +211,27 @@ pub(super) enum SendError {
     Read(#[from] io::Error),
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    #[error("node {to} has forgotten the transfer: it wants chunk {wanted}, kept from {kept}")]
+    #[error(
+        "node {to} has forgotten the transfer: it wants chunk {wanted}, but the sender is at chunk {kept}"
+    )]
     Forgotten { to: NodeId, wanted: u64, kept: u64 },
 }
 
-/// How transfers are paced.
+/// The retry delays, the timeout and the rate limit of snapshot transfers.
 #[derive(Clone)]
 pub(super) struct Pace {
-    /// Delay before a transfer that broke off is resumed.
+    /// The first delay before an interrupted transfer is resumed.
     pub pause: Duration,
-    /// Longest such delay.
+    /// The longest delay before an interrupted transfer is resumed.
     pub pause_max: Duration,
-    /// Longest silence of the receiver.
+    /// The timeout for the receiver's next acknowledgement.
     pub stall_max: Duration,
-    /// Shared by all transfers.
+    /// The bandwidth limit that all transfers of the node share.
     pub rate: Arc<SnapshotRate>,
 }
 
-/// Sends a snapshot of this node's state to a peer and waits until it is installed there.
-/// Returns the peer's vote. A transfer that broke off is resumed after a pause, which doubles with each
-/// attempt that got nowhere.
+/// Sends a snapshot of this node's state to a peer, and waits until the peer has installed it. Returns the peer's vote.
+/// An interrupted transfer resumes after a pause, which doubles with each attempt that made no progress.
 pub(super) async fn send(
     transport: &dyn PeerTransport,
     group_id: GroupId,
@@ -239,7 +241,7 @@ pub(super) async fn send(
     pace: &Pace,
 ) -> Result<Vote, SendError> {
     let SnapshotData::Live(live) = snapshot.snapshot else {
-        return Err(io::Error::other("only a picture of the present state is sent").into());
+        return Err(io::Error::other("only a snapshot of the local state can be sent").into());
     };
     let header = peer::SnapshotHeader {
         group_id,
@@ -254,7 +256,7 @@ pub(super) async fn send(
         header,
         source: read_chunks(live, pace.rate.clone()),
         stall_max: pace.stall_max,
-        got_on: false,
+        made_progress: false,
         source_done: false,
         window: VecDeque::new(),
         next_seq: 0,
@@ -263,7 +265,7 @@ pub(super) async fn send(
     let mut pause = pace.pause;
     loop {
         let attempted = transfer.attempt(transport).await;
-        if std::mem::take(&mut transfer.got_on) {
+        if std::mem::take(&mut transfer.made_progress) {
             (failures, pause) = (0, pace.pause);
         }
         match attempted {
@@ -280,7 +282,7 @@ pub(super) async fn send(
     }
 }
 
-/// One snapshot on its way to one peer.
+/// The transfer of one snapshot to one peer.
 ///
 /// - `window` holds the chunks that the peer has not acknowledged, in order, without gaps.
 /// - `next_seq` is the number of the chunk that `source` gives next.
@@ -289,8 +291,9 @@ struct Transfer {
     header: peer::SnapshotHeader,
     source: mpsc::Receiver<io::Result<peer::SnapshotChunk>>,
     stall_max: Duration,
-    /// The present attempt has brought the transfer forward, or shown that it is being installed.
-    got_on: bool,
+    /// In the current attempt, the receiver has acknowledged new chunks or has reported that it is installing the
+    /// snapshot.
+    made_progress: bool,
     source_done: bool,
     window: VecDeque<peer::SnapshotChunk>,
     next_seq: u64,
@@ -304,7 +307,7 @@ impl Transfer {
         })
     }
 
-    /// The peer has everything.
+    /// Returns whether the peer has acknowledged all chunks.
     fn is_sent(&self) -> bool {
         self.source_done && self.window.is_empty()
     }
@@ -331,7 +334,7 @@ impl Transfer {
             header: Some(self.header.clone()),
             ..Default::default()
         };
-        // The channel is new and has room for one.
+        // This cannot fail, because the channel is new and has capacity for one message.
         let _ = tx.try_send(opening);
         let mut acks = transport
             .snapshot(self.to, Box::pin(ReceiverStream::new(rx)))
@@ -355,8 +358,9 @@ impl Transfer {
                         return Ok(vote_from_wire(ack.vote)?);
                     }
                     let popped = self.acknowledged(ack.next_seq)?;
-                    // The first one only says where to go on.
-                    self.got_on |= opened && (popped > 0 || self.is_sent());
+                    // The first acknowledgement of a stream only says where to resume, so it does not count as
+                    // progress.
+                    self.made_progress |= opened && (popped > 0 || self.is_sent());
                     sent = if opened { sent.saturating_sub(popped) } else { 0 };
                     opened = true;
                 }
@@ -384,12 +388,12 @@ impl Transfer {
     }
 }
 
-/// A name for a transfer that no other has.
+/// Returns a unique id for a snapshot transfer.
 pub(super) fn new_id(group_id: GroupId) -> String {
     format!("{group_id}-{:016x}", rand::random::<u64>())
 }
 
-/// Reads a snapshot on a thread of its own into checksummed chunks, no faster than the limit.
+/// Reads a snapshot into checksummed chunks, on a blocking thread and within the rate limit.
 pub(super) fn read_chunks(
     live: Box<LiveSnapshot>,
     rate: Arc<SnapshotRate>,
@@ -408,7 +412,7 @@ pub(super) fn read_chunks(
             .map_err(io::Error::from)
             .and_then(|()| writer.send(true));
         if let Err(e) = end {
-            // Nobody listens when the transfer was given up.
+            // The send fails harmlessly if the transfer was abandoned.
             let _ = tx.blocking_send(Err(e));
         }
     });
@@ -447,7 +451,7 @@ impl ChunkWriter<'_> {
         self.seq += 1;
         self.tx
             .blocking_send(Ok(chunk))
-            .map_err(|_| io::Error::other("the transfer was given up"))
+            .map_err(|_| io::Error::other("the transfer was abandoned"))
     }
 }
 

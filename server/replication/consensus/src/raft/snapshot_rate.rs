@@ -4,16 +4,17 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Bytes in a second that all transfers share, in the order in which they ask.
+/// The bandwidth limit that all outgoing snapshots of a node share. Transfers are served in the order of their
+/// requests.
 #[derive(Debug)]
 pub struct SnapshotRate {
     bytes_per_second_max: u64,
-    /// When the next bytes may go.
+    /// The earliest time at which the next chunk may be sent.
     next: Mutex<Instant>,
 }
 
 impl SnapshotRate {
-    /// A rate of so many bytes in a second.
+    /// Creates a limit of `bytes_per_second_max`, but at least one byte per second.
     pub fn new(bytes_per_second_max: u64) -> Self {
         Self {
             bytes_per_second_max: bytes_per_second_max.max(1),
@@ -21,8 +22,8 @@ impl SnapshotRate {
         }
     }
 
-    /// Waits until `bytes` may go. Blocks the thread: each transfer has one of its own. Time in which
-    /// nobody sends is lost, so nothing goes faster than the rate afterwards.
+    /// Blocks the thread until `bytes` may be sent. Each transfer has its own thread. Idle time earns no credit, so
+    /// there are no bursts.
     pub(super) fn wait_for(&self, bytes: usize) {
         let takes = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second_max as f64);
         let now = Instant::now();
@@ -32,7 +33,7 @@ impl SnapshotRate {
             *next = starts + takes;
             starts
         };
-        // Outside the lock: others take their turns meanwhile.
+        // Sleep outside the lock, so that other transfers can reserve their slots meanwhile.
         std::thread::sleep(starts - now);
     }
 }

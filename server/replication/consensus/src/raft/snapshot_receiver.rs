@@ -1,8 +1,8 @@
 //! Receives a snapshot: writes its chunks to a spool file, then installs it.
 //!
 //! The installation continues if the stream breaks. The sender then opens another stream for the same snapshot and
-//! joins the installation. While it makes progress, the sender is told that all chunks have arrived. At the end, it
-//! is told that the snapshot is installed.
+//! waits for the same installation. While that makes progress, the receiver keeps acknowledging the last chunk. Its
+//! final acknowledgement reports that the snapshot is installed.
 
 use std::{path::PathBuf, sync::Arc, time::Instant};
 
@@ -28,16 +28,16 @@ use crate::limits;
 /// Why a snapshot was not received.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// A message does not decode.
+    /// A message cannot be decoded.
     #[error(transparent)]
     Malformed(#[from] DecodeError),
-    /// A chunk was damaged on the way.
+    /// A chunk was corrupted in transit.
     #[error("the checksum of chunk {0} does not match")]
     Damaged(u64),
-    /// The sender stopped before the last chunk. What arrived is kept for a resumption.
+    /// The sender stopped before the last chunk. The received chunks are kept, so that the transfer can resume.
     #[error("the sender stopped after chunk {0}")]
     Incomplete(u64),
-    /// The spool refused: the disk, or a chunk out of turn.
+    /// Writing the spool file failed, because of a disk error or a chunk that is out of order.
     #[error("spooling the snapshot: {0}")]
     Spool(#[from] SnapshotFileError),
     /// The snapshot ends before the log begins.
@@ -48,25 +48,25 @@ pub enum ReceiveError {
         /// Last index that the log has purged.
         index_min: u64,
     },
-    /// It would fill the disk, and end the node with all its groups. What arrived is removed.
+    /// The snapshot would fill the disk, which would stop the whole node. The received chunks are removed.
     #[error(
-        "no room on the disk for a snapshot of {0} bytes or more; make room, and it is sent again"
+        "not enough disk space for a snapshot of at least {0} bytes; it is sent again when there is space"
     )]
-    NoRoom(u64),
-    /// The state does not load.
+    NoSpace(u64),
+    /// The snapshot could not be loaded into the state store.
     #[error("loading the snapshot: {0}")]
     Load(std::io::Error),
     /// The group has stopped on this node.
     #[error("the group has stopped on this node: {0}")]
     Stopped(String),
-    /// Nobody wants the group any more.
-    #[error("the group is not to run any more")]
+    /// The group was dropped or the node is stopping, so the snapshot is no longer needed.
+    #[error("the group is no longer needed on this node")]
     GivenUp,
 }
 
 impl RaftGroup {
-    /// Receives one snapshot, or the rest of one that broke off, and installs it. Tells `acks`
-    /// which chunk is due next, first of all and whenever chunks have reached the disk.
+    /// Receives a snapshot, or the rest of an interrupted one, and installs it. Sends the number of the next needed
+    /// chunk to `acks`: at the start, and whenever a chunk has reached the disk.
     pub async fn receive_snapshot(
         &self,
         header: peer::SnapshotHeader,
@@ -79,15 +79,17 @@ impl RaftGroup {
         let id = header.snapshot_id;
         // One transfer at a time: a sender that reconnects waits for its old stream to end.
         let lock = self.receiving.lock();
-        let mut received = self.giving_signs(&id, header.chunks, &acks, lock).await;
+        let mut received = self
+            .with_repeated_acks(&id, header.chunks, &acks, lock)
+            .await;
         if let Some(received) = received.as_ref().filter(|received| received.id == id) {
-            return tell(&acks, received.ack).await;
+            return send_ack(&acks, received.ack).await;
         }
         let path = self.spool_path();
         let spool_id = id.clone();
         *self.spooled_at.lock() = Some(self.applied_index());
         let mut spool = blocking(move || SnapshotFile::open_or_resume(&path, &spool_id)).await?;
-        tell(&acks, due(spool.next_seq())).await?;
+        send_ack(&acks, due(spool.next_seq())).await?;
         if header.chunks == 0 || header.chunks != spool.next_seq() {
             let stopped = async { ReceiveError::Stopped(self.has_stopped().await) };
             spool =
@@ -98,16 +100,16 @@ impl RaftGroup {
         let progress = Arc::new(InstallProgress::default());
         *self.installing.0.lock() = Some((id.clone(), progress.clone()));
         let install = self.install(vote, spool, header.applied_record, progress);
-        let answer = self.giving_signs(&id, chunks, &acks, install).await;
+        let answer = self.with_repeated_acks(&id, chunks, &acks, install).await;
         *self.installing.0.lock() = None;
         let ack = peer::SnapshotAck {
             next_seq: chunks,
             vote: Some(vote_to_wire(&answer?)),
             done: true,
         };
-        // Before it is told: the sender may be gone, and come back for it.
+        // Record the result before sending it, because a disconnected sender may come back to ask for it.
         *received = Some(Received { id, ack });
-        tell(&acks, ack).await
+        send_ack(&acks, ack).await
     }
 
     fn spool_path(&self) -> PathBuf {
@@ -118,14 +120,14 @@ impl RaftGroup {
         self.shared.read().0.index.unwrap_or(0)
     }
 
-    /// Removes what is left of a snapshot whose sender went away, once the group has got on without it: then nobody
-    /// sends the rest.
+    /// Removes the spool file of an interrupted snapshot once the group has advanced without it. No sender resumes such
+    /// a transfer.
     pub async fn remove_abandoned_spool(&self) {
         let spooled_at = *self.spooled_at.lock();
         if spooled_at.is_none_or(|index| self.applied_index() <= index) {
             return;
         }
-        // While it is received it is nobody's remains.
+        // Keep the spool file while a transfer is using it.
         let Ok(_receiving) = self.receiving.try_lock() else {
             return;
         };
@@ -133,16 +135,13 @@ impl RaftGroup {
         let path = self.spool_path();
         let removed = tokio::task::spawn_blocking(move || std::fs::remove_file(path)).await;
         if let Ok(Ok(())) = removed {
-            tracing::info!(
-                group = self.id,
-                "a snapshot that did not arrive whole was removed"
-            );
+            tracing::info!(group = self.id, "removed an incomplete snapshot");
         }
     }
 
-    /// Waits for `done`, and repeats to `acks` that all `chunks` of a snapshot are there for as long as
-    /// its installation gets on. Nothing is said of another one, nor of one that hangs.
-    async fn giving_signs<T>(
+    /// Waits for `done`. While the installation of snapshot `id` makes progress, acknowledges all its `chunks` again at
+    /// intervals, so that the sender does not time out. Sends nothing for a stalled installation or another snapshot.
+    async fn with_repeated_acks<T>(
         &self,
         id: &str,
         chunks: u64,
@@ -150,7 +149,7 @@ impl RaftGroup {
         done: impl Future<Output = T>,
     ) -> T {
         let mut done = std::pin::pin!(done);
-        let every = self.snapshot_stall_max / SIGNS_PER_STALL;
+        let every = self.snapshot_stall_max / ACKS_PER_TIMEOUT;
         let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + every, every);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut seen = (None, Instant::now());
@@ -163,7 +162,7 @@ impl RaftGroup {
                         seen = (steps, Instant::now());
                     }
                     if steps.is_some() && seen.1.elapsed() < self.snapshot_stall_max {
-                        // A sender that has gone comes back; the installation goes on without it.
+                        // A failed send is harmless: the installation continues, and the sender reconnects.
                         let _ = acks.try_send(due(chunks));
                     }
                 }
@@ -172,21 +171,21 @@ impl RaftGroup {
     }
 }
 
-/// Signs of life in the longest silence that a sender bears.
-const SIGNS_PER_STALL: u32 = 6;
+/// How many acknowledgements the receiver sends within the sender's timeout while it installs a snapshot.
+const ACKS_PER_TIMEOUT: u32 = 6;
 
-/// The snapshot that was installed last, and what its sender is to be told.
+/// The id of the snapshot that was installed last, and the final acknowledgement for its sender.
 pub(super) struct Received {
     id: String,
     ack: peer::SnapshotAck,
 }
 
-/// The snapshot that is being installed, and how far it has got.
+/// The id and the progress of the snapshot that is being installed.
 #[derive(Default)]
 pub(super) struct Installing(Mutex<Option<(String, Arc<InstallProgress>)>>);
 
 impl Installing {
-    /// How far the installation of the snapshot `id` has got, if it is under way.
+    /// Returns the progress counter of snapshot `id`, if it is being installed.
     fn steps(&self, id: &str) -> Option<u64> {
         let installing = self.0.lock();
         let (_, progress) = installing.as_ref().filter(|(name, _)| name == id)?;
@@ -194,25 +193,24 @@ impl Installing {
     }
 }
 
-/// Whether a snapshot is so small that the reserve is there for it: a node with a full disk has to learn of the
-/// keyspaces that were dropped to make room.
+/// Returns whether a snapshot is small enough to use the disk's reserve. A node with a full disk must still receive
+/// `system`, to learn which keyspaces were dropped to free space.
 fn is_small(spool: &SnapshotFile) -> bool {
     spool.bytes() <= limits::LOAD_BYTES_MAX
 }
 
-/// A spool whose records fit in beside it and beside the state that they replace; else it is removed.
+/// Returns the spool file if the disk has space to load it. Otherwise removes the file and fails.
 fn fitting(spool: SnapshotFile, disk_space: &DiskSpace) -> Result<SnapshotFile, ReceiveError> {
     let bytes = spool.bytes();
     if is_small(&spool) || disk_space.fits(bytes) {
         return Ok(spool);
     }
     spool.remove()?;
-    Err(ReceiveError::NoRoom(bytes))
+    Err(ReceiveError::NoSpace(bytes))
 }
 
-/// Brings back the state of a group whose log is still there, from the snapshot that a peer sent.
-/// The snapshot must reach `index_min`, where the log begins. Until all of it is there, this ends when `given_up`
-/// resolves.
+/// Restores the lost state of a group from a peer's snapshot, and returns its applied index. The snapshot must reach
+/// `index_min`, where the local log begins. Fails if `given_up` resolves before the last chunk has arrived.
 pub async fn restore_state(
     store: Arc<StateStore>,
     spool_path: PathBuf,
@@ -266,17 +264,17 @@ fn due(next_seq: u64) -> peer::SnapshotAck {
     }
 }
 
-async fn tell(
+async fn send_ack(
     acks: &mpsc::Sender<peer::SnapshotAck>,
     ack: peer::SnapshotAck,
 ) -> Result<(), ReceiveError> {
     let next_seq = ack.next_seq;
-    let told = acks.send(ack).await;
-    told.map_err(|_| ReceiveError::Incomplete(next_seq))
+    let sent = acks.send(ack).await;
+    sent.map_err(|_| ReceiveError::Incomplete(next_seq))
 }
 
-/// Puts chunks on disk up to the last one, telling `acks` the next that is due. Gives up between two chunks
-/// for the reason with which `given_up` resolves.
+/// Writes all chunks to the spool file, and acknowledges each to `acks`. If `given_up` resolves, fails with its error
+/// between two chunks.
 async fn spool_chunks(
     mut spool: SnapshotFile,
     chunks: &mut BoxStream<peer::SnapshotChunk>,
@@ -300,7 +298,7 @@ async fn spool_chunks(
         if disk_space.is_short() && !is_small(&spool) {
             let bytes = spool.bytes();
             spool.remove()?;
-            return Err(ReceiveError::NoRoom(bytes));
+            return Err(ReceiveError::NoSpace(bytes));
         }
         let last = chunk.last;
         spool = blocking(move || {
@@ -313,7 +311,7 @@ async fn spool_chunks(
             tokio::select! {
                 biased;
                 why = &mut given_up => return Err(why),
-                told = tell(acks, due(spool.next_seq())) => told?,
+                sent = send_ack(acks, due(spool.next_seq())) => sent?,
             }
         }
         if last {
@@ -322,7 +320,7 @@ async fn spool_chunks(
     }
 }
 
-/// Disk work, off the threads that serve requests.
+/// Runs disk I/O on a blocking thread.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SnapshotFileError> + Send + 'static,
 ) -> Result<T, SnapshotFileError> {

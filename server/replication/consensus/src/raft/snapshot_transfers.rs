@@ -15,26 +15,27 @@ use parking_lot::Mutex;
 
 use super::type_config::NodeId;
 
-/// Time after the end of a transfer in which the follower is sent what comes next. From then on the entries that are
-/// under way to it keep their place.
+/// How long the log keeps the entries after a snapshot once its transfer has ended. By then, replication to the
+/// follower has resumed and keeps those entries itself.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(10);
 
-/// What followers are being sent that holds the log back.
+/// Tracks which log entries must be kept for followers that receive a snapshot, and which must go despite slow
+/// followers.
 #[derive(Default)]
 pub(super) struct Sending {
-    /// The snapshots that are being sent, or were of late.
+    /// The running and the recently finished snapshot transfers, by follower.
     snapshots: Mutex<BTreeMap<NodeId, Sent>>,
-    /// Index up to which the log is to go, whoever still needs it.
+    /// The index up to which the log must be purged, even if a follower still needs the entries.
     leaves_behind: AtomicU64,
 }
 
 struct Sent {
-    /// Last entry that is in it.
+    /// The last log index that the snapshot includes.
     index: u64,
     ended: Option<Instant>,
 }
 
-/// A snapshot that is being sent until this is dropped.
+/// A guard that marks a snapshot transfer as running until it is dropped.
 pub(super) struct Transfer {
     sending: Arc<Sending>,
     to: NodeId,
@@ -50,19 +51,19 @@ impl Sending {
         }
     }
 
-    /// The entry after which all are needed.
+    /// Returns the lowest index of the running and recent snapshots. The log must keep all entries after it.
     pub(super) fn needs_after(&self) -> Option<u64> {
         let mut sent = self.snapshots.lock();
         sent.retain(|_, sent| sent.ended.is_none_or(|at| at.elapsed() < FOLLOWED_WITHIN));
         sent.values().map(|sent| sent.index).min()
     }
 
-    /// Has followers that are sent entries up to `index` get a snapshot instead.
+    /// Makes followers that still need entries up to `index` get a snapshot instead.
     pub(super) fn leave_behind(&self, index: u64) {
         self.leaves_behind.fetch_max(index, Ordering::Relaxed);
     }
 
-    /// Whether a follower that is sent what comes after `index` is to get a snapshot instead.
+    /// Returns whether a follower whose log ends at `index` must get a snapshot instead of entries.
     pub(super) fn is_left_behind(&self, index: u64) -> bool {
         index < self.leaves_behind.load(Ordering::Relaxed)
     }
@@ -90,7 +91,7 @@ mod tests {
         assert_eq!(
             sending.needs_after(),
             Some(50),
-            "what follows is not sent yet"
+            "the following entries are not sent yet"
         );
         let long_ago = Instant::now() - FOLLOWED_WITHIN;
         for sent in sending.snapshots.lock().values_mut() {

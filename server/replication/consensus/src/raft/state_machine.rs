@@ -7,9 +7,10 @@
 //!                                     answers ◀── sent after ── Published{index, revisions}
 //! ```
 //!
-//! Entries are applied in chunks. A chunk's writes go to the memory table, followed by its applied mark. Then the new
-//! revision is published to readers. The proposers get their answers last, so a client can read what it has written.
-//! Applying waits for the checkpoint engine only when the memory tables are full.
+//! Entries are applied in chunks. A chunk's writes go to the memory table, followed by its *applied mark*: a record of
+//! the applied position and the membership. Then the new revision is published to readers. The proposers get their
+//! answers last, so a client can read what it has written. Applying waits for the disk only when the memory tables are
+//! full.
 
 mod apply;
 mod checkpoint;
@@ -52,34 +53,33 @@ type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotDat
 ///
 /// - `machine` is exactly what [`mvcc::StateMachine::load`] would give from the store.
 /// - The published index never runs ahead of what readers can read.
-/// - Entries are applied without a gap: the next one is at the index after `applied`, across chunks,
-///   restarts and snapshots. Another one stops the group.
+/// - Entries are applied without a gap, across chunks, restarts and snapshots. An entry whose index does not follow
+///   `applied` stops the group.
 pub struct GroupStateMachine {
     group_id: GroupId,
     shared: Arc<SharedState>,
     machine: mvcc::StateMachine,
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// The membership encoded, because every applied mark carries it.
+    /// The encoded membership. It is cached, because it is written with every applied position.
     membership_bytes: Bytes,
-    /// A garbage collection under way, and the compact revision it works towards. A pin that comes later pins a
-    /// revision that is not lower.
+    /// The cursor of the running garbage collection, and its target revision. A later pin is never below that target.
     gc: Option<(mvcc::GcCursor, i64)>,
     collected_to: i64,
     version_cache: GroupVersionCache,
-    /// The counters as the last entry left them, until the next applied mark: all changes write them, and
-    /// only the last of a chunk counts.
+    /// The pending write of the keyspace's revision counters. Every change updates them, so only the last value of a
+    /// chunk is written.
     revisions: Option<mvcc::Write>,
     /// Bytes of the records and answers of the current chunk.
     chunk_bytes: u64,
-    /// Where it says that it applies.
+    /// The state machine reports to this monitor while it applies entries, so that stalls are detected.
     stall_monitor: Arc<StallMonitor>,
-    /// Dropped with it.
+    /// Dropped with the state machine, which tells the receivers that it has ended.
     life: watch::Sender<()>,
 }
 
 impl GroupStateMachine {
-    /// Loads the counters of a group from its store.
+    /// Opens the state machine of a group, and loads its revisions, applied position and membership from the store.
     pub fn open(
         group_id: GroupId,
         store: Arc<StateStore>,
@@ -104,24 +104,24 @@ impl GroupStateMachine {
         })
     }
 
-    /// Says to `stall_monitor` what it is doing.
+    /// Sets the monitor that detects stalls of this state machine.
     #[must_use]
     pub fn watched_by(mut self, stall_monitor: Arc<StallMonitor>) -> Self {
         self.stall_monitor = stall_monitor;
         self
     }
 
-    /// Whoever looks at this when the machine is dropped sees its sender gone.
+    /// Returns a receiver that closes when the state machine is dropped.
     pub(super) fn life(&self) -> watch::Receiver<()> {
         self.life.subscribe()
     }
 
-    /// What readers share.
+    /// Returns the applied state that readers share with the state machine.
     pub fn shared(&self) -> Arc<SharedState> {
         self.shared.clone()
     }
 
-    /// Goes on from a state that has taken the place of the one before.
+    /// Continues from the state of a newly installed snapshot.
     fn take_over(&mut self, loaded: Loaded) {
         self.membership_bytes = membership_to_bytes(loaded.record.membership.membership());
         self.machine = loaded.machine;
@@ -132,7 +132,7 @@ impl GroupStateMachine {
         self.version_cache.clear();
     }
 
-    /// The last entry applied.
+    /// Returns the id of the last applied entry.
     #[cfg(feature = "planted-bugs")]
     pub(crate) fn applied(&self) -> Option<LogId> {
         self.applied
@@ -145,7 +145,7 @@ impl GroupStateMachine {
         self.publish();
     }
 
-    /// Takes everything before `index` for applied.
+    /// Treats all entries before `index` as applied.
     #[cfg(test)]
     pub(super) fn stand_before(&mut self, index: u64) {
         if self.applied.map_or(0, |applied| applied.index + 1) != index {
@@ -173,7 +173,8 @@ impl GroupStateMachine {
         .into()
     }
 
-    /// An error of the machine, not of the request: the group stops here before it can diverge.
+    /// Logs a local failure to apply an entry, and returns the error that stops the group before the replica can
+    /// diverge.
     fn stops(&self, id: LogId, e: impl std::fmt::Display) -> io::Error {
         tracing::error!(
             group = self.group_id,
@@ -187,14 +188,14 @@ impl GroupStateMachine {
         ))
     }
 
-    /// Removes superseded versions, looking at `records_max` records at most in this step. Returns
-    /// whether there is more to remove now. The caller awaits room in the store between two steps.
+    /// Runs one step of garbage collection, which examines at most `records_max` records. Returns whether more work is
+    /// left. The caller must wait for space in the memory tables between two steps.
     pub fn gc_step(&mut self, records_max: usize) -> io::Result<bool> {
         let Some(applied) = self.applied else {
             return Ok(false);
         };
         let compact = self.machine.revisions().compact;
-        // A snapshot needs everything that is visible from its own compact revision on.
+        // Do not collect beyond a pin: its snapshot or read needs all versions that are visible from that revision on.
         let target = self
             .shared
             .lowest_pin()
@@ -212,8 +213,8 @@ impl GroupStateMachine {
         if !writes.is_empty() {
             let store = &self.shared.store;
             store.write(writes).map_err(io::Error::other)?;
-            // A table is cut only at a mark. Without one nothing would go down to the disk until the
-            // next entry, which may never come.
+            // A memory table is flushed only up to an applied position. Without this call, the deletions would stay in
+            // memory until the next entry, which may never come.
             store
                 .mark_applied(applied.index, self.applied_record())
                 .map_err(io::Error::other)?;
@@ -225,13 +226,13 @@ impl GroupStateMachine {
         Ok(self.gc.is_some() || self.collected_to < target)
     }
 
-    /// Compact revision up to which superseded versions have been removed since the start.
+    /// Returns the compact revision up to which superseded versions have been removed since the group started.
     pub fn collected_to(&self) -> i64 {
         self.collected_to
     }
 
-    /// A consistent picture of the group at the applied entry. Called between entries: the records
-    /// without versions are copied now, the versions are read later at this revision.
+    /// Takes a consistent snapshot at the last applied entry. Must be called between entries. Unversioned records are
+    /// copied now. Versions are read later, at the snapshot's revision.
     pub(super) fn live_snapshot(&self) -> io::Result<LiveSnapshot> {
         let (published, view) = self.shared.read();
         Ok(LiveSnapshot {
@@ -275,8 +276,8 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
         while let Some(chunk) = chunks.next().await {
             let mut chunk = chunk.into_iter();
             while chunk.len() > 0 {
-                let room = self.shared.store.wait_for_room().await;
-                room.map_err(io::Error::other)?;
+                let space = self.shared.store.wait_for_room().await;
+                space.map_err(io::Error::other)?;
                 self.apply_chunk(&mut chunk).await?;
             }
         }
@@ -296,7 +297,7 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
         tracing::info!(group = self.group_id, index, "installing a snapshot");
         let shared = self.shared.clone();
         let expected = meta.last_log_id;
-        // The switch waits for the disk; it must not hold a thread that serves requests.
+        // Switching to the snapshot waits for the disk, so it runs on a blocking thread.
         let loaded = tokio::task::spawn_blocking(move || shared.install(snapshot, expected))
             .await
             .map_err(io::Error::other)?;
@@ -314,7 +315,7 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
     }
 }
 
-/// The applied mark, decoded.
+/// The applied position and the membership, as stored with the state.
 #[derive(Default)]
 pub(super) struct AppliedRecord {
     pub(super) applied: Option<LogId>,

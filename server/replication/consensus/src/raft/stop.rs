@@ -10,8 +10,8 @@ use super::RaftGroup;
 use futures_util::future::BoxFuture;
 
 impl RaftGroup {
-    /// Stops the consensus of the group on this node. What it gave to the state machine before is done
-    /// still, see [`Self::machine_ended`].
+    /// Stops Raft for this group on this node. The state machine still applies the entries that it was given. See
+    /// [`Self::machine_ended`].
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Err(e) = self.raft.shutdown().await {
@@ -20,26 +20,25 @@ impl RaftGroup {
         })
     }
 
-    /// Waits until the state machine is gone. It ends by itself once the group was shut down and what it had
-    /// been given is done; sooner when the state is closed.
+    /// Waits until the state machine has been dropped. After a shutdown, that happens when it has applied its remaining
+    /// entries, or sooner if the store is closed.
     pub async fn machine_ended(&self) {
         let mut machine = self.machine.clone();
         while machine.changed().await.is_ok() {}
     }
 
-    /// Waits until no snapshot is being received any more. One that is breaks off when the group is shut
-    /// down.
+    /// Waits until no snapshot is being received. A shutdown of the group aborts a running transfer.
     pub async fn receives_nothing(&self) {
         drop(self.receiving.lock().await);
     }
 
-    /// From now on nothing of this group reads the log, which may soon be that of another start of it. The
-    /// group was shut down before.
+    /// Makes all further log reads of this instance fail, because a restarted instance may soon use the log. Call it
+    /// after the shutdown.
     pub fn leave_log(&self) {
         self.log_left.store(true, Ordering::Release);
     }
 
-    /// Resolves with the reason when the group has stopped on this node.
+    /// Waits until the group has stopped on this node, and returns the reason.
     pub(super) async fn has_stopped(&self) -> String {
         let mut leadership = self.leadership();
         let stopped = leadership.wait_for(|now| now.stopped.is_some()).await;

@@ -1,4 +1,4 @@
-//! openraft's own suite on the log and the state machine, and the retry table across a snapshot.
+//! Runs openraft's storage test suite on the log and the state machine, and tests reads of missing entries.
 
 use std::{
     fmt::Debug,
@@ -32,7 +32,7 @@ use super::{
     type_config::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
 };
 
-/// What keeps a store alive during one test.
+/// The log and the directory that must outlive the store in a test.
 struct Kept {
     _log: Log,
     _dir: TempDir,
@@ -57,8 +57,8 @@ fn build(options: StateOptions) -> (Kept, LogStore, GroupStateMachine) {
     (kept, log_store, machine)
 }
 
-/// The state machine for openraft's suite, which applies entries at indexes of its choice: it takes
-/// what is before each for applied.
+/// Adapts the state machine to openraft's suite, which applies entries at arbitrary indexes. It treats all earlier
+/// entries as applied.
 struct Anywhere(GroupStateMachine);
 
 impl RaftStateMachine<TypeConfig> for Anywhere {
@@ -100,8 +100,7 @@ impl RaftStateMachine<TypeConfig> for Anywhere {
     }
 }
 
-/// The log for openraft's suite, which streams past the end of a log. Applying never does, and
-/// [`LogStore`] takes it for a hole.
+/// Adapts the log to openraft's suite, which reads beyond the end of the log. [`LogStore`] would report that as a gap.
 #[derive(Clone)]
 struct UpToItsEnd(LogStore);
 
@@ -217,7 +216,7 @@ async fn openraft_suite_on_sled() {
     Suite::test_all(OnSled).await.unwrap();
 }
 
-/// A log that holds the entries from `first` to `last`, purged before.
+/// Returns a log with the entries from `first` to `last`. Earlier entries are purged.
 async fn log_with(first: u64, last: u64) -> (Kept, LogStore) {
     let (kept, mut store, _) = build(StateOptions {
         engine: Arc::new(MemoryDisk::default()),
@@ -244,13 +243,13 @@ async fn a_stream_of_entries_to_apply_is_whole_or_ends_in_an_error() {
     assert_eq!(to_apply(&mut store, 5..21).await, whole);
     assert_eq!(to_apply(&mut store, 9..9).await, vec![]);
 
-    // Purged in part, purged whole, and past the end.
+    // The ranges are partly purged, completely purged, or beyond the end of the log.
     for (range, due) in [(3..8, 3), (0..4, 0), (4..5, 4), (18..23, 21), (21..22, 21)] {
         let entries = to_apply(&mut store, range.clone()).await;
         let (refused, before) = entries.split_last().unwrap();
         let refused = refused.as_ref().unwrap_err();
         assert!(
-            refused.contains(&format!("entry {due} was to come")),
+            refused.contains(&format!("expected entry {due},")),
             "{refused}"
         );
         assert_eq!(
@@ -259,7 +258,7 @@ async fn a_stream_of_entries_to_apply_is_whole_or_ends_in_an_error() {
             "{range:?}"
         );
     }
-    // What has no end is over where the log is.
+    // An unbounded range ends at the end of the log.
     let open = store.entries_stream(5..).await;
     assert_eq!(open.filter_map(async |entry| entry.ok()).count().await, 16);
 }
@@ -273,6 +272,6 @@ async fn a_read_to_send_begins_where_it_was_asked_to_or_gives_nothing() {
     };
     assert_eq!(read(5, 8).await, [5, 6, 7]);
     assert_eq!(read(19, 30).await, [19, 20]);
-    assert_eq!(read(3, 8).await, [0; 0], "never from behind a hole");
+    assert_eq!(read(3, 8).await, [0; 0], "no entries after a gap");
     assert_eq!(read(0, 4).await, [0; 0]);
 }

@@ -1,8 +1,8 @@
 //! The interface through which consensus sends messages to other nodes.
 //!
-//! The gRPC implementation is in the `transport` module of `holdfast-server`. An implementation owns the connections.
-//! It reconnects by itself, uses separate channels for snapshots and replication, and merges the heartbeats of many
-//! groups into one message.
+//! The gRPC implementation is in the crate `holdfast-transport`. An implementation owns the connections. It reconnects
+//! by itself, uses separate channels for snapshots and replication, and merges the heartbeats of many groups into one
+//! message.
 
 use std::{future::Future, pin::Pin, time::Duration};
 
@@ -20,41 +20,41 @@ pub type BoxStream<T> = Pin<Box<dyn Stream<Item = T> + Send>>;
 /// Why a message got no answer.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TransportError {
-    /// It never left this node: nothing happened at the other end.
+    /// The peer is unreachable. The message was not sent, so it had no effect.
     #[error("node {to} is unreachable: {why}")]
     Unreachable {
         /// Target of the message.
         to: NodeId,
-        /// What the connection said.
+        /// The error of the connection.
         why: String,
     },
-    /// Too much waits for the other node already. It never left this node.
+    /// Too many requests are already queued for the peer. The message was not sent.
     #[error("too many requests wait for node {to}")]
     Overloaded {
         /// Target of the message.
         to: NodeId,
     },
-    /// It may have arrived; its fate is unknown.
+    /// The connection failed after the message was sent. The message may or may not have arrived.
     #[error("the connection to node {to} was lost: {why}")]
     Lost {
         /// Target of the message.
         to: NodeId,
-        /// What the connection said.
+        /// The error of the connection.
         why: String,
     },
-    /// The other node looked at it and refused it whole.
+    /// The peer rejected the message, so it had no effect.
     #[error("node {to} refused: {why}")]
     Refused {
         /// Target of the message.
         to: NodeId,
-        /// Its reason.
+        /// The reason that the peer gave.
         why: String,
     },
 }
 
-/// Messages to other nodes.
+/// Sends Raft messages and forwarded requests to other nodes.
 pub trait PeerTransport: Send + Sync + 'static {
-    /// RequestVote, or Pre-Vote.
+    /// Sends a RequestVote or Pre-Vote message.
     fn vote(
         &self,
         to: NodeId,
@@ -70,7 +70,7 @@ pub trait PeerTransport: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<Result<peer::SurveyMessage, TransportError>>;
 
-    /// TimeoutNow.
+    /// Asks a node to take over the leadership (Raft's TimeoutNow).
     fn transfer_leader(
         &self,
         to: NodeId,
@@ -78,28 +78,28 @@ pub trait PeerTransport: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<Result<peer::TransferLeaderResponse, TransportError>>;
 
-    /// Pipelined AppendEntries: answers come in the order of the requests.
+    /// Opens a stream of pipelined AppendEntries requests. The answers come in the order of the requests.
     fn append(
         &self,
         to: NodeId,
         requests: BoxStream<peer::AppendRequest>,
     ) -> BoxFuture<Result<BoxStream<Result<peer::AppendResponse, TransportError>>, TransportError>>;
 
-    /// One heartbeat; the transport merges those that are under way at the same time.
+    /// Sends one heartbeat. The transport merges concurrent heartbeats of different groups into one message.
     fn heartbeat(
         &self,
         to: NodeId,
         request: peer::AppendRequest,
     ) -> BoxFuture<Result<peer::AppendResponse, TransportError>>;
 
-    /// Chunks of a snapshot; acknowledgements tell how far the receiver has got.
+    /// Sends the chunks of a snapshot. The acknowledgements report the receiver's progress.
     fn snapshot(
         &self,
         to: NodeId,
         chunks: BoxStream<peer::SnapshotChunk>,
     ) -> BoxFuture<Result<BoxStream<Result<peer::SnapshotAck, TransportError>>, TransportError>>;
 
-    /// A write or a read-index question for the node that leads the group.
+    /// Forwards a write, a read-index request or a lease query to another replica of the group.
     fn forward(
         &self,
         to: NodeId,

@@ -11,14 +11,14 @@ pub use holdfast_detector::NodeId;
 /// Id of a Raft group.
 pub type GroupId = u64;
 
-/// What membership entries say of a voter.
+/// The zone and the addresses of a member, as stored in membership entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voter {
     /// Failure domain of the node.
     pub zone: String,
-    /// Where other nodes reach it.
+    /// The URL at which other nodes reach the member.
     pub peer_url: String,
-    /// Where clients reach it.
+    /// The URL at which clients reach the member.
     pub client_url: String,
 }
 
@@ -30,8 +30,8 @@ impl fmt::Display for Voter {
 
 /// Application data of a log entry: an encoded `holdfast.command.v1.Command`, which may be a batch of them.
 ///
-/// It stays encoded on its way through the log and over the wire, so the bytes that the client's
-/// node produced are the ones every replica decodes.
+/// The command stays encoded in the log and on the wire. So every replica decodes exactly the bytes that the client's
+/// node produced.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal(pub Bytes);
 
@@ -47,12 +47,12 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What applying an entry gave: the answers of its commands in order, none for other entries.
+/// The result of applying an entry: the answers of its commands, in order. Empty for blank and membership entries.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outcome(pub Vec<Answer>);
 
-// openraft asks for serde on responses that its own RPC types could carry; outcomes never travel
-// that way, so the protobuf encoding is wrapped as bytes.
+// openraft requires serde for this type, but Holdfast never sends it through serde. So the implementation simply wraps
+// the protobuf encoding.
 impl Serialize for Outcome {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.0.iter().map(prost::Message::encode_to_vec))
@@ -73,7 +73,7 @@ impl<'de> Deserialize<'de> for Outcome {
 }
 
 openraft::declare_raft_types!(
-    /// Types of every Holdfast group. One leader per term, as etcd's `raft_term` means.
+    /// The openraft types of every Holdfast group. Each term has at most one leader, as etcd's `raft_term` requires.
     pub TypeConfig:
         D = Proposal,
         R = Outcome,

@@ -13,7 +13,7 @@ pub(super) fn voters_of(membership: &Membership) -> Voters {
 }
 
 impl RaftGroup {
-    /// The voters of the present membership.
+    /// Returns the voters of the current membership.
     pub fn voters(&self) -> Voters {
         let metrics = self.raft.metrics();
         voters_of(metrics.borrow_watched().membership_config.membership())

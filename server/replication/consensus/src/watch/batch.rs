@@ -12,7 +12,7 @@ use crate::limits::watch as limits;
 /// Field number of `Event.prev_kv`. It is the last field, so an event without it is a prefix of the event with it.
 const PREV_KV_FIELD: u32 = 3;
 
-/// Whether a change is watched, and how.
+/// Whether any watch needs a change, and whether it needs the previous version of the key too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Interest {
     None,
@@ -33,7 +33,7 @@ pub(super) struct Batch {
     pub too_large: bool,
 }
 
-/// One event: where its parts are in [`Batch::bytes`].
+/// One event of a batch: its revision, and the offsets of its parts in [`Batch::bytes`].
 #[derive(Clone, Copy)]
 pub(super) struct Entry {
     pub revision: i64,
@@ -100,7 +100,8 @@ impl Builder {
 }
 
 impl Batch {
-    /// Reads the revisions `from..=to`, or the first of them that fit the limits. May block on the disk.
+    /// Reads the watched events of the revisions `from..=to`. Stops after an earlier revision if the batch is full. May
+    /// block on the disk.
     pub fn read<R: Reader>(
         reader: &R,
         from: i64,
@@ -132,7 +133,7 @@ impl Batch {
         Ok(builder.finish(first, to, too_large))
     }
 
-    /// The memory that it takes.
+    /// Returns the bytes of memory that the batch takes.
     pub fn size(&self) -> usize {
         size_of::<Batch>() + self.bytes.len() + size_of_val(&self.events[..])
     }
@@ -155,7 +156,7 @@ struct Run {
     end: usize,
 }
 
-/// The events for one watch, in order. It refers to batches and copies nothing.
+/// The events for one watch, in order. It refers to shared batches instead of copying the events.
 #[derive(Clone, Default)]
 pub struct Selection {
     runs: VecDeque<Run>,
@@ -163,7 +164,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Events that another node has selected.
+    /// Wraps events that were relayed from another node.
     pub fn of(events: Vec<Event>) -> Self {
         let mut builder = Builder::default();
         events.into_iter().for_each(|event| builder.push(event));
@@ -186,12 +187,12 @@ impl Selection {
         }
     }
 
-    /// Whether it has no event.
+    /// Returns whether the selection has no event.
     pub fn is_empty(&self) -> bool {
         self.runs.is_empty()
     }
 
-    /// The encoded `Event` messages.
+    /// Returns the encoded `Event` messages, in order.
     pub fn messages(&self) -> impl Iterator<Item = &[u8]> {
         self.runs.iter().flat_map(|run| {
             let events = run.batch.events[run.start..run.end].iter();

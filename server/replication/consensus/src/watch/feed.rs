@@ -1,8 +1,8 @@
 //! Serves the watches of one stream from the local replica.
 //!
-//! A watch reads either the hub's ring or the history in the store. It starts in the history if it
-//! begins in the past, and returns there if the ring has moved on. It changes to the ring when it
-//! has read the history up to the published revision.
+//! A watch reads either the hub's ring of recent events or the history in the store. It starts in the history if its
+//! start revision is in the past. It returns there if the ring has dropped events that it needs. It switches to the
+//! ring when it has read the history up to the published revision.
 
 use std::{
     collections::BTreeMap,
@@ -22,34 +22,35 @@ use super::{
 };
 use crate::limits::watch as limits;
 
-/// The store could not be read. The positions of the watches are still right.
+/// The error after a failed read of the store. No watch has skipped an event, so the watches can continue elsewhere.
 pub type HistoryError = mvcc::StateError<StateError>;
 
-/// What a stream must tell its client.
+/// A message that a watch stream must send to its client.
 pub enum Update {
-    /// A watch has got all its events up to `through`. Without events, this is a progress notification.
+    /// The next events of a watch, complete up to the revision `through`. Without events, this is a progress
+    /// notification.
     Events {
-        /// The watch.
+        /// The id of the watch within its stream.
         id: i64,
-        /// Not before the last event.
+        /// The revision up to which the watch now has all events. It is at least the revision of the last event.
         through: i64,
-        /// Those that it had not got before.
+        /// The new events, in order.
         events: Selection,
     },
-    /// The answer to one progress request: all watches have got their events up to this revision.
+    /// The answer to one progress request: all watches of the stream have received their events up to this revision.
     Progress(i64),
     /// A watch has ended, because its next events cannot be delivered.
     Compacted {
-        /// The watch.
+        /// The id of the watch within its stream.
         id: i64,
         /// The first revision from which a new watch can start.
         compact_revision: i64,
-        /// Empty if a compaction was the cause.
+        /// Why the watch has ended. Empty if a compaction was the cause.
         reason: String,
     },
 }
 
-/// Limits the CPU time that all feeds of a node spend on history.
+/// Limits the CPU time that all watch streams of a node spend on reading past events from the store.
 #[derive(Clone)]
 pub struct HistoryReads(Arc<Semaphore>);
 
@@ -59,7 +60,7 @@ impl Default for HistoryReads {
     }
 }
 
-/// Keeps a turn for as long again as its read took.
+/// Holds the permit of a history read for as long again as the read took. That halves the CPU time of history reads.
 fn pause(turn: OwnedSemaphorePermit, took: Duration) {
     if took >= limits::WATCH_PAUSE_MIN {
         tokio::spawn(async move {
@@ -69,23 +70,23 @@ fn pause(turn: OwnedSemaphorePermit, took: Duration) {
     }
 }
 
-/// The watches of one stream on this node. Every watch is subscribed at the hub.
+/// Delivers events to the watches of one stream, from the local replica. Every watch is subscribed at the hub.
 pub struct Feed {
     hub: Arc<Hub>,
     id: FeedId,
     wake: Arc<Notify>,
     history_reads: HistoryReads,
-    /// Shared only with a blocking thread that this feed waits for.
+    /// The watches of the stream. The lock is shared only with a blocking task that this feed awaits.
     watches: Arc<parking_lot::Mutex<Watches>>,
-    /// Progress requests without an answer.
+    /// The number of progress requests that are not answered yet.
     progress_requests: usize,
-    /// Their answer must not be lower.
+    /// The lowest revision with which the pending progress requests may be answered.
     progress_target: i64,
     notifications_due: bool,
 }
 
 impl Feed {
-    /// A feed without watches.
+    /// Creates a feed without watches, and registers it at the hub.
     pub fn new(hub: Arc<Hub>, history_reads: HistoryReads) -> Self {
         let wake = Arc::new(Notify::new());
         Feed {
@@ -100,14 +101,14 @@ impl Feed {
         }
     }
 
-    /// The published revision.
+    /// Returns the current revision of the local replica.
     pub fn revision(&self) -> i64 {
         self.hub.shared.read().0.revisions.current
     }
 
     /// Adds a watch under an id that is not in use.
     pub fn add(&mut self, id: i64, watch: Watch) {
-        // Subscribe first. Then the ring has every revision after the one that is read here.
+        // Subscribe before reading the revision. The ring then has the watch's events of all later revisions.
         self.hub.subscribe(self.id, &watch);
         let source = if watch.next > self.revision() {
             Source::Ring
@@ -133,13 +134,13 @@ impl Feed {
         self.wake.notify_one();
     }
 
-    /// Asks for a progress notification of each watch that wants them and got no event since the last call.
+    /// Requests a progress notification for each watch that has `progress_notify` and got no event since the last call.
     pub fn notify_progress(&mut self) {
         self.notifications_due = true;
         self.wake.notify_one();
     }
 
-    /// The watches with their positions, to go on elsewhere.
+    /// Returns the watches with their next revisions, so that they can continue on another replica.
     pub fn into_watches(self) -> BTreeMap<i64, Watch> {
         let from = self.hub.unread(self.id).from;
         let mut watches = self.watches.lock();
@@ -148,19 +149,21 @@ impl Feed {
         slots.map(|(id, slot)| (*id, slot.watch.clone())).collect()
     }
 
-    /// Waits until [`Self::updates`] may have something. Safe to cancel.
+    /// Waits until [`Self::updates`] may have new updates. Safe to cancel.
     pub async fn ready(&self) {
         self.wake.notified().await;
     }
 
-    /// Takes one bounded step. If it is cancelled, the feed must not be used again.
+    /// Returns the next updates, after a bounded amount of work. If the future is cancelled, the feed must not be used
+    /// again.
     pub async fn updates(&mut self) -> Result<Vec<Update>, HistoryError> {
         let mut updates = Vec::new();
-        // History comes second. A watch that it hands over to the ring must not be behind the ring's position.
+        // Read the ring before the history. A watch that then switches from the history to the ring is not behind the
+        // ring's position.
         let through = self.read_ring(&mut updates).await;
         if !self.watches.lock().behind.is_empty()
             && let Err(error) = self.read_history(&mut updates).await
-            // What the ring gave must be delivered. The error comes again in the next step.
+            // Events from the ring must be delivered first. The next call meets the error again.
             && updates.is_empty()
         {
             return Err(error);
@@ -176,7 +179,8 @@ impl Feed {
         Ok(updates)
     }
 
-    /// Returns the revision up to which the watches that read the ring have all their events.
+    /// Adds the unread events of the ring to `updates`. Returns the revision up to which the watches that read the ring
+    /// are complete.
     async fn read_ring(&mut self, updates: &mut Vec<Update>) -> i64 {
         let unread = self.hub.unread(self.id);
         let (from, to) = (unread.from, unread.through);
@@ -222,7 +226,7 @@ impl Feed {
         let read = self.blocking(move |watches| {
             let batch = Arc::new(Batch::read(&view, from, current, |change| {
                 let interest = watches.interest_in_history(change);
-                // The versions before the compact revision are gone.
+                // Events up to the compact revision get no `prev_kv`, because the earlier versions are compacted.
                 if change.revision.main > compact {
                     interest
                 } else {
@@ -253,7 +257,8 @@ impl Feed {
         Ok(())
     }
 
-    /// Ends the watches in the history for which `ends` holds, given their next revision and their last match.
+    /// Ends each watch that reads history and satisfies `ends`. Its arguments are the watch's next revision and the
+    /// last revision that matched its range.
     fn end_watches(
         &mut self,
         compact_revision: i64,
@@ -292,7 +297,8 @@ impl Feed {
             return;
         }
         if through >= self.progress_target {
-            // Clients resume after the revision of the answer. So it must not be before the position of any watch.
+            // Clients resume after the revision of the answer. So that revision must not be before the position of any
+            // watch.
             let watches = self.watches.lock();
             let positions = watches.slots.values().map(|slot| slot.watch.next - 1);
             self.progress_target = positions.fold(self.progress_target, i64::max);
@@ -305,7 +311,7 @@ impl Feed {
         }
     }
 
-    /// Works on the watches on a thread that may block.
+    /// Runs `work` on the watches, on a blocking thread.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Watches) -> T + Send + 'static,
@@ -342,7 +348,8 @@ impl Drop for Feed {
             }
             hub.leave(id);
         };
-        // A cancelled step may still hold the watches, and wait for the disk.
+        // The blocking task of a cancelled `updates` call may still hold the lock of the watches while it waits for the
+        // disk.
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) if Arc::strong_count(&self.watches) > 2 => {
                 drop(runtime.spawn_blocking(leave))

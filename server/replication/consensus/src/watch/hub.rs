@@ -1,8 +1,8 @@
 //! Follows the revisions of one group, and keeps the latest watched events in a ring.
 //!
-//! The hub reads each new revision from the store once, usually from the memory table. It wakes
-//! only the feeds that watch a changed key. Its pin holds garbage collection back, so a compaction
-//! does not end a watch that keeps up.
+//! The hub reads each new revision from the store once, usually from the memory table. It wakes only the feeds that
+//! watch a changed key. A feed serves the watches of one stream. The hub's pin delays garbage collection, so a
+//! compaction does not end a watch that keeps up.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -24,12 +24,12 @@ use crate::{
     raft::{Pin, SharedState},
 };
 
-/// Holds the hub of a group while any feed uses it.
+/// Holds the watch hub of a group for as long as any watch stream uses it.
 #[derive(Default)]
 pub struct HubSlot(Mutex<Weak<Hub>>);
 
 impl HubSlot {
-    /// The hub of the group with this state. Starts it if there is none.
+    /// Returns the group's watch hub. Starts it if none is running.
     pub fn get(&self, shared: &Arc<SharedState>) -> Arc<Hub> {
         let mut slot = self.0.lock();
         slot.upgrade().unwrap_or_else(|| {
@@ -40,7 +40,7 @@ impl HubSlot {
     }
 }
 
-/// The recent events of one group, for all its feeds.
+/// Reads each new revision of a group once, and keeps the recent watched events for all watch streams.
 pub struct Hub {
     pub(super) shared: Arc<SharedState>,
     /// No other lock is taken while this one is held.
@@ -51,6 +51,8 @@ pub struct Hub {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct FeedId(u64);
 
+/// The ring of recent events, and the subscriptions and positions of all feeds.
+///
 /// - `ring` has every event of the revisions `oldest..=through` that was watched when it was published.
 /// - Every feed in `index` is in `feeds`.
 #[derive(Default)]
@@ -69,18 +71,18 @@ struct State {
 }
 
 struct Position {
-    /// No event before this revision is left for the feed. `None` if none is left at all.
+    /// The lowest revision that may have an unread event for the feed. `None` if the feed has no unread event.
     needs: Option<i64>,
     /// The last revision with an event for the feed.
     last: i64,
     wake: Arc<Notify>,
 }
 
-/// What a feed has not read yet: the revisions `from..=through`.
+/// The revisions `from..=through` that a feed has not read yet.
 pub(super) struct Unread {
     pub from: i64,
     pub through: i64,
-    /// `None` if the ring no longer has them.
+    /// The batches with the events of these revisions. `None` if the ring has already dropped some of them.
     pub batches: Option<Vec<Arc<Batch>>>,
 }
 
@@ -118,7 +120,7 @@ impl Hub {
         state.waiting.remove(&feed);
     }
 
-    /// The ring will have the watch's events of all revisions that are published after this call.
+    /// Subscribes a watch. The ring will have its events of all revisions that are published after this call.
     pub(super) fn subscribe(&self, feed: FeedId, watch: &Watch) {
         let subscription = (feed, watch.interest());
         self.state.lock().index.insert(&watch.range, subscription);
@@ -139,7 +141,7 @@ impl Hub {
         }
     }
 
-    /// The next part of what the feed has not read. It stays unread until [`Self::advance`].
+    /// Returns the next unread revisions of a feed. They stay unread until [`Self::advance`] is called.
     pub(super) fn unread(&self, feed: FeedId) -> Unread {
         let mut state = self.state.lock();
         let mut through = state.through;
@@ -165,7 +167,7 @@ impl Hub {
         }
     }
 
-    /// The feed has read all revisions up to `through`. It is woken again if more is left.
+    /// Records that the feed has read all revisions up to `through`. Wakes the feed again if it has more unread events.
     pub(super) fn advance(&self, feed: FeedId, through: i64) {
         let mut state = self.state.lock();
         let in_ring = state.through;
@@ -189,7 +191,7 @@ impl State {
         self.feeds.get_mut(&feed).expect("the feed has joined")
     }
 
-    /// Notes a change for the feeds that watch it.
+    /// Marks a change as unread for the feeds that watch its key. Returns how much of the change their watches need.
     fn mark(&mut self, change: &Change) -> Interest {
         let mut most = Interest::None;
         let watches = self.index.for_each_match(&change.key, |(feed, interest)| {
@@ -205,8 +207,8 @@ impl State {
         most
     }
 
-    /// How long the next revisions should gather. A response costs more than an event in it, so with many
-    /// watchers of one key, one response for each write would leave little time for the writes.
+    /// Returns how long the hub should collect further revisions before it reads them. A response costs more than an
+    /// event in it. With many watchers of one key, one response per write would leave little CPU time for the writes.
     fn take_pause(&mut self) -> Duration {
         let pause = limits::WATCH_PAUSE_PER_WATCH * std::mem::take(&mut self.fan_out);
         pause.min(limits::WATCH_PAUSE_MAX)
@@ -226,7 +228,7 @@ impl State {
         }
     }
 
-    /// Goes on after `to` without having read it. Every feed looks for these revisions in the store.
+    /// Skips the revisions up to `to` without reading them. Every feed must then read them from the store itself.
     fn skip(&mut self, to: i64) {
         let from = self.through + 1;
         self.through = to;
@@ -244,7 +246,8 @@ impl State {
         self.oldest = self.through + 1;
     }
 
-    /// The oldest batch does not count against the limit. So even a very large revision is shared by all feeds.
+    /// Drops the oldest batches while the ring is too large or too old. The oldest batch does not count against the
+    /// size limit, so all feeds can share even a very large revision.
     fn evict(&mut self) {
         while let Some((added, batch)) = self.ring.front()
             && (self.ring_bytes - batch.size() > limits::WATCH_RING_BYTES_MAX
@@ -257,7 +260,8 @@ impl State {
     }
 }
 
-/// Moves each published revision into the ring. `_pin` is never after the last revision that was read.
+/// Reads each published revision into the ring. `_pin` keeps garbage collection from removing revisions that are not
+/// read yet.
 async fn follow(shared: Arc<SharedState>, state: Arc<Mutex<State>>, mut _pin: Pin) {
     let mut published = shared.watch();
     loop {
@@ -284,7 +288,8 @@ async fn follow(shared: Arc<SharedState>, state: Arc<Mutex<State>>, mut _pin: Pi
                 state.lock().push(batch);
                 through
             }
-            // A snapshot has replaced the history, or the store has failed. The feeds find out which.
+            // A snapshot has replaced the history, or the store has failed. Each feed finds out which when it reads the
+            // store.
             _ => {
                 state.lock().skip(to);
                 to

@@ -1,26 +1,27 @@
-//! Finds the ranges that contain a key, in a time that does not depend on how many others there are.
+//! Finds the watched ranges that contain a key, without visiting all the other ranges.
 
 use std::{collections::HashMap, ops::Range};
 
 use bytes::Bytes;
 use interavl::IntervalTree;
 
-/// Keys as etcd names them: an empty `end` means `key` alone, and a zero byte means all keys from `key` on.
+/// A range of keys in etcd's notation. An empty `end` means `key` alone. An `end` of one zero byte means all keys from
+/// `key` on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyRange {
-    /// The first key.
+    /// The first key of the range (inclusive).
     pub key: Bytes,
-    /// The key after the last.
+    /// The end of the range (exclusive).
     pub end: Bytes,
 }
 
 impl KeyRange {
-    /// Whether no key can be in it.
+    /// Returns whether the range can contain no key.
     pub fn is_empty(&self) -> bool {
         self.interval().is_some_and(|interval| interval.is_empty())
     }
 
-    /// `None` for a single key.
+    /// Returns the range as an interval, or `None` for a single key.
     fn interval(&self) -> Option<Range<Point>> {
         let end = match &self.end[..] {
             [] => return None,
@@ -31,7 +32,7 @@ impl KeyRange {
     }
 }
 
-/// A place between keys.
+/// An endpoint of an interval: just before a key, just after a key, or after all keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Point {
     Beside { key: Bytes, after: bool },
@@ -69,7 +70,7 @@ impl<V> Default for RangeIndex<V> {
 }
 
 impl<V: Copy + Ord> RangeIndex<V> {
-    /// `range` must not be empty.
+    /// Adds a value for `range`, which must not be empty.
     pub fn insert(&mut self, range: &KeyRange, value: V) {
         if let Some(values) = self.values(range) {
             match values.binary_search_by_key(&value, |(value, _)| *value) {
@@ -101,7 +102,8 @@ impl<V: Copy + Ord> RangeIndex<V> {
         }
     }
 
-    /// Calls `each` with the values of all ranges that contain `key`. Returns how often they were inserted.
+    /// Calls `each` with the values of all ranges that contain `key`. Returns the total number of insertions of these
+    /// values.
     pub fn for_each_match(&self, key: &Bytes, mut each: impl FnMut(V)) -> u32 {
         let mut insertions = 0;
         let around = Point::before(key)..Point::after(key);

@@ -13,20 +13,20 @@ use super::{
 };
 use crate::limits::watch as limits;
 
-/// What a client watches, and how far it has got.
+/// One watch of a client: its key range, its options and its next revision.
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
-    /// Not empty.
+    /// The watched keys. The range is never empty.
     pub range: KeyRange,
-    /// No event before this revision is left to deliver.
+    /// The lowest revision whose events may still have to be delivered.
     pub next: i64,
-    /// Leave puts out.
+    /// Omit put events.
     pub no_put: bool,
-    /// Leave deletions out.
+    /// Omit delete events.
     pub no_delete: bool,
     /// Add the previous version of the key to each event.
     pub prev_kv: bool,
-    /// Report the progress from time to time while there are no events.
+    /// Send progress notifications at intervals while there are no events.
     pub progress_notify: bool,
 }
 
@@ -40,7 +40,7 @@ impl Watch {
     }
 }
 
-/// Where a watch gets its events.
+/// Where a watch gets its events: from the hub's ring of recent events, or from the history in the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     Ring,
@@ -50,16 +50,18 @@ pub(super) enum Source {
 pub(super) struct Slot {
     pub watch: Watch,
     pub source: Source,
-    /// It got no event since the last round of progress notifications.
+    /// The watch has received no event since the last round of progress notifications.
     pub is_quiet: bool,
-    /// The last revision of history that had a change in its range.
+    /// The last revision in which a read of the history found a change in the watch's range.
     pub last_match: i64,
     selected: Selection,
 }
 
+/// The watches of one stream, indexed by key range.
+///
 /// - `index` has exactly the ranges of `slots`.
 /// - `behind` has exactly the ids of the slots whose source is the history.
-/// - For the other slots, `next` is only a lower bound. The hub has their position, so idle ones cost nothing.
+/// - For the other slots, `next` is only a lower bound. The hub has their position, so idle watches cost nothing.
 #[derive(Default)]
 pub(super) struct Watches {
     pub slots: BTreeMap<i64, Slot>,
@@ -91,12 +93,13 @@ impl Watches {
         Some(slot.watch)
     }
 
-    /// The watches that read history.
+    /// Returns the watches that read past events from the store.
     pub fn behind(&self) -> impl Iterator<Item = (i64, &Slot)> {
         self.behind.iter().map(|id| (*id, &self.slots[id]))
     }
 
-    /// The ring has lost the revisions from `from` on. The watches that read it turn to the history.
+    /// Switches all watches from the ring to the history in the store, because the ring has dropped the revision
+    /// `from`.
     pub fn fall_behind(&mut self, from: i64) {
         for (id, slot) in &mut self.slots {
             if slot.source == Source::Ring {
@@ -107,7 +110,7 @@ impl Watches {
         }
     }
 
-    /// The watches that read history have everything up to `through`, and go on with `source`.
+    /// Records that the watches that read history have all events up to `through`. They continue with `source`.
     pub fn advance_behind(&mut self, through: i64, source: Source) {
         for id in &self.behind {
             let slot = self.slots.get_mut(id).expect("the watch exists");
@@ -119,7 +122,7 @@ impl Watches {
         }
     }
 
-    /// What the watches that read history need of a change.
+    /// Returns how much of a change the watches that read history need.
     pub fn interest_in_history(&mut self, change: &Change) -> Interest {
         let mut most = Interest::None;
         self.index.for_each_match(&change.key, |id| {
@@ -134,7 +137,7 @@ impl Watches {
 
     /// Selects the events of the revisions `from..=through` for the watches with this source.
     ///
-    /// Returns the last revision that it has covered, and the events by watch.
+    /// Returns the last revision that was covered, and the events of each watch.
     pub fn select(
         &mut self,
         source: Source,

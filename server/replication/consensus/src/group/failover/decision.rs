@@ -1,6 +1,7 @@
 //! Decides from the answers to a poll whether a group has a leader, and if not, whether this voter campaigns.
 //!
-//! A vote for a leader is a lease that other voters must respect. The lease is *void* in two cases:
+//! A vote for a leader gives it a leader lease, during which the voter elects no other node. Failover treats that lease
+//! as *void* in two cases:
 //!
 //! - A majority of the voters suspects that the leader has failed.
 //! - The leader reports that it does not lead in that term, or that it stays out of the cluster.
@@ -12,37 +13,37 @@ use std::collections::BTreeMap;
 
 use crate::raft::{ElectionState, GroupId, NodeId, Voters};
 
-/// What a poll says of a group.
+/// The conclusion from polling the voters of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// This node leads, with a quorum, or says so.
+    /// The given node reports that it is the leader and has a quorum.
     Led(NodeId),
     /// Too few voters answered.
     NoQuorum,
-    /// Voters follow this node, and nothing proves that it does not lead.
+    /// Voters follow the given node, and there is no evidence that it has lost the leadership.
     Held(NodeId),
-    /// A voter cast its vote for a candidate a moment ago.
+    /// A voter has just voted for a candidate.
     ElectionUnderWay,
-    /// The votes would go to others, whose logs are longer.
+    /// This voter cannot win an election, because too many others have longer logs.
     Behind,
-    /// This voter can win, after as many others have had their turn.
+    /// This voter can win an election. It campaigns after the better candidates have had their turns.
     Stand {
-        /// Voters that are better placed.
+        /// The number of voters that are better candidates.
         rank: usize,
     },
 }
 
-/// The answers to a poll of one group, that of this voter among them.
+/// The answers to a poll of one group, including this voter's own state.
 pub(super) struct Answers<'a> {
     pub(super) group: GroupId,
     pub(super) me: NodeId,
     pub(super) voters: &'a Voters,
-    /// Who should lead first, by placement; empty where placement does not know.
+    /// The voters, in the order in which placement prefers them as leader. Empty if placement has set no order.
     pub(super) order: &'a [NodeId],
     pub(super) elections: &'a BTreeMap<NodeId, ElectionState>,
-    /// Whether a leadership binds nobody any more: that of a node in a term.
+    /// Returns whether the given leader of the given term has failed, so that its leader lease can be ignored.
     pub(super) is_dead: &'a dyn Fn(NodeId, u64) -> bool,
-    /// Whether a node is so sick that others should lead.
+    /// Returns whether a node is stalled or suspected, so that other nodes should lead.
     pub(super) is_sick: &'a dyn Fn(NodeId) -> bool,
 }
 
@@ -52,13 +53,13 @@ impl Answers<'_> {
         answered.filter(|(node, _)| self.voters.contains(node))
     }
 
-    /// Whether the voters that gave such an answer form a quorum.
+    /// Returns whether the voters whose answer satisfies `counts` form a quorum.
     fn is_quorum(&self, counts: impl Fn(&ElectionState) -> bool) -> bool {
         let counts = |node| self.elections.get(&node).is_some_and(&counts);
         self.voters.is_quorum(counts)
     }
 
-    /// Whether the lease that a vote for `leader` in `term` stands for binds nobody.
+    /// Returns whether voters may ignore the leader lease of `leader` in `term`.
     fn is_void(&self, leader: NodeId, term: u64) -> Result<bool, Decision> {
         if (self.is_dead)(leader, term) {
             return Ok(true);
@@ -66,7 +67,7 @@ impl Answers<'_> {
         let Some(own) = self.elections.get(&leader) else {
             return Ok(false);
         };
-        // Its answer may be older than its victory.
+        // The node answered as a candidate, but may have won the election since.
         if own.settling && own.ballot.term == term {
             return Err(Decision::ElectionUnderWay);
         }
@@ -101,9 +102,9 @@ impl Answers<'_> {
         if !self.is_quorum(|election| election.log_end <= mine.log_end) {
             return Decision::Behind;
         }
-        // The longest log first; then whoever knows the latest term, for its campaign is refused by none;
-        // then the order of placement; then each group another voter, so that all lead some and those of a
-        // dead node spread.
+        // Candidates are ranked by: health; the longest log; the highest term, because no voter rejects that candidate
+        // for its term; the order of placement; a hash of the group. The hash spreads the leaderships of a failed node
+        // over the remaining voters.
         let place = |node: NodeId, election: &ElectionState| {
             use std::cmp::Reverse;
             (
@@ -129,7 +130,7 @@ impl Answers<'_> {
     }
 }
 
-/// What all voters draw alike for a voter of a group (the mixer of SplitMix64).
+/// Returns a pseudo-random tie-breaker for a voter of a group. All nodes compute the same value (SplitMix64's mixer).
 fn lot(group: GroupId, node: NodeId) -> u64 {
     let mix = |z: u64| {
         let z = z.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -145,12 +146,12 @@ mod tests {
     use super::*;
     use crate::raft::{Ballot, LogEnd};
 
-    /// A group in which the lower ids draw the lower lots.
+    /// A group id for which the tie-breaker prefers lower node ids.
     const GROUP: GroupId = 101;
 
     const LEADER: NodeId = 3;
 
-    /// A follower of [`LEADER`] in term 5.
+    /// Returns the state of a follower of [`LEADER`] in term 5, whose log ends at `index`.
     fn follower(index: u64) -> ElectionState {
         ElectionState {
             ballot: Ballot {
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_log_stands_first_and_ties_are_drawn() {
+    fn the_longest_log_campaigns_first_and_a_hash_breaks_ties() {
         let answers = [(1, follower(7)), (2, follower(9))];
         assert_eq!(
             decision(2, &answers, &[LEADER]),
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_whom_no_majority_holds_for_dead_is_let_be() {
+    fn a_leader_that_no_majority_suspects_is_not_challenged() {
         let answers = [(1, follower(7)), (2, follower(7))];
         assert_eq!(decision(1, &answers, &[]), Decision::Held(LEADER));
         let leads = ElectionState {
@@ -292,7 +293,7 @@ mod tests {
         };
         let answers = [(1, follower(7)), (LEADER, leads)];
         assert_eq!(decision(1, &answers, &[]), Decision::Led(LEADER));
-        // It hangs or its disk does, and it answers all the same.
+        // The leader is stalled, but still answers the poll.
         let answers = [(1, follower(7)), (2, follower(7)), (LEADER, leads)];
         assert_eq!(
             decision(1, &answers, &[LEADER]),
@@ -301,14 +302,14 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_says_itself_that_it_does_not_lead_is_none() {
+    fn a_leader_that_reports_that_it_does_not_lead_is_replaced() {
         let answers = [(1, follower(7)), (LEADER, follower(7))];
         assert_eq!(decision(1, &answers, &[]), Decision::Stand { rank: 0 });
         assert_eq!(decision(LEADER, &answers, &[]), Decision::Stand { rank: 1 });
-        // Its answer is of an earlier term than the vote for it.
+        // The leader's answer is from an earlier term than the one in which it was elected.
         let before = [(1, follower(7)), (LEADER, voted_for(1, 4, 7))];
         assert_eq!(decision(1, &before, &[]), Decision::Held(LEADER));
-        // It may have won since it answered.
+        // The candidate may have won since it answered.
         let candidate = ElectionState {
             settling: true,
             ..voted_for(LEADER, 5, 7)
@@ -318,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_stands_without_a_majority_of_answers_or_amid_an_election() {
+    fn no_voter_campaigns_without_a_quorum_of_answers_or_during_an_election() {
         assert_eq!(
             decision(1, &[(1, follower(7))], &[LEADER]),
             Decision::NoQuorum
@@ -335,7 +336,7 @@ mod tests {
         assert_eq!(
             decision(1, &settled, &[LEADER]),
             Decision::Stand { rank: 1 },
-            "it knows the later term"
+            "node 2 has the later term"
         );
         assert_eq!(
             decision(2, &settled, &[LEADER]),
@@ -344,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn one_alone_stands_at_once() {
+    fn a_single_voter_campaigns_at_once() {
         let answers = [(1, voted_for(1, 0, 0))];
         assert_eq!(
             decision_with(1, &[1], &answers, &[], &[]),
@@ -353,12 +354,16 @@ mod tests {
     }
 
     #[test]
-    fn whose_disk_hangs_stands_last() {
+    fn a_stalled_voter_campaigns_last() {
         let answers = [(1, follower(9)), (2, follower(9))];
         let of = |me, sick: &[NodeId]| decision_with(me, &[1, 2, 3], &answers, &[LEADER], sick);
         assert_eq!(of(1, &[1]), Decision::Stand { rank: 1 });
         assert_eq!(of(2, &[1]), Decision::Stand { rank: 0 });
-        assert_eq!(of(1, &[1, 2]), Decision::Stand { rank: 0 }, "as all are");
+        assert_eq!(
+            of(1, &[1, 2]),
+            Decision::Stand { rank: 0 },
+            "all are stalled"
+        );
     }
 
     #[test]

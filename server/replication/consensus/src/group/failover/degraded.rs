@@ -23,8 +23,8 @@ use crate::{
     raft::NodeId,
 };
 
-/// When stalls that go on, and suspicions that are young, are to be looked at again.
-pub(super) fn next_look(suspicions: &Suspicions, now: Instant) -> Option<Instant> {
+/// Returns the time of the next failover check, if a node is stalled or a suspicion is recent.
+pub(super) fn next_check(suspicions: &Suspicions, now: Instant) -> Option<Instant> {
     let young = |observer: NodeId, subject: NodeId| {
         let suspicion = suspicions.suspicion(observer, subject);
         suspicion.is_some_and(|suspicion| suspicion.since.elapsed() < 2 * limits::POWERLESS_AFTER)
@@ -35,19 +35,19 @@ pub(super) fn next_look(suspicions: &Suspicions, now: Instant) -> Option<Instant
         let others = suspicions.heard().chain(suspected.iter().copied());
         suspicions.stall(node).is_some() || others.into_iter().any(|other| young(node, other))
     });
-    let next = changes.then(|| now + limits::SICK_LOOK_EVERY);
-    // Clients wait for this node's own hand-over, so it must not wait for the next regular look.
+    let next = changes.then(|| now + limits::STALL_CHECK_EVERY);
+    // Clients are waiting for this node to transfer its leaderships, so check as soon as the transfer is due.
     let stalled = suspicions.stalled(suspicions.me());
     let due = stalled.map(|stall| stall.since + limits::SICK_AFTER);
     next.into_iter().chain(due.filter(|due| *due > now)).min()
 }
 
-/// The stalled part of each peer that was not healthy a moment ago, and when that was last seen.
+/// For each peer that stalled recently: the stalled component, and when the stall was last seen.
 pub(super) type RecentStalls = BTreeMap<NodeId, (Part, Instant)>;
 
 impl Failover {
-    /// What the detector reports, but a peer counts as healthy only a moment after its stall. The stalls of a shared
-    /// disk never end at exactly the same time, and the last node must not be taken for the only sick one.
+    /// Returns the failure detector's reports, with each peer's stall extended by a moment. The stalls of a shared disk
+    /// never end at exactly the same time, and the last node to recover must not look like the only stalled one.
     pub(super) fn suspicions_with_recent_stalls(&self, now: Instant) -> Arc<Suspicions> {
         let mut suspicions = self.suspicions.borrow().clone();
         let mut recent = self.recent_stalls.lock();
@@ -55,7 +55,7 @@ impl Failover {
         recent.retain(|node, (_, seen)| {
             peers.contains(node) && now < *seen + limits::STALL_REMEMBERED
         });
-        // A stall of this age is too long for a healthy node, and too short for a campaign against it.
+        // A stall of this age makes a node unhealthy, but is too short to justify a campaign against it.
         let since = now.checked_sub(limits::WELL_STALL_MAX).unwrap_or(now);
         for node in peers {
             if let Some(stall) = suspicions
@@ -71,7 +71,8 @@ impl Failover {
         suspicions
     }
 
-    /// Logs one line for the node, because a disk degrades hundreds of replicas at once.
+    /// Logs when the node starts or stops having degraded replicas. One line covers the node, because a stalled disk
+    /// degrades hundreds of replicas at once.
     pub(super) fn log_degraded(&self, replicas: usize) {
         match (
             self.was_degraded.swap(replicas > 0, Ordering::Relaxed),
@@ -86,7 +87,7 @@ impl Failover {
         }
     }
 
-    /// Hands the leadership of a group over if this node leads it and is sick.
+    /// Transfers the leadership of a group if this node leads it and has stalled.
     pub(super) fn hand_over_if_sick(
         self: &Arc<Self>,
         watched: &mut Watched,
@@ -105,18 +106,19 @@ impl Failover {
             let Ok(_place) = failover.hand_overs.acquire().await else {
                 return;
             };
-            // Hundreds of groups can wait here. Meanwhile the stall may end, or the target may stall too.
+            // Check again, because hundreds of groups can queue for a permit. Meanwhile the stall may have ended, or
+            // the target may have stalled too.
             let now = Instant::now();
             let suspicions = failover.suspicions_with_recent_stalls(now);
             let Some((part, target)) = failover.needed_transfer(&group, &suspicions, now) else {
                 return;
             };
             let deadline = now + limits::SICK_OVERDUE_AFTER - limits::SICK_AFTER;
-            tell(&group, part, group.hand_over(Some(target), deadline).await);
+            log_transfer(&group, part, group.hand_over(Some(target), deadline).await);
         });
     }
 
-    /// The stalled part of this node, and the healthy voter that should lead in its place.
+    /// Returns the stalled component of this node and the healthy voter that should take over, if a transfer is needed.
     fn needed_transfer(
         &self,
         group: &Group,
@@ -137,29 +139,29 @@ impl Failover {
     }
 }
 
-fn tell(group: &Group, part: Part, done: Result<NodeId, HandOverError>) {
+fn log_transfer(group: &Group, part: Part, done: Result<NodeId, HandOverError>) {
     let group = group.id();
     match done {
         Ok(leader) => tracing::warn!(
             group,
             leader,
             ?part,
-            "leadership handed over, because a part of this node does not get on"
+            "leadership handed over, because a part of this node does not get on (it has stalled)"
         ),
         Err(HandOverError::NotLeader(_)) => {}
         Err(error) => tracing::warn!(
             group,
             ?part,
             %error,
-            "a part of this node does not get on, and the leadership was not handed over"
+            "a part of this node does not get on (it has stalled), and the leadership was not handed over"
         ),
     }
 }
 
-/// Checked by the compiler: a stall is told before it counts, and there is time to hand over.
+/// Checks at compile time that a stall is noticed before a transfer is due, and that the transfer has time to finish.
 const _: () = {
     assert!(limits::WELL_STALL_MAX.as_millis() < limits::SICK_AFTER.as_millis());
     assert!(limits::DEGRADED_AFTER_STALL.as_millis() < limits::SICK_AFTER.as_millis());
     assert!(limits::SICK_AFTER.as_millis() < limits::SICK_OVERDUE_AFTER.as_millis());
-    assert!(Duration::ZERO.as_millis() < limits::SICK_LOOK_EVERY.as_millis());
+    assert!(Duration::ZERO.as_millis() < limits::STALL_CHECK_EVERY.as_millis());
 };

@@ -33,24 +33,24 @@ pub(super) struct Asked {
     pub(super) cause: Cause,
 }
 
-/// What the voters said.
+/// The voters' answers to one poll, for all groups.
 #[derive(Default)]
-struct Told {
+struct PollAnswers {
     elections: BTreeMap<GroupId, BTreeMap<NodeId, ElectionState>>,
-    /// Whom each of those that answered holds for dead.
+    /// For each node that answered: the nodes that it suspects.
     suspects: BTreeMap<NodeId, BTreeSet<NodeId>>,
-    /// Those that stay out of the cluster, and lead nothing.
+    /// The nodes that answered that they stay out of the cluster. They lead no group.
     out: BTreeSet<NodeId>,
 }
 
 impl Failover {
-    /// Where this node stands in the groups that a peer asks about, as far as it votes in them.
+    /// Answers a peer's poll with this node's election state in each requested group that runs on this node.
     pub fn answer(&self, from: NodeId, request: &peer::SurveyMessage) -> peer::SurveyMessage {
         let suspicions = self.suspicions.borrow().clone();
         let mut elections = Vec::new();
         {
             let mut groups = self.groups.lock();
-            for asked in request.standings.iter().take(limits::SURVEY_GROUPS_MAX) {
+            for asked in request.standings.iter().take(limits::POLL_GROUPS_MAX) {
                 let Some(watched) = groups.get_mut(&asked.group_id) else {
                     continue;
                 };
@@ -62,15 +62,15 @@ impl Failover {
                 let Ok(theirs) = ElectionState::from_wire(asked) else {
                     continue;
                 };
-                watched.told.insert(from, theirs);
+                watched.peer_states.insert(from, theirs);
                 let follows = mine.ballot.committed && mine.ballot.node == from;
                 if follows && !theirs.leads && theirs.ballot.term >= mine.ballot.term {
                     watched.resigned = Some((mine.ballot.term, Instant::now()));
                 }
             }
         }
-        // Whoever asks has a reason, which may be one for this node too.
-        self.stirred.notify_one();
+        // The peer suspects a leader. Check at once whether this node should suspect it too.
+        self.wake.notify_one();
         peer::SurveyMessage {
             standings: elections,
             suspects: suspects(&suspicions),
@@ -78,7 +78,7 @@ impl Failover {
         }
     }
 
-    /// Asks all voters of these groups that are not held for dead, then has the best placed stand.
+    /// Polls all reachable voters of these groups. Then campaigns in the groups where this node is the best candidate.
     pub(super) async fn poll(self: Arc<Self>, asked: Vec<Asked>) {
         let suspicions = self.suspicions.borrow().clone();
         let mut peers: BTreeMap<NodeId, Vec<peer::Standing>> = BTreeMap::new();
@@ -95,31 +95,32 @@ impl Failover {
             async move { (node, failover.ask(node, elections, suspects).await) }
         });
         let answers = join_all(answers).await;
-        let mut told = Told::default();
+        let mut polled = PollAnswers::default();
         for (node, messages) in answers {
             for message in messages {
                 if message.stays_out {
-                    told.out.insert(node);
+                    polled.out.insert(node);
                     continue;
                 }
-                told.suspects
+                polled
+                    .suspects
                     .insert(node, message.suspects.into_iter().collect());
                 for wire in &message.standings {
                     if let Ok(election) = ElectionState::from_wire(wire) {
-                        let of_group = told.elections.entry(wire.group_id).or_default();
+                        let of_group = polled.elections.entry(wire.group_id).or_default();
                         of_group.insert(node, election);
                     }
                 }
             }
         }
-        let election = self.conclude(asked, &mut told);
+        let election = self.conclude(asked, &mut polled);
         for group in election {
-            tokio::spawn(self.clone().stand(group));
+            tokio::spawn(self.clone().run_campaign(group));
         }
-        self.stirred.notify_one();
+        self.wake.notify_one();
     }
 
-    /// Asks one peer about all groups in which it votes.
+    /// Polls one peer about all suspected groups in which it votes.
     async fn ask(
         &self,
         node: NodeId,
@@ -131,11 +132,11 @@ impl Failover {
             let peer = peers.get(&node);
             let (round_trip, missed) =
                 peer.map_or((Duration::ZERO, 0), |p| (p.answers_after(), p.missed));
-            let timeout = limits::SURVEY_WAIT_MIN + 4 * round_trip;
-            (timeout * 2_u32.pow(missed.min(6))).min(limits::SURVEY_WAIT_MAX)
+            let timeout = limits::POLL_WAIT_MIN + 4 * round_trip;
+            (timeout * 2_u32.pow(missed.min(6))).min(limits::POLL_WAIT_MAX)
         };
         let begun = Instant::now();
-        let parts = elections.chunks(limits::SURVEY_GROUPS_MAX).map(|part| {
+        let parts = elections.chunks(limits::POLL_GROUPS_MAX).map(|part| {
             let message = peer::SurveyMessage {
                 standings: part.to_vec(),
                 suspects: suspects.to_vec(),
@@ -155,23 +156,24 @@ impl Failover {
         answers
     }
 
-    /// Judges each group by what the voters said. Those in which this node stands now.
-    fn conclude(&self, asked: Vec<Asked>, told: &mut Told) -> Vec<Asked> {
+    /// Decides for each group from the voters' answers. Returns the groups in which this node must campaign now.
+    fn conclude(&self, asked: Vec<Asked>, polled: &mut PollAnswers) -> Vec<Asked> {
         let suspicions = self.suspicions.borrow().clone();
         let now = Instant::now();
         let mut election = Vec::new();
         for group in asked {
-            let mut elections = told.elections.remove(&group.id).unwrap_or_default();
+            let mut elections = polled.elections.remove(&group.id).unwrap_or_default();
             if let Some(watched) = self.groups.lock().get_mut(&group.id) {
-                // What peers said of themselves when they asked is newer than an answer that is missing.
-                for (node, election) in std::mem::take(&mut watched.told) {
+                // If a peer did not answer, use the state that it sent in its own poll.
+                for (node, election) in std::mem::take(&mut watched.peer_states) {
                     elections.entry(node).or_insert(election);
                 }
             }
             elections.insert(self.me, group.election);
             let is_dead = |node, term| {
-                let suspects = Some(&told.suspects);
-                told.out.contains(&node) || self.is_void(&suspicions, &group, node, term, suspects)
+                let suspects = Some(&polled.suspects);
+                polled.out.contains(&node)
+                    || self.is_void(&suspicions, &group, node, term, suspects)
             };
             let answers = decision::Answers {
                 group: group.id,
@@ -183,7 +185,8 @@ impl Failover {
                 is_sick: &|node| !health::is_well(&suspicions, node),
             };
             let decision = match (group.cause, answers.decision()) {
-                // openraft lets no leader stand, also one that could not hand over. The others do, now that they know.
+                // openraft does not let a leader campaign, even after a failed transfer. The poll has informed the
+                // other voters, so one of them campaigns.
                 (Cause::Powerless, Decision::Stand { .. }) => Decision::NoQuorum,
                 (_, decision) => decision,
             };
@@ -211,7 +214,7 @@ impl Failover {
         election
     }
 
-    /// Whether the leadership of a node in a term binds nobody any more, as far as others can tell.
+    /// Returns whether `node` has failed as the leader of `term`, so that voters may ignore its leader lease.
     fn is_void(
         &self,
         suspicions: &Suspicions,
@@ -223,7 +226,7 @@ impl Failover {
         if node == self.me {
             return false;
         }
-        // Its process of that term is gone, whatever became of it since.
+        // A leader that has restarted has lost the leadership of that term, even if it is healthy now.
         let (election, surroundings) = group.group.raft().election_state();
         let heard = surroundings
             .heard_age
@@ -236,7 +239,7 @@ impl Failover {
         {
             return true;
         }
-        // Those that answered just now know better than the detector, whose reports may be older.
+        // The voters must confirm the suspicion in this poll, because the failure detector's reports may be older.
         let agree = |suspects: &BTreeMap<NodeId, BTreeSet<NodeId>>| {
             group.voters.is_quorum(|voter| {
                 if voter == self.me {
@@ -249,8 +252,8 @@ impl Failover {
         is_dead(suspicions, node, &group.voters, self.me) && suspects.is_none_or(agree)
     }
 
-    /// Stands for election in a group, unless its leader has come back to life meanwhile.
-    async fn stand(self: Arc<Self>, group: Asked) {
+    /// Campaigns in a group, unless its leader has recovered meanwhile.
+    async fn run_campaign(self: Arc<Self>, group: Asked) {
         let Ok(_place) = self.campaigns.acquire().await else {
             return;
         };
@@ -258,9 +261,9 @@ impl Failover {
         let pace = self.pace(&group.voters);
         if let Some(watched) = self.groups.lock().get_mut(&group.id) {
             let ballot = group.election.ballot;
-            watched.suspicion.stood(ballot, pace, Instant::now());
+            watched.suspicion.campaigned(ballot, pace, Instant::now());
         }
-        self.stirred.notify_one();
+        self.wake.notify_one();
     }
 
     async fn campaign(&self, asked: &Asked) {
@@ -269,7 +272,7 @@ impl Failover {
         if let Cause::Dead(leader) = asked.cause {
             let suspicions = self.suspicions.borrow().clone();
             if !self.is_void(&suspicions, asked, leader, term, None) {
-                raft.give_campaign_up();
+                raft.abandon_campaign();
                 return;
             }
         }
@@ -277,12 +280,12 @@ impl Failover {
         tracing::info!(group, ?cause, term = term + 1, "standing for election");
         let mut leadership = asked.group.leadership();
         if let Err(error) = raft.campaign(election).await {
-            tracing::debug!(group, %error, "no campaign");
+            tracing::debug!(group, %error, "the campaign did not start");
             return;
         }
-        // The place is kept until it is decided, so that not all groups campaign at once.
+        // The caller keeps its permit until the election is decided, so that not all groups campaign at once.
         let decided = leadership.wait_for(|now| now.leader.is_some() && now.term > term);
-        // Whether it was won in time is for the next look to see.
+        // A timeout needs no handling: the next failover check sees that there is no leader.
         let timeout = settles_within(self.pace(&asked.voters).round_trip);
         let _ = tokio::time::timeout(timeout, decided).await;
     }

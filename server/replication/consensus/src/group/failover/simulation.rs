@@ -1,12 +1,12 @@
-//! Small clusters in simulated time: leaders die, restart and are slandered, messages are slow and get
-//! lost, and the voters decide with the real [`LeaderSuspicion`] and [`Answers`].
+//! Simulates failover in small clusters, in virtual time. Leaders crash, restart and are wrongly suspected. Messages
+//! are delayed and lost. The voters use the real [`LeaderSuspicion`] and [`Answers`].
 //!
-//! Elections are simulated as openraft holds them: a campaign asks for votes in spite of leases, and
-//! votes compare terms and logs. What is claimed, for every seed:
+//! Elections follow openraft's rules: a campaign ignores leader leases, and votes compare terms and logs. The tests
+//! check for every seed:
 //!
-//! - a group whose leader died has one again soon, if a majority lives;
-//! - two voters whose logs differ do not stand at the same time, as long as no message is lost;
-//! - nobody stands against a leader whom a minority holds for dead.
+//! - If the leader crashes and a majority is alive, the group soon has a new leader.
+//! - Two voters with different logs never campaign at the same time, unless messages are lost.
+//! - No voter campaigns against a leader that only a minority suspects.
 
 use std::{
     cmp::Reverse,
@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
     decision::Answers,
-    suspicion::{Known, LeaderSuspicion, Look, Pace},
+    suspicion::{Action, Known, LeaderSuspicion, Pace},
 };
 use crate::{
     limits,
@@ -32,7 +32,7 @@ const fn millis(ms: u64) -> Duration {
 
 #[derive(Clone, Debug)]
 enum Event {
-    Look(NodeId),
+    Check(NodeId),
     VoterPoll {
         from: NodeId,
         to: NodeId,
@@ -75,7 +75,7 @@ enum Event {
     Beat(NodeId, u64),
     /// A node begins to suspect another.
     Suspects(NodeId, NodeId),
-    /// The first learns that the second suspects the third.
+    /// The first node learns that the second node suspects the third.
     Heard(NodeId, NodeId, NodeId),
     Start(NodeId),
 }
@@ -99,7 +99,7 @@ struct Node {
     followed_at: Instant,
     heard_at: Option<Instant>,
     resigned: bool,
-    /// Who suspects whom, as far as this node knows.
+    /// For each observer, the nodes that it suspects, as known to this node.
     suspicions: BTreeMap<NodeId, BTreeSet<NodeId>>,
     suspicion: LeaderSuspicion,
     poll: Option<VoterPoll>,
@@ -110,7 +110,7 @@ struct Campaign {
     node: NodeId,
     log_end: LogEnd,
     at: Instant,
-    /// When somebody led a later term.
+    /// When a node won an election after this campaign began.
     decided: Option<Instant>,
 }
 
@@ -123,7 +123,7 @@ struct World {
     nodes: BTreeMap<NodeId, Node>,
     voters: Voters,
     campaigns: Vec<Campaign>,
-    /// Messages lost of a thousand.
+    /// The number of messages that are lost, per thousand.
     lost: u32,
     delay_ms_max: u64,
 }
@@ -140,7 +140,7 @@ impl World {
                 node: leader,
                 committed: true,
             };
-            // Followers are a little behind each other, or not.
+            // Each follower lacks up to two entries.
             let index = 100 - rng.random_range(0..3) * u64::from(*id != leader);
             (*id, Node::new(now, ballot, LogEnd { term: 5, index }))
         });
@@ -159,12 +159,12 @@ impl World {
             delay_ms_max,
         };
         for id in 1..=size {
-            world.at(Duration::ZERO, Event::Look(id));
+            world.at(Duration::ZERO, Event::Check(id));
         }
         world
     }
 
-    /// Of voters in regions that are far from each other.
+    /// Creates a cluster whose voters are in distant regions.
     fn far(seed: u64, size: u64) -> Self {
         let mut world = Self::new(seed, size);
         world.delay_ms_max = world.rng.random_range(40..150);
@@ -175,7 +175,7 @@ impl World {
         millis(2 * self.delay_ms_max)
     }
 
-    /// The leader has led for a while.
+    /// Makes the first leader an established one, which all followers have heard.
     fn led(mut self) -> Self {
         let leader = self.nodes[&1].ballot.node;
         for node in self.nodes.values_mut() {
@@ -198,7 +198,7 @@ impl World {
         self.events.insert(key, event);
     }
 
-    /// A message, which takes its time or is lost.
+    /// Delivers a message after a random delay, or drops it.
     fn send(&mut self, event: Event) {
         if self.rng.random_range(0..1_000) >= self.lost {
             let delay =
@@ -212,7 +212,7 @@ impl World {
         others.copied().collect()
     }
 
-    /// The node stops, and the others notice after `notice`, each in its own time.
+    /// Stops a node. Each other node suspects it after `notice`, plus a small random delay.
     fn kill(&mut self, id: NodeId, notice: Duration) {
         self.node(id).alive = false;
         for other in self.others(id) {
@@ -243,17 +243,17 @@ impl World {
 
     fn happen(&mut self, event: Event) {
         match event {
-            Event::Look(id) => self.look(id),
+            Event::Check(id) => self.check(id),
             Event::Suspects(id, whom) => {
                 self.node(id).suspicions.entry(id).or_default().insert(whom);
                 for other in self.others(id) {
                     self.send(Event::Heard(other, id, whom));
                 }
-                self.stir(id);
+                self.poll_now(id);
             }
             Event::Heard(id, by, whom) => {
                 self.node(id).suspicions.entry(by).or_default().insert(whom);
-                self.stir(id);
+                self.poll_now(id);
             }
             Event::Start(id) => {
                 let now = self.now;
@@ -265,7 +265,7 @@ impl World {
                         suspicions.remove(&id);
                     }
                 }
-                self.look(id);
+                self.check(id);
             }
             Event::VoterPoll {
                 from,
@@ -293,7 +293,7 @@ impl World {
                     election: mine,
                     suspects,
                 });
-                self.look(to);
+                self.check(to);
             }
             Event::Answer {
                 from,
@@ -342,7 +342,7 @@ impl World {
                             term,
                         },
                     );
-                    self.look(to);
+                    self.check(to);
                 } else if node.alive {
                     let ballot = known;
                     self.send(Event::VoteRefused { to: from, ballot });
@@ -353,7 +353,7 @@ impl World {
                 let node = self.node(to);
                 if node.alive && !node.leads && ballot.term > node.ballot.term {
                     node.cast(now, ballot.node, ballot.term, false);
-                    self.look(to);
+                    self.check(to);
                 }
             }
             Event::VoteGiven { from, to, term } => self.vote_given(from, to, term),
@@ -367,7 +367,7 @@ impl World {
                 node.heard_at = Some(now);
                 node.resigned = false;
                 self.send(Event::HeartbeatAnswered { to: from, term });
-                self.look(to);
+                self.check(to);
             }
             Event::HeartbeatAnswered { to, term } => {
                 let now = self.now;
@@ -413,13 +413,13 @@ impl World {
         self.at(Duration::ZERO, Event::Beat(to, term));
     }
 
-    fn stir(&mut self, id: NodeId) {
+    fn poll_now(&mut self, id: NodeId) {
         let now = self.now;
-        self.node(id).suspicion.stir(now);
-        self.look(id);
+        self.node(id).suspicion.poll_now(now);
+        self.check(id);
     }
 
-    fn look(&mut self, id: NodeId) {
+    fn check(&mut self, id: NodeId) {
         let now = self.now;
         if !self.nodes[&id].alive {
             return;
@@ -436,14 +436,14 @@ impl World {
             is_dead: &|other| self.is_dead(id, other),
             resigned: node.resigned,
         };
-        let look = suspicion.look(&known, now);
+        let action = suspicion.check(&known, now);
         self.node(id).suspicion = suspicion;
-        match look {
-            Look::Settled => self.at(limits::FAILOVER_LOOK_EVERY, Event::Look(id)),
-            Look::Wait(until) => {
-                self.at(until.duration_since(now).max(millis(1)), Event::Look(id));
+        match action {
+            Action::Settled => self.at(limits::FAILOVER_CHECK_EVERY, Event::Check(id)),
+            Action::Wait(until) => {
+                self.at(until.duration_since(now).max(millis(1)), Event::Check(id));
             }
-            Look::Ask(_) => self.ask(id, election),
+            Action::Ask(_) => self.ask(id, election),
         }
     }
 
@@ -470,7 +470,7 @@ impl World {
                 election,
             });
         }
-        let timeout = limits::SURVEY_WAIT_MIN + 4 * self.round_trip();
+        let timeout = limits::POLL_WAIT_MIN + 4 * self.round_trip();
         self.at(timeout, Event::PollEnds(id, number));
         if asked.is_empty() {
             self.conclude(id);
@@ -501,9 +501,9 @@ impl World {
         let alive = self.nodes[&id].alive;
         if self.node(id).suspicion.judge(ballot, decision, pace, now) && alive {
             self.campaign(id, ballot);
-            self.node(id).suspicion.stood(ballot, pace, now);
+            self.node(id).suspicion.campaigned(ballot, pace, now);
         }
-        self.look(id);
+        self.check(id);
     }
 
     fn campaign(&mut self, id: NodeId, ballot: Ballot) {
@@ -532,7 +532,7 @@ impl World {
         }
     }
 
-    /// The node that leads with a majority behind it.
+    /// Returns the leader that a majority follows, if there is one.
     fn leader(&self) -> Option<NodeId> {
         let nodes = self.nodes.iter();
         let leaders = nodes.filter(|(_, node)| node.alive && node.leads);
@@ -547,7 +547,7 @@ impl World {
         self.run(Duration::from_secs(4));
         assert!(
             self.leader().is_some(),
-            "seed {seed}: nobody leads after {:?}",
+            "seed {seed}: no leader after {:?}",
             self.campaigns
         );
         let campaigns = self.campaigns.len();
@@ -555,11 +555,11 @@ impl World {
         assert_eq!(
             self.campaigns.len(),
             campaigns,
-            "seed {seed}: it is settled"
+            "seed {seed}: a campaign followed the election"
         );
     }
 
-    /// Two that stand at the same time have logs of the same length.
+    /// Asserts that concurrent candidates have logs of the same length.
     fn assert_no_race(&self, seed: u64) {
         for (n, campaign) in self.campaigns.iter().enumerate() {
             let until = campaign.decided.unwrap_or(campaign.at + millis(50));

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!   settled ── cause ──▶ suspected ── poll ──▶ decision ──┬─ led, held, no quorum, … ──▶ poll again later
-//!      ▲                                                  └─ stand ── my turn? ──▶ campaign
+//!      ▲                                                  └─ can win ─ my turn? ─▶ campaign
 //!      └──────────── a leader is heard, or this node leads ◀──────────────────────────┘
 //! ```
 //!
-//! This is a pure state machine. Its inputs are local knowledge, the decisions and the time.
+//! This is a pure state machine. Its inputs are the node's local state, the decisions from polls, and the time.
 //!
 //! - A poll is cheap and may be needless. A campaign needs a decision that allows it.
 //! - The n-th best voter campaigns n turns after it first learned that it may. The count restarts when a candidate
@@ -24,31 +24,31 @@ use crate::{
 /// Why the leader of a group is suspected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// A majority of the voters, this one among them, holds the leader for dead.
+    /// A majority of the voters, including this one, suspects that the leader has failed.
     Dead(NodeId),
-    /// It said itself that it does not lead, or has started anew since it was heard.
+    /// The leader has reported that it no longer leads, or has restarted since its last message.
     Resigned(NodeId),
-    /// Nothing was heard of it for long, or ever.
+    /// The leader has sent no message for a long time, or none since this node started.
     Unheard(NodeId),
     /// An election found no winner, or this node knows of no leader.
     Leaderless,
-    /// This node leads, and no quorum follows it, or it could not hand over.
+    /// This node is the leader, but it has lost its quorum or its leadership transfer is stuck.
     Powerless,
 }
 
-/// What this node knows of a group, when it looks.
+/// The local state of a group at the time of a failover check.
 pub(super) struct Known<'a> {
     pub(super) me: NodeId,
     pub(super) election: &'a ElectionState,
     pub(super) surroundings: &'a Surroundings,
-    /// Whether a majority of the voters holds a node for dead, or so sick that it lost its say.
+    /// Returns whether a majority suspects a node, or the node is stalled or cut off and must give up its leadership.
     pub(super) is_dead: &'a dyn Fn(NodeId) -> bool,
-    /// Whether the leader has said, or shown by a new start, that it does not lead, since it was heard.
+    /// Whether the leader has restarted or has reported that it no longer leads, since its last message.
     pub(super) resigned: bool,
 }
 
 impl Known<'_> {
-    /// The cause for suspicion, if there is one, and how much longer it is tolerated.
+    /// Returns the reason to suspect the leader, if any, and how long to wait before polling the voters.
     fn cause(&self) -> Option<(Cause, Duration)> {
         let Self {
             election,
@@ -64,7 +64,7 @@ impl Known<'_> {
             return Some((Cause::Leaderless, Duration::ZERO));
         }
         if surroundings.quorum_age.is_some() {
-            // A leader of a moment ago hears from its followers soon.
+            // A newly elected leader needs a moment to hear from its followers.
             let wait = surroundings
                 .settles_within
                 .saturating_sub(surroundings.ballot_age);
@@ -75,7 +75,8 @@ impl Known<'_> {
             let settling = surroundings
                 .settles_within
                 .saturating_sub(surroundings.ballot_age);
-            // What was found on disk is no election under way.
+            // A committed vote for this node was read from disk after a restart. No election is running, so do not
+            // wait.
             let wait = if ballot.committed {
                 Duration::ZERO
             } else {
@@ -96,65 +97,65 @@ impl Known<'_> {
     }
 }
 
-/// What is to be done about a group.
+/// What the failover loop must do next for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Look {
-    /// Nothing: it is led.
+pub(super) enum Action {
+    /// The group has a leader, so nothing is to be done.
     Settled,
-    /// Nothing before this time.
+    /// Check the group again at this time.
     Wait(Instant),
-    /// The voters are to be asked; [`LeaderSuspicion::judge`] waits for what they say.
+    /// Poll the voters, and pass the decision to [`LeaderSuspicion::judge`].
     Ask(Cause),
 }
 
-/// How long things take between the voters of a group.
+/// The network latency between the voters of a group. The timeouts of failover grow with it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
-    /// The longest round trip to one of them that was measured lately.
+    /// The longest recent round-trip time to a voter.
     pub(super) round_trip: Duration,
 }
 
 impl Pace {
-    /// How long a voter that is better placed may take before the next one stands.
+    /// Returns how long a better candidate has to win before the next candidate campaigns.
     fn turn(self, campaigns: u32) -> Duration {
         let turn = limits::CAMPAIGN_TURN_MIN * 2_u32.pow(campaigns.min(8));
         turn.min(limits::CAMPAIGN_TURN_MAX) + 4 * self.round_trip
     }
 
-    /// The pause before the voters are asked once more.
+    /// Returns the pause before the next poll of the voters. It doubles with each poll.
     fn pause(self, asked: u32) -> Duration {
-        let pause = limits::SURVEY_PAUSE_MIN + self.round_trip;
-        (pause * 2_u32.pow(asked.min(8))).min(limits::SURVEY_PAUSE_MAX)
+        let pause = limits::POLL_PAUSE_MIN + self.round_trip;
+        (pause * 2_u32.pow(asked.min(8))).min(limits::POLL_PAUSE_MAX)
     }
 }
 
-/// The suspicion about the leader of one group.
+/// Decides when this node polls the voters of one group and when it campaigns.
 #[derive(Debug, Default)]
 pub(super) struct LeaderSuspicion {
     episode: Option<Episode>,
-    /// How often this node stood since it last saw a leader.
+    /// The number of this node's campaigns since it last saw a leader.
     campaigns: u32,
 }
 
-/// - It is of one vote of this node: another vote is another episode.
+/// A period in which the leader is suspected and this node's vote stays the same. A new vote starts a new episode.
 #[derive(Debug)]
 struct Episode {
     ballot: Ballot,
-    /// The voters were asked and have not been judged yet, or this node is to stand and has not yet.
+    /// A poll or a campaign is in progress, so no new poll may start.
     asking: bool,
-    /// How often they were asked.
+    /// The number of polls in this episode.
     asked: u32,
     ask_at: Instant,
-    /// When this node first learned that it could stand.
-    could_stand: Option<Instant>,
+    /// When a poll first showed that this node can win an election.
+    eligible_since: Option<Instant>,
 }
 
 impl LeaderSuspicion {
-    /// Looks at what is known now.
-    pub(super) fn look(&mut self, known: &Known<'_>, now: Instant) -> Look {
+    /// Checks the local state of the group, and returns what to do next.
+    pub(super) fn check(&mut self, known: &Known<'_>, now: Instant) -> Action {
         let Some((cause, wait)) = known.cause() else {
             *self = Self::default();
-            return Look::Settled;
+            return Action::Settled;
         };
         let ballot = known.election.ballot;
         if self.episode.as_ref().is_none_or(|e| e.ballot != ballot) {
@@ -163,33 +164,34 @@ impl LeaderSuspicion {
                 asking: false,
                 asked: 0,
                 ask_at: now + wait,
-                could_stand: None,
+                eligible_since: None,
             });
         }
-        let episode = self.episode.as_mut().expect("made above");
+        let episode = self.episode.as_mut().expect("it was set above");
         if episode.asking {
-            return Look::Wait(now + limits::SURVEY_PAUSE_MAX);
+            return Action::Wait(now + limits::POLL_PAUSE_MAX);
         }
         if now < episode.ask_at {
-            return Look::Wait(episode.ask_at);
+            return Action::Wait(episode.ask_at);
         }
         episode.asking = true;
         episode.asked += 1;
-        Look::Ask(cause)
+        Action::Ask(cause)
     }
 
-    /// Something has changed that a decision may depend on: the next question need not wait.
-    pub(super) fn stir(&mut self, now: Instant) {
+    /// Makes the next poll due at once, because the failure detector has new information. Has no effect before the
+    /// first poll, or while this node waits for its turn to campaign.
+    pub(super) fn poll_now(&mut self, now: Instant) {
         if let Some(episode) = &mut self.episode
-            && episode.could_stand.is_none()
+            && episode.eligible_since.is_none()
             && !episode.ballot_is_fresh()
         {
             episode.ask_at = episode.ask_at.min(now);
         }
     }
 
-    /// Takes what the voters said when this node's vote was `ballot`. Whether to stand now; the voters are
-    /// not asked again before [`Self::stood`].
+    /// Handles the decision from a poll that began when this node's vote was `ballot`. Returns whether to campaign now.
+    /// If so, no poll starts until [`Self::campaigned`] is called.
     pub(super) fn judge(
         &mut self,
         ballot: Ballot,
@@ -203,33 +205,34 @@ impl LeaderSuspicion {
         };
         episode.asking = false;
         let Decision::Stand { rank } = decision else {
-            episode.could_stand = None;
+            episode.eligible_since = None;
             episode.ask_at = now
                 + match decision {
-                    Decision::Led(_) => limits::SURVEY_PAUSE_MAX,
+                    Decision::Led(_) => limits::POLL_PAUSE_MAX,
                     Decision::ElectionUnderWay => settles_within(pace.round_trip),
                     _ => pace.pause(episode.asked),
                 };
             return false;
         };
-        let since = *episode.could_stand.get_or_insert(now);
+        let since = *episode.eligible_since.get_or_insert(now);
         let rank = u32::try_from(rank).unwrap_or(u32::MAX);
         let turns = rank.saturating_add(campaigns.min(1));
         let due = since + pace.turn(campaigns) * turns.min(limits::CAMPAIGN_TURNS_MAX);
         if now < due {
-            // Logs may still grow by what was under way, and the order of the voters with them.
+            // Poll again before the turn: entries in flight can still extend logs, and so change the order of the
+            // candidates.
             episode.ask_at = due.min(now + pace.pause(episode.asked));
             return false;
         }
         self.campaigns += 1;
-        episode.could_stand = None;
+        episode.eligible_since = None;
         episode.asking = true;
         true
     }
 
-    /// This node has stood, or has given up to, when its vote was `ballot`.
-    pub(super) fn stood(&mut self, ballot: Ballot, pace: Pace, now: Instant) {
-        // The campaign changes the vote, which is another episode. If it does not, it is tried again.
+    /// Records that this node has started or abandoned the campaign that was decided when its vote was `ballot`.
+    pub(super) fn campaigned(&mut self, ballot: Ballot, pace: Pace, now: Instant) {
+        // A campaign changes the vote, which starts a new episode. If the vote stays the same, poll and campaign again.
         if let Some(episode) = self.episode.as_mut().filter(|e| e.ballot == ballot) {
             episode.asking = false;
             let turn = pace.turn(self.campaigns.saturating_sub(1));
@@ -239,7 +242,7 @@ impl LeaderSuspicion {
 }
 
 impl Episode {
-    /// Nobody was asked yet because the vote is so new.
+    /// Returns whether the voters have not been polled yet since this node's vote changed.
     fn ballot_is_fresh(&self) -> bool {
         self.asked == 0
     }

@@ -1,5 +1,5 @@
-//! Failover on one real group, with hand-made views and other nodes that say what the test has them say.
-//! The timers of consensus are hours, so whatever is elected here is elected by failover.
+//! Tests failover on one real group, with scripted peers and scripted reports of the failure detector. Raft's own
+//! timeouts are set to hours, so every election in these tests is started by failover.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,7 @@ use crate::{
     group::{GroupError, tests as group_tests},
     raft::{
         TransportError,
-        scripted::{self, Fate, NEVER, Script},
+        scripted::{self, Eventual, NEVER, Script},
     },
 };
 
@@ -30,32 +30,32 @@ const ME: NodeId = 1;
 const LEADER: NodeId = 2;
 const THIRD: NodeId = 3;
 const GROUP: GroupId = 1;
-/// Time in which something would have happened that must not.
+/// How long a test waits to be sure that something does not happen.
 const A_WHILE: Duration = Duration::from_millis(600);
 
-/// The other nodes.
+/// The scripted peers of the node under test.
 #[derive(Default)]
 struct Others {
-    /// What each says when it is asked; who says nothing cannot be reached.
+    /// Each peer's answer to a poll. A peer without an entry is unreachable.
     say: Mutex<BTreeMap<NodeId, peer::SurveyMessage>>,
-    /// They answer no heartbeats.
+    /// If set, the peers answer no heartbeats.
     deaf: AtomicBool,
     transfers: Mutex<Vec<NodeId>>,
-    /// Requests that they got and never answer.
+    /// The number of requests that were forwarded to the peers. They never answer them.
     forwarded: AtomicUsize,
 }
 
 impl Script for Others {
-    fn forward(&self, _: NodeId, _: peer::Forward) -> Fate<peer::ForwardReply> {
+    fn forward(&self, _: NodeId, _: peer::Forward) -> Eventual<peer::ForwardReply> {
         self.forwarded.fetch_add(1, Ordering::Relaxed);
         Box::pin(std::future::pending())
     }
 
-    fn survey(&self, to: NodeId, _: peer::SurveyMessage) -> Fate<peer::SurveyMessage> {
-        let said = self.say.lock().get(&to).cloned();
-        let answer = said.ok_or(TransportError::Unreachable {
+    fn survey(&self, to: NodeId, _: peer::SurveyMessage) -> Eventual<peer::SurveyMessage> {
+        let scripted_answer = self.say.lock().get(&to).cloned();
+        let answer = scripted_answer.ok_or(TransportError::Unreachable {
             to,
-            why: "it says nothing".into(),
+            why: "the test has set no answer".into(),
         });
         Box::pin(std::future::ready(answer))
     }
@@ -64,11 +64,11 @@ impl Script for Others {
         &self,
         _: NodeId,
         requests: crate::raft::transport::BoxStream<peer::AppendRequest>,
-    ) -> Fate<scripted::AppendAnswers> {
+    ) -> Eventual<scripted::AppendAnswers> {
         scripted::answered(requests, scripted::confirm)
     }
 
-    fn heartbeat(&self, _: NodeId, request: peer::AppendRequest) -> Fate<peer::AppendResponse> {
+    fn heartbeat(&self, _: NodeId, request: peer::AppendRequest) -> Eventual<peer::AppendResponse> {
         if self.deaf.load(Ordering::Relaxed) {
             return Box::pin(std::future::pending());
         }
@@ -106,7 +106,7 @@ fn suspicion() -> Suspicion {
     }
 }
 
-/// What a follower of the leader says, or the leader itself.
+/// Returns a peer's answer to a poll: it has voted for `LEADER` in term 1.
 fn says(leads: bool, suspects: &[NodeId]) -> peer::SurveyMessage {
     peer::SurveyMessage {
         standings: vec![peer::Standing {
@@ -137,21 +137,21 @@ impl World {
         }
     }
 
-    /// This node follows the leader of term 1, and failover begins.
+    /// Makes this node a follower in term 1, and starts failover.
     async fn following() -> Self {
         let world = Self::follower().await;
         world.watch();
         world
     }
 
-    /// This node follows the leader of term 1.
+    /// Makes this node a follower in term 1, without starting failover.
     async fn follower() -> Self {
         let world = Self::new().await;
         world.hear(LEADER, 1).await;
         world
     }
 
-    /// This node hears a leader.
+    /// Delivers a heartbeat from `leader`, and waits until this node follows it.
     async fn hear(&self, leader: NodeId, term: u64) {
         let heartbeat = peer::AppendRequest {
             group_id: GROUP,
@@ -165,7 +165,7 @@ impl World {
         self.until_led_by(leader).await;
     }
 
-    /// This node leads, and failover begins.
+    /// Makes this node the leader, and starts failover.
     async fn leading() -> Self {
         let world = Self::new().await;
         world
@@ -190,7 +190,7 @@ impl World {
         scripted::within_a_minute("leader", led).await.unwrap();
     }
 
-    /// These hold the leader for dead.
+    /// Makes the failure detector report that `observers` suspect the leader.
     fn suspect(&self, observers: &[NodeId]) {
         let suspicions = Suspicions::new(ME).with_word(THIRD, 3).with_word(LEADER, 2);
         let suspicions = observers.iter().fold(suspicions, |suspicions, observer| {
@@ -209,7 +209,7 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whom_a_majority_holds_for_dead_is_replaced_in_spite_of_its_lease() {
+async fn a_leader_that_a_majority_suspects_is_replaced_despite_its_lease() {
     let world = World::following().await;
     world.say(THIRD, says(false, &[LEADER]));
     world.suspect(&[ME, THIRD]);
@@ -225,12 +225,12 @@ async fn a_campaign_that_waits_for_others_counts_as_an_election_under_way() {
     world.say(THIRD, says(false, &[LEADER]));
     world.suspect(&[ME, THIRD]);
     let asked = || world.failover.answer(THIRD, &says(false, &[LEADER]));
-    let told = async {
+    let outcome = async {
         while !asked().standings[0].settling {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    scripted::within_a_minute("campaign that waits", told).await;
+    scripted::within_a_minute("campaign that waits", outcome).await;
     assert_eq!(world.term(), 1);
     drop(taken);
     world.until_led_by(ME).await;
@@ -238,7 +238,7 @@ async fn a_campaign_that_waits_for_others_counts_as_an_election_under_way() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whom_one_holds_for_dead_stays() {
+async fn a_leader_that_only_one_voter_suspects_stays() {
     let world = World::following().await;
     world.say(THIRD, says(false, &[]));
     world.suspect(&[ME]);
@@ -262,13 +262,13 @@ async fn a_leader_that_says_that_it_does_not_lead_is_replaced_and_one_that_leads
     assert_eq!(answer.standings[0].vote, Some(vote(LEADER, 1)));
     tokio::time::sleep(A_WHILE).await;
     assert_eq!(world.term(), 1);
-    // It has lost its quorum, or was started anew, and asks where the others stand.
+    // The leader has lost its quorum or has restarted, and polls the other voters.
     world.say(LEADER, says(false, &[]));
     world.failover.answer(LEADER, &of_leader(false));
     world.until_led_by(ME).await;
 }
 
-/// A node that was started anew, with a leader on its disk that it has never heard.
+/// Puts the node in its state after a restart: its stored vote names a leader that has sent no message yet.
 fn suspects_its_leader(world: &World) {
     let (election, surroundings) = world.group.raft().election_state();
     let known = Known {
@@ -283,8 +283,8 @@ fn suspects_its_leader(world: &World) {
     };
     let mut suspicion = LeaderSuspicion::default();
     assert_eq!(
-        suspicion.look(&known, Instant::now()),
-        Look::Ask(Cause::Unheard(LEADER))
+        suspicion.check(&known, Instant::now()),
+        Action::Ask(Cause::Unheard(LEADER))
     );
     let mut groups = world.failover.groups.lock();
     groups.get_mut(&GROUP).unwrap().suspicion = suspicion;
@@ -303,11 +303,11 @@ async fn asks_the_others(world: &World) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_has_lost_its_memory_and_stays_out_is_waited_for_by_nobody() {
+async fn a_leader_that_has_lost_its_data_and_stays_out_is_replaced() {
     let world = World::follower().await;
     world.failover.watch(&world.group);
     world.say(THIRD, says(false, &[]));
-    // It may be starting still.
+    // The leader does not answer, but it may still be starting.
     suspects_its_leader(&world);
     asks_the_others(&world).await;
     tokio::time::sleep(A_WHILE).await;
@@ -317,7 +317,7 @@ async fn a_leader_that_has_lost_its_memory_and_stays_out_is_waited_for_by_nobody
         ..Default::default()
     };
     world.say(LEADER, out);
-    // The logs are equal, so it may be another's turn first.
+    // The logs are equal, so another voter may have the first turn to campaign.
     let stands = async {
         while world.term() == 1 {
             asks_the_others(&world).await;
@@ -339,7 +339,7 @@ async fn requests_are_not_sent_to_a_dead_leader() {
     assert!(matches!(refused, Err(GroupError::NoLeader)), "{refused:?}");
 }
 
-/// As one does whose disk stands still: it hands over, and answers what it was asked when its disk goes on.
+/// A leader with a stalled disk transfers its leadership, but still answers pending requests when the disk recovers.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_must_not_be_sent_twice_waits_for_a_deposed_leader_that_lives() {
     let world = World::follower().await;
@@ -348,15 +348,18 @@ async fn a_write_that_must_not_be_sent_twice_waits_for_a_deposed_leader_that_liv
         let late = group_tests::late();
         group.propose(group_tests::put(""), late).await
     });
-    // The request is on its way when the leadership moves.
+    // The request is in flight when the leader changes.
     let others = world.others.clone();
     scripted::until("request", || others.forwarded.load(Ordering::Relaxed) == 1).await;
     world.hear(THIRD, 2).await;
     tokio::time::sleep(A_WHILE).await;
-    assert!(!asked.is_finished(), "its fate is not known yet");
+    assert!(!asked.is_finished(), "the outcome is not known yet");
     world.suspect(&[ME, THIRD]);
-    let told = scripted::within_a_minute("fate", asked).await.unwrap();
-    assert!(matches!(told, Err(GroupError::LeaderLost)), "{told:?}");
+    let outcome = scripted::within_a_minute("outcome", asked).await.unwrap();
+    assert!(
+        matches!(outcome, Err(GroupError::LeaderLost)),
+        "{outcome:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -367,17 +370,17 @@ async fn a_leader_that_reaches_no_quorum_refuses_until_it_does_again() {
         .propose(group_tests::put(""), group_tests::late())
         .await;
     done.unwrap();
-    // Its own messages are answered, whatever the detector says.
-    let nobody = Suspicions::new(ME)
+    // The failure detector suspects all peers, but they still answer Raft heartbeats.
+    let all_suspected = Suspicions::new(ME)
         .with_suspicion(ME, LEADER, suspicion())
         .with_suspicion(ME, THIRD, suspicion());
-    world.suspicions.send_replace(Arc::new(nobody));
+    world.suspicions.send_replace(Arc::new(all_suspected));
     tokio::time::sleep(A_WHILE).await;
     assert!(!world.group.is_powerless());
     world.others.deaf.store(true, Ordering::Relaxed);
-    scripted::until("loss of power", || world.group.is_powerless()).await;
+    scripted::until("loss of the quorum", || world.group.is_powerless()).await;
     let last = world.group.status().last_log_index;
-    // However late the request looks at its clock.
+    // The error must be the same for every deadline.
     for millis in 0..30 {
         let soon = Instant::now() + Duration::from_millis(millis);
         let refused = world.group.propose(group_tests::put(""), soon).await;
@@ -385,7 +388,7 @@ async fn a_leader_that_reaches_no_quorum_refuses_until_it_does_again() {
     }
     assert_eq!(world.group.status().last_log_index, last);
     world.suspicions.send_replace(Arc::new(Suspicions::new(ME)));
-    scripted::until("power", || !world.group.is_powerless()).await;
+    scripted::until("return of the quorum", || !world.group.is_powerless()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -471,7 +474,7 @@ async fn the_last_node_to_recover_from_a_shared_stall_is_degraded_only_if_its_st
     scripted::until("recovery", || !world.group.is_degraded()).await;
 }
 
-/// What it sends arrives: its heartbeats hold the others' leases, and it can commit nothing.
+/// The leader can send but not receive. Its heartbeats prevent elections, but it can commit nothing.
 #[test]
 fn a_leader_that_says_that_it_hears_no_majority_counts_as_dead() {
     let voters = Voters::new([ME, LEADER, THIRD]);
@@ -510,6 +513,9 @@ fn a_sick_leader_that_did_not_hand_over_counts_as_dead_to_a_majority_that_is_wel
         "it has time to hand over"
     );
     let both = sick.with_stall(THIRD, stall(overdue));
-    assert!(!is_dead(&both, LEADER, &voters, ME), "one disk for all");
+    assert!(
+        !is_dead(&both, LEADER, &voters, ME),
+        "a shared disk has stalled"
+    );
     assert!(NEVER > overdue);
 }

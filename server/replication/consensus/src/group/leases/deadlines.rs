@@ -4,11 +4,11 @@
 //!
 //! ```text
 //!   confirmed by a quorum   ▼   ▼   ▼                    ▼   ▼
-//!   clock of the leases     ━━━━━━━━━━━━━━ stands ······ ━━━━━━━
+//!   clock of the leases     ━━━━━━━━━━━━━━ stopped ····· ━━━━━━━
 //!                                   └step┘
 //! ```
 //!
-//! It never runs faster than real time, so no lease ends early. Stopping it extends all leases at no cost.
+//! This clock never runs faster than real time, so no lease ends early. Stopping it extends all leases at no cost.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -26,9 +26,9 @@ use crate::limits::lease::{CHECKPOINT_INTERVAL, CLOCK_STEP_MAX, EXPIRY_BATCH_MAX
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Running,
-    /// The log may hold a checkpoint. It must be removed before a keep-alive is answered.
+    /// The log may hold a checkpoint of the lease's remaining TTL. It must be removed before a keep-alive is answered.
     Checkpointed,
-    /// Its revocation is proposed. It cannot be renewed any more.
+    /// The lease's revocation has been proposed. The lease cannot be renewed any more.
     Expiring,
 }
 
@@ -38,12 +38,12 @@ struct Entry {
     state: State,
     deadline: Duration,
     checkpoint_at: Duration,
-    /// Its place in the queue.
+    /// The time under which the lease is stored in `Deadlines::queue`.
     queued_at: Duration,
 }
 
 impl Entry {
-    /// When the next checkpoint or the revocation is due.
+    /// Returns when the lease's next checkpoint or its revocation is due.
     fn due(&self) -> Duration {
         if self.checkpoint_at + CHECKPOINT_INTERVAL <= self.deadline {
             self.checkpoint_at
@@ -53,7 +53,7 @@ impl Entry {
     }
 }
 
-/// What the leader must propose.
+/// The revocations and lease checkpoints that the leader must propose now.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Due {
     pub expired: Vec<LeaseExpire>,
@@ -66,7 +66,7 @@ pub(super) struct Renewed {
     pub times: Vec<Time>,
     /// Checkpoints that must be removed before the keep-alives are answered.
     pub outdated: Vec<Remaining>,
-    /// One of the leases is being revoked. Its answer is known only when that has been applied.
+    /// One of the leases is being revoked. The keep-alive can be answered only after the revocation is applied.
     pub is_expiring: bool,
 }
 
@@ -77,14 +77,14 @@ pub(super) struct Renewed {
 pub(super) struct Deadlines {
     leases: HashMap<i64, Entry>,
     queue: BTreeSet<(Duration, i64)>,
-    /// While the table is loaded: leases that have changed, for which the scan may be outdated.
+    /// The leases that changed while the table was loading. The scan of the store may have outdated records of them.
     changed_while_loading: Option<HashSet<i64>>,
-    /// The last confirmation, and the clock's time at that moment.
+    /// When a quorum last confirmed the leader: in real time, and on the clock of the leases.
     confirmed: (Instant, Duration),
 }
 
 impl Deadlines {
-    /// An empty table that is being loaded.
+    /// Creates an empty table, ready for loading the leases from the store.
     pub fn new(now: Instant) -> Self {
         Deadlines {
             leases: HashMap::new(),
@@ -103,7 +103,7 @@ impl Deadlines {
         time + now.saturating_duration_since(at).min(CLOCK_STEP_MAX)
     }
 
-    /// Adds a lease that a scan of the state has found.
+    /// Adds a lease that the scan of the store has found, unless the lease has changed since loading began.
     pub fn load(&mut self, id: i64, lease: Lease, now: Instant) {
         #[cfg(feature = "planted-bugs")]
         let lease = crate::planted::elections::inherited(lease);
@@ -113,18 +113,19 @@ impl Deadlines {
         }
     }
 
-    /// The scan has ended.
+    /// Records that all leases have been loaded from the store.
     pub fn finish_loading(&mut self) {
         self.changed_while_loading = None;
     }
 
-    /// Follows a change that the state machine has applied. `None` ends the lease.
+    /// Updates the table after the state machine has applied a change to a lease. `None` means that the lease has
+    /// ended.
     pub fn apply(&mut self, id: i64, lease: Option<Lease>, now: Instant) {
         if let Some(changed) = &mut self.changed_while_loading {
             changed.insert(id);
         }
         match lease {
-            // This leader's own checkpoint.
+            // A known lease changes only through this leader's own checkpoints, which the table already reflects.
             Some(_) if self.leases.contains_key(&id) => {}
             Some(lease) => self.insert(id, lease, now),
             None => {
@@ -154,7 +155,7 @@ impl Deadlines {
         self.leases.insert(id, entry);
     }
 
-    /// Restarts the time of these leases.
+    /// Restarts the TTL of these leases.
     pub fn renew(&mut self, ids: &[i64], now: Instant) -> Renewed {
         let time = self.clock(now);
         let mut renewed = Renewed::default();
@@ -198,7 +199,7 @@ impl Deadlines {
         renewed
     }
 
-    /// The removal of these checkpoints is committed.
+    /// Records that the removal of these lease checkpoints is committed.
     pub fn checkpoints_removed(&mut self, removed: &[Remaining]) {
         for checkpoint in removed {
             if let Some(entry) = self.leases.get_mut(&checkpoint.id)
@@ -210,7 +211,8 @@ impl Deadlines {
         }
     }
 
-    /// The time of a lease. As in etcd, only whole seconds that have not begun count.
+    /// Returns the granted and the remaining TTL of a lease. As in etcd, the remaining TTL is rounded down to whole
+    /// seconds.
     pub fn time(&self, id: i64, now: Instant) -> Time {
         self.leases.get(&id).map_or_else(Time::default, |entry| {
             let begun = self.clock(now) + Duration::from_nanos(1);
@@ -221,7 +223,8 @@ impl Deadlines {
         })
     }
 
-    /// A quorum has just confirmed the leader. Advances the clock and returns a batch of what is due.
+    /// Advances the clock of the leases, and returns a batch of due revocations and checkpoints. Call it right after a
+    /// quorum has confirmed the leader.
     pub fn tick(&mut self, now: Instant) -> Due {
         let time = self.clock(now);
         self.confirmed = (now, time);
@@ -256,7 +259,7 @@ impl Deadlines {
         due
     }
 
-    /// How long until something can be due. `None` if there are no leases.
+    /// Returns the time until a revocation or a checkpoint can be due, or `None` if there are no leases.
     pub fn next_due(&self, now: Instant) -> Option<Duration> {
         let (at, _) = self.queue.first()?;
         Some(at.saturating_sub(self.clock(now)))

@@ -1,4 +1,4 @@
-//! The task that keeps the time of leases while this node leads.
+//! The background task that expires leases while this node is the leader.
 //!
 //! ```text
 //!   elected ─▶ first entry of the term applied ─▶ load the leases ─┐
@@ -6,8 +6,8 @@
 //!        └─▶ wait ─▶ a quorum confirms ─▶ advance the clock ─▶ propose checkpoints and revocations ─▶ wait …
 //! ```
 //!
-//! Without leases it has no timer and sends nothing. Its proposals are never forwarded: a later leader has other
-//! deadlines.
+//! Without leases, the task has no timer and sends nothing. Its proposals are never forwarded, because a later leader
+//! has other deadlines.
 
 use std::{
     sync::{Arc, Weak, atomic::Ordering},
@@ -28,7 +28,7 @@ use crate::{
     raft::{LeaseChange, SharedState},
 };
 
-/// Runs until the group stops or is dropped.
+/// Expires leases whenever this node is the leader. Runs until the group stops or is dropped.
 pub(in crate::group) async fn run(group: Weak<Group>) {
     let Some((me, mut leadership)) = group.upgrade().map(|g| (g.node_id, g.leadership())) else {
         return;
@@ -56,7 +56,8 @@ pub(in crate::group) async fn run(group: Weak<Group>) {
     }
 }
 
-/// Returns when a restore begins, so that the time of its leases starts only at its end. `None` if none can begin.
+/// Waits until a restore begins, so that the caller can delay the TTL of restored leases until its end. Returns `None`
+/// if no restore can begin any more.
 async fn restore_begins(group: &Weak<Group>) -> Option<()> {
     let mut published = group.upgrade()?.raft.shared().watch();
     if published.now().is_restoring {
@@ -66,10 +67,10 @@ async fn restore_begins(group: &Weak<Group>) -> Option<()> {
     decided.await.ok()?.is_restoring.then_some(())
 }
 
-/// Keeps the time during one term. Returns only when the group is gone.
+/// Loads the leases and expires them during one term as the leader. Returns only when the group is gone.
 async fn lead(group: &Weak<Group>, term: u64) -> Option<()> {
     let mut published = group.upgrade()?.raft.shared().watch();
-    // After this, all checkpoints of earlier leaders are in the state.
+    // Once an entry of this term is applied, the state has all lease checkpoints of earlier leaders.
     let is_ready = published.until(|now| now.term >= term && !now.is_restoring);
     is_ready.await.ok()?;
     let leases = loop {
@@ -98,7 +99,8 @@ async fn lead(group: &Weak<Group>, term: u64) -> Option<()> {
     }
 }
 
-/// Builds the table from the state, and makes it follow the state machine. `None` if the runtime ends.
+/// Builds the lease table from the store, and subscribes it to the state machine. Returns `None` if the runtime shuts
+/// down.
 async fn load(
     shared: &SharedState,
     term: u64,
@@ -132,7 +134,8 @@ async fn load(
 }
 
 impl Group {
-    /// Advances the clock and proposes what is due. False if no quorum has confirmed this leader.
+    /// Advances the clock of the leases, and proposes due checkpoints and revocations. Returns false if no quorum
+    /// confirmed this leader.
     async fn tick_leases(&self, leases: &LeaseTerm) -> bool {
         if self.confirm_term(leases.term).await.is_err() {
             return false;
@@ -145,7 +148,7 @@ impl Group {
             deadlines.tick(Instant::now())
         };
         if !due.checkpoints.is_empty() {
-            // If this fails, a later leader gives these leases more time.
+            // A failed checkpoint is safe: a later leader only gives these leases more time.
             let leases = due.checkpoints;
             let checkpoint = Op::LeaseCheckpoint(LeaseCheckpoint { leases });
             self.propose_as_leader(checkpoint, true).await;
@@ -157,7 +160,7 @@ impl Group {
         true
     }
 
-    /// Revokes leases, each in its own revision. Those with few keys share log entries.
+    /// Revokes expired leases, each in its own revision. Leases with few keys share log entries.
     async fn expire(&self, expired: Vec<LeaseExpire>) {
         let (_, view) = self.read();
         let sized = spawn_blocking(move || {
@@ -170,7 +173,8 @@ impl Group {
     }
 }
 
-/// If the store fails here, the state machine meets the same failure and reports it.
+/// Returns whether a lease has so few keys that its revocation may share a log entry. A read error is ignored, because
+/// the state machine meets the same error and reports it.
 fn is_small(view: &View, id: i64) -> bool {
     mvcc::is_small_lease(view, id, SHARED_EXPIRY_BYTES_MAX).unwrap_or(false)
 }

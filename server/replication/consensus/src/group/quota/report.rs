@@ -1,16 +1,18 @@
 //! Tells operators whether a keyspace refuses writes because of its quota.
 //!
-//! A full keyspace usually holds a little less than its limit, so its size alone does not tell. The report asks the
-//! admission check whether the last refused write would fit now. It therefore stays right when no client writes.
+//! A full keyspace usually holds a little less than its limit, so its size alone does not show that it is full. The
+//! report instead checks whether the last refused write would fit now. It therefore stays correct when no client
+//! writes.
 
 use std::time::Instant;
 
 use crate::{group::Group, limits};
 
-/// A check of a full keyspace scans it. Each multiple of this size adds one interval to the pause between checks.
+/// Checking a full keyspace needs a scan, so large keyspaces are checked less often. The pause between checks is one
+/// `KEYSPACE_COUNTED_EVERY` per this many bytes of quota.
 const BYTES_PER_INTERVAL: u64 = 16 << 20;
 
-/// The last write that would have added data, if it was refused.
+/// The size of the last write that the quota refused. The next accepted write resets it.
 #[derive(Default)]
 pub(super) struct Refusal {
     bytes: usize,
@@ -24,7 +26,7 @@ impl Refusal {
         if !is_refused {
             *self = Self::default();
         } else if bytes as u64 <= max {
-            // A larger write does not even fit an empty keyspace.
+            // A write that exceeds the whole quota is ignored: it does not show that the keyspace is full.
             self.bytes = bytes;
         }
     }
@@ -38,7 +40,7 @@ impl Refusal {
 }
 
 impl Group {
-    /// Whether this leader refuses writes because the keyspace has reached `bytes_max`.
+    /// Returns whether this leader refuses writes because the keyspace has reached `bytes_max`.
     pub fn is_over_quota(&self) -> bool {
         let state = self.quota.state.lock();
         let (bytes, max) = (state.refusal.bytes, state.limits.bytes_max);

@@ -8,7 +8,7 @@ use super::*;
 struct OldLeader;
 
 impl Script for OldLeader {
-    fn forward(&self, _: NodeId, _: peer::Forward) -> Fate<peer::ForwardReply> {
+    fn forward(&self, _: NodeId, _: peer::Forward) -> Eventual<peer::ForwardReply> {
         let reply = Some(Reply::ReadIndex(peer::ReadIndexReply { index: 0 }));
         Box::pin(std::future::ready(Ok(peer::ForwardReply { id: 0, reply })))
     }

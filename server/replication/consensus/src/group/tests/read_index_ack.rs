@@ -1,4 +1,4 @@
-//! What a linearizable read costs: whom a leader asks before it names a read index.
+//! Tests which voters a leader asks before it gives out a read index.
 
 use std::{collections::BTreeSet, sync::atomic::AtomicBool};
 
@@ -6,11 +6,11 @@ use futures_util::StreamExt;
 
 use super::*;
 
-/// Voters of which some answer.
+/// Scripted voters. Only those in `answering` answer.
 #[derive(Default)]
 struct Voters {
     answering: Arc<Mutex<BTreeSet<NodeId>>>,
-    /// They run a program that knows no questions but those for heartbeats and entries.
+    /// If set, the voters act like an old version that has no request to confirm a read index.
     old: AtomicBool,
     asked: AtomicUsize,
 }
@@ -20,7 +20,7 @@ impl Script for Voters {
         &self,
         to: NodeId,
         requests: crate::raft::transport::BoxStream<peer::AppendRequest>,
-    ) -> Fate<scripted::AppendAnswers> {
+    ) -> Eventual<scripted::AppendAnswers> {
         let answering = self.answering.clone();
         let answers = requests.filter_map(move |request| {
             let answers = answering.lock().contains(&to);
@@ -29,21 +29,27 @@ impl Script for Voters {
         Box::pin(std::future::ready(Ok(Box::pin(answers) as _)))
     }
 
-    fn heartbeat(&self, to: NodeId, request: peer::AppendRequest) -> Fate<peer::AppendResponse> {
-        match self.answering.lock().contains(&to) {
-            true => Box::pin(std::future::ready(Ok(scripted::confirm(&request)))),
-            false => Box::pin(std::future::pending()),
+    fn heartbeat(
+        &self,
+        to: NodeId,
+        request: peer::AppendRequest,
+    ) -> Eventual<peer::AppendResponse> {
+        if self.answering.lock().contains(&to) {
+            Box::pin(std::future::ready(Ok(scripted::confirm(&request))))
+        } else {
+            Box::pin(std::future::pending())
         }
     }
 
-    fn forward(&self, to: NodeId, _: peer::Forward) -> Fate<peer::ForwardReply> {
+    fn forward(&self, to: NodeId, _: peer::Forward) -> Eventual<peer::ForwardReply> {
         self.asked.fetch_add(1, Ordering::Relaxed);
         if !self.answering.lock().contains(&to) {
             return Box::pin(std::future::pending());
         }
-        let reply = match self.old.load(Ordering::Relaxed) {
-            true => forward_error(Kind::Stopped, None, "the request names no operation"),
-            false => Reply::Vouched(peer::Vouched { term: 1 }),
+        let reply = if self.old.load(Ordering::Relaxed) {
+            forward_error(Kind::Stopped, None, "the request names no operation")
+        } else {
+            Reply::Vouched(peer::Vouched { term: 1 })
         };
         Box::pin(std::future::ready(Ok(peer::ForwardReply {
             id: 0,
@@ -59,7 +65,7 @@ struct Leader {
 }
 
 impl Leader {
-    /// Node 1 of so many leads, and all followed it until now.
+    /// Makes node 1 the leader of `nodes` voters. After one committed write, the other voters stop answering.
     async fn of(nodes: NodeId) -> Self {
         let voters = Arc::new(Voters::default());
         voters.answering.lock().extend(1..=nodes);
@@ -77,7 +83,7 @@ impl Leader {
         }
     }
 
-    /// The answer to a voter that has voted in this term last.
+    /// Requests a read index as `voter`, whose last vote was in `term`.
     async fn index_for(&self, voter: NodeId, term: u64) -> Result<u64, ReadIndexError> {
         let question = peer::ReadIndex { voter, term };
         now(self.group.index_for(question)).await
@@ -89,7 +95,7 @@ impl Leader {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_of_three_voters_that_asks_is_answered_without_a_word_to_the_third() {
+async fn one_of_three_voters_that_asks_is_answered_without_a_message_to_the_third() {
     let leader = Leader::of(3).await;
     let asked = leader.voters.asked.load(Ordering::Relaxed);
     let committed = leader.group.raft().committed_index();
@@ -102,7 +108,7 @@ async fn one_of_three_voters_that_asks_is_answered_without_a_word_to_the_third()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_voted_for_a_later_leader_or_is_no_voter_is_no_witness() {
+async fn a_non_voter_or_a_voter_with_a_later_term_confirms_no_read_index() {
     let leader = Leader::of(3).await;
     for (node, term) in [
         (2, leader.term() + 1),
@@ -133,7 +139,7 @@ async fn one_of_five_voters_that_asks_waits_for_the_nearest_one_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn voters_that_do_not_know_the_question_vouch_by_heartbeats() {
+async fn voters_of_an_old_version_confirm_a_read_index_by_heartbeats() {
     let leader = Leader::of(3).await;
     leader.voters.old.store(true, Ordering::Relaxed);
     leader.voters.answering.lock().extend([2, 3]);

@@ -1,11 +1,11 @@
-//! What is still accepted when the disks are nearly full.
+//! Tests which writes are still accepted when the disks are nearly full.
 
 use holdfast_host::disk_space::Space;
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_system_group_grows_when_there_is_no_room() {
+async fn only_the_system_group_grows_when_the_disk_is_full() {
     let dir = tempfile::tempdir().unwrap();
     let log = scripted::open_log(&dir.path().join("log"));
     let full = Space { free: 0, total: 1 };
@@ -14,7 +14,7 @@ async fn only_the_system_group_grows_when_there_is_no_room() {
         let group = alone(id, &log, dir.path()).await;
         now(group.propose(put(""), late())).await.unwrap();
         group.raft().room().look(&[full], 1);
-        // Without it no keyspace could be dropped, which makes room.
+        // The group `system` must accept writes, because dropping a keyspace to free space needs one.
         let proposed = now(group.propose(put(""), late())).await;
         refused.push(matches!(proposed, Err(GroupError::NoSpace)));
         assert!(

@@ -1,8 +1,8 @@
-//! Bounds on the age of reads, on a node that follows.
+//! Tests reads with a staleness limit.
 
 use super::*;
 
-/// Node 1, which has applied what the other node, its leader, has committed.
+/// Starts node 1 as a follower that has applied all committed entries.
 async fn follower(answers: impl IntoIterator<Item = Result<Reply, TransportError>>) -> Node {
     let node = node(answers).await;
     let heartbeat = peer::AppendRequest {
@@ -31,13 +31,13 @@ fn index() -> Result<Reply, TransportError> {
 async fn the_leader_is_asked_only_when_what_is_known_is_too_old() {
     let node = follower([index(), index()]).await;
     let asked = || node.network.forwarded.load(Ordering::Relaxed);
-    assert_eq!(node.group.staleness(), None, "nobody has asked yet");
+    assert_eq!(node.group.staleness(), None, "no read index yet");
     let bounded = |max| now(node.group.no_staler_than(max, late()));
     assert_eq!(bounded(NEVER).await.unwrap(), Duration::ZERO);
     assert_eq!(asked(), 1);
     assert!(bounded(NEVER).await.unwrap() > Duration::ZERO);
     assert!(node.group.staleness().is_some());
-    assert_eq!(asked(), 1, "what was learned before is young enough");
+    assert_eq!(asked(), 1, "the last read index is recent enough");
     assert_eq!(bounded(Duration::ZERO).await.unwrap(), Duration::ZERO);
     assert_eq!(asked(), 2);
 }
@@ -60,7 +60,7 @@ async fn the_leader_is_asked_before_what_is_known_is_too_old() {
     assert_eq!(asked(), 0, "there is much time left");
     let max = 2 * node.group.staleness().expect("it is known") - Duration::from_millis(1);
     now(node.group.no_staler_than(max, late())).await.unwrap();
-    scripted::until("question that nobody waits for", || asked() == 1).await;
+    scripted::until("background request", || asked() == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,7 +92,7 @@ async fn without_the_leader_a_bound_is_refused_with_the_age_and_a_wide_one_is_me
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_peers_tell_of_a_group_counts_once_it_is_applied() {
+async fn a_read_index_from_a_peer_counts_once_it_is_applied() {
     let node = follower([]).await;
     node.group.learn_read_index(7, Instant::now());
     assert_eq!(node.group.staleness(), None, "index 7 is not applied here");

@@ -10,7 +10,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use super::*;
 use crate::raft::{
     ReadIndexError, TransportError,
-    scripted::{self, AppendAnswers, Fate, Script},
+    scripted::{self, AppendAnswers, Eventual, Script},
     transport::BoxStream,
 };
 
@@ -20,7 +20,8 @@ type Unanswered = (
     mpsc::UnboundedSender<Result<peer::AppendResponse, TransportError>>,
 );
 
-/// Followers that answer no heartbeats. Those in the map answer appends only when the test says so.
+/// Followers that answer no heartbeats. A follower in the map holds back its answers to appends until the test releases
+/// them.
 #[derive(Default)]
 struct Delayed(Arc<Mutex<BTreeMap<NodeId, Vec<Unanswered>>>>);
 
@@ -34,7 +35,7 @@ impl Script for Delayed {
         &self,
         to: NodeId,
         mut requests: BoxStream<peer::AppendRequest>,
-    ) -> Fate<AppendAnswers> {
+    ) -> Eventual<AppendAnswers> {
         let (stream, answers) = mpsc::unbounded_channel();
         let delayed = self.0.clone();
         tokio::spawn(async move {
@@ -83,7 +84,7 @@ async fn an_acknowledgement_older_than_a_read_does_not_confirm_it() {
     // Both followers have answered by now, and may have elected another leader since.
     let began = Instant::now();
     let (read, ()) = tokio::join!(biased; raft.read_index(), async {
-        // The core handles this after the read.
+        // A barrier: openraft handles this call after it has started the read.
         raft.read_index_ack().await;
         peers.answer_first(2, old[0]);
         // The commit goes to node 3 in a new request, which ends at the same entry as the old one.

@@ -1,4 +1,4 @@
-//! A peer that takes everything and confirms nothing, beside peers that answer.
+//! Tests append streams to a peer that receives entries but does not acknowledge them.
 
 use std::sync::atomic::AtomicUsize;
 
@@ -9,16 +9,16 @@ use tokio::sync::Semaphore;
 use super::*;
 use crate::raft::{
     Tuning,
-    scripted::{self, AppendAnswers, Fate, Script, SnapshotAcks, answered, confirm, put},
+    scripted::{self, AppendAnswers, Eventual, Script, SnapshotAcks, answered, confirm, put},
 };
 
 const SILENT: NodeId = 3;
 
-/// Peers that grant every vote and confirm every entry; the silent one takes all that it is sent and
-/// confirms as many requests as there are permits.
+/// Peers that grant every vote and acknowledge every entry. The exception is `SILENT`, which acknowledges one request
+/// per permit.
 struct Peers {
     permits: Arc<Semaphore>,
-    /// Requests that the silent one has taken.
+    /// The number of requests that `SILENT` has received.
     taken: Arc<AtomicUsize>,
     streams: AtomicUsize,
     snapshots: AtomicUsize,
@@ -40,14 +40,14 @@ impl Script for Peers {
         &self,
         to: NodeId,
         mut requests: BoxStream<peer::AppendRequest>,
-    ) -> Fate<AppendAnswers> {
+    ) -> Eventual<AppendAnswers> {
         if to != SILENT {
             return answered(requests, confirm);
         }
         self.streams.fetch_add(1, Ordering::Relaxed);
         let (tx, rx) = tokio::sync::mpsc::unbounded_channel();
         let (permits, taken) = (self.permits.clone(), self.taken.clone());
-        // As a transport does, whether or not anybody still reads the answers.
+        // Like the real transport, keep reading requests even if the answers are no longer read.
         tokio::spawn(async move {
             while let Some(request) = requests.next().await {
                 taken.fetch_add(1, Ordering::Relaxed);
@@ -59,22 +59,22 @@ impl Script for Peers {
             }
         });
         let answers = stream::unfold(rx, |mut rx| async move { Some((rx.recv().await?, rx)) });
-        // The real one does not end its answers when its requests end either.
+        // Like the real transport, keep the answers open after the requests end.
         let answers: AppendAnswers = Box::pin(answers.chain(stream::pending()));
         Box::pin(std::future::ready(Ok(answers)))
     }
 
-    fn heartbeat(&self, _: NodeId, request: peer::AppendRequest) -> Fate<peer::AppendResponse> {
+    fn heartbeat(&self, _: NodeId, request: peer::AppendRequest) -> Eventual<peer::AppendResponse> {
         Box::pin(std::future::ready(Ok(confirm(&request))))
     }
 
-    fn snapshot(&self, _: NodeId, _: BoxStream<peer::SnapshotChunk>) -> Fate<SnapshotAcks> {
+    fn snapshot(&self, _: NodeId, _: BoxStream<peer::SnapshotChunk>) -> Eventual<SnapshotAcks> {
         self.snapshots.fetch_add(1, Ordering::Relaxed);
         Box::pin(std::future::pending())
     }
 }
 
-/// Requests one after the other for as long as they are read, and how many were.
+/// Returns an endless stream of requests, and a counter of the requests that were read.
 fn endless() -> (BoxStream<peer::AppendRequest>, Arc<AtomicUsize>) {
     let read = Arc::new(AtomicUsize::new(0));
     let counted = read.clone();
@@ -82,7 +82,7 @@ fn endless() -> (BoxStream<peer::AppendRequest>, Arc<AtomicUsize>) {
         counted.fetch_add(1, Ordering::Relaxed);
         peer::AppendRequest::default()
     });
-    // As slow as a disk, so that the transport does not run away with the test.
+    // Delay each request like a disk read, so that the transport cannot starve the test.
     let requests = requests.then(|request| async move {
         tokio::time::sleep(Duration::from_millis(1)).await;
         request
@@ -107,7 +107,7 @@ async fn a_peer_that_confirms_nothing_is_given_up_and_no_request_is_read_after_t
         assert!(begun.elapsed() >= Duration::from_millis(silent_ms));
         assert_eq!(silences.in_a_row.load(Ordering::Relaxed), in_a_row);
         assert!(read_then > 0, "requests waited");
-        // The transport goes on asking, even while the answers still exist.
+        // The transport still polls for requests and `answers` is not dropped, but no request may be read.
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert_eq!(read.load(Ordering::Relaxed), read_then, "not read any more");
     }
@@ -123,7 +123,7 @@ async fn a_slow_peer_is_not_a_silent_one_and_an_idle_stream_stays_open() {
     let requests = requests.chain(stream::pending());
     let answers = open(&peers, silences.clone(), Arc::default(), Box::pin(requests)).await;
     let mut answers = answers.unwrap();
-    // Requests wait for longer than the silence that is allowed, but there are answers all the time.
+    // The last requests wait for longer than the timeout, but each answer resets it.
     for _ in 0..20 {
         tokio::time::sleep(silence / 15).await;
         peers.permits.add_permits(1);
@@ -136,7 +136,7 @@ async fn a_slow_peer_is_not_a_silent_one_and_an_idle_stream_stays_open() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_is_too_slow_is_left_behind_at_the_first_entry_that_is_to_go() {
+async fn a_peer_that_is_too_slow_is_left_behind_at_the_first_entry_that_must_be_purged() {
     let peers = Peers::default();
     peers.permits.add_permits(Semaphore::MAX_PERMITS / 2);
     let sending: Arc<Sending> = Arc::default();
@@ -175,7 +175,7 @@ async fn a_peer_that_never_opens_the_stream_is_given_up() {
             &self,
             _: NodeId,
             requests: BoxStream<peer::AppendRequest>,
-        ) -> Fate<AppendAnswers> {
+        ) -> Eventual<AppendAnswers> {
             Box::pin(async move {
                 let _kept = requests;
                 std::future::pending().await

@@ -1,4 +1,4 @@
-//! Fuzzes the decoders of peer messages and log contents: messages, votes, memberships and marks.
+//! Fuzzes the decoders of peer messages, votes, memberships and applied positions.
 
 use holdfast_testing::fuzz;
 use prost::Message as _;

@@ -1,19 +1,19 @@
-//! What a leader concludes from the answers of its followers.
+//! Tests that a leader detects a follower that has lost acknowledged entries.
 
 use holdfast_testing::{until, within_a_minute};
 
 use super::*;
 use crate::raft::{
     acked::Broken,
-    scripted::{self, AppendAnswers, Fate, Script, answered, confirm, put},
+    scripted::{self, AppendAnswers, Eventual, Script, answered, confirm, put},
     transport::BoxStream,
 };
 
-/// The one of three whose memory goes.
+/// The follower that loses its log.
 const FORGETFUL: NodeId = 3;
 
-/// Followers that take what they are sent. The log of one of them ends at `known`, and a request that
-/// does not begin there or before it conflicts with that log.
+/// Followers that accept all entries. The log of `FORGETFUL` ends at `known`, and it reports a conflict for requests
+/// that begin later.
 #[derive(Default)]
 struct Followers {
     known: Arc<Mutex<Option<u64>>>,
@@ -37,7 +37,11 @@ fn conflict_or_confirm(
 }
 
 impl Script for Followers {
-    fn append(&self, to: NodeId, requests: BoxStream<peer::AppendRequest>) -> Fate<AppendAnswers> {
+    fn append(
+        &self,
+        to: NodeId,
+        requests: BoxStream<peer::AppendRequest>,
+    ) -> Eventual<AppendAnswers> {
         let known = self.known.clone();
         answered(requests, move |request| match to {
             FORGETFUL => conflict_or_confirm(&mut known.lock(), request),
@@ -45,9 +49,13 @@ impl Script for Followers {
         })
     }
 
-    fn heartbeat(&self, to: NodeId, request: peer::AppendRequest) -> Fate<peer::AppendResponse> {
+    fn heartbeat(
+        &self,
+        to: NodeId,
+        request: peer::AppendRequest,
+    ) -> Eventual<peer::AppendResponse> {
         match to {
-            // It is the stream that shows what it has.
+            // This follower answers no heartbeats, so only the append stream reveals its log.
             FORGETFUL => Box::pin(std::future::pending()),
             _ => Box::pin(std::future::ready(Ok(confirm(&request)))),
         }
@@ -55,8 +63,7 @@ impl Script for Followers {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_lost_what_it_had_confirmed_is_an_alarm_and_one_that_never_had_it_is_none()
-{
+async fn only_a_follower_that_lost_acknowledged_entries_raises_an_alarm() {
     let followers = Arc::new(Followers::default());
     let (raft, _log, _dir) =
         scripted::leader(followers.clone(), scripted::of_a_lasting_leader()).await;
@@ -74,13 +81,13 @@ async fn a_follower_that_lost_what_it_had_confirmed_is_an_alarm_and_one_that_nev
 
     *followers.known.lock() = None;
     let term = raft.status().leadership.term;
-    // openraft, built with its assertions, does not go on after such an answer.
+    // Ignore the result: with debug assertions, openraft stops when a follower's log shrinks.
     let _ = within_a_minute("answer", raft.propose(put())).await;
     until("alarm", || !raft.broken_promises().is_empty()).await;
     let found = Broken {
         node: FORGETFUL,
         group: 1,
-        promised: Reach { term, index: last },
+        acked: Reach { term, index: last },
         conflict: last,
     };
     assert_eq!(raft.broken_promises(), [found]);

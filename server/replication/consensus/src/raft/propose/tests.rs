@@ -1,4 +1,4 @@
-//! Who shares an entry with whom, and that each gets what is its own.
+//! Tests how concurrent commands are batched into entries, and that each caller gets its own answer.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,7 +13,7 @@ use prost::Message;
 use super::*;
 use crate::raft::{
     Voter,
-    scripted::{Nobody, of_a_lasting_leader, open_log, open_state, start, until_led},
+    scripted::{SilentPeers, of_a_lasting_leader, open_log, open_state, start, until_led},
 };
 
 fn waiting(
@@ -40,7 +40,7 @@ fn sizes(waiting: Vec<Waiting>, may_share: bool) -> Vec<Vec<usize>> {
 }
 
 #[test]
-fn commands_share_entries_in_order_within_the_bounds_and_not_for_those_who_have_gone() {
+fn commands_are_batched_in_order_within_the_bounds_and_cancelled_ones_are_skipped() {
     let large = limits::ENTRY_SHARED_BYTES_MAX as usize;
     let (commands, _callers) = waiting(&[1, 2, 3]);
     assert_eq!(sizes(commands, true), [vec![1, 2, 3]]);
@@ -137,15 +137,15 @@ fn revision(committed: &Committed) -> i64 {
     }
 }
 
-/// One worker, so that all who propose have had their turn before the task that takes what they left.
+/// Runs on one thread, so that all commands are queued before the batching task takes them.
 #[tokio::test]
-async fn what_is_proposed_together_shares_an_entry_and_is_answered_and_remembered_one_by_one() {
+async fn concurrent_commands_share_an_entry_but_are_answered_and_deduplicated_separately() {
     const TOGETHER: usize = 20;
     let dir = tempfile::tempdir().unwrap();
     let log = open_log(&dir.path().join("log"));
     let store = open_state(&dir.path().join("state"));
-    let nobody = Arc::new(Nobody);
-    let raft = start(1, &log, store, nobody, of_a_lasting_leader(), dir.path()).await;
+    let peers = Arc::new(SilentPeers);
+    let raft = start(1, &log, store, peers, of_a_lasting_leader(), dir.path()).await;
     let alone = BTreeMap::from([(1, Voter::default())]);
     raft.initialize(alone).await.unwrap();
     until_led(&raft, 1).await;
@@ -164,7 +164,7 @@ async fn what_is_proposed_together_shares_an_entry_and_is_answered_and_remembere
         indexes.len()
     };
 
-    // A state of version 1 knows no batches.
+    // State machine version 1 does not support batches.
     let before = each(together(0, &untracked).await);
     assert_eq!(indexes(&before), TOGETHER, "an entry for each");
 
@@ -190,7 +190,8 @@ async fn what_is_proposed_together_shares_an_entry_and_is_answered_and_remembere
         let revisions: Vec<_> = first.iter().map(revision).collect();
         let ascending = (revisions[0]..).take(TOGETHER);
         assert_eq!(revisions, ascending.collect::<Vec<_>>(), "in order");
-        // Those that are sent again, beside new ones, are answered as before and change nothing.
+        // Ten retried commands share the entry with ten new ones. The retries get their first answers and change
+        // nothing.
         let again = each(together(110, &client).await);
         let repeated = again[..10].iter().map(revision);
         assert!(repeated.eq(revisions[10..].iter().copied()));

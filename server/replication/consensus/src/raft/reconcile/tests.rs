@@ -1,4 +1,4 @@
-//! Every way in which a log and a state can lie to each other, and what consensus then starts with.
+//! Tests each way in which the log and the state of a group can disagree at a start.
 
 use std::{
     future::{pending, ready},
@@ -20,7 +20,7 @@ use crate::raft::{
     RaftGroup, ReceiveError, Voter,
     codec::KIND_COMMAND,
     restore_state,
-    scripted::{self, Nobody, open_log, put},
+    scripted::{self, SilentPeers, open_log, put},
     type_config::{LeaderId, Vote},
 };
 
@@ -28,7 +28,7 @@ fn pos(term: u64, index: u64) -> LogPos {
     LogPos { term, index }
 }
 
-/// A state that has applied this position.
+/// Returns a state whose last applied entry is at `applied`.
 fn state(dir: &Path, applied: LogPos) -> Arc<StateStore> {
     let store = scripted::open_state(dir);
     let record = wire::AppliedRecord {
@@ -42,8 +42,8 @@ fn state(dir: &Path, applied: LogPos) -> Arc<StateStore> {
     store
 }
 
-/// What the log holds after it was purged up to `purged`, got entries with these terms behind it, and
-/// was brought in line with a state at `applied`. Read back from the disk.
+/// Builds a log that is purged up to `purged` and continues with entries of these `terms`. Aligns it with a state at
+/// `applied`, and returns the log as read back from disk.
 async fn reconciled(purged: LogPos, terms: &[u64], applied: LogPos) -> io::Result<GroupState> {
     let dir: TempDir = tempfile::tempdir().unwrap();
     let log_dir = dir.path().join("log");
@@ -71,7 +71,7 @@ async fn reconciled(purged: LogPos, terms: &[u64], applied: LogPos) -> io::Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn entries_behind_the_state_stay() {
+async fn entries_after_the_applied_one_stay() {
     let after = reconciled(pos(1, 10), &[1, 2, 2, 3], pos(2, 12))
         .await
         .unwrap();
@@ -91,7 +91,7 @@ async fn an_uncommitted_tail_that_reaches_past_the_state_is_cut_off() {
         (after.purged, after.last),
         (Some(pos(3, 13)), Some(pos(3, 13)))
     );
-    // The same with a tail of a higher term, which nobody committed either.
+    // The same with an uncommitted tail of a higher term.
     let after = reconciled(pos(1, 10), &[2, 5, 5, 5], pos(3, 13))
         .await
         .unwrap();
@@ -102,7 +102,7 @@ async fn an_uncommitted_tail_that_reaches_past_the_state_is_cut_off() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_ends_before_the_state_goes_on_behind_it() {
+async fn a_log_that_ends_before_the_state_continues_after_it() {
     for term in [1, 3, 7] {
         let after = reconciled(pos(1, 10), &[term], pos(3, 13)).await.unwrap();
         assert_eq!(
@@ -127,10 +127,10 @@ async fn a_state_of_another_history_than_the_purged_log_is_refused() {
     assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::InvalidData);
 }
 
-/// Node 1 of a group of its own, in a new term.
+/// Starts node 1 as the only voter, and waits until it leads in `term`.
 async fn leads(log: &Log, store: &Arc<StateStore>, dir: &Path, term: u64) -> RaftGroup {
-    let (store, nobody) = (store.clone(), Arc::new(Nobody));
-    let raft = scripted::start(1, log, store, nobody, scripted::quiet(), dir).await;
+    let (store, peers) = (store.clone(), Arc::new(SilentPeers));
+    let raft = scripted::start(1, log, store, peers, scripted::quiet(), dir).await;
     match term {
         1 => raft.initialize([(1, Voter::default())].into()).await,
         _ => raft.elect().await.map_err(|_| unreachable!("it runs")),
@@ -140,8 +140,8 @@ async fn leads(log: &Log, store: &Arc<StateStore>, dir: &Path, term: u64) -> Raf
     raft
 }
 
-/// Entries up to `last` in a log that is purged up to 2, which a leader of `term` sent, in the log of a
-/// node that has voted for a leader of term `voted`.
+/// Builds a log that is purged up to index 2 and has entries of `term` up to `last`. Its vote is for a leader of term
+/// `voted`.
 async fn written(log: &Log, term: u64, last: u64, voted: u64) -> GroupLog {
     let group = log.group(1).unwrap();
     let mut written = LogStore::new(group.clone());
@@ -165,12 +165,12 @@ async fn written(log: &Log, term: u64, last: u64, voted: u64) -> GroupLog {
     group
 }
 
-/// The state is lost and fetched from a peer, and the log reaches past it with what nobody committed.
+/// A node has lost its state and fetches it from a peer. Its log has uncommitted entries beyond that state.
 #[tokio::test(flavor = "multi_thread")]
 async fn consensus_starts_on_a_fetched_state_below_the_end_of_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
-    // The peer has seen three leaders.
+    // The peer's history has three terms.
     let (log, store) = (open_log(&path("log")), scripted::open_state(&path("state")));
     for term in 1..3 {
         let raft = leads(&log, &store, dir.path(), term).await;
@@ -180,9 +180,9 @@ async fn consensus_starts_on_a_fetched_state_below_the_end_of_the_log() {
     let peer = leads(&log, &store, dir.path(), 3).await;
     let committed = peer.propose(put()).await.unwrap();
     let theirs = peer.shared().read().0;
-    // A tail of an earlier term than the state's last entry, of the same, and of a later one.
-    // The one of the same term is the leader's own, and stays.
-    let room = DiskSpace::new(0);
+    // The tail of the log has an earlier, the same, or a later term than the state's last entry. Only the tail of the
+    // same term came from that leader, and stays.
+    let space = DiskSpace::new(0);
     for (tail, kept) in [(2, 0), (3, 4), (5, 0)] {
         let (log_dir, state_dir) = (path(&format!("log-{tail}")), path(&format!("state-{tail}")));
         let (log, store) = (open_log(&log_dir), scripted::open_state(&state_dir));
@@ -191,9 +191,9 @@ async fn consensus_starts_on_a_fetched_state_below_the_end_of_the_log() {
         let chunks = chunks.map(|chunk| chunk.unwrap());
         let spool = path(&format!("spool-{tail}"));
         let silent = Box::pin(futures_util::stream::pending());
-        let unwanted = restore_state(store.clone(), spool.clone(), silent, 2, &room, ready(()));
+        let unwanted = restore_state(store.clone(), spool.clone(), silent, 2, &space, ready(()));
         assert!(matches!(unwanted.await, Err(ReceiveError::GivenUp)));
-        let restored = restore_state(store.clone(), spool, Box::pin(chunks), 2, &room, pending());
+        let restored = restore_state(store.clone(), spool, Box::pin(chunks), 2, &space, pending());
         let restored = restored.await;
         assert_eq!(restored.unwrap(), committed.index);
 
@@ -201,7 +201,7 @@ async fn consensus_starts_on_a_fetched_state_below_the_end_of_the_log() {
             1,
             &log,
             store,
-            Arc::new(Nobody),
+            Arc::new(SilentPeers),
             scripted::quiet(),
             dir.path(),
         )
@@ -222,7 +222,7 @@ async fn consensus_starts_on_a_fetched_state_below_the_end_of_the_log() {
     peer.shutdown().await;
 }
 
-/// The state is behind, as after a crash, and the log has brought it up again, in memory.
+/// After a crash, the log is replayed into memory. It must not be purged before the replayed writes are on disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_purged_that_was_applied_again_and_is_not_on_the_disk() {
     let dir = tempfile::tempdir().unwrap();

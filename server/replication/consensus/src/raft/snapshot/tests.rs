@@ -1,4 +1,4 @@
-//! A transfer from the state of one node to the consensus of another, whose engine is slow or hangs.
+//! Tests snapshot transfers to a node whose storage engine is slow or hangs.
 
 use std::{
     collections::BTreeMap,
@@ -28,19 +28,19 @@ use super::*;
 use crate::raft::{
     RaftGroup, Tuning, Voter,
     codec::log_id,
-    scripted::{self, Fate, Script, SnapshotAcks},
+    scripted::{self, Eventual, Script, SnapshotAcks},
     state_machine::GroupStateMachine,
     transport::BoxStream,
     type_config::{Entry, LeaderId, Proposal},
 };
 
-/// Longest silence in these tests.
+/// The timeout for the acknowledgements of a snapshot in these tests.
 const STALL: Duration = Duration::from_millis(1_500);
-/// Bytes of the state that is sent: several batches of a loader.
+/// The size of the state that is sent. Loading it takes several batches.
 const STATE_BYTES: u64 = 6 * limits::LOAD_BYTES_MAX;
 const VALUE_BYTES: u64 = 64 * 1024;
 
-/// A memory engine each of whose batches takes a while, or does not end while it hangs.
+/// An in-memory engine that delays each write batch, and blocks it while `hangs` is set.
 #[derive(Clone, Default)]
 struct Slow {
     disk: MemoryDisk,
@@ -94,11 +94,11 @@ impl Engine for SlowEngine {
     }
 }
 
-/// The way to one receiving group, which itself sends nothing.
+/// A transport that delivers snapshots to one receiving group.
 struct ToGroup {
     group: OnceLock<RaftGroup>,
     streams: AtomicUsize,
-    /// The first stream breaks off when an acknowledgement is repeated, the sign of an installation.
+    /// If set, the first stream fails during the installation, which shows as a repeated acknowledgement.
     breaks: bool,
 }
 
@@ -116,32 +116,37 @@ fn receive(
     let group = group.clone();
     tokio::spawn(async move {
         let header = chunks.next().await.unwrap().header.unwrap();
-        // What is wrong shows in the acknowledgements.
+        // The test sees any failure in the acknowledgements.
         let _ = group.receive_snapshot(header, chunks, tx).await;
     });
     acks
 }
 
 impl Script for ToGroup {
-    fn snapshot(&self, to: NodeId, chunks: BoxStream<peer::SnapshotChunk>) -> Fate<SnapshotAcks> {
+    fn snapshot(
+        &self,
+        to: NodeId,
+        chunks: BoxStream<peer::SnapshotChunk>,
+    ) -> Eventual<SnapshotAcks> {
         let breaks = self.streams.fetch_add(1, Ordering::Relaxed) == 0 && self.breaks;
         let acks = ReceiverStream::new(receive(self.group(), chunks));
         let last = Mutex::new(None);
         let acks = acks.map(move |ack| {
             let repeated = last.lock().unwrap().replace(ack.next_seq) == Some(ack.next_seq);
-            match breaks && repeated {
-                true => Err(TransportError::Lost {
+            if breaks && repeated {
+                Err(TransportError::Lost {
                     to,
                     why: "cut".into(),
-                }),
-                false => Ok(ack),
+                })
+            } else {
+                Ok(ack)
             }
         });
         Box::pin(std::future::ready(Ok(Box::pin(acks) as SnapshotAcks)))
     }
 }
 
-/// A group with nothing in it, on a node that others lead.
+/// Starts an empty group that receives snapshots.
 async fn receiver(engine: Slow, breaks: bool) -> (Arc<ToGroup>, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let to = Arc::new(ToGroup {
@@ -161,7 +166,7 @@ async fn receiver(engine: Slow, breaks: bool) -> (Arc<ToGroup>, TempDir) {
     (to, dir)
 }
 
-/// A state machine that has applied so many bytes.
+/// Returns a state machine that has applied `bytes` bytes of values.
 async fn sender(bytes: u64) -> (GroupStateMachine, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let store = scripted::open_state(dir.path());
@@ -237,7 +242,7 @@ async fn a_sender_whose_stream_breaks_joins_the_installation_that_goes_on() {
         to.streams.load(Ordering::Relaxed) >= 2,
         "the first one broke"
     );
-    // Whoever comes back once it is done is told so, too: nothing is sent or installed again.
+    // A sender that reconnects after the installation also learns that it is done. The snapshot is installed only once.
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -247,7 +252,7 @@ async fn an_installation_that_hangs_gives_no_signs_of_life() {
     let (to, _dir) = receiver(slow.clone(), false).await;
     let (chunks, _sender_dir) = begun(2 * limits::LOAD_BYTES_MAX, usize::MAX).await;
     let mut acks = receive(to.group(), chunks);
-    // It falls silent although it is not done.
+    // The acknowledgements stop although the installation has not finished.
     while let Ok(ack) = tokio::time::timeout(2 * STALL, acks.recv()).await {
         assert!(!ack.unwrap().done);
     }
@@ -258,11 +263,11 @@ async fn an_installation_that_hangs_gives_no_signs_of_life() {
         .unwrap();
 }
 
-/// Whoever loads it writes one run.
+/// The order lets the receiver write the records as one sorted run.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_is_sent_in_the_order_of_its_keys() {
     let (mut machine, _dir) = sender(3 * limits::SNAPSHOT_CHUNK_BYTES).await;
-    // An answer that is kept: a record behind the versions.
+    // A retry id adds a record of the retry table, which sorts after the versions.
     let index = machine.shared().read().0.index.unwrap() + 1;
     let retried = Command {
         client_id: "client".into(),
@@ -319,7 +324,7 @@ async fn all_transfers_of_a_node_share_one_rate() {
         bytes += transfer.await.unwrap();
     }
     assert!(bytes >= 12 * limits::SNAPSHOT_CHUNK_BYTES, "{bytes}");
-    // The last chunk goes when all before it have had their time.
+    // The last chunk is sent once the rate limit has allowed all earlier chunks.
     let before_last = bytes - 2 * limits::SNAPSHOT_CHUNK_BYTES;
     let least = Duration::from_secs_f64(before_last as f64 / bytes_per_second as f64);
     assert!(
@@ -329,7 +334,7 @@ async fn all_transfers_of_a_node_share_one_rate() {
     );
 }
 
-/// A snapshot of a state of so many bytes, whose sender goes away after some chunks.
+/// Returns the stream of a snapshot of `bytes` bytes. It ends after at most `chunks` chunks.
 async fn begun(bytes: u64, chunks: usize) -> (BoxStream<peer::SnapshotChunk>, TempDir) {
     let (mut machine, dir) = sender(bytes).await;
     let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
@@ -365,7 +370,7 @@ async fn until_over(mut acks: mpsc::Receiver<peer::SnapshotAck>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_left_of_a_snapshot_goes_once_the_group_gets_on_without_it() {
+async fn an_incomplete_snapshot_is_removed_once_the_group_advances_without_it() {
     let (to, dir) = receiver(Slow::default(), false).await;
     let group = to.group();
     let spool = dir.path().join("group-1.spool");
@@ -388,7 +393,8 @@ async fn a_snapshot_does_not_fill_the_disk() {
         free,
         total: 1 << 40,
     };
-    // One that is short already, and one on which it would fit once and not twice.
+    // First a disk that is already full. Then a disk with too little space for both the spool file and the loaded
+    // state.
     for free in [0, limits::LOAD_BYTES_MAX] {
         to.group().room().look(&[space(free)], 1);
         let (chunks, _sender_dir) = begun(2 * limits::LOAD_BYTES_MAX, usize::MAX).await;
@@ -400,7 +406,7 @@ async fn a_snapshot_does_not_fill_the_disk() {
     let (chunks, _sender_dir) = begun(limits::SNAPSHOT_CHUNK_BYTES, usize::MAX).await;
     until_over(receive(to.group(), chunks)).await;
     let installed = to.group().shared().snapshots_installed();
-    assert_eq!(installed, 1, "for a small one there is the reserve");
+    assert_eq!(installed, 1, "a small snapshot may use the reserve");
 }
 
 /// Sends a snapshot that ends at index 3 to a receiver whose disk hangs, and waits until it is being loaded.
@@ -437,7 +443,7 @@ async fn a_node_votes_while_it_loads_a_snapshot() {
     assert!(!dir.path().join("group-1.spool").exists());
 }
 
-/// The sender of the snapshots replicates the entries 0 to 9, and says how many are committed.
+/// Replicates the entries 0 to 9 as the sender of the snapshots, with `committed` as the commit index.
 async fn replicate(group: &RaftGroup, committed: Option<u64>) {
     let entries = (0..=9).map(|index| peer::Entry {
         term: 1,
@@ -459,7 +465,7 @@ async fn replicate(group: &RaftGroup, committed: Option<u64>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn entries_behind_a_snapshot_are_applied_without_another_write() {
+async fn entries_after_a_snapshot_are_applied_without_another_write() {
     for arrive_during_the_load in [false, true] {
         let disk = Slow::default();
         let (to, dir) = receiver(disk.clone(), false).await;

@@ -1,4 +1,5 @@
-//! Applies a chunk of committed entries: writes, applied mark, publication, answers.
+//! Applies a chunk of committed entries: writes their records and the applied position, publishes the revision, and
+//! answers the proposers.
 
 use std::{io, vec};
 
@@ -23,8 +24,8 @@ use crate::{
 };
 
 impl GroupStateMachine {
-    /// Applies entries until none is left or [`limits::APPLY_CHUNK_BYTES_MAX`] is reached. The caller
-    /// has waited for room in the memory tables.
+    /// Applies entries until none is left or [`limits::APPLY_CHUNK_BYTES_MAX`] is reached. The caller must first wait
+    /// for space in the memory tables.
     pub(super) async fn apply_chunk(
         &mut self,
         entries: &mut vec::IntoIter<io::Result<EntryResponder<TypeConfig>>>,
@@ -49,7 +50,7 @@ impl GroupStateMachine {
                 let answer = match self.apply_small(id, &command)? {
                     Some(answer) => answer,
                     None => {
-                        // This takes long on every replica, so it is no sign of a degraded node.
+                        // A large command takes long on every replica, so the stall monitor must not count it.
                         drop(applying);
                         let answer = self.apply_large(id.index, command, position == 0).await;
                         applying = stall_monitor.applies();
@@ -75,7 +76,7 @@ impl GroupStateMachine {
         Ok(())
     }
 
-    /// Checks the entry's position and takes over its membership. Returns its commands.
+    /// Checks that the entry is the next one, and applies it if it is a membership. Returns its commands.
     fn begin_entry(&mut self, entry: Entry) -> io::Result<Vec<Command>> {
         let id = entry.log_id;
         let due = self.applied.map_or(0, |applied| applied.index + 1);
@@ -87,14 +88,16 @@ impl GroupStateMachine {
                 self.membership = StoredMembership::new(Some(id), membership);
                 Ok(Vec::new())
             }
-            // A newer replica may know a command that this one cannot decode. Skipping it would diverge.
+            // Stop at a command that cannot be decoded. A newer replica may apply it, so skipping it would make this
+            // replica diverge.
             EntryPayload::Normal(proposal) => {
                 mvcc::decode_entry(proposal.0).map_err(|e| self.stops(id, e))
             }
         }
     }
 
-    /// Applies a command in place. Returns `None`, with nothing changed, if it is too large for that.
+    /// Applies a command on the current thread. Returns `None`, with nothing changed, if the command scans too much
+    /// data for that.
     fn apply_small(&mut self, id: LogId, command: &Command) -> io::Result<Option<Answer>> {
         #[cfg(feature = "planted-bugs")]
         if crate::planted::state::is_skipped(command) {
@@ -110,7 +113,8 @@ impl GroupStateMachine {
         Ok(Some(applied.answer))
     }
 
-    /// Writes records of a command to the memory table. Its counters wait for the next mark.
+    /// Writes the records of a command to the memory table. The revision counters are written later, with the applied
+    /// position.
     pub(super) fn write(&mut self, mut writes: Vec<mvcc::Write>) -> Result<(), StateError> {
         self.version_cache.remember(&writes);
         self.chunk_bytes += writes.iter().map(mvcc::Write::bytes).sum::<usize>() as u64;
@@ -122,7 +126,8 @@ impl GroupStateMachine {
         self.shared.leases.around(writes, |all| store.write(all))
     }
 
-    /// Lets everything written so far go to the disk, as the state after the last applied entry.
+    /// Writes the revision counters and the applied position. The store may then flush everything that was written so
+    /// far.
     pub(super) fn mark_applied(&mut self) -> Result<(), StateError> {
         let Some(applied) = self.applied else {
             return Ok(());

@@ -11,17 +11,16 @@ use crate::raft::{
     type_config::{SnapshotMeta, TypeConfig},
 };
 
-/// What openraft calls building a snapshot: making a point of the state durable, so that the log
-/// before it may go. The data itself is read only when a peer needs it.
-/// - It holds no data, so applying does not wait for any to be copied.
+/// Implements openraft's "building a snapshot" by making the applied state durable, so that the log can be purged. It
+/// copies no data, so applying does not wait for it. The data is read only when a peer needs a snapshot.
 pub struct Checkpoint {
-    /// Taken by the one call that builds.
+    /// The applied position and the membership to make durable. `build_snapshot` takes it.
     pub(super) mark: Option<SnapshotMeta>,
     shared: Arc<SharedState>,
 }
 
 impl Checkpoint {
-    /// At the applied entry that `mark` names.
+    /// Creates a checkpoint at the applied entry that `mark` names.
     pub(super) fn at(mark: SnapshotMeta, shared: Arc<SharedState>) -> Self {
         Checkpoint {
             mark: Some(mark),

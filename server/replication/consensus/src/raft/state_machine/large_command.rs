@@ -1,15 +1,15 @@
 //! Applies a command that reads or deletes a large range.
 //!
 //! ```text
-//!   command ─▶ tried in place, with a bound on what it scans ─▶ done, for nearly all commands
+//!   command ─▶ tried on this thread, with a bound on scans ─▶ done, for nearly all commands
 //!                  └─ past the bound ─▶ evaluated on a blocking thread
-//!                                       ─▶ its tombstones, in steps that wait for room in memory
+//!                                       ─▶ its tombstones, in steps that wait for space in the memory tables
 //!                                       ─▶ its counters and its answer
 //! ```
 //!
-//! The steps reach the disk under the applied mark of the entry before. Readers do not see them,
-//! because their revision is published only at the end. After a crash the entry, which is
-//! committed, is applied again and writes the same records.
+//! The steps reach the disk under the applied position of the previous entry. Readers do not see them, because their
+//! revision is published only at the end. After a crash, the committed entry is applied again and writes the same
+//! records.
 
 use std::{cell::Cell, io};
 
@@ -23,7 +23,7 @@ use tokio::task::spawn_blocking;
 use super::GroupStateMachine;
 use crate::limits;
 
-/// What a scanned record costs beside its key and value.
+/// The bytes that each scanned record counts against the scan limit, in addition to its key and value.
 const RECORD_OVERHEAD_BYTES: usize = 128;
 
 /// Why a [`Bounded`] reader failed.
@@ -81,9 +81,9 @@ impl<R: Reader<Error = StateError>> Reader for Bounded<R> {
 impl GroupStateMachine {
     /// Applies a command of the entry at `index` without blocking the runtime.
     ///
-    /// Memory is bounded if the command `is_first` in its entry: the disk must never hold the
-    /// effects of only some commands of an entry. Leaders give each range deletion its own entry;
-    /// only older versions did not.
+    /// Memory is bounded only if the command `is_first` in its entry. Otherwise its steps cannot be flushed, because
+    /// the disk must never hold the effects of only some commands of an entry. Only older versions put a range deletion
+    /// into a shared entry.
     pub(super) async fn apply_large(
         &mut self,
         index: u64,

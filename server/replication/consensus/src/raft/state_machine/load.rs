@@ -12,7 +12,7 @@ use holdfast_store::state::{StateError, View};
 use super::{AppliedRecord, Published, SharedState, decode_applied};
 use crate::raft::{snapshot::SnapshotData, type_config::LogId};
 
-/// What the records of a state say of it.
+/// The state machine, the applied position and the membership, as loaded from a store.
 pub(super) struct Loaded {
     pub(super) machine: mvcc::StateMachine,
     pub(super) record: AppliedRecord,
@@ -57,14 +57,15 @@ impl SharedState {
         self.published.send_modify(|published| {
             committed.show();
             *published = loaded.published();
-            // Before anybody sees what it brought.
+            // Count the snapshot before any reader can see its data.
             self.snapshots_installed
                 .fetch_add(received, Ordering::Relaxed);
         });
         Ok(loaded)
     }
 
-    /// Ends the store, and with it the node, if the disk made a snapshot fail. Another attempt would fail too.
+    /// Stops the store, and with it the node, if a disk error made the installation of a snapshot fail. Another attempt
+    /// would fail too.
     pub(in crate::raft) fn install_failed(&self, index: u64, error: &io::Error) {
         let cause = crate::cause_of(error);
         if cause != Cause::Other {

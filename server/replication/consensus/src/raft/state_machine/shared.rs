@@ -19,16 +19,16 @@ use tokio::sync::watch;
 
 use crate::raft::{lease_observer::LeaseObserver, type_config::LogId};
 
-/// How far the state of a group has got, as readers may see it.
+/// The applied position of a group that is visible to readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Published {
     /// Index of the last applied entry; `None` before the first.
     pub index: Option<u64>,
-    /// Term of that entry.
+    /// Term of the last applied entry.
     pub term: u64,
-    /// Revisions of the keyspace after it.
+    /// The current revision and the compact revision of the keyspace.
     pub revisions: mvcc::Revisions,
-    /// Version that the state has been raised to.
+    /// The state machine version of the keyspace.
     pub version: u32,
     /// A restore has begun and is not finished.
     pub is_restoring: bool,
@@ -46,21 +46,21 @@ impl Published {
     }
 }
 
-/// Follows how far the state of a group gets. What it gives are copies: whoever still held the lock of what is
-/// published when it looks at the state again would wait behind the state machine, which waits for that lock.
+/// A subscription to the applied position of a group. It returns copies instead of lock guards. A caller that held a
+/// guard while reading the state again could deadlock with the state machine.
 pub struct Following(watch::Receiver<Published>);
 
-/// The state of a group is gone.
+/// The error after the state of a group has been dropped.
 #[derive(Debug)]
 pub struct Gone;
 
 impl Following {
-    /// The present state, which is no change any more.
+    /// Returns the current applied position, and marks it as seen.
     pub fn now(&mut self) -> Published {
         *self.0.borrow_and_update()
     }
 
-    /// Waits until more was applied than [`Self::now`] has told.
+    /// Waits until the applied position changes from the one that was last seen.
     pub async fn changed(&mut self) -> Result<(), Gone> {
         self.0.changed().await.map_err(|_| Gone)
     }
@@ -77,18 +77,18 @@ pub struct SharedState {
     pub(super) store: Arc<StateStore>,
     /// Its lock is taken before those of the store.
     pub(super) published: watch::Sender<Published>,
-    /// Revisions at which snapshots and states are being read, with the number of them. Versions that a
-    /// snapshot may still need are not removed.
+    /// The pinned revisions, each with its number of pins. Garbage collection keeps the versions that are visible at a
+    /// pinned revision.
     pins: Mutex<BTreeMap<i64, usize>>,
     pub(super) snapshots_installed: AtomicU64,
-    /// Learns of granted and ended leases while this node leads.
+    /// Reports granted and ended leases to the lease table while this node is the leader.
     pub leases: LeaseObserver,
     /// The revision that the state must reach before clients may see it; 0 once it has.
     restored_revision: AtomicI64,
 }
 
 impl SharedState {
-    /// Of a group whose state is this.
+    /// Creates the shared state of a group whose store is at the position `published`.
     pub(super) fn new(store: Arc<StateStore>, published: Published) -> Self {
         Self {
             store,
@@ -100,35 +100,36 @@ impl SharedState {
         }
     }
 
-    /// The present state: what is published, and a view that holds at least that much.
+    /// Returns the applied position that readers may see, and a view of the store that includes it.
     ///
-    /// The two are of one state: while the lock of `published` is held here, no snapshot takes the
-    /// place of the state in `install`.
+    /// Both belong to the same state, because the lock of `published` keeps `install` from switching to a snapshot in
+    /// between.
     pub fn read(&self) -> (Published, View) {
         let published = self.published.borrow();
         (*published, self.store.view())
     }
 
-    /// As [`Self::read`], for a read that takes its time: what it may see stays until it is done.
+    /// Like [`Self::read`], for a long read. Garbage collection keeps the visible versions until the pin is dropped.
     pub fn read_pinned(self: &Arc<Self>) -> (Published, View, Pin) {
-        // The pin comes first. A garbage collection that did not see it works towards a compact revision that was
-        // published before, and so towards none that is later than the one read after it.
+        // Pin before reading. A garbage collection that missed the pin has a target that was published earlier. So that
+        // target is not above the compact revision that is read next.
         let pin = self.pin(self.read().0.revisions.compact);
         let (published, view) = self.read();
         (published, view, pin)
     }
 
-    /// Says that the group was created for a restore, which ends at this revision.
+    /// Records that the group was created for a restore from a backup, which ends at `revision`.
     pub fn expect_restore(&self, revision: i64) {
         self.restored_revision.store(revision, Ordering::Relaxed);
     }
 
-    /// The revision at which its restore ends. 0 if there is none, and possibly after its end.
+    /// Returns the revision at which the group's restore ends. Returns 0 if there is no restore, and may return 0 after
+    /// its end.
     pub fn expected_restore(&self) -> i64 {
         self.restored_revision.load(Ordering::Acquire)
     }
 
-    /// Whether this replica still lacks the end of its restore. Clients must not see it before.
+    /// Returns whether this replica has not applied its whole restore yet. Clients must not read it until then.
     pub fn awaits_restore(&self) -> bool {
         let revision = self.restored_revision.load(Ordering::Acquire);
         if revision == 0 {
@@ -141,27 +142,27 @@ impl SharedState {
         awaits
     }
 
-    /// Version that the state has been raised to.
+    /// Returns the state machine version of the applied state.
     pub fn version(&self) -> u32 {
         self.published.borrow().version
     }
 
-    /// Index of the last applied entry that readers can see.
+    /// Returns the index of the last applied entry that readers can see.
     pub fn applied_index(&self) -> Option<u64> {
         self.published.borrow().index
     }
 
-    /// Follows the progress of applying.
+    /// Subscribes to changes of the applied position.
     pub fn watch(&self) -> Following {
         Following(self.published.subscribe())
     }
 
-    /// The store behind, for its figures.
+    /// Returns the state store that holds the group's applied state.
     pub fn store(&self) -> &StateStore {
         &self.store
     }
 
-    /// Snapshots installed from other nodes since the start.
+    /// Returns the number of snapshots from other nodes that were installed since the group started.
     pub fn snapshots_installed(&self) -> u64 {
         self.snapshots_installed.load(Ordering::Relaxed)
     }
@@ -180,8 +181,8 @@ impl SharedState {
     }
 }
 
-/// Holds back the removal of versions while a snapshot at `revision` is read, or the state by somebody
-/// who takes his time.
+/// Keeps garbage collection from removing the versions that are visible at `revision`. Snapshots, long reads and the
+/// watch hub hold one.
 pub struct Pin {
     shared: Arc<SharedState>,
     revision: i64,
@@ -206,9 +207,9 @@ mod tests {
     use super::*;
     use crate::raft::scripted;
 
-    /// As a read does that has waited for what it is to show.
+    /// A linearizable read waits for an index and then reads the state. That must not deadlock with the state machine.
     #[test]
-    fn whoever_has_waited_for_the_state_may_look_at_it_again_while_it_goes_on() {
+    fn reading_after_a_wait_does_not_deadlock_with_the_state_machine() {
         let dir = tempfile::tempdir().unwrap();
         let (ended, machine_ended) = mpsc::channel();
         let at = |index| Published {

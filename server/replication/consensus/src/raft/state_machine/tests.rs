@@ -1,4 +1,4 @@
-//! Readers beside an installation of a snapshot.
+//! Tests the state machine: gaps in the log, reads during the installation of a snapshot, and bounds on memory.
 
 use std::{
     path::Path,
@@ -30,7 +30,7 @@ use crate::raft::{
     type_config::{Entry, Proposal},
 };
 
-/// A memory engine whose reads stop while the gate is shut.
+/// An in-memory engine in which a test can block a read.
 #[derive(Clone, Default)]
 struct Gated {
     disk: MemoryDisk,
@@ -45,9 +45,9 @@ struct Gate {
 
 #[derive(Default)]
 struct GateState {
-    /// The next read of this generation of the group's state stops.
+    /// If set, the next read of this generation of the state blocks.
     armed: Option<u32>,
-    /// A read stands at the gate.
+    /// A read is blocked.
     held: bool,
 }
 
@@ -56,7 +56,7 @@ impl Gate {
         self.state.lock().armed = Some(generation);
     }
 
-    /// `key` begins with the group and the generation.
+    /// Blocks a read if the gate is armed for its generation. `key` begins with the group and the generation.
     fn pass(&self, key: &[u8]) {
         let generation = u32::from_be_bytes(key[8..12].try_into().unwrap());
         let mut state = self.state.lock();
@@ -71,7 +71,7 @@ impl Gate {
     }
 }
 
-/// A read that stands at the gate goes on when this is dropped, also by a failing test.
+/// A guard that releases the blocked read when it is dropped, also if the test fails.
 struct Held(Arc<Gate>);
 
 impl Held {
@@ -137,7 +137,7 @@ impl Engine for GatedEngine {
     }
 }
 
-/// A machine on a store of its own.
+/// Opens a state machine on a new store.
 fn machine(engine: impl OpenEngine + 'static) -> (TempDir, GroupStateMachine) {
     let dir = tempfile::tempdir().unwrap();
     let options = StateOptions {
@@ -166,7 +166,7 @@ fn compact(revision: i64) -> Op {
     })
 }
 
-/// Applies operations at the indexes that follow.
+/// Applies each operation as the next log entry.
 pub(super) async fn apply(machine: &mut GroupStateMachine, ops: impl IntoIterator<Item = Op>) {
     let first = machine.applied.map_or(0, |id| id.index + 1);
     let entries = ops.into_iter().zip(first..);
@@ -184,7 +184,7 @@ fn entry(index: u64, op: Op) -> Entry {
     Entry::new_normal(super::log_id(1, index), proposal)
 }
 
-/// What applying puts at these indexes answers.
+/// Applies one put at each of these indexes, and returns the result.
 async fn apply_at(
     machine: &mut GroupStateMachine,
     indexes: impl IntoIterator<Item = u64>,
@@ -201,9 +201,9 @@ async fn a_hole_between_applied_entries_stops_the_group() {
     let disk = MemoryDisk::default();
     let (_dir, mut fresh) = machine(disk);
     let refused = apply_at(&mut fresh, [1]).await.unwrap_err().to_string();
-    assert!(refused.contains("entry 0 was to come"), "{refused}");
+    assert!(refused.contains("expected entry 0,"), "{refused}");
 
-    // Within a chunk, at the seam of two chunks, between two calls; again, and back.
+    // The cases: a gap within a chunk, between two chunks and between two calls; an earlier index; a repeated index.
     let chunk = limits::APPLY_CHUNK_ENTRIES_MAX as u64;
     for (before, then, due) in [
         (0..3, vec![3, 4, 6], 5),
@@ -216,7 +216,7 @@ async fn a_hole_between_applied_entries_stops_the_group() {
         apply_at(&mut machine, before).await.unwrap();
         let refused = apply_at(&mut machine, then.clone()).await;
         let refused = refused.unwrap_err().to_string();
-        let expected = format!("entry {due} was to come");
+        let expected = format!("expected entry {due},");
         assert!(refused.contains(&expected), "{then:?}: {refused}");
         assert_eq!(
             machine.applied.map(|id| id.index),
@@ -243,7 +243,7 @@ async fn a_hole_after_a_restart_and_after_a_snapshot_stops_the_group() {
     before.shared().store().flush().await.unwrap();
     drop(before);
     let refused = apply_at(&mut open(), [11]).await.unwrap_err().to_string();
-    assert!(refused.contains("entry 10 was to come"), "{refused}");
+    assert!(refused.contains("expected entry 10,"), "{refused}");
     apply_at(&mut open(), [10]).await.unwrap();
 
     let (_ahead_dir, mut ahead) = machine(MemoryDisk::default());
@@ -260,13 +260,13 @@ async fn a_hole_after_a_restart_and_after_a_snapshot_stops_the_group() {
         let (_dir, mut behind) = install().await;
         let refused = apply_at(&mut behind, [index]).await.unwrap_err();
         let refused = refused.to_string();
-        assert!(refused.contains("entry 100 was to come"), "{refused}");
+        assert!(refused.contains("expected entry 100,"), "{refused}");
     }
     let (_dir, mut behind) = install().await;
     apply_at(&mut behind, [100, 101]).await.unwrap();
 }
 
-/// A snapshot of the present state as another node has it once all chunks have arrived.
+/// Returns a snapshot of the current state in a spool file, as a receiver has it after the last chunk.
 async fn received(machine: &GroupStateMachine, path: &Path) -> SnapshotData {
     let live = machine.live_snapshot().unwrap();
     let applied_record = live.applied_record().clone();
@@ -305,7 +305,7 @@ async fn a_put_after_an_install_follows_the_version_that_was_installed() {
     }
 }
 
-/// Revision of the state and value of the key, of one read.
+/// Returns the current revision and the value of the key `k`, from one read.
 fn read(shared: &SharedState) -> (i64, String) {
     let (published, view) = shared.read();
     let request = RangeRequest {
@@ -330,7 +330,7 @@ async fn while_an_install_is_held_readers_see_the_state_before_it_whole() {
     let (_behind_dir, mut behind) = machine(engine);
     apply(&mut behind, [put("old")]).await;
 
-    // Compacted past the revision at which the other machine stands: its version of the key is gone.
+    // This state is compacted beyond the revision of `behind`, so it lacks the version that `behind` has.
     let (_ahead_dir, mut ahead) = machine(MemoryDisk::default());
     apply(&mut ahead, [put("old"), put("new"), compact(3)]).await;
     let snapshot = ahead.snapshot().unwrap();
@@ -343,7 +343,7 @@ async fn while_an_install_is_held_readers_see_the_state_before_it_whole() {
         done.await.unwrap();
         behind
     });
-    // The data is loaded; the counters are being read from it.
+    // The snapshot's data is loaded. The installation blocks while it reads the revision counters.
     let held = Held::wait_for(gate).await;
     assert_eq!(read(&shared), (2, "old".into()));
     drop(held);
@@ -415,8 +415,7 @@ async fn a_snapshot_of_another_position_than_it_says_is_refused_whole() {
     assert_eq!(read(&behind.shared()), (3, "newer".into()));
 }
 
-/// The table that takes writes may be cut off between two entries that are applied together: the
-/// second must see the first all the same.
+/// A flush can replace the memory table between two entries of a chunk. The second must still see the first.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_entry_sees_the_one_before_it_although_the_table_was_cut_meanwhile() {
     let engine = Gated::default();
@@ -433,10 +432,10 @@ async fn an_entry_sees_the_one_before_it_although_the_table_was_cut_meanwhile() 
     apply(&mut machine, [put("before")]).await;
     shared.store().flush().await.unwrap();
     apply(&mut machine, [write("other", false)]).await;
-    // Nobody else reads from here on.
+    // Wait for the background key scan, so that only the state machine reads from now on.
     until("all keys are known", || machine.version_cache.is_complete()).await;
 
-    // The first entry looks for the value before it in the engine, and stands there.
+    // The first entry reads the previous value from the engine, and blocks there.
     gate.arm(1);
     let both = [write("k", true), put("second")];
     let applying = tokio::spawn(async move { apply(&mut machine, both).await });
@@ -454,9 +453,9 @@ async fn an_entry_sees_the_one_before_it_although_the_table_was_cut_meanwhile() 
     assert_eq!((found.create_revision, found.version), (2, 3));
 }
 
-/// A compaction is the last entry: what its garbage collection wrote goes down to the disk all the same.
+/// The deletions of a garbage collection must be flushed even if no entry follows the compaction.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_scrub_writes_goes_down_though_no_entry_follows() {
+async fn garbage_collection_is_flushed_although_no_entry_follows() {
     let (_dir, mut machine) = machine(MemoryDisk::default());
     let puts = (0..100).map(|n| put(&n.to_string()));
     apply(&mut machine, puts.chain([compact(101)])).await;
@@ -467,17 +466,19 @@ async fn what_a_scrub_writes_goes_down_though_no_entry_follows() {
     while machine.gc_step(10).unwrap() {}
     let flushed = tokio::time::timeout(std::time::Duration::from_secs(60), store.flush());
     let durable = flushed.await.expect("a flush ends by itself").unwrap();
-    assert_eq!(durable, applied, "a scrub moves nobody's position");
+    assert_eq!(
+        durable, applied,
+        "garbage collection keeps the applied index"
+    );
     assert_eq!(store.table_bytes(), 0, "nothing is left in memory");
     assert_eq!(read(&shared), (101, "99".into()));
 }
 
-/// A garbage collection that awaits room between its steps keeps to the bound of the tables, though no entry
-/// is applied meanwhile.
+/// Garbage collection must stay within the limit of the memory tables, even if no entry is applied meanwhile.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_scrub_keeps_to_the_bound_of_the_tables() {
+async fn a_long_garbage_collection_keeps_to_the_bound_of_the_tables() {
     const TABLE_BYTES: u64 = 64 * 1024;
-    // A deleted version and a deleted index entry, with their overhead.
+    // Each of a step's 512 records deletes a version and an index entry, of about 300 bytes each with their overhead.
     const STEP_BYTES: u64 = 2 * 512 * 300;
     let dir = tempfile::tempdir().unwrap();
     let options = StateOptions {
@@ -494,9 +495,9 @@ async fn a_long_scrub_keeps_to_the_bound_of_the_tables() {
     store.flush().await.unwrap();
     let mut most = 0;
     loop {
-        let room = store.wait_for_room();
-        let room = tokio::time::timeout(std::time::Duration::from_secs(60), room);
-        room.await.expect("the table is cut by itself").unwrap();
+        let space = store.wait_for_room();
+        let space = tokio::time::timeout(std::time::Duration::from_secs(60), space);
+        space.await.expect("the table is cut by itself").unwrap();
         let more = machine.gc_step(512).unwrap();
         most = most.max(store.table_bytes());
         if !more {
@@ -508,7 +509,7 @@ async fn a_long_scrub_keeps_to_the_bound_of_the_tables() {
     assert!(most > TABLE_BYTES, "the test is about more than one table");
 }
 
-/// A node of an earlier version that skipped it would differ from the others from then on.
+/// An older node that skipped an unknown command would diverge from the other replicas.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_this_node_does_not_know_stops_the_group_and_is_never_skipped() {
     let later = Command {
@@ -516,7 +517,7 @@ async fn a_command_that_this_node_does_not_know_stops_the_group_and_is_never_ski
         op: Some(put("later")),
         ..Default::default()
     };
-    // Field 100 is an operation that does not exist yet; the other bytes are no message.
+    // `future` has field 100, an operation that does not exist yet. `torn` is not a valid message.
     let (future, torn) = (&[0xa2, 0x06, 0x00][..], &[0x52, 0x7f, 0x00][..]);
     for (command, what) in [
         (later.encode_to_vec(), "needs version 6"),
@@ -542,7 +543,7 @@ async fn a_command_that_this_node_does_not_know_stops_the_group_and_is_never_ski
     }
 }
 
-/// Few large entries fill a table as well as many small ones: room is awaited for bytes.
+/// A few large entries can fill a memory table too. So applying must wait for space by bytes, not only by entries.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_chunk_of_large_entries_keeps_to_the_bound_of_the_tables() {
     const TABLE_BYTES: u64 = 2 * limits::APPLY_CHUNK_BYTES_MAX;
@@ -570,14 +571,14 @@ async fn a_chunk_of_large_entries_keeps_to_the_bound_of_the_tables() {
     apply(&mut machine, (0..200).map(|_| put(&value))).await;
     done.store(true, Ordering::Relaxed);
     watching.join().unwrap();
-    // A table may pass its bound by what one part of a chunk writes.
+    // A memory table may exceed its limit by the bytes that are applied between two waits for space.
     let bound = 2 * (TABLE_BYTES + limits::APPLY_CHUNK_BYTES_MAX + 2 * VALUE_BYTES);
     let most = most.load(Ordering::Relaxed);
     assert!(most <= bound, "{most} bytes in tables bounded by {bound}");
     assert_eq!(read(&machine.shared()), (201, value));
 }
 
-/// Purging the log needs a durable mark, not the data: nothing is copied while applying waits.
+/// Purging the log needs only a durable applied position. So a checkpoint copies no data and does not block applying.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_checkpoint_is_durable_and_holds_no_data() {
     let engine = Gated::default();

@@ -32,15 +32,15 @@ use holdfast_store::state::{StateError, StateStore, View};
 pub use self::versions::VersionCache;
 use self::{key_scan::KeyScan, versions::Known};
 
-/// What one group remembers, in the memory that all groups of the node share.
+/// One group's part of the version cache, whose memory all groups of the node share.
 ///
-/// - What is held for a key is its newest version, or a deletion that is its newest and may have been
-///   collected since: to a reader both are a key that does not exist.
-/// - Under `owner` nobody but this group, in this state, has remembered anything.
+/// - A cached entry is the newest version of its key. If it is a deletion, garbage collection may have removed it from
+///   the store. A reader sees a missing key in both cases.
+/// - Only this group uses the id `owner`, and only until a snapshot replaces its state.
 pub(super) struct GroupVersionCache {
     versions: Arc<VersionCache>,
     owner: u64,
-    /// Of the keys that the state had before. Begins when something is applied.
+    /// The scan that adds the existing keys to the filter of written keys. It starts with the first applied entry.
     key_scan: Option<KeyScan>,
 }
 
@@ -54,31 +54,31 @@ impl GroupVersionCache {
         }
     }
 
-    /// Begins to learn which keys the state has, if that has not begun. To be called before anything is
-    /// written, on a runtime.
+    /// Starts the scan of the existing keys, unless it has started already. Call it before the first write, within a
+    /// tokio runtime.
     pub(super) fn learn(&mut self, store: &Arc<StateStore>) {
         self.key_scan.get_or_insert_with(|| {
             KeyScan::start(self.versions.clone(), self.owner, store.clone())
         });
     }
 
-    /// Remembers what was written. To be told of every write, in order.
+    /// Caches the versions among `writes`. Must be called for every write, in order.
     pub(super) fn remember(&mut self, writes: &[Write]) {
         for (prefix, newest) in writes.iter().filter_map(version_written) {
             self.versions.remember(self.owner, prefix, newest);
         }
     }
 
-    /// Forgets everything: another state takes the place of this one.
+    /// Invalidates the group's cached versions, because a snapshot has replaced its state.
     pub(super) fn clear(&mut self) {
-        // What was remembered under the number before gives way to what others remember.
+        // The entries of the old owner id become unreachable, and are evicted over time.
         self.owner = self.versions.new_owner();
         self.key_scan = None;
     }
 
     fn get(&self, prefix: &[u8]) -> Option<Newest> {
-        // Before the look: what the walk notes between the two, and then is complete, would be taken for
-        // never written.
+        // Read the flag before the look-up. Otherwise the scan could add the key and finish in between, and the key
+        // would count as never written.
         let is_complete = self.is_complete();
         match self.versions.get(self.owner, prefix) {
             Known::Newest(newest) => Some(newest),
@@ -87,23 +87,23 @@ impl GroupVersionCache {
         }
     }
 
-    /// Whether every key is noted of which there is a version.
+    /// Returns whether the filter of written keys has every key that has a version in the store.
     pub(super) fn is_complete(&self) -> bool {
         self.key_scan.as_ref().is_some_and(KeyScan::is_complete)
     }
 }
 
-/// The store as whoever applies reads it.
+/// The reader that the state machine uses: the store, with the version cache in front of it.
 pub(super) struct CachedReader<'a> {
     cache: &'a GroupVersionCache,
     store: &'a StateStore,
-    /// Taken by the first read that needs one.
+    /// The view of the store. It is created by the first read that needs it.
     view: OnceCell<View>,
 }
 
 impl<'a> CachedReader<'a> {
-    /// For one command: the table that takes its writes may be cut off at any time before the first of them,
-    /// and a view from before the cut does not have what is written after it.
+    /// Creates a reader for one command. It must not be reused: a flush can replace the active memory table between
+    /// commands, and an older view misses the writes to the new table.
     pub(super) fn of(cache: &'a GroupVersionCache, store: &'a StateStore) -> Self {
         CachedReader {
             cache,

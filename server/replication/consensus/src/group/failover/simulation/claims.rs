@@ -1,4 +1,4 @@
-//! What is claimed of the simulated clusters, for every seed.
+//! The properties that failover must have in the simulated clusters, for every seed.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn assert_campaigns(world: &World, seed: u64, count: usize) {
     assert_eq!(campaigns.len(), count, "seed {seed}: {campaigns:?}");
 }
 
-/// There is a leader by now, and it stays.
+/// Asserts that the group has a leader, and that no further campaign starts.
 fn assert_one_was_found(world: &mut World, seed: u64) {
     let campaigns = &world.campaigns;
     assert!(world.leader().is_some(), "seed {seed}: {campaigns:?}");
@@ -35,8 +35,7 @@ fn a_dead_leader_is_replaced_by_one_campaign() {
     }
 }
 
-/// In regions that are far from each other an election takes longer than in one place, and nobody may take it
-/// for one that found nobody.
+/// An election between distant regions takes longer. No voter may mistake it for a failed election and campaign too.
 #[test]
 fn distance_makes_elections_slower_and_not_more() {
     for seed in SEEDS {
@@ -59,7 +58,7 @@ fn a_dead_leader_is_replaced_though_messages_are_lost() {
         let leader = world.leader().expect("it leads");
         world.lost = 100;
         world.kill(leader, millis(1));
-        // Suspicions that were not heard of are heard of later.
+        // Lost reports of suspicions are repeated later.
         for id in world.others(leader) {
             for by in world.others(leader) {
                 world.at(millis(100), Event::Heard(id, by, leader));
@@ -100,7 +99,7 @@ fn voters_that_all_voted_for_themselves_agree_on_one() {
 }
 
 #[test]
-fn a_leader_that_starts_anew_before_anybody_missed_it_is_replaced() {
+fn a_leader_that_restarts_before_it_is_suspected_is_replaced() {
     for seed in SEEDS {
         let mut world = World::new(seed, size(seed)).led();
         world.run(Duration::from_secs(2));
@@ -113,17 +112,17 @@ fn a_leader_that_starts_anew_before_anybody_missed_it_is_replaced() {
 }
 
 #[test]
-fn nobody_stands_against_a_leader_whom_a_minority_suspects() {
+fn no_voter_campaigns_against_a_leader_that_a_minority_suspects() {
     for seed in SEEDS {
         let mut world = World::new(seed, size(seed)).led();
         let leader = world.leader().expect("it leads");
-        // Those behind a broken link hear nothing of it any more, and followers come and go.
+        // A minority loses its link to the leader, and one follower restarts repeatedly.
         let minority = usize::try_from(size(seed) / 2).expect("small");
-        let slanderers = world.others(leader)[..minority].to_vec();
-        for id in slanderers {
+        let suspecting = world.others(leader)[..minority].to_vec();
+        for id in suspecting {
             world.at(millis(seed % 50), Event::Suspects(id, leader));
         }
-        let restarted = *world.others(leader).last().expect("somebody follows");
+        let restarted = *world.others(leader).last().expect("there is a follower");
         for n in 1..5 {
             world.at(Duration::from_secs(n), Event::Start(restarted));
         }

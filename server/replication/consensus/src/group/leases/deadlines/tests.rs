@@ -33,7 +33,7 @@ impl Leader {
         }
     }
 
-    /// Ticks for so long, and applies the revocations. Returns the leases that have ended.
+    /// Advances the clock by `time` in ticks, and applies the revocations. Returns the leases that have expired.
     fn serve(&mut self, time: Duration) -> Vec<i64> {
         let (end, mut ended) = (self.now + time, Vec::new());
         while self.now < end {
@@ -73,7 +73,7 @@ fn time_without_a_confirmation_is_given_back() {
     let mut leader = Leader::with([(1, lease(3, 0))]);
     leader.serve(SECOND);
     leader.now += 60 * SECOND;
-    // The gap has cost one step of the clock.
+    // Of the 60 seconds without a confirmation, only `CLOCK_STEP_MAX` counted against the lease.
     assert_eq!(leader.serve(8 * TICK), [0; 0]);
     assert_eq!(leader.serve(TICK), [1]);
 }

@@ -19,7 +19,7 @@ fn open(dir: &Path) -> GroupStateMachine {
     GroupStateMachine::open(1, Arc::new(store), Arc::default()).unwrap()
 }
 
-/// Deleting all its keys writes about 11 MiB to the memory tables.
+/// Returns a state machine with `KEYS` keys. Deleting them all writes about 11 MiB to the memory tables.
 async fn filled(dir: &Path) -> GroupStateMachine {
     let mut machine = open(dir);
     let put = |n| {
@@ -33,7 +33,7 @@ async fn filled(dir: &Path) -> GroupStateMachine {
     machine
 }
 
-/// Deletes all keys. Calls `stop` whenever applying waits, and abandons the command if it says so.
+/// Deletes all keys. Calls `stop` whenever applying waits, and abandons the command if `stop` returns true.
 async fn delete_all(machine: &mut GroupStateMachine, mut stop: impl FnMut(&SharedState) -> bool) {
     let request = DeleteRangeRequest {
         key: "k".into(),

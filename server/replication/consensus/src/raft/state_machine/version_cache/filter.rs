@@ -6,12 +6,12 @@
 
 const WORDS: usize = 8;
 const BLOCK_BITS: u32 = 64 * WORDS as u32;
-/// Bits of a key.
+/// The number of bits that each key sets in the Bloom filter.
 const PROBES: u32 = 6;
 
-/// - It never says of a key that was inserted that it was not.
+/// A Bloom filter of key hashes. It has false positives, but no false negatives.
 pub(super) struct KeyFilter {
-    /// Zeros take no memory before the first bit is set.
+    /// The bits of the filter. Zeroed pages take no physical memory until a bit in them is set.
     blocks: Vec<[u64; WORDS]>,
 }
 
@@ -35,14 +35,15 @@ impl KeyFilter {
     }
 
     fn block(&self, hash: u64) -> usize {
-        // The lower half of the hash as a fraction of the number of blocks.
+        // Scale the lower 32 bits of the hash to the number of blocks.
         (((hash & u64::from(u32::MAX)) * self.blocks.len() as u64) >> 32) as usize
     }
 }
 
-/// Where the bits of a key are in its block: word, and bit in it.
+/// Returns the bits of a key within its block, as pairs of word index and mask.
 fn bits(hash: u64) -> impl Iterator<Item = (usize, u64)> {
-    // Not what chooses the block: an odd factor carries every bit of the hash into the upper ones.
+    // Mix the hash, so that the bits are independent of the choice of the block. An odd factor carries every bit of the
+    // hash into the upper bits.
     let mixed = hash.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     (0..PROBES).map(move |probe| {
         let bit = (mixed >> (64 - 9 * (probe + 1))) as u32 % BLOCK_BITS;
@@ -59,7 +60,7 @@ mod tests {
     #[test]
     fn what_was_inserted_is_held_and_most_of_the_rest_is_not() {
         const KEYS: usize = 100_000;
-        // Hashes of the standard library are seeded anew each time: what is asserted of the rest has room.
+        // The hasher has a random seed, so the bound on false positives below has a wide margin.
         let hasher = RandomState::new();
         let mut filter = KeyFilter::of_bytes(KEYS * 10 / 8);
         (0..KEYS).for_each(|key| filter.insert(hasher.hash_one(key)));

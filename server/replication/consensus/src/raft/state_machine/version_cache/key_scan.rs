@@ -20,28 +20,28 @@ use tokio::{task::JoinHandle, time::sleep};
 use super::VersionCache;
 use crate::limits;
 
-/// The walk of one group. Ends when it is dropped.
+/// The background scan that adds a group's existing keys to the filter of written keys. Dropping it stops the scan.
 pub(super) struct KeyScan {
     is_complete: Arc<AtomicBool>,
     walk: JoinHandle<()>,
 }
 
 impl KeyScan {
-    /// Everything that is written after this must be noted by whoever writes it. Needs a runtime.
+    /// Starts the scan, within a tokio runtime. The caller must add every key that it writes from now on to the filter.
     pub(super) fn start(versions: Arc<VersionCache>, owner: u64, store: Arc<StateStore>) -> Self {
         let is_complete = Arc::new(AtomicBool::new(false));
         let walk = tokio::spawn(walk(versions, owner, store, is_complete.clone()));
         KeyScan { is_complete, walk }
     }
 
-    /// One that walks nowhere and is complete when this says so. Needs a runtime.
+    /// Creates a fake scan that reads nothing and is complete when `is_complete` is set. Needs a tokio runtime.
     #[cfg(test)]
     pub(super) fn of(is_complete: Arc<AtomicBool>) -> Self {
         let walk = tokio::spawn(async {});
         KeyScan { is_complete, walk }
     }
 
-    /// Whether what was never noted was never written.
+    /// Returns whether the scan has finished. From then on, a key that is not in the filter was never written.
     pub(super) fn is_complete(&self) -> bool {
         self.is_complete.load(Ordering::Acquire)
     }
@@ -67,33 +67,33 @@ async fn walk(
     loop {
         let (noting, store) = (versions.clone(), store.clone());
         let piece = tokio::task::spawn_blocking(move || {
-            // A view of its own for each piece: it holds memory.
-            let records_max = limits::LEARNING_PIECE_RECORDS_MAX;
+            // Take a new view for each step, because a view keeps memory tables alive.
+            let records_max = limits::KEY_SCAN_STEP_RECORDS_MAX;
             note_piece(&noting, owner, &store.view(), from, records_max)
         });
         match piece.await {
             Ok(Ok(None)) => break,
             Ok(Ok(Some(next))) => from = next,
-            // The store says so itself to all that need it.
+            // The scan just ends. The store reports its failure to its other users itself.
             Ok(Err(_)) | Err(_) => return,
         }
-        records += limits::LEARNING_PIECE_RECORDS_MAX;
-        if records > limits::LEARNING_RECORDS_MAX {
+        records += limits::KEY_SCAN_STEP_RECORDS_MAX;
+        if records > limits::KEY_SCAN_RECORDS_MAX {
             tracing::debug!(
                 records,
-                "too many versions to learn which keys were never written"
+                "too many versions to scan; the filter of written keys is not used"
             );
             return;
         }
-        sleep(limits::LEARNING_PAUSE).await;
+        sleep(limits::KEY_SCAN_PAUSE).await;
     }
     is_complete.store(true, Ordering::Release);
     let took_ms = begun.elapsed().as_millis() as u64;
-    tracing::debug!(records, took_ms, "learned which keys were ever written");
+    tracing::debug!(records, took_ms, "filled the filter of written keys");
 }
 
-/// Notes the keys of the next `records_max` versions from `from` on. Gives where the next piece begins, if
-/// there is more.
+/// Adds the keys of at most `records_max` versions to the filter, starting at `from`. Returns where the next step
+/// begins, or `None` at the end.
 pub(super) fn note_piece(
     versions: &VersionCache,
     owner: u64,

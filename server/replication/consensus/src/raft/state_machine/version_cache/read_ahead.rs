@@ -13,15 +13,15 @@ use super::GroupVersionCache;
 use crate::limits;
 
 impl GroupVersionCache {
-    /// The prefixes of the keys for which these commands would seek in the store.
+    /// Returns the storage prefixes of the keys that these commands are likely to write and that the cache lacks.
     pub(in super::super) fn missing(&self, commands: &[Command]) -> Vec<Bytes> {
         let prefixes = commands.iter().flat_map(likely_written);
-        let fitting = prefixes.filter(|prefix| prefix.len() <= limits::NEWEST_KEY_BYTES_MAX);
+        let fitting = prefixes.filter(|prefix| prefix.len() <= limits::CACHED_KEY_BYTES_MAX);
         let missing = fitting.filter(|prefix| self.get(prefix).is_none());
         missing.take(limits::READ_AHEAD_KEYS_MAX).collect()
     }
 
-    /// Caches the newest version of each prefix. It borrows the cache mutably, so no write can pass meanwhile.
+    /// Reads the newest version of each key into the cache. The mutable borrow keeps writes out meanwhile.
     pub(in super::super) async fn read_ahead(&mut self, prefixes: &[Bytes], store: &StateStore) {
         let share = prefixes.len().div_ceil(limits::READ_AHEAD_THREADS_MAX);
         let mut readers = JoinSet::new();
@@ -42,7 +42,8 @@ impl GroupVersionCache {
     }
 }
 
-/// `None` after an error. The write then reads again, and reports it.
+/// Reads the newest version of a key from the store. Returns `None` after an error: the write then reads again and
+/// reports it.
 fn newest(view: &View, prefix: &[u8]) -> Option<Newest> {
     let Some((key, record)) = view.version_at(prefix, i64::MAX).ok()? else {
         return Some(Newest::NEVER_WRITTEN);

@@ -1,4 +1,4 @@
-//! A state machine that remembers answers as one that does not.
+//! Tests that a state machine gives the same answers with and without the version cache.
 
 #[path = "../../../../../../storage/mvcc/tests/model/generate.rs"]
 mod generate;
@@ -28,15 +28,15 @@ use crate::limits;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// With or without reading ahead.
+    /// Applies an operation. The flag says whether its keys are read into the cache first.
     Apply(Option<Op>, bool),
-    /// Looks at so many records.
+    /// Runs a step of garbage collection over this many records.
     CollectGarbage(usize),
-    /// What was written goes down to the engine.
+    /// Flushes the memory tables to the engine.
     Flush,
-    /// Learns which keys there are from so many records.
+    /// Scans this many records into the filter of written keys.
     Learn(usize),
-    /// Forgets everything, as when a snapshot is installed.
+    /// Clears the cache, as the installation of a snapshot does.
     Clear,
 }
 
@@ -76,9 +76,9 @@ impl Replica {
     }
 
     fn write(&self, index: u64, writes: Vec<Write>) {
-        self.store.write(writes).expect("room");
+        self.store.write(writes).expect("the store accepts writes");
         let marked = self.store.mark_applied(index, Bytes::new());
-        marked.expect("room");
+        marked.expect("the store accepts writes");
     }
 
     fn collect_garbage(&mut self, index: u64, records_max: usize) {
@@ -106,8 +106,8 @@ fn command(op: Option<Op>) -> Command {
 }
 
 proptest! {
-    /// Two replicas, one of which remembers, whatever was collected and went down to the engine meanwhile: the
-    /// same answers and the same records. What is remembered is what a reader would find.
+    /// A replica with the cache and a replica without it must have the same answers and records, with any garbage
+    /// collections and flushes in between. The cache must agree with the store.
     #[test]
     fn remembering_changes_no_answer(steps in prop::collection::vec(step(), 1..60)) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
@@ -115,7 +115,7 @@ proptest! {
         let mut plain = Replica::new(&dir.path().join("a"));
         let mut remembering = Replica::new(&dir.path().join("b"));
         let mut cache = GroupVersionCache::within(Arc::default());
-        // Where the next piece to be learned begins.
+        // Where the next step of the key scan begins.
         let mut unlearned = Some(Bytes::from_static(versions_span().0));
         for (index, step) in (1_u64..).zip(steps) {
             match step {
@@ -142,7 +142,7 @@ proptest! {
                 }
                 Step::Flush => {
                     let flushed = runtime.block_on(remembering.store.flush());
-                    flushed.expect("room");
+                    flushed.expect("the store flushes");
                 }
                 Step::Learn(records_max) => {
                     let Some(from) = unlearned.take() else {
@@ -172,7 +172,7 @@ proptest! {
         let revisions = remembering.machine.revisions();
         let all = holdfast_mvcc::range(&remembering.store.view(), revisions, &everything);
         let all = all.expect("it reads").kvs;
-        // Reads of one key go by what is remembered.
+        // Reads of a single key use the cache.
         let reader = CachedReader::of(&cache, &remembering.store);
         for key in ["a", "a\0", "a\0\u{1}", "ab", "b", "c", "\u{7f}"] {
             let request = RangeRequest {
@@ -207,7 +207,7 @@ async fn reading_ahead_caches_nothing_after_a_read_error() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::with_engine(dir.path(), Arc::new(Lsm::default()));
     let commands = put_keys_twice(&mut replica);
-    replica.store.flush().await.expect("room");
+    replica.store.flush().await.expect("the store flushes");
     for table in fs::read_dir(dir.path().join("db-1/tables")).unwrap() {
         fs::write(table.unwrap().path(), "").unwrap();
     }
@@ -235,7 +235,7 @@ async fn reading_ahead_caches_the_newest_version_of_each_written_key() {
 }
 
 #[test]
-fn what_a_group_has_cleared_is_not_remembered_and_neither_is_what_others_wrote() {
+fn a_group_sees_neither_its_cleared_versions_nor_those_of_other_groups() {
     let versions = Arc::new(VersionCache::default());
     let mut one = GroupVersionCache::within(versions.clone());
     let mut other = GroupVersionCache::within(versions);
@@ -256,15 +256,15 @@ fn what_a_group_has_cleared_is_not_remembered_and_neither_is_what_others_wrote()
     assert_eq!((one.get(prefix), other.get(prefix)), (None, Some(written)));
 }
 
-/// A group that is opened again knows after a while which keys there are none of, without a look for them;
-/// after its state was replaced, only when the new one was walked.
+/// After the key scan, the cache knows without a seek which keys do not exist. After a snapshot, it needs a new scan
+/// for that.
 #[tokio::test]
 async fn keys_that_were_never_written_are_known_once_all_others_were_learned() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::new(dir.path());
-    // More than one piece, each key with two versions.
+    // The scan needs more than one step, because each key has two versions.
     let key = |number: usize| Bytes::from(format!("key-{number}"));
-    let keys = limits::LEARNING_PIECE_RECORDS_MAX;
+    let keys = limits::KEY_SCAN_STEP_RECORDS_MAX;
     for index in 0..2 * keys {
         let put = PutRequest {
             key: key(index % keys),
@@ -285,13 +285,13 @@ async fn keys_that_were_never_written_are_known_once_all_others_were_learned() {
         cache.learn(&store);
         let learned = async {
             while !cache.is_complete() {
-                tokio::time::sleep(limits::LEARNING_PAUSE).await;
+                tokio::time::sleep(limits::KEY_SCAN_PAUSE).await;
             }
         };
         let learned = tokio::time::timeout(Duration::from_secs(60), learned).await;
         learned.expect("the walk over the state does not end");
         let known = (keys..2 * keys).filter(|&number| never(&cache, number).is_some());
-        // The filter takes few for written.
+        // The filter has few false positives.
         assert!(known.count() > keys * 9 / 10);
         assert!((0..keys).all(|number| never(&cache, number).is_none()));
         cache.clear();
@@ -299,7 +299,7 @@ async fn keys_that_were_never_written_are_known_once_all_others_were_learned() {
     }
 }
 
-/// A walk may note a key and end between the two looks of whoever asks for the key.
+/// Tests a race: the scan adds a key and finishes while a look-up is between its checks of the flag and of the filter.
 #[tokio::test]
 async fn a_key_that_is_noted_last_is_never_taken_for_one_that_was_not_written() {
     const ROUNDS: usize = 50_000;

@@ -6,7 +6,7 @@
 //! ```text
 //!   index   hash(owner, prefix) ─▶ place                   record = form (1), owner (varint),
 //!                          ┌────────┘                               length of the prefix (varint), prefix,
-//!   chunks  [ record record▼record ··· ] [ ··· ] [ ··· ]            what it counts
+//!   chunks  [ record record▼record ··· ] [ ··· ] [ ··· ]            revisions, version, lease
 //! ```
 //!
 //! A new version of a key overwrites its record in place. When the memory is full, a random chunk is evicted.
@@ -31,42 +31,43 @@ use tokio::sync::Semaphore;
 use super::filter::KeyFilter;
 use crate::limits;
 
-/// Parts, so that groups seldom wait for each other, and a table that grows is a small one.
+/// The number of shards of the version cache. Shards reduce lock contention, and keep each hash table small when it
+/// grows.
 const SHARDS: usize = 16;
-/// Bytes whose records are forgotten together: some hundred of them.
+/// The size of a chunk, the unit of eviction. A chunk holds a few hundred records.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Longest record, without the prefix.
+/// The most bytes of a record, without its key.
 const RECORD_OVERHEAD_BYTES: usize = 1 + 10 + 10 + LONG_BYTES;
 
 const _: () = {
-    assert!(limits::NEWEST_KEY_BYTES_MAX + RECORD_OVERHEAD_BYTES <= CHUNK_BYTES);
-    assert!(limits::NEWEST_VERSIONS_BYTES_MAX / SHARDS >= 8 * CHUNK_BYTES);
-    // A place is a number of 32 bits.
-    assert!(limits::NEWEST_VERSIONS_BYTES_MAX < 1 << 32);
+    assert!(limits::CACHED_KEY_BYTES_MAX + RECORD_OVERHEAD_BYTES <= CHUNK_BYTES);
+    assert!(limits::VERSION_CACHE_BYTES_MAX / SHARDS >= 8 * CHUNK_BYTES);
+    // The index stores the position of a record in 32 bits.
+    assert!(limits::VERSION_CACHE_BYTES_MAX < 1 << 32);
 };
 
-/// What is known of a key.
+/// The result of a look-up in the version cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Known {
     Newest(Newest),
-    /// It was neither remembered nor noted as written.
+    /// The key is neither cached nor in the filter of written keys.
     NeverWritten,
     Nothing,
 }
 
-/// The newest versions of keys that were written last, of all groups of a node.
+/// Caches the newest version of recently written keys, for all groups of a node.
 pub struct VersionCache {
-    /// Seeded: whoever chooses keys does not choose their hashes.
+    /// The hasher has a random seed, so that clients cannot choose keys that collide.
     hasher: RandomState,
     shards: [Mutex<Shard>; SHARDS],
     owners: AtomicU64,
-    /// Held by the group that learns which keys its state has: one at a time.
+    /// Lets only one group at a time scan its keys into the filter of written keys.
     pub(super) key_scan_turn: Semaphore,
 }
 
 impl Default for VersionCache {
     fn default() -> Self {
-        Self::of_bytes(limits::NEWEST_VERSIONS_BYTES_MAX)
+        Self::of_bytes(limits::VERSION_CACHE_BYTES_MAX)
     }
 }
 
@@ -82,7 +83,7 @@ impl VersionCache {
         }
     }
 
-    /// A number under which nothing is remembered.
+    /// Returns an unused owner id. Each group caches its keys under its own id.
     pub(super) fn new_owner(&self) -> u64 {
         self.owners.fetch_add(1, Ordering::Relaxed)
     }
@@ -91,13 +92,14 @@ impl VersionCache {
         let name = Name { owner, prefix };
         let hash = name.hash(&self.hasher);
         let mut shard = self.shard(hash).lock();
-        match prefix.len() <= limits::NEWEST_KEY_BYTES_MAX {
-            true => shard.remember(hash, name, newest, &self.hasher),
-            false => shard.written.insert(hash),
+        if prefix.len() <= limits::CACHED_KEY_BYTES_MAX {
+            shard.remember(hash, name, newest, &self.hasher);
+        } else {
+            shard.written.insert(hash);
         }
     }
 
-    /// Notes that a key was written, and not what.
+    /// Adds a key to the filter of written keys, without caching a version.
     pub(super) fn note(&self, owner: u64, prefix: &[u8]) {
         let hash = Name { owner, prefix }.hash(&self.hasher);
         self.shard(hash).lock().written.insert(hash);
@@ -115,12 +117,12 @@ impl VersionCache {
     }
 
     fn shard(&self, hash: u64) -> &Mutex<Shard> {
-        // Bits that the table neither chooses places by nor compares.
+        // Choose the shard by bits of the hash that the hash table uses neither for its buckets nor for its tags.
         &self.shards[(hash >> 40) as usize % SHARDS]
     }
 }
 
-/// Whose key a record is of.
+/// The key of a cache record: the owner id of a group, and the storage prefix of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Name<'a> {
     owner: u64,
@@ -133,20 +135,21 @@ impl Name<'_> {
     }
 }
 
-/// What a record says of its version. A short one does for nearly all.
+/// The encoding of a cached version. Nearly all versions fit the short form.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     Short,
     Long,
 }
 
-/// Bits of the first byte of a record.
+/// The flags in the first byte of a record.
 const IS_LONG: u8 = 1;
 const IS_DELETION: u8 = 2;
 
-/// Main revision (6), create revision (6), version (4): the operation is the first and there is no lease.
+/// The size of the short form: main revision (6 bytes), create revision (6), version (4). The sub-revision and the
+/// lease are 0.
 const SHORT_BYTES: usize = 16;
-/// Main revision, operation, create revision, version, lease.
+/// The size of the long form: main revision, sub-revision, create revision, version and lease, with 8 bytes each.
 const LONG_BYTES: usize = 5 * 8;
 
 impl Form {
@@ -158,9 +161,10 @@ impl Form {
                 && (0..=i64::from(u32::MAX)).contains(&counters.version)
                 && counters.lease == 0
         });
-        match short(revision.main) && revision.sub == 0 && counts {
-            true => Form::Short,
-            false => Form::Long,
+        if short(revision.main) && revision.sub == 0 && counts {
+            Form::Short
+        } else {
+            Form::Long
         }
     }
 
@@ -171,7 +175,7 @@ impl Form {
         }
     }
 
-    /// First byte of a record of this form.
+    /// Returns the first byte of a record: its flags for the long form and for a deletion.
     fn first(self, newest: &Newest) -> u8 {
         let long = if self == Form::Long { IS_LONG } else { 0 };
         let deletion = if newest.counters.is_none() {
@@ -189,7 +193,7 @@ impl Form {
         }
     }
 
-    /// Writes what it counts; what needs the long form must have it.
+    /// Writes the revisions, the version and the lease to `out`. The form must be large enough for their values.
     fn encode(self, newest: &Newest, out: &mut [u8]) {
         let Revision { main, sub } = newest.revision;
         let counters = newest.counters.unwrap_or(Counters {
@@ -241,12 +245,12 @@ impl Form {
     }
 }
 
-/// A record in a chunk.
+/// A decoded view of one cache record in a chunk.
 struct Record<'a> {
     name: Name<'a>,
     first: u8,
     form: Form,
-    /// Where in the chunk it says what it counts.
+    /// The offset in the chunk of the record's revisions, version and lease.
     counts_at: usize,
     counts: &'a [u8],
 }
@@ -276,20 +280,22 @@ impl<'a> Record<'a> {
     }
 }
 
-/// - A place in the index is that of a whole record: the number of its chunk and where in it, as one.
-/// - The index has one entry for a name. A record without one is dead: another of its name came after it.
-/// - All together takes `bytes_max` at most, or a chunk and an index that holds one.
+/// One shard of the version cache.
+///
+/// - Each value in `index` is the position of a record: its chunk number and its offset, in one integer.
+/// - `index` has at most one entry per key. A record without an entry is dead, because a newer record has replaced it.
+/// - The shard takes at most `bytes_max`, or one chunk and its index if that is more.
 struct Shard {
     bytes_max: usize,
     index: HashTable<u32>,
-    /// Each with room for `CHUNK_BYTES`, or given back.
+    /// The records. Each chunk has a capacity of `CHUNK_BYTES`, or of 0 after its memory was freed.
     chunks: Vec<Vec<u8>>,
-    /// Chunks that are not given back.
+    /// The number of chunks whose memory is allocated.
     held: usize,
     /// The chunk that gets new records.
     filling: usize,
     random: u64,
-    /// Names that have a record, had one, or were noted.
+    /// The filter of all keys that were ever cached or found by the key scan.
     written: KeyFilter,
 }
 
@@ -368,7 +374,7 @@ impl Shard {
         let rehash = |&place: &u32| record(chunks, place).name.hash(hasher);
         self.index
             .insert_unique(hash, place(self.filling, at), rehash);
-        // The index may have grown.
+        // The index may have grown, so free chunks until the shard is within its limit.
         while self.bytes() > self.bytes_max
             && let Some(chunk) = self.any_chunk_but(Some(self.filling))
         {
@@ -378,10 +384,10 @@ impl Shard {
         }
     }
 
-    /// Has an empty chunk filled from now on.
+    /// Selects an empty chunk for new records. Evicts a random chunk if the shard is full.
     fn begin_chunk(&mut self, hasher: &RandomState) {
-        let room = self.bytes() + CHUNK_BYTES <= self.bytes_max;
-        let victim = self.any_chunk_but(None).filter(|_| !room);
+        let fits = self.bytes() + CHUNK_BYTES <= self.bytes_max;
+        let victim = self.any_chunk_but(None).filter(|_| !fits);
         self.filling = match victim {
             Some(chunk) => {
                 self.empty(chunk, hasher);
@@ -404,9 +410,9 @@ impl Shard {
         };
     }
 
-    /// A chunk that holds something.
+    /// Returns a random chunk that is not empty and is not `but`.
     fn any_chunk_but(&mut self, but: Option<usize>) -> Option<usize> {
-        // Xorshift (Marsaglia 2003): nobody is to guess it, and it need not be good.
+        // Xorshift (Marsaglia 2003) is enough, because eviction needs no strong randomness.
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;
@@ -416,7 +422,7 @@ impl Shard {
         from_first.find(|&chunk| Some(chunk) != but && !self.chunks[chunk].is_empty())
     }
 
-    /// Forgets what is in a chunk.
+    /// Evicts all records of a chunk.
     fn empty(&mut self, chunk: usize, hasher: &RandomState) {
         let mut records = mem::take(&mut self.chunks[chunk]);
         let mut at = 0;

@@ -1,4 +1,4 @@
-//! What comes back is what was remembered last, and all of it keeps within its memory.
+//! Tests that the version cache returns the latest version of a key and stays within its memory.
 
 use std::collections::HashMap;
 
@@ -31,7 +31,7 @@ fn newest() -> impl Strategy<Value = Newest> {
         .prop_map(|(revision, counters)| Newest { revision, counters })
 }
 
-/// Keys that differ in their length, of which few fit a chunk.
+/// Returns a key whose length depends on `number`. Some keys are so long that few fit into a chunk.
 fn prefix(number: u64) -> Vec<u8> {
     let length = [3, 20, 127, 128, 1000][number as usize % 5];
     let mut prefix = number.to_be_bytes().to_vec();
@@ -40,7 +40,7 @@ fn prefix(number: u64) -> Vec<u8> {
 }
 
 impl VersionCache {
-    /// Looks at every record, and at the bounds of every shard.
+    /// Checks every record and the memory limit of every shard.
     fn check(&self) {
         for shard in &self.shards {
             let shard = shard.lock();
@@ -59,7 +59,10 @@ impl VersionCache {
             for &place in &shard.index {
                 let name = record(&shard.chunks, place).name;
                 let found = shard.get(name.hash(&self.hasher), name);
-                assert!(found.is_some(), "a place of which the name is not found");
+                assert!(
+                    found.is_some(),
+                    "an indexed record cannot be found by its key"
+                );
             }
         }
     }
@@ -120,8 +123,8 @@ fn key(number: usize) -> Vec<u8> {
 
 #[test]
 fn a_million_keys_of_sixteen_bytes_fit_and_more_stay_within_the_memory() {
-    // Half of all. With less, a chunk is so large a part of a shard that chance decides.
-    let bytes_max = limits::NEWEST_VERSIONS_BYTES_MAX / 2;
+    // Test at half scale. At a smaller scale, one chunk is so large a part of a shard that the result would be random.
+    let bytes_max = limits::VERSION_CACHE_BYTES_MAX / 2;
     let keys = 1_000_000 / 2;
     let versions = VersionCache::of_bytes(bytes_max);
     for number in 0..keys {
@@ -131,7 +134,7 @@ fn a_million_keys_of_sixteen_bytes_fit_and_more_stay_within_the_memory() {
     let bytes = versions.bytes();
     println!("{} bytes a key", bytes as f64 / keys as f64);
     assert_eq!(versions.len(), keys, "none was forgotten");
-    // Written again, they take no more.
+    // Overwriting keys takes no more memory.
     for number in 0..keys / 5 {
         versions.remember(2, &key(number), counted((keys + number) as i64));
     }
@@ -149,10 +152,10 @@ fn a_million_keys_of_sixteen_bytes_fit_and_more_stay_within_the_memory() {
 }
 
 #[test]
-fn of_keys_that_are_written_round_and_round_and_do_not_all_fit_many_are_remembered() {
+fn many_keys_stay_cached_when_more_keys_than_fit_are_written_in_a_cycle() {
     let versions = VersionCache::of_bytes(SHARDS * 10 * CHUNK_BYTES);
     let mut next = 0;
-    // As many as fit.
+    // Find out how many keys fit.
     while versions.bytes() + SHARDS * CHUNK_BYTES < SHARDS * 10 * CHUNK_BYTES {
         versions.remember(0, &key(next), counted(1));
         next += 1;
@@ -173,7 +176,7 @@ fn of_keys_that_are_written_round_and_round_and_do_not_all_fit_many_are_remember
 #[test]
 fn a_key_that_is_too_long_is_not_remembered() {
     let versions = VersionCache::default();
-    let prefix = vec![7; limits::NEWEST_KEY_BYTES_MAX + 1];
+    let prefix = vec![7; limits::CACHED_KEY_BYTES_MAX + 1];
     versions.remember(0, &prefix, counted(1));
     assert_eq!(versions.get(0, &prefix), Known::Nothing);
     versions.remember(0, &prefix[1..], counted(1));
@@ -186,5 +189,9 @@ fn a_key_that_was_neither_written_nor_noted_is_known_as_such() {
     assert_eq!(versions.get(0, &key(1)), Known::NeverWritten);
     versions.note(0, &key(1));
     assert_eq!(versions.get(0, &key(1)), Known::Nothing);
-    assert_eq!(versions.get(1, &key(1)), Known::NeverWritten, "of another");
+    assert_eq!(
+        versions.get(1, &key(1)),
+        Known::NeverWritten,
+        "another owner"
+    );
 }
