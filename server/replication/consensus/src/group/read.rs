@@ -59,6 +59,11 @@ impl Confirmation {
         if self.behind.is_none_or(|(index, _)| index <= applied) {
             self.behind = (committed > applied).then(|| (committed, Instant::now()));
         }
+        debug_assert!(
+            self.behind.is_none_or(|(index, _)| index > applied),
+            "the replica counts as behind {:?}, but has applied index {applied}",
+            self.behind
+        );
     }
 
     /// Returns for how long reads and polls have failed to confirm a quorum. For polls, `proof_age_max` is subtracted,
@@ -231,7 +236,11 @@ impl Group {
                     let applied = published.until(|p| p.index >= Some(index));
                     return match tokio::time::timeout(left(deadline), applied).await {
                         // The wait cannot fail, because the sender lives as long as the group's state.
-                        Ok(_) => {
+                        Ok(reached) => {
+                            debug_assert!(
+                                matches!(reached, Ok(now) if now.index >= Some(index)),
+                                "a read is served before index {index} is applied: {reached:?}"
+                            );
                             self.learn_read_index(index, asked);
                             Ok(())
                         }

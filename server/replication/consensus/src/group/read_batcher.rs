@@ -101,6 +101,12 @@ impl<T: Clone + Send + 'static> ReadBatcher<T> {
             let number = waiting.next;
             waiting.next += 1;
             waiting.callers.insert(number, tx);
+            debug_assert!(
+                waiting.callers.len() <= self.waiting_max,
+                "{} callers wait, but the limit is {}",
+                waiting.callers.len(),
+                self.waiting_max
+            );
             number
         };
         let _place = Place {
@@ -206,6 +212,11 @@ impl Pace {
         let begun = Instant::now();
         let mut seen = self.seen.lock();
         seen.running += 1;
+        debug_assert!(
+            seen.running <= OVERLAP_OF_LONG,
+            "{} rounds run, but the limit is {OVERLAP_OF_LONG}",
+            seen.running
+        );
         seen.begun = Some(begun);
         let pace = self.clone();
         Underway { pace, begun }

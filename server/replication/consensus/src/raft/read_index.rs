@@ -62,7 +62,12 @@ impl ReadClaim {
     /// Returns the read index if a quorum has confirmed it.
     pub fn confirmed(&self) -> Option<u64> {
         let acked_by = |voter| self.acked_by.contains(&voter);
-        self.voters.is_quorum(acked_by).then_some(self.index)
+        let is_confirmed = self.voters.is_quorum(acked_by);
+        debug_assert!(
+            !is_confirmed || self.voters.len() == 1 || self.acked_by.len() > 1,
+            "the leader alone has confirmed a read index of several voters: {self:?}"
+        );
+        is_confirmed.then_some(self.index)
     }
 
     /// Returns the voters that have not acknowledged yet.

@@ -197,6 +197,10 @@ impl Feed {
         } else {
             select(&mut self.watches.lock())
         };
+        debug_assert!(
+            through <= to,
+            "the feed advances to revision {through}, but has read only up to {to}"
+        );
         self.hub.advance(self.id, through);
         holdfast_planted::planted!(EventLostAtFailover => {
             let term = self.hub.shared.read().0.term;
@@ -223,6 +227,10 @@ impl Feed {
         let Some(from) = from else {
             return Ok(());
         };
+        debug_assert!(
+            from >= compact,
+            "a watch reads from revision {from}, before the compact revision {compact}"
+        );
         let read = self.blocking(move |watches| {
             let batch = Arc::new(Batch::read(&view, from, current, |change| {
                 let interest = watches.interest_in_history(change);

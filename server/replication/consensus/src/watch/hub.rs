@@ -160,6 +160,10 @@ impl Hub {
             }
             batches
         });
+        debug_assert!(
+            from <= through + 1,
+            "the unread revisions begin at {from}, but end at {through}"
+        );
         Unread {
             from,
             through,
@@ -215,6 +219,13 @@ impl State {
     }
 
     fn push(&mut self, batch: Batch) {
+        debug_assert!(
+            batch.first == Some(self.through + 1) && batch.through > self.through,
+            "a batch from {:?} through {} does not follow revision {}",
+            batch.first,
+            batch.through,
+            self.through
+        );
         self.through = batch.through;
         if batch.too_large {
             self.clear();
@@ -257,6 +268,18 @@ impl State {
             self.oldest = batch.through + 1;
             self.ring.pop_front();
         }
+        debug_assert!(
+            self.ring.is_empty() == (self.ring_bytes == 0),
+            "the ring has {} batches, but counts {} bytes",
+            self.ring.len(),
+            self.ring_bytes
+        );
+        debug_assert!(
+            self.oldest <= self.through + 1,
+            "the ring begins at revision {}, but ends at {}",
+            self.oldest,
+            self.through
+        );
     }
 }
 

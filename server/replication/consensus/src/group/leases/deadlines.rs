@@ -130,7 +130,9 @@ impl Deadlines {
             Some(lease) => self.insert(id, lease, now),
             None => {
                 if let Some(entry) = self.leases.remove(&id) {
-                    self.queue.remove(&(entry.queued_at, id));
+                    let at = entry.queued_at;
+                    let was_queued = self.queue.remove(&(at, id));
+                    debug_assert!(was_queued, "lease {id} was not queued at {at:?}");
                 }
             }
         }
@@ -152,7 +154,8 @@ impl Deadlines {
         };
         entry.queued_at = entry.due();
         self.queue.insert((entry.queued_at, id));
-        self.leases.insert(id, entry);
+        let replaced = self.leases.insert(id, entry);
+        debug_assert!(replaced.is_none(), "lease {id} was inserted twice");
     }
 
     /// Restarts the TTL of these leases.
@@ -196,6 +199,7 @@ impl Deadlines {
                 self.queue.insert((entry.queued_at, id));
             }
         }
+        debug_assert_eq!(renewed.times.len(), ids.len(), "each id gets one answer");
         renewed
     }
 
@@ -230,11 +234,17 @@ impl Deadlines {
         self.confirmed = (now, time);
         let mut due = Due::default();
         for _ in 0..EXPIRY_BATCH_MAX {
-            let Some(&(_, id)) = self.queue.first().filter(|(at, _)| *at <= time) else {
+            let Some(&(at, id)) = self.queue.first().filter(|(at, _)| *at <= time) else {
                 break;
             };
             self.queue.pop_first();
             let entry = self.leases.get_mut(&id).expect("a queued lease exists");
+            debug_assert!(
+                at == entry.queued_at && (entry.state == State::Expiring || at <= entry.due()),
+                "lease {id} was queued at {at:?}, but is recorded at {:?} and due at {:?}",
+                entry.queued_at,
+                entry.due()
+            );
             let granted_at = entry.granted_at;
             if entry.deadline <= time {
                 entry.state = State::Expiring;
@@ -254,8 +264,15 @@ impl Deadlines {
                 State::Expiring => time + TICK,
                 State::Running | State::Checkpointed => entry.due(),
             };
+            // The lease must not be due again in this batch.
+            debug_assert!(
+                entry.queued_at > time,
+                "lease {id} is queued again at {:?}, not after {time:?}",
+                entry.queued_at
+            );
             self.queue.insert((entry.queued_at, id));
         }
+        debug_assert_eq!(self.queue.len(), self.len(), "each lease is queued once");
         due
     }
 
