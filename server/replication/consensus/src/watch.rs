@@ -1,16 +1,44 @@
-//! Watches: delivers the changes of a keyspace from this node's own replica.
+//! Watches, from the client's request to the stored state. This module delivers the changes of the local replica.
 //!
 //! ```text
-//!   published revision ─▶ Hub (one per group) ── reads each watched change once ──▶ ring of batches
-//!                                                                                     │ in step
-//!   state store ───────────────── history, for watches that are behind ──────────▶ Feed (one per stream)
-//!                                                                                     ▼
-//!                                                                                  Updates
+//!   client ── create, cancel, progress ──▶ session (one per stream) ── no healthy replica ──▶ relay to another node
+//!      ▲                                      │    │ watches   ▲ updates
+//!      └────────── body ◀── responses ────────┘    ▼           │
+//!                                                Feed (one per stream)
+//!                                                  ▲                ▲
+//!                             watches that keep up │                │ watches that are behind
+//!                                        ring of recent events      │
+//!                                                  ▲                │
+//!   state machine ── publishes a revision ──▶ Hub (one per group)   │
+//!         │                                        ▲ reads once     │
+//!         └───────── writes ─────────────────▶ store: revision index and versions
 //! ```
 //!
-//! - A watch gets each event of its range once, in order, and all events of a revision in one update.
-//! - A watch is a position, not a queue. If its stream is slow, it later reads history from the store.
-//! - Applying does nothing for watchers, so none can slow it down. A group without watchers has no hub.
+//! In the table, `api/` is `server/api/services/src/etcd/`, and `mvcc/` is `server/storage/mvcc/src/`.
+//!
+//! | file | part |
+//! | --- | --- |
+//! | `api/watch.rs`, `api/watch/session.rs` | The Watch service. A session answers requests and checks permissions |
+//! | `api/watch/source.rs`, `api/watch/relay.rs` | Chooses between the local replica and a relay to another node |
+//! | `api/watch/body.rs` | Copies the encoded events to the connection |
+//! | `api/watch/budget.rs` | Bounds the watches and the history reads of a node |
+//! | `watch/feed.rs`, `watch/watches.rs` | Selects the events of one stream, from the ring or from the store |
+//! | `watch/hub.rs` | Reads each new revision into the ring, and wakes the feeds that watch it |
+//! | `watch/batch.rs` | Events that are encoded once and shared by watches |
+//! | `watch/range_index.rs` | Finds the watches of a key |
+//! | `mvcc/history.rs` | Reads the changes of a range of revisions, through the revision index |
+//!
+//! # Guarantees
+//!
+//! - A watch gets each event of its range once and in order, also when its session changes between replica and relay.
+//! - All events of a revision are in one update. The session splits a response only if the client asked for fragments.
+//! - Events come from the applied state, so they are committed. The local replica may lag behind the leader.
+//! - A progress notification promises that all events up to its revision were sent.
+//! - A watch is a position, not a queue. If its stream is slow, it later reads the missed events from the store.
+//! - A watch never skips events. It ends with [`Update::Compacted`] if its next events are compacted, or if one
+//!   revision exceeds [`crate::limits::watch::WATCH_REVISION_BYTES_MAX`].
+//! - Garbage collection waits for the hub, so a compaction does not end a watch that keeps up.
+//! - Applying does no work for watchers, so a slow client cannot delay it. A group without watch streams has no hub.
 
 mod batch;
 mod feed;

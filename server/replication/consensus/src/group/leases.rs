@@ -1,17 +1,44 @@
-//! The time of leases: keep-alives and remaining time, answered by the leader.
+//! Leases, from the client's request to the stored state. This file answers keep-alives and TTL queries on the leader.
+//!
+//! The replicated state has each lease and its keys, but no deadline. Only the leader has the deadlines, in memory.
 //!
 //! ```text
-//!   any replica ── batch of ids ──▶ leader: renew ─▶ a quorum confirms (shared with reads) ─▶ answer
-//!                                              ▼
-//!   state machine ── granted, ended ──▶ deadlines ◀── expiry: advances the clock, proposes revocations
+//!   grant, revoke ─────▶ Group::propose ─▶ Raft log ─▶ state machine ─▶ store: lease records, attached keys
+//!                                             ▲              │ granted, ended     │ loaded by each new leader
+//!                    revocations, checkpoints │              ▼                    │
+//!                                        expiry task ◀── Deadlines ◀──────────────┘
+//!                                                            ▲ renew, or read the remaining TTL
+//!   keep-alive, TTL ───▶ Group::lease_times ─────────────▶ leader ─▶ a quorum confirms it ─▶ answer
 //! ```
 //!
-//! - A later leader is elected after an answered keep-alive arrived, and it restarts the time of every lease.
-//! - A keep-alive makes no log entry, except to remove a checkpoint.
-//! - A lease is reported as gone only after its revocation is committed. So no later leader revives it.
-//! - A follower only forwards. Its own disk and state can lag without harm to a lease.
+//! In the table, `api/` is `server/api/services/src/etcd/`, and `mvcc/` is `server/storage/mvcc/src/`.
 //!
-//! [`crate::limits::lease`] says how long a lease can outlive its time to live.
+//! | file | part |
+//! | --- | --- |
+//! | `api/lease.rs` | The Lease service. It reads the list of leases and their keys from the local replica |
+//! | `api/lease/keep_alive.rs` | The keep-alive stream, which batches requests |
+//! | `group/leases.rs` | Sends keep-alives and TTL queries to the leader, and answers them there |
+//! | `group/leases/deadlines.rs` | The leader's deadlines, on a clock that stops without a quorum |
+//! | `group/leases/expiry.rs` | Loads the leases after an election; proposes revocations and checkpoints |
+//! | `raft/lease_observer.rs` | Reports applied grants and revocations to the deadlines |
+//! | `mvcc/lease.rs` | The lease record; applies grants and checkpoints |
+//! | `mvcc/attachment.rs` | The index from a lease to its keys |
+//! | `mvcc/execution.rs` | Attaches a key in a put; applies revocations |
+//!
+//! # Guarantees
+//!
+//! - A lease does not expire before its TTL has passed since its last successful keep-alive was sent.
+//!   [`crate::limits::lease`] says how much later it can expire.
+//! - A keep-alive is answered only after a quorum has confirmed the leader. So any later leader is elected after the
+//!   keep-alive arrived. That leader restarts the TTL of each lease, or continues from the lease's checkpoint.
+//! - A checkpoint records the remaining TTL of a long lease in the log. A keep-alive makes no log entry, except to
+//!   remove a checkpoint before it is answered.
+//! - Only the leader expires leases. Its revocation is never forwarded, and names the grant that it ends. So it cannot
+//!   end a later lease with the same id.
+//! - A revocation deletes all keys of the lease in one revision.
+//! - A lease is reported as expired only after its revocation is committed. So no later leader revives it.
+//!   The exception is a lease that a restore has marked as not renewable: its keep-alives fail while it still exists.
+//! - A follower only forwards keep-alives. Its own disk and state can lag without harm to a lease.
 
 mod deadlines;
 pub(super) mod expiry;
