@@ -41,7 +41,7 @@ pub struct PutArgs {
 }
 
 impl PutArgs {
-    /// `stdin` gives the value if the arguments do not.
+    /// Builds the put request. Calls `stdin` for the value if the argument is missing or `-`.
     pub fn request(
         &self,
         encoding: Encoding,

@@ -89,13 +89,13 @@ pub enum Command {
     Lease(LeaseCommand),
     /// Wait for a lock and hold it
     ///
-    /// A command gets the key of the lock in ETCD_LOCK_KEY and its fencing revision in ETCD_LOCK_REV. If the lock is
-    /// lost, the command gets SIGTERM, and SIGKILL after a twentieth of the time to live.
+    /// The program gets the key of the lock in ETCD_LOCK_KEY and its fencing revision in ETCD_LOCK_REV. If the lock is
+    /// lost, the program gets SIGTERM, and SIGKILL after 5% of the time to live.
     #[command(after_help = examples::LOCK)]
     Lock(LockArgs),
     /// Campaign in an election, or follow its leaders
     ///
-    /// A command runs as with `lock`.
+    /// An optional program runs while this process is the leader, in the same way as with `lock`.
     #[command(after_help = examples::ELECT)]
     Elect(ElectArgs),
     /// Show nodes, leaders, round-trip times and keyspaces at risk
@@ -112,7 +112,7 @@ pub enum Command {
     /// Make another node the leader of the keyspace
     #[command(after_help = examples::MOVE_LEADER)]
     MoveLeader(MoveLeaderArgs),
-    /// Check single nodes as etcdctl does
+    /// Show the health, status or data hash of each endpoint, as etcdctl does
     #[command(after_help = examples::ENDPOINT)]
     Endpoint(EndpointArgs),
     /// List or clear alarms
@@ -124,8 +124,8 @@ pub enum Command {
     /// Copy keys to another cluster or keyspace, and follow their changes
     ///
     /// Either side can be etcd or Holdfast. Keys that exist on both sides are overwritten. Each revision is applied
-    /// atomically if it fits into one transaction. If a compaction overtakes the mirror, it fails; with --prune it
-    /// compares all keys again.
+    /// atomically if it fits into one transaction. If the source compacts revisions that are not mirrored yet, the
+    /// command fails; with --prune it compares all keys again.
     #[command(after_help = examples::MIRROR, alias = "make-mirror")]
     Mirror(MirrorArgs),
     /// Verify the continuous or scheduled backups
@@ -136,13 +136,13 @@ pub enum Command {
     Snapshot(SnapshotCommand),
     /// Restore a keyspace from continuous or scheduled backups, as it was at a time or revision
     ///
-    /// This command reads the backups itself. For S3 it needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. A keyspace
-    /// that is replaced serves until the new data is loaded. If the command is interrupted, run it again.
+    /// This command reads the backups directly. For S3 it needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. A keyspace
+    /// that is being replaced keeps serving until the new data is loaded. If the command is interrupted, run it again.
     #[command(after_help = restore::EXAMPLES)]
     Restore(RestoreArgs),
     #[command(flatten)]
     Access(AccessCommand),
-    /// Make a CA, and certificates for nodes and clients
+    /// Create a CA, and certificates for nodes and clients
     #[command(after_help = cert::EXAMPLES)]
     Cert(CertArgs),
     /// Create, list, alter and drop keyspaces
@@ -155,7 +155,7 @@ pub enum Command {
     Placement(PlacementCommand),
     /// Predict the effect of losing zones or nodes
     ///
-    /// It shows the new leader and the write latency of each keyspace, and what would break. A voter counts only if
+    /// Shows the new leader and the write latency of each keyspace, and what would break. A voter counts only if
     /// replication to it works. The command changes nothing.
     #[command(after_help = examples::WHAT_IF)]
     WhatIf(WhatIfArgs),
@@ -165,7 +165,7 @@ pub enum Command {
     /// history takes space until the next compaction. The workloads also run against etcd.
     #[command(after_help = examples::BENCH)]
     Bench(BenchCommand),
-    /// For tests and measurements
+    /// Commands for tests and measurements
     #[command(subcommand, hide = true)]
     Debug(DebugCommand),
     /// Print a completion script for a shell
@@ -177,7 +177,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether `--check` was given.
+    /// Returns whether the command runs as a health check, for example with `--check`.
     pub fn is_check(&self) -> bool {
         match self {
             Self::Status(args) => args.check,
@@ -187,7 +187,7 @@ impl Command {
         }
     }
 
-    /// Whether it talks to a cluster.
+    /// Returns whether the command needs a connection to a cluster.
     pub fn connects(&self) -> bool {
         !matches!(
             self,
@@ -196,7 +196,7 @@ impl Command {
         )
     }
 
-    /// The form of the output if none is asked for.
+    /// Returns the default output format of the command.
     pub fn format(&self) -> Format {
         match self {
             Self::Status(_)

@@ -1,5 +1,5 @@
-//! One module for each family of commands. A command takes the client and its arguments, writes to
-//! the screen, and says with which code the program ends.
+//! One module for each family of commands. A command takes the client and its arguments, prints its output, and returns
+//! the exit code.
 
 pub mod auth;
 pub mod backup;

@@ -1,4 +1,4 @@
-//! Keys and values are bytes; a terminal and JSON want text.
+//! Converts keys and values between bytes and the text of the command line, the output and JSON.
 //!
 //! | given with | on the command line | in plain and table output | in JSON |
 //! | --- | --- | --- | --- |
@@ -23,7 +23,7 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    /// What an argument stands for.
+    /// Decodes a command-line argument into the bytes of a key or value.
     pub fn decode_arg(self, text: &OsStr) -> Result<Bytes, Failure> {
         self.decode(text.as_bytes())
     }
@@ -44,7 +44,7 @@ impl Encoding {
         }
     }
 
-    /// For plain and table output.
+    /// Formats a key or value for plain and table output.
     pub fn show(self, bytes: &[u8]) -> String {
         match self {
             Encoding::Text => match std::str::from_utf8(bytes) {
@@ -81,7 +81,7 @@ pub fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
         .collect()
 }
 
-/// Printable ASCII as it is, the backslash doubled, the rest as `\xNN`.
+/// Keeps printable ASCII, doubles backslashes, and writes all other bytes as `\xNN`.
 fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len() * 2);
     for &byte in bytes {

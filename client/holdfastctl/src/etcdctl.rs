@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-/// Converts a response from the form of `-o json`. etcdctl leaves out fields with a zero value, and it has other names
-/// for the results of a transaction.
+/// Converts a response from the JSON of `-o json` to that of etcdctl. etcdctl omits fields with a zero value, and uses
+/// other names for the results of a transaction.
 pub fn convert(value: Value) -> Value {
     match value {
         Value::Array(items) => items.into_iter().map(convert).collect(),

@@ -1,4 +1,4 @@
-//! Exit codes: what a script may rely on.
+//! Exit codes and errors of `holdfastctl`. Scripts can rely on the codes.
 
 use std::{
     ffi::OsStr,
@@ -10,7 +10,7 @@ use std::{
 
 use holdfast_client::{Effect, Error, ErrorKind, TlsFileError};
 
-/// Shown under `--help`.
+/// The list of exit codes that `--help` prints.
 pub const HELP: &str = "\
 Exit codes:
   0      success
@@ -29,7 +29,7 @@ pub fn warn(message: impl fmt::Display) {
     let _ = writeln!(io::stderr(), "holdfastctl: {message}");
 }
 
-/// - The numbers are part of the interface and never change their meaning.
+/// The exit codes of `holdfastctl`. The numbers are part of its interface and never change their meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
     Ok = 0,
@@ -55,15 +55,15 @@ impl From<Code> for ExitCode {
 #[derive(Debug)]
 pub enum Failure {
     Request(Error),
-    /// The input is wrong.
+    /// The command line or the input is invalid.
     Usage(String),
-    /// Something else on this machine failed, such as reading the input.
+    /// A local operation failed, such as reading the input.
     Io(io::Error),
-    /// The answer could not be written. What was asked for may be done.
+    /// The output could not be written. The request may have taken effect.
     Output(io::Error),
-    /// A command that the user gave has failed.
+    /// A child process that runs the user's command has failed.
     Child(ExitStatus),
-    /// The command cannot go on, for this reason.
+    /// The command cannot continue. Holds the exit code and the message.
     Stopped(Code, String),
 }
 
@@ -87,7 +87,7 @@ impl Failure {
         }
     }
 
-    /// The exit code of the process. That of a child is passed on as a shell does it.
+    /// Returns the exit code of the process. The code of a failed child process is passed on, as a shell does.
     pub fn exit_code(&self) -> ExitCode {
         let Failure::Child(status) = self else {
             return self.code().into();
@@ -106,7 +106,7 @@ impl Failure {
         }
     }
 
-    /// The reader of the output has gone, as `head` does: no reason to complain.
+    /// Returns whether the reader of the output has closed the pipe, as `head` does. This is not reported as an error.
     pub fn is_broken_pipe(&self) -> bool {
         matches!(self, Failure::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }
@@ -119,7 +119,7 @@ fn of_request(error: &Error) -> Code {
         | ErrorKind::InvalidTls(_)
         | ErrorKind::InvalidKeyspace(_)
         | ErrorKind::MixedClusters { .. } => Code::Usage,
-        // Whoever answered in time could not serve: an answer that is a refusal ends a request at once.
+        // A timeout means that no node could serve the request, because a refusal would have ended it at once.
         ErrorKind::DeadlineExceeded { .. } => Code::Unreachable,
         _ if error.is_unavailable() => Code::Unreachable,
         _ => Code::Failed,

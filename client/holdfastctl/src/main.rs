@@ -1,7 +1,7 @@
 //! `holdfastctl`: the command line tool of Holdfast.
 //!
-//! Reads and writes keys, shows the cluster, generates load. It is a thin skin over the library of
-//! this crate; only `bench` goes past it, to measure the server and not the client's failover.
+//! It reads and writes keys, inspects the cluster and generates load. It is a thin layer over `holdfast-client`. Only
+//! `bench` bypasses that library, to measure the server and not the client's failover.
 //!
 //! ```text
 //!  arguments ─▶ cli ──▶ commands/* ─▶ holdfast_client ─▶ answer ─▶ output (plain, table, JSON)
@@ -32,7 +32,7 @@ use commands::{debug::DebugCommand, maintenance};
 use exit::{Code, Failure};
 use output::Screen;
 
-/// Small, short-lived allocations on many threads are what a request is made of.
+/// Uses mimalloc, because requests make many small, short-lived allocations on many threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -88,10 +88,10 @@ async fn dispatch(args: Args) -> Result<Code, Failure> {
                 bench::zones::run(&global, &zones, &mut screen).await
             }
             (None, Some(load)) => bench::run(&global, &load, &mut screen).await,
-            (None, None) => Err(Failure::usage("say what to measure: see bench --help")),
+            (None, None) => Err(Failure::usage("no workload given; see bench --help")),
         },
         Command::Txn(txn) => {
-            // Read first: a mistake in it must not depend on the cluster.
+            // Parse the transaction before connecting, so that invalid input is reported even if the cluster is down.
             let request = commands::txn::read(&txn, &screen)?;
             let run =
                 async |client: &Client| commands::txn::run(client, request, &mut screen).await;
@@ -112,7 +112,7 @@ async fn dispatch(args: Args) -> Result<Code, Failure> {
     Ok(code)
 }
 
-/// Runs a command and reports endpoints of another cluster. These make a check fail.
+/// Connects and runs a command. Warns if the endpoints belong to different clusters, which also fails a check command.
 async fn with_client(
     global: &Global,
     is_check: bool,
@@ -120,7 +120,7 @@ async fn with_client(
 ) -> Result<Code, Failure> {
     let client = global.client().connect().await?;
     let result = command(&client).await;
-    // This comes last, so that a slow endpoint does not delay the request.
+    // Check the endpoints after the command, so that a slow endpoint does not delay it.
     if let Err(mixed) = client.check_endpoints().await {
         exit::warn(format_args!("warning: {mixed}"));
         if is_check {

@@ -1,7 +1,7 @@
-//! How answers look: plain lines, a table, or JSON.
+//! Formats the output as plain lines, a table or JSON.
 //!
-//! JSON is one document a command, on one line. Field names are those of the etcd v3 API in
-//! snake_case; how keys and values appear is said in [`crate::encoding`].
+//! JSON output is one document per command, on one line. Field names are those of the etcd v3 API in snake_case.
+//! [`crate::encoding`] describes how keys and values are encoded.
 
 use std::{
     io::{self, BufWriter, IsTerminal, Stdout, Write},
@@ -26,23 +26,24 @@ pub enum Format {
 }
 
 impl Format {
-    /// What the state of a cluster is shown as if nobody says: a table to people, bare lines to programs.
+    /// Returns the default format for cluster state: a table on a terminal, and plain lines otherwise.
     pub fn of_state() -> Self {
-        match io::stdout().is_terminal() {
-            true => Self::Table,
-            false => Self::Plain,
+        if io::stdout().is_terminal() {
+            Self::Table
+        } else {
+            Self::Plain
         }
     }
 }
 
-/// Width of a table where no terminal has one.
+/// The width of a table if the output is not a terminal.
 const COLUMNS: u16 = 100;
 
-/// Where answers go.
+/// Buffered standard output, with the chosen output format and encoding.
 pub struct Screen {
     pub format: Format,
     pub encoding: Encoding,
-    /// Responses are printed in the form that etcdctl gives them.
+    /// Whether responses are printed in the format of etcdctl.
     pub like_etcdctl: bool,
     out: BufWriter<Stdout>,
 }
@@ -61,7 +62,7 @@ impl Screen {
         self.raw(text.as_ref().as_bytes())
     }
 
-    /// Bytes as they are, and a newline.
+    /// Prints the bytes unchanged, followed by a newline.
     pub fn raw(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let written = self.out.write_all(bytes);
         let written = written.and_then(|()| self.out.write_all(b"\n"));
@@ -85,7 +86,7 @@ impl Screen {
         self.line(table.to_string())
     }
 
-    /// Rows under a head: a table, or in every other format bare lines with tabs.
+    /// Prints a header and rows: as a table in table format, and as tab-separated lines otherwise.
     pub fn rows(
         &mut self,
         head: &[&str],
@@ -115,7 +116,7 @@ pub fn table<H: Into<comfy_table::Row>>(head: H) -> Table {
     table
 }
 
-/// A table no wider than the terminal.
+/// Builds a table that is no wider than the terminal.
 fn fitted(head: &[&str], rows: impl IntoIterator<Item = impl Into<Vec<String>>>) -> Table {
     let mut table = table(head);
     if table.width().is_none() {
@@ -153,7 +154,7 @@ pub fn key_values(kvs: &[KeyValue], encoding: Encoding) -> Value {
     kvs.iter().map(|kv| key_value(kv, encoding)).collect()
 }
 
-/// A table of keys.
+/// Builds a table of key-value pairs with their revisions, versions and leases.
 pub fn key_table(kvs: &[KeyValue], encoding: Encoding) -> Table {
     let mut table = table(["key", "value", "created", "modified", "version", "lease"]);
     for kv in kvs {
@@ -173,7 +174,7 @@ pub fn key_table(kvs: &[KeyValue], encoding: Encoding) -> Table {
     table
 }
 
-/// Small ids as they are, random ones in hexadecimal; both forms are accepted as arguments.
+/// Formats a small id in decimal and a large one in hexadecimal. Both forms are accepted as arguments.
 pub fn id(id: u64) -> String {
     if id < 1_000_000 {
         id.to_string()
@@ -182,7 +183,7 @@ pub fn id(id: u64) -> String {
     }
 }
 
-/// A size for people.
+/// Formats a size in binary units, such as "1.5 KiB".
 pub fn size(bytes: i64) -> String {
     let mut scaled = bytes as f64;
     for unit in ["B", "KiB", "MiB", "GiB"] {
@@ -198,7 +199,7 @@ pub fn size(bytes: i64) -> String {
     format!("{scaled:.1} TiB")
 }
 
-/// Milliseconds for people.
+/// Formats a duration in ms, s or min, depending on its length.
 pub fn time(ms: u64) -> String {
     match ms {
         0..10_000 => format!("{ms} ms"),
@@ -207,7 +208,7 @@ pub fn time(ms: u64) -> String {
     }
 }
 
-/// Microseconds for people, as milliseconds.
+/// Formats microseconds as milliseconds, such as "0.25 ms".
 pub fn micros(us: u64) -> String {
     let ms = Duration::from_micros(us).as_secs_f64() * 1e3;
     match us {

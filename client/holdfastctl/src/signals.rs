@@ -10,7 +10,7 @@ use tokio::{
 
 use crate::exit::{Code, warn};
 
-/// Signals within this time count as one: `timeout` signals the process and then its process group.
+/// Signals within this time count as one, because the `timeout` program signals the process and then its process group.
 const SAME_SIGNAL_WITHIN: Duration = Duration::from_secs(1);
 
 /// The first signal that was received: its exit code and its time.
@@ -51,7 +51,7 @@ impl Signals {
         Ok(Self(first))
     }
 
-    /// The exit code for the signal, if one was received.
+    /// Returns the exit code for the first signal, if one was received.
     pub fn received(&self) -> Option<Code> {
         self.0.borrow().map(|(code, _)| code)
     }
@@ -67,7 +67,7 @@ impl Signals {
     }
 }
 
-/// Whether the process was started to outlive its terminal, as by `nohup`.
+/// Returns whether SIGHUP is ignored, as it is under `nohup`.
 fn ignores_hangup() -> bool {
     // SAFETY: all zeros are a valid `sigaction`. Without a new action, the call only writes the current one to it.
     unsafe {

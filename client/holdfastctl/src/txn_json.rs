@@ -31,7 +31,7 @@ enum Coded {
     Base64(String),
 }
 
-/// Exactly one of the left sides.
+/// A comparison in a JSON transaction. Exactly one of `version`, `create`, `mod`, `lease` and `value` must be set.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JsonCompare {
@@ -90,7 +90,7 @@ struct JsonPut {
     ignore_lease: bool,
 }
 
-/// What `get` and `delete` share, and what only one of them takes.
+/// The arguments of `get` and `delete` in a JSON transaction. Some fields are valid for only one of the two.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JsonRange {
@@ -108,7 +108,7 @@ struct JsonRange {
 }
 
 pub fn parse(text: &str, encoding: Encoding) -> Result<Txn, Failure> {
-    // An array would be taken for the fields in order.
+    // serde would also accept a JSON array, and read it as the fields in order.
     if !text.trim_start().starts_with('{') {
         return Err(Failure::usage(
             "the transaction is not valid: a JSON object is expected",
@@ -155,10 +155,10 @@ fn compare(json: JsonCompare, encoding: Encoding) -> Result<Compare, Failure> {
             Compare::value(key.decode(encoding)?).is(relation, to.decode(encoding)?)
         }
         (Some(_), Right::Number(_)) => {
-            return Err(Failure::usage("a value is compared to a string"));
+            return Err(Failure::usage("a value must be compared to a string"));
         }
         (None, Right::Bytes(_)) => {
-            return Err(Failure::usage("only a value is compared to a string"));
+            return Err(Failure::usage("only a value can be compared to a string"));
         }
         (None, Right::Number(to)) => {
             let left = match (json.version, json.create, json.r#mod, json.lease) {
@@ -179,12 +179,13 @@ fn compare(json: JsonCompare, encoding: Encoding) -> Result<Compare, Failure> {
     })
 }
 
-const ONE_LEFT_SIDE: &str = "a comparison has one of version, create, mod, value, lease";
+const ONE_LEFT_SIDE: &str = "a comparison needs exactly one of version, create, mod, value, lease";
 
 fn no_other(sides: [&Option<JsonBytes>; 4]) -> Result<(), Failure> {
-    match sides.iter().all(|side| side.is_none()) {
-        true => Ok(()),
-        false => Err(Failure::usage(ONE_LEFT_SIDE)),
+    if sides.iter().all(|side| side.is_none()) {
+        Ok(())
+    } else {
+        Err(Failure::usage(ONE_LEFT_SIDE))
     }
 }
 

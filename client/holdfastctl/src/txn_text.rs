@@ -1,18 +1,17 @@
-//! The text form of a transaction, as etcdctl has it: three blocks, each ended by a blank line.
+//! Parses the text form of a transaction, as etcdctl reads it: three blocks, each ended by a blank line.
 //!
 //! ```text
-//! mod("k") > "0"            comparisons; all must hold
+//! mod("k") > "0"            comparisons
 //! value("k") = "v"
 //!                           ◀─ blank line
-//! put k "new value"         done if they hold
+//! put k "new value"         run if all comparisons are true
 //! get other --prefix
 //!                           ◀─ blank line
-//! del k                     done if one does not
+//! del k                     run otherwise
 //! ```
 //!
-//! A line of the second and third block is a command of `holdfastctl` with its options. Words in
-//! double quotes know the escapes of Go and C (`\n`, `\x00`, `\u00e9`, `\"`); words in single
-//! quotes are taken as they are.
+//! Each line of the second and third block is a `holdfastctl` command with its options. Words in double quotes support
+//! the escapes of Go and C (`\n`, `\x00`, `\u00e9`, `\"`). Words in single quotes are literal.
 
 use std::{ffi::OsString, os::unix::ffi::OsStringExt};
 
@@ -25,7 +24,7 @@ use crate::{
     exit::Failure,
 };
 
-/// Shown under `holdfastctl txn --help`.
+/// The description of the input format that `holdfastctl txn --help` prints.
 pub const HELP: &str = r#"The transaction is read from standard input. It has three blocks, and a blank
 line ends each: the comparisons, the operations to run if all are true, and the
 operations to run otherwise.
@@ -74,7 +73,7 @@ enum Block {
     Complete,
 }
 
-/// Takes the lines one by one.
+/// Parses the text form of a transaction, one line at a time.
 pub struct Parser {
     encoding: Encoding,
     block: Block,
@@ -92,7 +91,7 @@ impl Parser {
         }
     }
 
-    /// What is expected next.
+    /// Returns the interactive prompt for the current block.
     pub fn prompt(&self) -> &'static str {
         match self.block {
             Block::Compares => "compares:",
@@ -102,12 +101,12 @@ impl Parser {
         }
     }
 
-    /// The blank line after the third block has been seen.
+    /// Returns whether the blank line after the third block has been read.
     pub fn is_complete(&self) -> bool {
         self.block == Block::Complete
     }
 
-    /// Blocks that have not been seen are empty.
+    /// Returns the transaction. Blocks that are missing from the input are empty.
     pub fn finish(self) -> Txn {
         self.txn
     }
@@ -203,7 +202,7 @@ fn operation(line: &str, encoding: Encoding) -> Result<Op, String> {
     .map_err(|error| error.to_string())
 }
 
-/// Splits a line as a shell would: blanks separate, quotes hold together.
+/// Splits a line into words at whitespace, and respects quotes, as a shell does.
 pub fn words(line: &str) -> Result<Vec<Vec<u8>>, String> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
@@ -214,8 +213,8 @@ pub fn words(line: &str) -> Result<Vec<Vec<u8>>, String> {
     Ok(words)
 }
 
-/// The first word of the text and what follows it; none at the end. `ends` names bytes that end a
-/// bare word besides blanks.
+/// Returns the first word of `text` and the remaining text, or `None` if there is no word. Outside quotes, a word ends
+/// at whitespace or at a byte for which `ends` returns true.
 fn word(text: &str, ends: impl Fn(u8) -> bool) -> Result<Option<(Vec<u8>, &str)>, String> {
     let mut found = Vec::new();
     let mut rest = text;
@@ -247,7 +246,7 @@ fn word(text: &str, ends: impl Fn(u8) -> bool) -> Result<Option<(Vec<u8>, &str)>
     }
 }
 
-/// What stands before the closing quote, escapes resolved, and what follows it.
+/// Parses a double-quoted string, starting after the opening quote. Returns its unescaped bytes and the remaining text.
 fn double_quoted(text: &str) -> Result<(Vec<u8>, &str), String> {
     let mut found = Vec::new();
     let mut rest = text;
@@ -264,7 +263,8 @@ fn double_quoted(text: &str) -> Result<(Vec<u8>, &str), String> {
     }
 }
 
-/// Resolves the escape that begins after the backslash; returns what follows it.
+/// Parses one escape sequence, starting after the backslash, and appends its bytes to `found`. Returns the remaining
+/// text.
 fn escape<'a>(text: &'a str, found: &mut Vec<u8>) -> Result<&'a str, String> {
     let mut chars = text.chars();
     let kind = chars.next().ok_or("a double quote is not closed")?;
@@ -299,7 +299,7 @@ fn escape<'a>(text: &'a str, found: &mut Vec<u8>) -> Result<&'a str, String> {
             let c = char::from_u32(number).ok_or("no such Unicode character")?;
             found.extend(c.encode_utf8(&mut [0; 4]).bytes());
         }
-        _ => found.push(u8::try_from(number).map_err(|_| "an octal escape ends at \\377")?),
+        _ => found.push(u8::try_from(number).map_err(|_| "an octal escape must be at most \\377")?),
     }
     Ok(&from[digits..])
 }

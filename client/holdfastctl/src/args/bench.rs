@@ -1,4 +1,4 @@
-//! What `bench` can be told: the load, its size, and what is looked at meanwhile.
+//! The arguments of `holdfastctl bench`.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub enum Workload {
     Fill,
 }
 
-// Load on all endpoints, or one of the commands.
+// `bench` takes either a workload, which runs against all endpoints, or a subcommand.
 #[derive(Debug, ClapArgs)]
 #[command(args_conflicts_with_subcommands = true, arg_required_else_help = true)]
 pub struct BenchCommand {
@@ -37,8 +37,8 @@ pub enum BenchOf {
 
 /// Measure the latency from a client in each zone to a leader in each zone
 ///
-/// It measures from the zones whose nodes answer this machine within 5 ms. With `holdfast dev`, that is every zone. It
-/// creates one keyspace per zone and drops them at the end, also after Ctrl-C.
+/// The clients run in the zones whose nodes answer this machine within 5 ms. With `holdfast dev`, that is every zone.
+/// The command creates one keyspace per zone and drops them at the end, also after Ctrl-C.
 #[derive(Clone, Debug, ClapArgs)]
 #[command(after_help = examples::BENCH_ZONES)]
 pub struct ZonesArgs {
@@ -58,7 +58,7 @@ pub struct BenchArgs {
     /// The requests to send
     #[arg(value_enum)]
     pub workload: Workload,
-    /// Concurrent requests; each number makes one run
+    /// Numbers of concurrent requests; the benchmark runs once for each number
     #[arg(
         long,
         value_delimiter = ',',

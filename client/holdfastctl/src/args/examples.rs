@@ -1,4 +1,4 @@
-//! The examples in the help. A test runs them in the order of the commands, on the zones of `holdfast dev`.
+//! The examples in the help texts. A test runs them against `holdfast dev`, in the order of the commands.
 
 pub const PUT: &str = "Examples:
   holdfastctl put greeting hello

@@ -25,13 +25,13 @@ pub struct Global {
     /// Use TLS, and trust the CAs in this file [default for https://: those of the system]
     #[arg(long, global = true, env = "HOLDFAST_CACERT", value_name = "FILE")]
     pub cacert: Option<PathBuf>,
-    /// Use TLS, and show this client certificate
+    /// Use TLS, and present this client certificate
     #[arg(long, global = true, env = "HOLDFAST_CERT", value_name = "FILE")]
     pub cert: Option<PathBuf>,
     /// Private key of --cert
     #[arg(long = "key", global = true, env = "HOLDFAST_KEY", value_name = "FILE")]
     pub cert_key: Option<PathBuf>,
-    /// Sign in as this user; a missing password is asked for
+    /// Sign in as this user; prompts for the password if none is given
     #[arg(
         long,
         global = true,
@@ -40,7 +40,7 @@ pub struct Global {
         value_name = "NAME[:PASSWORD]"
     )]
     pub user: Option<String>,
-    /// Password of --user, whose name can then have a colon
+    /// Password of --user; with this option, the user name may contain a colon
     #[arg(
         long,
         global = true,
@@ -82,7 +82,8 @@ pub struct Global {
 }
 
 impl Global {
-    /// Removes spaces and empty entries. A list of only empty entries stays, so that it is refused.
+    /// Trims the endpoints and removes empty ones. If all are empty, the list is kept, so that connecting reports an
+    /// error.
     pub fn trim_endpoints(&mut self) {
         let trimmed = self.endpoints.iter().map(|entry| entry.trim().to_owned());
         let trimmed: Vec<String> = trimmed.filter(|entry| !entry.is_empty()).collect();
@@ -91,7 +92,7 @@ impl Global {
         }
     }
 
-    /// Separates the password from the name of the user, or asks for it.
+    /// Splits `--user NAME:PASSWORD` into name and password. Prompts for the password if none is given.
     pub fn complete_user(&mut self) -> Result<(), Failure> {
         if let Some(user) = &self.user {
             let (name, password) = name_and_password(user, self.password.as_deref())?;
@@ -100,7 +101,8 @@ impl Global {
         Ok(())
     }
 
-    /// Gets the token for requests beside the client library, if a user is given and the cluster needs it.
+    /// Gets an auth token for requests that bypass the client library. Does nothing without a user, or if
+    /// authentication is disabled.
     pub async fn sign_in(&mut self) -> Result<(), Failure> {
         let (Some(user), Some(password)) = (&self.user, &self.password) else {
             return Ok(());
@@ -113,12 +115,12 @@ impl Global {
         Ok(())
     }
 
-    /// The files for TLS, if any is given.
+    /// Returns the TLS files from the options, or `None` if none is given.
     pub fn tls(&self) -> Option<TlsFiles> {
         tls_files(&self.cacert, &self.cert, &self.cert_key)
     }
 
-    /// For connections beside the client library. It uses TLS whenever the library would.
+    /// Returns a dialer for connections that bypass the client library. It uses TLS whenever the library would.
     pub fn dialer(&self) -> Result<Dialer, FileError> {
         let has_https = self.endpoints.iter().any(|url| url.starts_with("https://"));
         let files = self.tls().or(has_https.then(TlsFiles::default));
@@ -126,7 +128,7 @@ impl Global {
         Ok(credentials.map_or(Dialer::Plain, Dialer::ToHost))
     }
 
-    /// The settings of a client for these options.
+    /// Returns a client builder that is configured with these options.
     pub fn client(&self) -> ClientBuilder {
         let mut builder = Client::builder()
             .endpoints(&self.endpoints)
@@ -154,7 +156,7 @@ impl Global {
     }
 }
 
-/// Reads `NAME[:PASSWORD]` as etcdctl does. A password that is given nowhere is asked for.
+/// Parses `NAME[:PASSWORD]` as etcdctl does. Prompts for the password if none is given.
 pub fn name_and_password(user: &str, password: Option<&str>) -> Result<(String, String), Failure> {
     Ok(
         match password
@@ -170,7 +172,7 @@ pub fn name_and_password(user: &str, password: Option<&str>) -> Result<(String, 
     )
 }
 
-/// Reads a password from the terminal, which does not show it.
+/// Reads a password from the terminal without echoing it.
 pub fn ask_password(prompt: &str) -> Result<String, Failure> {
     rpassword::prompt_password(prompt).map_err(|error| {
         Failure::usage(format!(
@@ -179,7 +181,7 @@ pub fn ask_password(prompt: &str) -> Result<String, Failure> {
     })
 }
 
-/// `None` if no file is given.
+/// Returns `None` if none of the three files is given.
 pub fn tls_files(
     ca: &Option<PathBuf>,
     cert: &Option<PathBuf>,

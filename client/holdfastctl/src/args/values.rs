@@ -1,8 +1,8 @@
-//! Values of arguments that the standard library does not read.
+//! Parsers for argument values: durations, sizes and ids.
 
 use std::time::Duration;
 
-/// `300ms`, `5s`, `2m`, `1h`; a bare number is seconds. Never zero.
+/// Parses a positive duration such as `300ms`, `5s`, `2m` or `1h`. A number without a unit means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit_ms = match &text[digits.len()..] {
@@ -22,7 +22,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// `500`, `64KiB`, `1.5GiB`: bytes, in binary units.
+/// Parses a size in bytes, such as `500`, `64KiB` or `1.5GiB`.
 pub fn bytes(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit: u64 = match &text[digits.len()..] {
@@ -37,13 +37,14 @@ pub fn bytes(text: &str) -> Result<u64, String> {
     let number = digits.parse::<f64>().ok().filter(|number| *number >= 0.0);
     let number = number.ok_or_else(|| format!("{digits:?} is not a size"))?;
     let bytes = number * unit as f64;
-    match bytes < u64::MAX as f64 {
-        true => Ok(bytes.round() as u64),
-        false => Err("that is more than any disk holds".into()),
+    if bytes < u64::MAX as f64 {
+        Ok(bytes.round() as u64)
+    } else {
+        Err("the size is too large".into())
     }
 }
 
-/// Decimal, or hexadecimal after `0x`.
+/// Parses a decimal number, or a hexadecimal one that starts with `0x`.
 pub fn number(text: &str) -> Result<u64, String> {
     match text.strip_prefix("0x") {
         Some(hex) => u64::from_str_radix(hex, 16),
@@ -52,7 +53,7 @@ pub fn number(text: &str) -> Result<u64, String> {
     .map_err(|error| error.to_string())
 }
 
-/// Like [`number`], and also hexadecimal as etcdctl prints ids: with 16 digits or with a letter.
+/// Parses an id like [`number`]. Text with 16 digits or with a letter is hexadecimal, as etcdctl prints ids.
 pub fn id(text: &str) -> Result<u64, String> {
     match u64::from_str_radix(text, 16) {
         Ok(id) if text.len() == 16 || text.bytes().any(|c| c.is_ascii_alphabetic()) => Ok(id),
@@ -60,7 +61,7 @@ pub fn id(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Hexadecimal, with or without `0x`.
+/// Parses a hexadecimal lease id, with or without `0x`.
 pub fn lease_id(text: &str) -> Result<i64, String> {
     let id = u64::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16);
     id.map(u64::cast_signed)

@@ -1,4 +1,4 @@
-//! `auth`, `user` and `role`, with the words and the output of etcdctl.
+//! The commands `auth`, `user` and `role`, with the arguments and the output of etcdctl.
 
 mod role;
 
@@ -33,7 +33,7 @@ const USER_EXAMPLES: &str = "Examples:
 
 #[derive(Debug, Subcommand)]
 pub enum AccessCommand {
-    /// Switch authentication on or off, or end all tokens
+    /// Enable or disable authentication, or invalidate all tokens
     #[command(subcommand, after_help = AUTH_EXAMPLES)]
     Auth(AuthCommand),
     /// Add users and give them roles
@@ -52,20 +52,20 @@ pub enum AuthCommand {
     Disable,
     /// Show whether authentication is on
     Status,
-    /// Replace the secret that signs tokens. All tokens end, and clients sign in again
+    /// Replace the secret that signs tokens. All tokens become invalid, and clients sign in again
     RotateSecret,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
-    /// Add a user. Without a password, it is asked for or read from standard input
+    /// Add a user. If no password is given, prompt for it or read it from standard input
     Add {
         #[arg(value_name = "NAME[:PASSWORD]")]
         name: String,
-        /// The user signs in only with a certificate that has its name
+        /// Set no password; the user signs in with a client certificate issued to this name
         #[arg(long, conflicts_with = "new_user_password")]
         no_password: bool,
-        /// The password. With this option, the name can have a colon
+        /// The password. With this option, the name may contain a colon
         #[arg(long, value_name = "PASSWORD")]
         new_user_password: Option<String>,
         #[command(flatten)]
@@ -82,7 +82,7 @@ pub enum UserCommand {
     },
     /// List the users
     List,
-    /// Change the password of a user. It is asked for or read from standard input
+    /// Change the password of a user. Prompts for it, or reads it from standard input
     Passwd {
         name: String,
         #[command(flatten)]
@@ -90,7 +90,7 @@ pub enum UserCommand {
     },
     /// Give a role to a user
     GrantRole { name: String, role: String },
-    /// Take a role from a user
+    /// Revoke a role from a user
     RevokeRole { name: String, role: String },
 }
 
@@ -126,7 +126,7 @@ fn not_empty(password: &str) -> Result<&str, Failure> {
         .ok_or_else(refusal)
 }
 
-/// A name may hold control characters.
+/// Escapes the control characters in a user or role name, for printing.
 fn shown(name: &str) -> String {
     let escaped = |c: char| {
         if c.is_control() {
@@ -180,7 +180,10 @@ async fn auth(client: &Client, command: AuthCommand, screen: &mut Screen) -> Res
         }
         AuthCommand::RotateSecret => {
             client.auth_rotate_secret().await?;
-            done(screen, "Secret rotated. All tokens have ended".to_owned())
+            done(
+                screen,
+                "Secret rotated. All tokens are now invalid".to_owned(),
+            )
         }
         AuthCommand::Status => {
             let status = client.auth_status().await?;

@@ -31,18 +31,18 @@ Examples:
   holdfastctl backup verify
   holdfastctl backup verify --all";
 
-/// Longest wait for the leaders to archive the writes from before the command.
+/// The longest wait for the leaders to back up the writes that were made before the command started.
 const CATCH_UP_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Bytes of a key that a message shows.
+/// The maximum number of bytes of a key that a message shows.
 const SHOWN_KEY_BYTES: usize = 100;
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
     /// Check that the newest backup can be restored and equals the live keyspace
     ///
-    /// This command reads the backups itself, as `restore` does, and changes nothing. It exits with code 6 if a backup
-    /// is missing, behind, damaged or different.
+    /// This command reads the backups directly, as `restore` does, and changes nothing. It exits with code 6 if a
+    /// backup is missing, behind, damaged or different.
     Verify(VerifyArgs),
 }
 
@@ -58,13 +58,13 @@ pub struct VerifyArgs {
     keys: Keys,
 }
 
-/// One keyspace, and what is known of its backup.
+/// The result of verifying the backup of one keyspace.
 #[derive(Default)]
 struct Report {
     keyspace: String,
     /// The revision of the keyspace when the command began.
     live_revision: i64,
-    /// What the leader says. All 0 if it makes no backups.
+    /// The backup state that the leader reports. All fields are 0 if the leader makes no backups.
     state: BackupState,
     /// The newest revision in the archive.
     revision: i64,
@@ -72,7 +72,7 @@ struct Report {
     problem: Option<String>,
 }
 
-/// Why a comparison has ended early.
+/// The reason why a comparison of backup and keyspace ended early.
 enum Stop {
     Problem(String),
     Failure(Failure),
@@ -146,7 +146,7 @@ pub async fn run(
     Ok(if is_good { Code::Ok } else { Code::AtRisk })
 }
 
-/// Asks the leaders how far they are, until they have archived enough or the time is over.
+/// Polls the leaders until each backup has reached its expected revision, or until `CATCH_UP_MAX` has passed.
 async fn until_archived(client: &Client, reports: &mut [Report]) -> Result<(), Failure> {
     let begun = Instant::now();
     loop {
@@ -164,7 +164,8 @@ async fn until_archived(client: &Client, reports: &mut [Report]) -> Result<(), F
     }
 }
 
-/// Compares the users and the settings in the archive with those of the cluster. `None` if the node is too old.
+/// Compares the users and the settings in the archive with those of the cluster. Returns `None` if the node's version
+/// does not support this.
 async fn verify_catalog(client: &Client, archive: &Archive) -> Result<Option<Report>, Failure> {
     let catalogs = match client.archive_id().await {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => return Ok(None),
@@ -210,12 +211,12 @@ async fn verify_catalog(client: &Client, archive: &Archive) -> Result<Option<Rep
 }
 
 impl Report {
-    /// A keyspace is backed up from its first write on.
+    /// Returns whether the keyspace was never written. Backups start with the first write.
     fn is_empty(&self) -> bool {
         self.live_revision == 1
     }
 
-    /// The revision that the archive must have.
+    /// Returns the lowest revision at which the backup counts as up to date.
     fn revision_expected(&self) -> i64 {
         if self.state.is_scheduled && !self.state.is_behind {
             self.state.revision.max(2)
@@ -239,7 +240,11 @@ impl Report {
                         start = end;
                     }
                 }
-                _ => return Err(Stop::Problem("its base holds changes".into())),
+                _ => {
+                    return Err(Stop::Problem(
+                        "its base snapshot contains change records".into(),
+                    ));
+                }
             }
         }
         self.compare(client, start, Bytes::from_static(b"\0"), &[])
@@ -280,7 +285,7 @@ impl Report {
     }
 }
 
-/// Both lists are ordered by key.
+/// Describes the first key that differs between backup and keyspace. Both lists must be sorted by key.
 fn first_difference(archived: &[KeyValue], live: &[KeyValue]) -> Option<String> {
     let at = (0..archived.len().max(live.len())).find(|&at| archived.get(at) != live.get(at))?;
     let (kv, how) = match (archived.get(at), live.get(at)) {

@@ -1,4 +1,4 @@
-//! cert: makes a CA, and certificates for nodes and clients. It needs no cluster.
+//! `cert`: creates a CA, and certificates for nodes and clients. It needs no cluster.
 
 use std::{
     net::IpAddr,
@@ -26,10 +26,10 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct CertArgs {
-    /// Directory of the CA and of the new files. A CA is made if there is none
+    /// Directory of the CA and of the new files. A CA is created if there is none
     #[arg(long, global = true, default_value = "certs", value_name = "DIR")]
     dir: PathBuf,
-    /// How long the certificate is valid
+    /// Number of days for which the certificate is valid
     #[arg(long, global = true, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
     /// Replace an existing certificate and its key, to renew them
@@ -41,18 +41,18 @@ pub struct CertArgs {
 
 #[derive(Debug, Subcommand)]
 enum CertCommand {
-    /// Make the certificate of a node, for both of its ports
+    /// Create the certificate of a node, for its client port and its peer port
     Node {
-        /// The --name of the node. Without that flag, a founder is called node-ID
+        /// The --name of the node. Without that flag, a founding node is called node-ID
         #[arg(value_parser = name)]
         name: String,
-        /// The DNS names and IP addresses at which clients reach it. Loopback is always included
+        /// The DNS names and IP addresses at which clients reach the node. Loopback is always included
         #[arg(value_parser = host, value_delimiter = ',', value_name = "HOST")]
         hosts: Vec<String>,
     },
-    /// Make the certificate of a client
+    /// Create the certificate of a client
     Client {
-        /// Its common name
+        /// The common name (CN) of the certificate
         #[arg(value_parser = name)]
         name: String,
     },

@@ -1,4 +1,4 @@
-//! members, move-leader.
+//! The commands `members` and `move-leader`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::{
     output::{self, Format, Screen, id},
 };
 
-/// The nodes by id; none where the server has no zones to tell.
+/// Returns the nodes by id. The map is empty if the server does not support the node list, as with etcd.
 pub async fn nodes(client: &Client) -> Result<BTreeMap<u64, Node>, Error> {
     match client.nodes().await {
         Ok(nodes) => Ok(nodes.into_iter().map(|node| (node.id, node)).collect()),
@@ -58,7 +58,7 @@ pub async fn members(client: &Client, screen: &mut Screen) -> Result<Code, Failu
     Ok(Code::Ok)
 }
 
-/// The leader that the first answering node knows, or 0.
+/// Returns the leader's id as reported by the first node that answers, or 0.
 async fn current_leader(client: &Client) -> u64 {
     for endpoint in client.endpoints() {
         if let Ok(status) = client.status(&endpoint.url).await {

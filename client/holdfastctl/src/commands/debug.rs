@@ -1,5 +1,5 @@
-//! debug groups: what tests and measurements do by hand. Each node is asked by itself; one that fails ends the
-//! command, and the same command again goes on where it ended.
+//! `debug groups`: creates, drops and lists Raft groups directly, for tests and measurements. The nodes are called one
+//! by one. The command stops at the first failure, and can be run again.
 
 use clap::Subcommand;
 use holdfast_client::{Client, proto::v1::NewGroup};
@@ -76,19 +76,19 @@ pub async fn groups(
         }
         DebugGroups::Drop { ids } => {
             for node in &nodes {
-                let told = client.groups(node).await?.groups;
-                let here = |id: &u64| told.iter().any(|group| group.id == *id);
+                let response = client.groups(node).await?.groups;
+                let here = |id: &u64| response.iter().any(|group| group.id == *id);
                 let here: Vec<u64> = ids.iter().copied().filter(here).collect();
                 client.debug_drop_groups(node, here).await?;
             }
         }
         DebugGroups::List => {
             for node in &nodes {
-                let told = client.groups(node).await?;
-                for group in told.groups {
+                let response = client.groups(node).await?;
+                for group in response.groups {
                     screen.line(format!(
                         "node {} group {} {} leader {} term {}",
-                        told.node_id, group.id, group.keyspace, group.leader, group.term
+                        response.node_id, group.id, group.keyspace, group.leader, group.term
                     ))?;
                 }
             }

@@ -1,4 +1,4 @@
-//! keyspace create, list, describe, alter, drop.
+//! The `keyspace` commands: `create`, `list`, `describe`, `alter` and `drop`.
 
 mod auto_compaction;
 mod objectives;
@@ -19,7 +19,7 @@ use crate::{
     output::{Format, Screen, id, size},
 };
 
-/// Word for a home that follows the writes.
+/// The value of `--home` that lets the home zone follow the writes.
 const AUTO: &str = "auto";
 
 #[derive(Debug, Subcommand)]
@@ -111,7 +111,7 @@ pub struct Settings {
     pub auto_compaction: Option<auto_compaction::Retention>,
 }
 
-/// What somebody counts on; `None` takes it back.
+/// A recovery time or recovery point objective (RTO, RPO). `None` removes the objective.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Objective(Option<Duration>);
 
@@ -122,7 +122,7 @@ impl Objective {
     }
 }
 
-/// A time above zero, for there is an election in it, or `none`.
+/// Parses the value of `--rto`: a duration or `none`. Zero is refused, because recovery includes an election.
 fn recovery_time(text: &str) -> Result<Objective, String> {
     match text {
         "none" => Ok(Objective(None)),
@@ -130,7 +130,7 @@ fn recovery_time(text: &str) -> Result<Objective, String> {
     }
 }
 
-/// A time, or `none`.
+/// Parses the value of `--rpo`: a duration, which may be zero, or `none`.
 fn recovery_point(text: &str) -> Result<Objective, String> {
     match text {
         "0" | "0s" | "0ms" => Ok(Objective(Some(Duration::ZERO))),
@@ -139,7 +139,7 @@ fn recovery_point(text: &str) -> Result<Objective, String> {
 }
 
 impl Settings {
-    /// The settings, and the names of those that were given.
+    /// Returns the keyspace settings, and the names of the fields that the command line sets.
     fn given(self) -> (KeyspaceSettings, Vec<&'static str>) {
         let mut settings = KeyspaceSettings::default();
         let mut fields = Vec::new();
@@ -217,7 +217,7 @@ fn survive(settings: &KeyspaceSettings) -> &'static str {
     }
 }
 
-/// Its limits in words; empty if it has none.
+/// Formats the quota, rate limit and compaction policy of a keyspace. Returns an empty string if none is set.
 fn limits(settings: &KeyspaceSettings) -> String {
     let bytes = Some(settings.bytes_max).filter(|bytes| *bytes > 0);
     let requests = Some(settings.requests_per_second_max).filter(|requests| *requests > 0);
@@ -286,7 +286,7 @@ fn row(keyspace: &Keyspace) -> [String; 8] {
     ]
 }
 
-/// What was asked for.
+/// Prints keyspaces with their settings.
 fn show(keyspaces: &[Keyspace], screen: &mut Screen) -> Result<(), Failure> {
     match screen.format {
         Format::Json => screen.json(&keyspaces.iter().map(|k| json(k, None)).collect())?,
@@ -295,7 +295,7 @@ fn show(keyspaces: &[Keyspace], screen: &mut Screen) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One keyspace, and what the node that answered holds of it.
+/// Prints one keyspace, and the state of its replica on the node that answered.
 fn describe(
     keyspace: &Keyspace,
     placed: &Placed,
@@ -327,12 +327,12 @@ fn held(replica: Option<&Replica>) -> String {
     match replica.staleness_ms {
         Some(ms) => format!("node {node_id} is at revision {revision}, at most {ms} ms old"),
         None => {
-            format!("node {node_id} is at revision {revision}; how old that may be is not known")
+            format!("node {node_id} is at revision {revision}; its staleness is not known")
         }
     }
 }
 
-/// What was asked for, and what became of it: who leads, and what is at risk.
+/// Prints keyspaces with their settings, current leaders and risks.
 fn show_placed(
     keyspaces: &[Keyspace],
     placed: &Placed,
@@ -346,7 +346,7 @@ fn show_placed(
     let rows = keyspaces.iter().map(|keyspace| {
         let placed = placed.get(&keyspace.name);
         let leader = placed.map_or_else(String::new, |placed| match placed.leader {
-            0 => "nobody".to_owned(),
+            0 => "none".to_owned(),
             leader => id(leader),
         });
         let risks = placed.map_or_else(|| "not known".to_owned(), |placed| placed.risks.join("; "));
@@ -355,18 +355,18 @@ fn show_placed(
     screen.rows(&head, rows)
 }
 
-/// Where keyspaces are, by name.
+/// The placement of each keyspace, by name.
 type Placed = BTreeMap<String, PlacedKeyspace>;
 
-/// Where all keyspaces are; nothing if no node tells, which is said.
+/// Fetches the placement of all keyspaces. On failure, prints a warning and returns an empty map.
 async fn placed(client: &Client) -> Placed {
     match client.placement_overview().await {
-        Ok(told) => {
-            let keyspaces = told.keyspaces.into_iter();
+        Ok(response) => {
+            let keyspaces = response.keyspaces.into_iter();
             keyspaces.map(|k| (k.name.clone(), k)).collect()
         }
         Err(error) => {
-            eprintln!("holdfastctl: where keyspaces are placed is not known: {error}");
+            eprintln!("holdfastctl: cannot get the placement of the keyspaces: {error}");
             Placed::new()
         }
     }
@@ -385,7 +385,7 @@ pub async fn run(
                 let answer = match client.create_keyspace(name, settings.clone()).await {
                     Ok(answer) => answer,
                     Err(error) => {
-                        // Those before it are there.
+                        // Print the keyspaces that were created before the failure.
                         if !created.is_empty() {
                             show(&created, screen)?;
                         }
@@ -393,7 +393,9 @@ pub async fn run(
                     }
                 };
                 if !answer.serves {
-                    eprintln!("holdfastctl: keyspace {name} is on record and does not serve yet");
+                    eprintln!(
+                        "holdfastctl: keyspace {name} is registered but does not serve requests yet"
+                    );
                 }
                 let taken = answer.keyspace.as_ref().and_then(|k| k.settings.as_ref());
                 if taken.and_then(|taken| taken.auto_compaction) != settings.auto_compaction {
@@ -436,8 +438,8 @@ pub async fn run(
             let not_heard_by = client.drop_keyspace(&name, &confirm, force).await?;
             if !not_heard_by.is_empty() {
                 eprintln!(
-                    "holdfastctl: nodes {not_heard_by:?} have not heard of it, and may serve {name} until they have; \
-                     what they take is lost, and the name is not free before"
+                    "holdfastctl: nodes {not_heard_by:?} have not seen the drop yet, and may serve {name} until they do; \
+                     writes that they accept are lost, and the name cannot be reused until then"
                 );
             }
             match screen.format {

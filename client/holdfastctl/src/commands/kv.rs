@@ -1,4 +1,4 @@
-//! put, get, del, compact.
+//! The commands `put`, `get`, `del` and `compact`.
 
 use std::{io::Read, time::Duration};
 
@@ -79,7 +79,7 @@ pub async fn get(client: &Client, args: &GetArgs, screen: &mut Screen) -> Result
     })
 }
 
-/// What was read, and how old it may be, if it may be and that is known.
+/// Runs the get. For a stale read, also returns the maximum age of the data, if the node reports it.
 async fn read(
     client: &Client,
     args: &GetArgs,
@@ -119,7 +119,7 @@ pub async fn compact(
         compact.await?
     };
     match screen.format {
-        // etcdctl prints the line below in every format.
+        // etcdctl prints the text "compacted revision N" even when JSON is requested.
         Format::Json if !screen.like_etcdctl => {
             screen.json(&json!({ "header": output::header(answer.header.as_ref()) }))?;
         }
@@ -130,7 +130,7 @@ pub async fn compact(
     Ok(Code::Ok)
 }
 
-/// Keys as a table, or key and value on alternating lines.
+/// Prints key-value pairs as a table, or with key and value on alternating lines.
 pub fn show(kvs: &[KeyValue], screen: &mut Screen) -> Result<(), Failure> {
     if screen.format == Format::Table {
         if !kvs.is_empty() {

@@ -1,4 +1,4 @@
-//! lease: grant, revoke, timetolive, list and keep-alive, with the output of etcdctl.
+//! The `lease` commands `grant`, `revoke`, `timetolive`, `list` and `keep-alive`, with the output of etcdctl.
 
 use clap::Subcommand;
 use holdfast_client::{
@@ -105,7 +105,7 @@ pub async fn run(
     Ok(Code::Ok)
 }
 
-/// Renews until the server says that the lease is gone. A lease can outlive an outage, so this tries again after one.
+/// Renews the lease until the server reports that it is gone. Retries after an outage, because a lease can outlive one.
 async fn keep_alive(client: &Client, id: i64, screen: &mut Screen) -> Result<(), Failure> {
     loop {
         show_renewal(&client.lease_keep_alive_once(id).await?, screen)?;
@@ -154,7 +154,8 @@ async fn time_to_live(
     show(text, lease.header, fields, screen)
 }
 
-/// Prints the text, or the fields with the header. etcdctl has the fields of the header at the top level.
+/// Prints `text`, or in JSON format `fields` and the response header. etcdctl's format has the header fields at the top
+/// level.
 fn show(
     text: String,
     header: Option<ResponseHeader>,

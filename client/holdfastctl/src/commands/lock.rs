@@ -1,6 +1,6 @@
-//! lock and elect. Both hold a key with a lease, until a signal arrives or a command ends.
+//! The commands `lock` and `elect`. Both hold a key with a lease until a signal arrives or the child process ends.
 //!
-//! If the lease or the key is lost, the command is stopped. The lease is revoked on every way out.
+//! If the lease or the key is lost, the child process is stopped. The lease is revoked on exit, unless it was lost.
 
 use std::{ffi::OsString, time::Duration};
 
@@ -151,7 +151,7 @@ impl Session {
         self.signals.received().unwrap_or(Code::Interrupted)
     }
 
-    /// Waits until the command ends. Without a command, waits for a signal.
+    /// Runs `command` while the key is held, and stops it if the key is lost. Without a command, waits for a signal.
     async fn hold(
         &self,
         command: &[OsString],
@@ -184,7 +184,8 @@ impl Session {
             result = ended => return result,
             error = lost => error,
         };
-        // A tenth of the time to live is left when a lease is reported lost. The command gets half of that.
+        // A lease is reported as lost when 10% of its time to live is left. The child process gets half of that time to
+        // exit.
         let grace = Duration::from_secs(self.lease.ttl().unsigned_abs()) / 20;
         terminate(&child);
         if timeout(grace, child.wait()).await.is_err() {

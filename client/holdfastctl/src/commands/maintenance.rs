@@ -1,6 +1,6 @@
-//! alarm, defrag and endpoint, with the output of etcdctl.
+//! The commands `alarm`, `defrag` and `endpoint`, with the output of etcdctl.
 //!
-//! defrag and endpoint ask each node by itself. A node that fails is reported, and the others are still asked.
+//! `defrag` and `endpoint` call each node separately. If a node fails, they report it and continue with the others.
 
 use std::time::Instant;
 
@@ -93,7 +93,7 @@ fn alarm_line(alarm: &AlarmMember) -> String {
 }
 
 impl Targets {
-    /// A client, and the endpoints to ask. It does not wait for a connection, because all endpoints may be down.
+    /// Returns a client and the endpoints to call. Does not wait for a connection, because all endpoints may be down.
     async fn resolve(&self, global: &Global) -> Result<(Client, Vec<String>), Failure> {
         let client = global.client().connect_lazy()?;
         if !self.cluster {
@@ -114,7 +114,7 @@ pub async fn defrag(
 ) -> Result<Code, Failure> {
     let (client, endpoints) = targets.resolve(global).await?;
     let mut code = Code::Ok;
-    // One node after the other, because etcd serves nothing while it defragments.
+    // Defragment one node at a time, because an etcd node serves no requests meanwhile.
     for endpoint in endpoints {
         match client.defragment(&endpoint).await {
             Ok(_) => screen.line(format!("Finished defragmenting etcd member[{endpoint}]"))?,
@@ -128,7 +128,7 @@ pub async fn defrag(
     Ok(code)
 }
 
-/// What one endpoint answered, as cells of a table and as JSON.
+/// The response of one endpoint, as table cells and as JSON.
 type Row = (Vec<String>, Value);
 
 pub async fn endpoint(
@@ -155,7 +155,7 @@ pub async fn endpoint(
         match answer {
             Ok(row) => rows.push(row),
             Err(error) => {
-                warn(format_args!("cannot ask {endpoint}: {error}"));
+                warn(format_args!("cannot query {endpoint}: {error}"));
                 code = Code::Failed;
             }
         }
@@ -230,7 +230,7 @@ fn status_json(status: &StatusResponse) -> Value {
     })
 }
 
-/// A size as etcdctl prints it.
+/// Formats a size in decimal units (kB, MB), as etcdctl does.
 fn decimal_size(bytes: i64) -> String {
     let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let exponent = bytes.checked_ilog(1000).unwrap_or(0);
@@ -250,7 +250,7 @@ async fn hash(client: &Client, endpoint: &str, revision: i64) -> Result<Row, Err
     Ok((cells, json!({ "Endpoint": endpoint, "HashKV": json })))
 }
 
-/// Returns how long the check took, and the problem if there is one.
+/// Checks the health of one endpoint. Returns how long the check took, and the problem if there is one.
 async fn check(client: &Client, endpoint: &str) -> (String, Option<String>) {
     let begun = Instant::now();
     let read = client.check_health(endpoint).await;

@@ -1,4 +1,4 @@
-//! member list, add, remove, update and promote, with the arguments and the output of etcdctl.
+//! The `member` commands `list`, `add`, `remove`, `update` and `promote`, with the arguments and the output of etcdctl.
 
 use clap::{Args, Subcommand};
 use holdfast_client::{
@@ -25,7 +25,7 @@ pub enum MemberCommand {
         name: String,
         #[command(flatten)]
         urls: PeerUrls,
-        /// Give it no vote until `member promote`
+        /// Add the member as a learner, which does not vote until `member promote`
         #[arg(long)]
         learner: bool,
     },
@@ -51,7 +51,7 @@ pub struct MemberId {
 
 #[derive(Debug, Args)]
 pub struct PeerUrls {
-    /// The URLs at which other nodes reach the member; Holdfast takes one
+    /// The URLs at which other nodes reach the member; Holdfast accepts only one
     #[arg(long, required = true, value_delimiter = ',', value_name = "URL,...")]
     peer_urls: Vec<String>,
 }

@@ -7,7 +7,7 @@
 //!               └── compaction, with --prune: the current revision ───┘
 //! ```
 //!
-//! Every write sets keys to what they were at a source revision. So any step can be repeated after a failure.
+//! Every write sets keys to their values at a source revision, so any step can be repeated after a failure.
 
 mod batch;
 mod copy;
@@ -36,7 +36,7 @@ use crate::{
     output::{Format, Screen},
 };
 
-/// The least time between two lines of progress, and the pause after a failure.
+/// The minimum time between two progress lines, and the pause after a failure.
 const TICK: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
@@ -91,7 +91,7 @@ pub struct MirrorArgs {
     /// Exit when the destination has caught up
     #[arg(long)]
     once: bool,
-    /// The most operations that the destination accepts in a transaction
+    /// Maximum number of operations in one transaction of the destination
     #[arg(long, default_value_t = 128, value_name = "OPS", value_parser = clap::value_parser!(u32).range(2..))]
     max_txn_ops: u32,
 }
@@ -104,16 +104,16 @@ struct Mirror<'a> {
     dest_prefix: Bytes,
     destination: Destination,
     leases: Leases,
-    /// The source revision that the destination has reached, or reaches when `copying` ends.
+    /// The source revision that the destination has reached. During a copy, the revision that is being copied.
     revision: i64,
     /// The highest revision that the source is known to have.
     latest_revision: i64,
-    /// The history of the destination is known to begin at this revision or later.
+    /// The destination's history is known to be compacted up to at least this revision.
     raised_to: i64,
     copying: Option<Copying>,
-    /// Keys written or deleted.
+    /// The number of keys that were written or deleted.
     changes: u64,
-    /// The last line of progress, and its time.
+    /// The last progress line, and when it was printed.
     reported: Option<(String, Instant)>,
 }
 
@@ -214,7 +214,7 @@ impl<'a> Mirror<'a> {
         Ok(mirror)
     }
 
-    /// Works until an error, or with `--once` until the destination has caught up.
+    /// Copies and follows the source until an error occurs or, with `--once`, until the destination has caught up.
     async fn advance(&mut self) -> Result<(), Failure> {
         self.latest_revision = self.source_revision().await?;
         self.raise_revision().await?;
@@ -235,7 +235,7 @@ impl<'a> Mirror<'a> {
             .into()
     }
 
-    /// The write for a source key. `None` if the key is not mirrored.
+    /// Returns the write to the destination for a source key, or `None` if the key is not mirrored.
     async fn change(&mut self, kv: KeyValue, is_deleted: bool) -> Result<Option<Change>, Failure> {
         if !kv.key.starts_with(&self.prefix) {
             return Ok(None);
@@ -263,7 +263,8 @@ impl<'a> Mirror<'a> {
         Ok(())
     }
 
-    /// Prints a line of progress if it is new. Unless it is `urgent`, it prints at most one per tick.
+    /// Prints a progress line if it differs from the last one. Unless `urgent` is set, prints at most one line per
+    /// `TICK`.
     fn report(
         &mut self,
         text: String,
@@ -287,7 +288,7 @@ impl<'a> Mirror<'a> {
     }
 }
 
-/// Connects to the destination, and refuses one that is the source.
+/// Connects to the destination. Fails if it is the same keyspace of the same cluster as the source.
 async fn connect(
     source: &Client,
     keyspace: &str,
@@ -314,7 +315,7 @@ async fn connect(
     let target = builder.connect().await?;
     source.check_endpoints().await?;
     target.check_endpoints().await?;
-    // Two clusters that were founded with the same settings can have the same id, so the addresses count too.
+    // Two clusters that were founded with the same settings can have the same id, so compare the members too.
     let is_same_cluster = source.cluster_id() == target.cluster_id() && {
         let (ours, theirs) = (source.members().await?, target.members().await?);
         ours.iter().any(|member| theirs.contains(member))

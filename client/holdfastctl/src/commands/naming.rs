@@ -1,12 +1,12 @@
-//! How keyspaces are named where many of them or their owners are meant.
+//! Formats keyspaces for output: lists of names, owners and replica lag.
 
 use holdfast_client::proto::v1::ReplicaLag;
 use serde_json::{Value, json};
 
-/// Names that are written out of a longer list.
+/// The number of names that are printed from a long list.
 const NAMED: usize = 3;
 
-/// A keyspace with whom to ask about it: for warnings.
+/// Formats a keyspace name with its owner, for warnings.
 pub fn with_owner(name: &str, owner: &str) -> String {
     match owner {
         "" => name.to_owned(),
@@ -14,9 +14,9 @@ pub fn with_owner(name: &str, owner: &str) -> String {
     }
 }
 
-/// "orders, users, carts and 97 more".
+/// Joins names, and shortens a long list: "orders, users, carts and 97 more".
 pub fn some_of(names: &[String]) -> String {
-    // One more takes no more room than to say that there is one more.
+    // Printing one more name is no longer than printing "and 1 more".
     if names.len() <= NAMED + 1 {
         return names.join(", ");
     }
@@ -24,7 +24,7 @@ pub fn some_of(names: &[String]) -> String {
     format!("{} and {more} more", names[..NAMED].join(", "))
 }
 
-/// How far replicas are behind, for programs.
+/// Returns the lag of each replica as JSON.
 pub fn lags(lags: &[ReplicaLag]) -> Value {
     let lags = lags
         .iter()
@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_responsible_stands_beside_the_name() {
+    fn the_owner_follows_the_name() {
         assert_eq!(with_owner("orders", "shop@a.b"), "orders (shop@a.b)");
         assert_eq!(with_owner("orders", ""), "orders");
     }

@@ -1,7 +1,7 @@
 //! The commands that operate a cluster: its nodes, upgrades, incidents, objectives and automatic actions.
 //!
 //! ```text
-//!   node, feature ─▶ one request puts the change on record ─▶ waiting: poll, show progress, time out
+//!   node, feature ─▶ one request records the change ─▶ waiting: poll, show progress, time out
 //!   upgrade check, rolling-restart ─▶ readiness: can the cluster spare a node?
 //! ```
 //!
@@ -43,12 +43,13 @@ pub enum OperateCommand {
     /// Show what happened in the cluster, and why
     #[command(after_help = events::EXAMPLES)]
     Events(events::EventsArgs),
-    /// Show incidents: what failed, what clients felt, and what healed it
+    /// Show incidents: what failed, how clients were affected, and how the cluster recovered
     #[command(subcommand, after_help = incident::EXAMPLES)]
     Incident(incident::IncidentCommand),
     /// Show the error budgets and burn rates of keyspaces
     ///
-    /// A burn rate of 1 spends a budget exactly in its period. A spent budget stops drills and rolling restarts.
+    /// At a burn rate of 1, an error budget lasts exactly its period. An exhausted budget blocks drills and rolling
+    /// restarts.
     #[command(after_help = slo::EXAMPLES)]
     Slo(slo::SloArgs),
     /// Show when each keyspace was last drilled, and with what result
@@ -56,20 +57,21 @@ pub enum OperateCommand {
     Drills(drills::DrillsArgs),
     /// Pause and resume the automatic actions of the cluster
     ///
-    /// During a pause, no replica or leader is moved, drains and removals wait, and no node joins again after it has
-    /// lost its data. Elections and quarantines continue.
+    /// During a pause, no replica or leader is moved, drains and removals wait, and no node rejoins after it has lost
+    /// its data. Elections and quarantines continue.
     #[command(subcommand, after_help = autopilot::EXAMPLES)]
     Autopilot(autopilot::AutopilotCommand),
     /// Check whether the cluster is ready for an upgrade
     #[command(subcommand, after_help = upgrade::EXAMPLES)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Restart all nodes, one at a time, with a command of yours
+    /// Restart all nodes, one at a time, with a command that you provide
     ///
-    /// It goes zone by zone. Before each node, it checks that all nodes are healthy and that the cluster can spare one.
-    /// After the command, it waits until the node has restarted and caught up. It stops at the first problem.
+    /// Nodes are restarted zone by zone. Before each restart, holdfastctl checks that all nodes are healthy and that
+    /// the cluster tolerates the loss of one. Afterwards it waits until the node has restarted and caught up. It stops
+    /// at the first problem.
     #[command(after_help = rolling_restart::EXAMPLES)]
     RollingRestart(rolling_restart::RollingRestartArgs),
-    /// List and enable the features that an upgrade has brought
+    /// List and enable the features that are available after an upgrade
     #[command(subcommand, after_help = feature::EXAMPLES)]
     Feature(feature::FeatureCommand),
 }

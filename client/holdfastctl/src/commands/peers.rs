@@ -1,7 +1,7 @@
-//! What the nodes see of each other, for `status`.
+//! Formats each node's view of its peers, for `status`.
 //!
-//! Every node has a failure detector of its own, and they may differ: a broken link is seen by its two ends.
-//! So each view stands beside the node that has it.
+//! Every node has its own failure detector, so the views can differ. For example, only the two ends of a broken link
+//! see the failure. Each view is therefore printed with the node that reported it.
 
 use holdfast_client::{
     Client, Error, ErrorKind,
@@ -14,10 +14,11 @@ use crate::{
     output::{self, Screen, id, time},
 };
 
-/// What one node sees, or why it is not known; nothing where the server has no detector to ask.
+/// One node's view of its peers, or the error of the request. `None` if the server has no failure detector, as with
+/// etcd.
 pub type Seen = Option<Result<PeersResponse, Error>>;
 
-/// Asks one node.
+/// Fetches one node's view of its peers.
 pub async fn ask(client: &Client, endpoint: &str) -> Seen {
     match client.peers(endpoint).await {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => None,
@@ -25,7 +26,7 @@ pub async fn ask(client: &Client, endpoint: &str) -> Seen {
     }
 }
 
-/// The word for a state, which names the part that does not get on.
+/// Formats the state of a peer. For a sick peer, it includes the component that has stalled.
 fn state(peer: &Peer) -> String {
     match peer.state() {
         PeerState::Unspecified => "unknown".to_owned(),
@@ -37,7 +38,7 @@ fn state(peer: &Peer) -> String {
     }
 }
 
-/// Whom a node complains of, in a few words: empty if of nobody.
+/// Lists the peers that a node does not see as alive, with their states. Returns an empty string if all are alive.
 pub fn complaints(seen: &Seen) -> String {
     let Some(Ok(seen)) = seen else {
         return String::new();
@@ -47,15 +48,18 @@ pub fn complaints(seen: &Seen) -> String {
         .iter()
         .filter(|peer| peer.state() != PeerState::Alive);
     let words: Vec<String> = complained_of
-        .map(|peer| match peer.node_id == seen.node_id {
-            true => format!("this {}", state(peer)),
-            false => format!("{} {}", id(peer.node_id), state(peer)),
+        .map(|peer| {
+            if peer.node_id == seen.node_id {
+                format!("this {}", state(peer))
+            } else {
+                format!("{} {}", id(peer.node_id), state(peer))
+            }
         })
         .collect();
     words.join(", ")
 }
 
-/// A row for each node that each node sees.
+/// Prints one row for each pair of an observing node and a peer.
 pub fn show(seen: &[(u64, Seen)], screen: &mut Screen) -> Result<(), Failure> {
     let head = [
         "seen by",
@@ -83,7 +87,7 @@ fn rows(node: u64, seen: &Seen) -> Vec<[String; 8]> {
         }
     };
     let others = seen.peers.iter().filter(|peer| {
-        // Of itself a node has something to say only if it complains.
+        // A node gets a row about itself only if it reports a problem.
         peer.node_id != seen.node_id || peer.state() != PeerState::Alive
     });
     let cells = others.map(|peer| {
@@ -104,7 +108,7 @@ fn rows(node: u64, seen: &Seen) -> Vec<[String; 8]> {
     cells.collect()
 }
 
-/// The same for programs: of every node, with all that was said.
+/// Returns a node's view of its peers as JSON, with all fields.
 pub fn json(seen: &PeersResponse) -> Value {
     let peers = seen.peers.iter().map(|peer| {
         json!({
@@ -181,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn complaints_are_short_and_name_nobody_who_is_well() {
+    fn complaints_are_short_and_omit_healthy_peers() {
         let gone = peer(3, PeerState::Gone);
         let alive = peer(2, PeerState::Alive);
         let sick = Peer {
@@ -197,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_get_every_number() {
+    fn json_has_every_field() {
         let said = PeersResponse {
             node_id: 1,
             peers: vec![peer(2, PeerState::Gone)],

@@ -1,4 +1,4 @@
-//! placement explain, history.
+//! The commands `placement explain` and `placement history`.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -49,10 +49,12 @@ pub async fn run(
 ) -> Result<Code, Failure> {
     match command {
         PlacementCommand::Explain { name } => {
-            let told = client.explain_placement(&name).await?;
+            let explanation = client.explain_placement(&name).await?;
             match screen.format {
-                Format::Json => screen.json(&explanation_json(&told))?,
-                Format::Table | Format::Plain => screen.rows(&["what", "why"], facts(&told))?,
+                Format::Json => screen.json(&explanation_json(&explanation))?,
+                Format::Table | Format::Plain => {
+                    screen.rows(&["what", "why"], facts(&explanation))?
+                }
             }
         }
         PlacementCommand::History { name } => {
@@ -76,44 +78,55 @@ fn record_json(record: &PlacementRecord) -> Value {
     })
 }
 
-/// A fact a row; what is to happen and what that waits for come before what is as it should be.
-fn facts(told: &Explanation) -> Vec<[String; 2]> {
+/// Returns the rows of `placement explain`. Risks and pending moves come before the list of voters.
+fn facts(explanation: &Explanation) -> Vec<[String; 2]> {
     let node = |node: u64| match node {
-        0 => "nobody".to_owned(),
+        0 => "no node".to_owned(),
         node => format!("node {}", id(node)),
     };
     let fact = |what: &str, why: String| [what.to_owned(), why];
-    let name = naming::with_owner(&told.keyspace, &told.owner);
+    let name = naming::with_owner(&explanation.keyspace, &explanation.owner);
     let mut facts = vec![fact("keyspace", name)];
-    facts.extend(told.risks.iter().map(|risk| fact("at risk", risk.clone())));
-    let home = match (told.home.as_str(), told.home_saw.as_str()) {
+    facts.extend(
+        explanation
+            .risks
+            .iter()
+            .map(|risk| fact("at risk", risk.clone())),
+    );
+    let home = match (explanation.home.as_str(), explanation.home_saw.as_str()) {
         ("", _) => "none".to_owned(),
         (home, "") => home.to_owned(),
-        (home, saw) => format!("{home}, found by its writes: {saw}"),
+        (home, saw) => format!("{home}, chosen from its writes: {saw}"),
     };
     facts.push(fact("home", home));
-    facts.push(match told.leader == told.wanted_leader {
-        true => fact(
+    facts.push(if explanation.leader == explanation.wanted_leader {
+        fact(
             "leader",
-            format!("{}: {}", node(told.leader), told.leader_reason),
-        ),
-        false => fact(
+            format!(
+                "{}: {}",
+                node(explanation.leader),
+                explanation.leader_reason
+            ),
+        )
+    } else {
+        fact(
             "leader",
             format!(
                 "{}, and {} should lead: {}",
-                node(told.leader),
-                node(told.wanted_leader),
-                told.leader_reason
+                node(explanation.leader),
+                node(explanation.wanted_leader),
+                explanation.leader_reason
             ),
-        ),
+        )
     });
     facts.extend(
-        told.waits
+        explanation
+            .waits
             .iter()
             .map(|wait| fact("waits for", wait.clone())),
     );
-    if !told.next.is_empty() {
-        facts.push(fact("next", told.next.clone()));
+    if !explanation.next.is_empty() {
+        facts.push(fact("next", explanation.next.clone()));
     }
     let voters = |what: &'static str, voters: &[ExplainedVoter]| {
         let voters = voters.iter();
@@ -121,15 +134,15 @@ fn facts(told: &Explanation) -> Vec<[String; 2]> {
             voters.map(|voter| fact(what, format!("{}: {}", node(voter.node_id), voter.reason)));
         voters.collect::<Vec<_>>()
     };
-    facts.extend(voters("voter", &told.voters));
-    facts.extend(voters("to become a voter", &told.joining));
-    if told.decided_by != 0 {
-        facts.push(fact("decided by", node(told.decided_by)));
+    facts.extend(voters("voter", &explanation.voters));
+    facts.extend(voters("to become a voter", &explanation.joining));
+    if explanation.decided_by != 0 {
+        facts.push(fact("decided by", node(explanation.decided_by)));
     }
     facts
 }
 
-fn explanation_json(told: &Explanation) -> Value {
+fn explanation_json(explanation: &Explanation) -> Value {
     let voters = |voters: &[ExplainedVoter]| -> Value {
         let voters = voters.iter().map(
             |voter| json!({ "node_id": voter.node_id, "zone": voter.zone, "reason": voter.reason }),
@@ -137,20 +150,20 @@ fn explanation_json(told: &Explanation) -> Value {
         voters.collect()
     };
     json!({
-        "keyspace": told.keyspace,
-        "group_id": told.group_id,
-        "owner": told.owner,
-        "home": told.home,
-        "home_saw": told.home_saw,
-        "leader": told.leader,
-        "wanted_leader": told.wanted_leader,
-        "leader_reason": told.leader_reason,
-        "voters": voters(&told.voters),
-        "joining": voters(&told.joining),
-        "next": told.next,
-        "waits": told.waits,
-        "risks": told.risks,
-        "decided_by": told.decided_by,
+        "keyspace": explanation.keyspace,
+        "group_id": explanation.group_id,
+        "owner": explanation.owner,
+        "home": explanation.home,
+        "home_saw": explanation.home_saw,
+        "leader": explanation.leader,
+        "wanted_leader": explanation.wanted_leader,
+        "leader_reason": explanation.leader_reason,
+        "voters": voters(&explanation.voters),
+        "joining": voters(&explanation.joining),
+        "next": explanation.next,
+        "waits": explanation.waits,
+        "risks": explanation.risks,
+        "decided_by": explanation.decided_by,
     })
 }
 
@@ -159,8 +172,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_that_is_away_is_told_with_who_should_lead_and_what_that_waits_for() {
-        let told = Explanation {
+    fn a_misplaced_leader_is_shown_with_the_wanted_leader_and_the_blocker() {
+        let explanation = Explanation {
             keyspace: "orders".into(),
             owner: "shop@a.b".into(),
             home: "zone-a".into(),
@@ -177,7 +190,10 @@ mod tests {
             decided_by: 3,
             ..Default::default()
         };
-        let facts: Vec<String> = facts(&told).iter().map(|fact| fact.join(": ")).collect();
+        let facts: Vec<String> = facts(&explanation)
+            .iter()
+            .map(|fact| fact.join(": "))
+            .collect();
         assert_eq!(
             facts,
             [
@@ -190,6 +206,6 @@ mod tests {
                 "decided by: node 3",
             ]
         );
-        assert_eq!(explanation_json(&told)["wanted_leader"], 1);
+        assert_eq!(explanation_json(&explanation)["wanted_leader"], 1);
     }
 }

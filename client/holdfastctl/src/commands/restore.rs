@@ -1,4 +1,4 @@
-//! `restore`: brings keyspaces back from the archive of scheduled and continuous backups.
+//! `restore`: restores keyspaces from the archive of scheduled and continuous backups.
 
 pub(super) mod accounts;
 mod begin;
@@ -46,14 +46,14 @@ pub struct RestoreArgs {
     /// A revision, a time such as 2026-03-01T12:00:00Z, or an age such as 15m [default: the newest]
     #[arg(long, value_parser = point, value_name = "TIME|REVISION")]
     at: Option<At>,
-    /// Restore every keyspace in the archive, also those that were dropped, and the users
+    /// Restore every keyspace in the archive, including dropped ones, and the users
     #[arg(long, conflicts_with = "name")]
     all: bool,
-    /// Use this history from --list. The part before its first - selects all histories of a cluster. With --all,
-    /// repeat it for each keyspace that needs a choice
+    /// The backup history to restore from, as --list shows it. The part before its first - selects all histories of a
+    /// cluster. With --all, repeat the option for each keyspace that has several histories
     #[arg(long, value_name = "ID")]
     history: Vec<String>,
-    /// Only put back the keys under this prefix that one deletion after --at removed; later writes stay
+    /// Restore only the keys under this prefix that one deletion after --at removed; later writes are kept
     #[arg(long, value_name = "PREFIX", requires = "at", conflicts_with_all = ["all", "list", "name", "replace", "UserFlags"])]
     undelete: Option<OsString>,
     /// Only show which revisions and times can be restored
@@ -102,7 +102,8 @@ pub async fn run(
     mut args: RestoreArgs,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
-    // The histories of all keyspaces tell whose users are meant.
+    // `--users-only` implies `--all`, because the histories of all keyspaces determine which cluster's users to
+    // restore.
     args.all |= args.users.users_only;
     let at = args.at.unwrap_or(At::Latest);
     if args.all && matches!(at, At::Revision(_)) {
@@ -163,12 +164,12 @@ pub async fn run(
     }
     let may_continue = args.all && at == At::Latest && !args.options.replace;
     let is_living = may_continue && accounts::has_own_users(&client).await?;
-    let looks_back = may_continue && (!is_living || args.users.are_required());
+    let uses_origins = may_continue && (!is_living || args.users.are_required());
     let search = Search {
         restored: chosen.iter().map(|(_, it)| it.cluster()).collect(),
         history: args.history.first().map(String::as_str),
         own_cluster,
-        origins: if looks_back { &own.origins[..] } else { &[] },
+        origins: if uses_origins { &own.origins[..] } else { &[] },
         is_living,
         time_ms: match at {
             At::Latest => u64::MAX,
@@ -204,7 +205,7 @@ fn origin(history: &History, at: At) -> String {
     format!("{point} of history {}", history.id())
 }
 
-/// The highest revision that these clusters have archived under a name, and its time.
+/// Returns the highest revision that these clusters have archived for a keyspace name, and the time of that revision.
 async fn highest(
     archive: &Archive,
     keyspace: &str,

@@ -1,4 +1,4 @@
-//! `snapshot save`, `status` and `restore`: backups in files.
+//! The `snapshot` commands `save`, `status`, `restore` and `keygen`, which work with backup files.
 
 use std::{
     ffi::OsStr,
@@ -44,20 +44,20 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save a keyspace to a file, while writes go on
+    /// Save a keyspace to a file, without blocking writes
     ///
     /// The file appears only when it is complete and checked.
     Save {
         /// The file to write
         file: PathBuf,
-        /// Save all keyspaces, each consistent by itself, and the users with the hashes of their passwords
+        /// Save all keyspaces, each at its own revision, and the users with their password hashes
         #[arg(long)]
         all: bool,
-        /// Encrypt the file for this public key of age. May be repeated
+        /// Encrypt the file for this age public key. May be repeated
         #[arg(long, value_name = "KEY", value_delimiter = ',')]
         encrypt_to: Vec<String>,
     },
-    /// Make a private key for encrypted backups, and print its public key
+    /// Create a private key for encrypted backups, and print its public key
     Keygen {
         /// The file to write; it must not exist
         file: PathBuf,
@@ -74,8 +74,9 @@ pub enum SnapshotCommand {
     },
     /// Load a snapshot of Holdfast or etcd into the running cluster
     ///
-    /// It restores all keyspaces of the file, or the one that --keyspace names. The file is checked before anything
-    /// changes. A keyspace that is replaced serves until the new data is loaded. If the command is interrupted, run it again.
+    /// Restores all keyspaces of the file, or the one that --keyspace names. The file is checked before anything
+    /// changes. A keyspace that is being replaced keeps serving until the new data is loaded. If the command is
+    /// interrupted, run it again.
     Restore {
         /// The file to read
         file: PathBuf,
@@ -144,7 +145,7 @@ pub async fn run(
                 && !users.no_users
             {
                 warn(
-                    "warning: the users and roles of this snapshot are left out; pass --users to take them over",
+                    "warning: the users and roles of this snapshot are left out; pass --users to import them",
                 );
             }
             let plan = load::plan(source, contents, chosen, &options)?;
@@ -176,7 +177,7 @@ async fn open(
     checked.await.map_err(|error| of_file(file, error))
 }
 
-/// A file that is removed unless it was renamed.
+/// A temporary file that is removed on drop, unless it was renamed.
 struct Partial(PathBuf);
 
 impl Drop for Partial {
@@ -239,7 +240,7 @@ async fn save(
     Ok(contents)
 }
 
-/// Joins the snapshots of all keyspaces under one checksum, so that none can go missing.
+/// Writes the snapshots of all keyspaces as one stream with one checksum, so that a missing keyspace is detected.
 async fn copy_all(
     client: &Client,
     write: &mut impl FnMut(&[u8]) -> Result<(), Failure>,

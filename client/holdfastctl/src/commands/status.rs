@@ -1,12 +1,12 @@
-//! status: the whole cluster at a glance, or one side of it.
+//! `status`: prints an overview of the cluster, the Raft state of each node, or each node's view of its peers.
 //!
 //! ```text
-//!   one node ─▶ what is placed where, distances, risks ─┐
+//!   one node ─▶ placement, round-trip times and risks ──┐
 //!   every node, at the same time ─▶ its own state,      ├─▶ topology (topology.rs), or endpoints (endpoints.rs)
-//!               what it sees of the others ─────────────┘   or peers (../peers.rs), and an exit code
+//!               its view of its peers ──────────────────┘   or peers (../peers.rs), and an exit code
 //! ```
 //!
-//! etcd has no zones and no placement; of its nodes the endpoints are shown.
+//! etcd has no zones and no placement, so only the state of its endpoints is shown.
 
 mod backups;
 mod endpoints;
@@ -39,25 +39,25 @@ use crate::{
     output::{Format, Screen},
 };
 
-/// How long a node is waited for that others hold for dead.
+/// The request timeout for a node that the cluster reports as down.
 const DOWN_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
-/// What is known of one node.
+/// The responses of one node to the requests of `status`.
 struct Row {
     endpoint: String,
     zone: String,
     status: Result<StatusResponse, Error>,
-    /// The revision asked for, and the answer.
+    /// The revision at which the node's data was hashed, and the response. Set only with `--hash`.
     hash: Option<(i64, Result<HashKvResponse, Error>)>,
-    /// What it sees of the others, if it answers.
+    /// The node's view of its peers. `None` if it did not answer the status request.
     seen: Seen,
 }
 
-/// Asks for the placement of everything; nothing where the server has none to tell.
+/// Fetches the placement of all keyspaces. Returns `None` if the server has no placement API, as with etcd.
 pub async fn overview(client: &Client) -> Option<Result<OverviewResponse, Error>> {
     match client.placement_overview().await {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => None,
-        told => Some(told),
+        response => Some(response),
     }
 }
 
@@ -76,10 +76,10 @@ pub async fn status(
         }
         None => None,
         Some(Ok(overview)) => Some(overview),
-        // Whether anything is at risk is what was asked.
+        // `--check` needs the placement to find keyspaces at risk, so it fails without it.
         Some(Err(error)) if args.check => return Err(error.into()),
         Some(Err(error)) => {
-            eprintln!("holdfastctl: where keyspaces are placed is not known: {error}");
+            eprintln!("holdfastctl: cannot get the placement of the keyspaces: {error}");
             None
         }
     };
@@ -123,7 +123,7 @@ pub async fn status(
     Ok(code(&rows, placement.as_ref(), &backups, args.check))
 }
 
-/// What the program ends with.
+/// Returns the exit code of `status`.
 fn code(
     rows: &BTreeMap<u64, Row>,
     placement: Option<&OverviewResponse>,
@@ -140,19 +140,20 @@ fn code(
     }
 }
 
-/// Answers in the order of the questions, which are asked at the same time.
+/// Runs the futures concurrently and returns their results in order.
 async fn together<T: Send + 'static>(
-    questions: impl Iterator<Item = impl Future<Output = T> + Send + 'static>,
+    requests: impl Iterator<Item = impl Future<Output = T> + Send + 'static>,
 ) -> Vec<T> {
-    let asked: Vec<JoinHandle<T>> = questions.map(tokio::spawn).collect();
+    let asked: Vec<JoinHandle<T>> = requests.map(tokio::spawn).collect();
     let mut answers = Vec::with_capacity(asked.len());
     for answer in asked {
-        answers.push(answer.await.expect("a question does not panic"));
+        answers.push(answer.await.expect("the request task does not panic"));
     }
     answers
 }
 
-/// Asks every node for itself, by id. One that does not answer holds up nobody else.
+/// Fetches the status of every node, by node id. The requests run concurrently, so a dead node does not delay the
+/// others.
 async fn ask_all(
     client: &Client,
     given: &[String],
@@ -160,12 +161,11 @@ async fn ask_all(
     placement: Option<&OverviewResponse>,
 ) -> Result<BTreeMap<u64, Row>, Failure> {
     let mut endpoints: Vec<String> = given.to_vec();
-    match nodes.is_empty() {
-        true => {
-            let members = client.members().await?.into_iter();
-            endpoints.extend(members.flat_map(|m| m.client_ur_ls.into_iter().take(1)));
-        }
-        false => endpoints.extend(nodes.values().map(|node| node.client_url.clone())),
+    if nodes.is_empty() {
+        let members = client.members().await?.into_iter();
+        endpoints.extend(members.flat_map(|m| m.client_ur_ls.into_iter().take(1)));
+    } else {
+        endpoints.extend(nodes.values().map(|node| node.client_url.clone()))
     }
     let members = placement.into_iter().flat_map(|seen| &seen.nodes);
     let down = members.filter(|node| node.health() == NodeHealth::Down);
@@ -173,15 +173,17 @@ async fn ask_all(
         .filter_map(|node| Some(strip(&nodes.get(&node.id)?.client_url)))
         .collect();
     let asked = endpoints.into_iter().map(|endpoint| {
-        let client = match down.contains(&strip(&endpoint)) {
-            true => client.with_timeout(DOWN_ANSWERS_WITHIN),
-            false => client.clone(),
+        let client = if down.contains(&strip(&endpoint)) {
+            client.with_timeout(DOWN_ANSWERS_WITHIN)
+        } else {
+            client.clone()
         };
         async move {
             let status = client.status(&endpoint).await;
-            let seen = match status.is_ok() {
-                true => peers::ask(&client, &endpoint).await,
-                false => None,
+            let seen = if status.is_ok() {
+                peers::ask(&client, &endpoint).await
+            } else {
+                None
             };
             (endpoint, status, seen)
         }
@@ -198,7 +200,7 @@ async fn ask_all(
         }
         let seen_as = match &status {
             Ok(status) => status.header.map_or(0, |h| h.member_id),
-            // Nobody there: the list of nodes may say who should be.
+            // The endpoint did not answer, so look up its node id in the node list.
             Err(_) => {
                 let mut nodes = nodes.values();
                 let node = nodes.find(|n| strip(&n.client_url) == strip(&endpoint));
@@ -213,7 +215,7 @@ async fn ask_all(
             hash: None,
             seen,
         };
-        // A node may be known under two addresses: the one that answers is shown.
+        // A node may be known under two addresses. Prefer the address that answers.
         match rows.entry(seen_as) {
             Entry::Vacant(slot) => {
                 slot.insert(row);
@@ -232,14 +234,14 @@ fn strip(url: &str) -> &str {
     url.trim_start_matches("http://").trim_end_matches('/')
 }
 
-/// The revision that a node has of the keyspace, if it answered and has a replica.
+/// Returns a node's revision of the keyspace, if the node answered and has a replica.
 fn revision_of(row: &Row) -> Option<i64> {
     let revision = row.status.as_ref().ok()?.header?.revision;
-    // A node without a replica names revision 0.
+    // A node without a replica reports revision 0.
     (revision > 0).then_some(revision)
 }
 
-/// Hashes of every replica at the highest revision that all of them have.
+/// Fetches the hash of every replica at the highest revision that all of them have.
 async fn add_hashes(client: &Client, rows: &mut BTreeMap<u64, Row>) {
     let Some(revision) = rows.values().filter_map(revision_of).min() else {
         return;

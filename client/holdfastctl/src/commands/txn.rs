@@ -1,4 +1,4 @@
-//! txn: from the text form or JSON to an answer.
+//! `txn`: reads a transaction as text or JSON, runs it, and prints the response.
 
 use std::{
     fs,
@@ -21,7 +21,7 @@ use crate::{
     txn_json, txn_text,
 };
 
-/// Some editors put this at the start of a file.
+/// The Unicode byte order mark, which some editors put at the start of a file.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 #[derive(Debug, Args)]
@@ -32,15 +32,16 @@ pub struct TxnArgs {
     pub json: Option<PathBuf>,
 }
 
-/// Reads the transaction from where the arguments say.
+/// Reads the transaction from the JSON file of `--json`, or as text from standard input.
 pub fn read(args: &TxnArgs, screen: &Screen) -> Result<Txn, Failure> {
     let Some(path) = &args.json else {
         return read_text(screen.encoding);
     };
     let mut text = String::new();
-    let result = match path == Path::new("-") {
-        true => io::stdin().read_to_string(&mut text),
-        false => fs::File::open(path).and_then(|mut file| file.read_to_string(&mut text)),
+    let result = if path == Path::new("-") {
+        io::stdin().read_to_string(&mut text)
+    } else {
+        fs::File::open(path).and_then(|mut file| file.read_to_string(&mut text))
     };
     result.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
     txn_json::parse(text.trim_start_matches(BYTE_ORDER_MARK), screen.encoding)
@@ -75,7 +76,7 @@ fn read_text(encoding: Encoding) -> Result<Txn, Failure> {
             ));
         }
         if parser.is_complete() {
-            // Reading on could block: the writer may keep the pipe open until it has the result.
+            // Do not read further, because that could block: the writer may keep the pipe open until it has the result.
             if !input.buffer().trim_ascii().is_empty() {
                 warn(format_args!(
                     "warning: the third blank line (line {number}) ends the transaction; the text after it is ignored"

@@ -1,4 +1,4 @@
-//! watch: prints the changes of keys, and can run a command for each.
+//! `watch`: prints the changes of keys, and can run a command for each event.
 
 use std::{
     ffi::OsString,
@@ -91,7 +91,7 @@ enum Line {
     Progress,
 }
 
-/// A watch whose responses come with the command to run for them.
+/// An active watch, and the command to run for each of its events.
 struct Running {
     stream: WatchStream,
     command: Vec<OsString>,
@@ -180,7 +180,8 @@ async fn start(
     })
 }
 
-/// Reads on a thread of its own, because the runtime would wait for a blocked read at exit.
+/// Reads lines from standard input on a separate thread, because the tokio runtime would wait for a blocked read at
+/// exit.
 fn read_lines() -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel(1);
     std::thread::spawn(move || {
@@ -207,7 +208,8 @@ fn event_revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-/// Keeps `count` events, and the rest of the revision of the last one. `count` is not 0.
+/// Keeps the first `count` events, and all further events with the same revision as the last of them. `count` must not
+/// be 0.
 fn truncate(events: &mut Vec<Event>, count: u64) {
     if let Some(last) = events.get((count - 1) as usize).map(event_revision) {
         events.retain(|event| event_revision(event) <= last);
@@ -279,7 +281,7 @@ async fn execute(command: &[OsString], event: &Event, encoding: Encoding) -> Res
     Failure::check_child(status.map_err(|error| Failure::cannot_run(program, &error))?)
 }
 
-/// Writes bytes as a string literal of Go.
+/// Quotes bytes as a Go string literal.
 fn quote(bytes: &[u8]) -> String {
     let mut text = String::from('"');
     for chunk in bytes.utf8_chunks() {

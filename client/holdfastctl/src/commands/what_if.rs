@@ -1,6 +1,6 @@
-//! what-if: what the loss of zones or nodes would do to every keyspace. Nothing is changed.
+//! `what-if`: predicts how the loss of zones or nodes would affect every keyspace. It changes nothing.
 //!
-//! Keyspaces with the same fate share a row of the table; bare lines and JSON have each of them.
+//! In a table, keyspaces with the same outcome share a row. Plain and JSON output list each keyspace.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub struct WhatIfArgs {
     pub check: bool,
 }
 
-/// What becomes of a keyspace, the worst first.
+/// The predicted outcome for a keyspace, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fate {
     Stops,
@@ -48,38 +48,39 @@ impl Fate {
 }
 
 pub async fn run(client: &Client, args: WhatIfArgs, screen: &mut Screen) -> Result<Code, Failure> {
-    let (nodes, told) = tokio::join!(nodes(client), client.what_if(args.lose.clone()));
-    let (nodes, told) = (nodes?, told?);
+    let (nodes, response) = tokio::join!(nodes(client), client.what_if(args.lose.clone()));
+    let (nodes, response) = (nodes?, response?);
     let zones: BTreeMap<u64, &str> = nodes
         .iter()
         .map(|(id, node)| (*id, node.zone.as_str()))
         .collect();
     match screen.format {
-        Format::Json => screen.json(&json(&told))?,
+        Format::Json => screen.json(&json(&response))?,
         Format::Table => {
-            screen.line(summary(&args.lose, &told))?;
-            show(&told.keyspaces, &zones, true, screen)?;
+            screen.line(summary(&args.lose, &response))?;
+            show(&response.keyspaces, &zones, true, screen)?;
         }
-        Format::Plain => show(&told.keyspaces, &zones, false, screen)?,
+        Format::Plain => show(&response.keyspaces, &zones, false, screen)?,
     }
     let is_bad = |outlook: &KeyspaceOutlook| Fate::of(outlook) <= Fate::Breaks;
-    Ok(match args.check && told.keyspaces.iter().any(is_bad) {
-        true => Code::AtRisk,
-        false => Code::Ok,
+    Ok(if args.check && response.keyspaces.iter().any(is_bad) {
+        Code::AtRisk
+    } else {
+        Code::Ok
     })
 }
 
-/// "without zone-a (node 1): of 13 keyspaces 1 stops, 4 get another leader, 8 go on as they are".
-fn summary(lost: &[String], told: &WhatIfResponse) -> String {
-    let nodes: Vec<String> = told.lost_nodes.iter().map(|node| id(*node)).collect();
+/// Returns one sentence that counts the keyspaces that stop, get another leader, or keep their leader.
+fn summary(lost: &[String], response: &WhatIfResponse) -> String {
+    let nodes: Vec<String> = response.lost_nodes.iter().map(|node| id(*node)).collect();
     let count = |wanted: &dyn Fn(&KeyspaceOutlook) -> bool| {
-        let found = told.keyspaces.iter().filter(|outlook| wanted(outlook));
+        let found = response.keyspaces.iter().filter(|outlook| wanted(outlook));
         found.count()
     };
     let stop = count(&|outlook| outlook.leader_then == 0);
     let stay =
         count(&|outlook| outlook.leader_then != 0 && outlook.leader_then == outlook.leader_now);
-    let all = told.keyspaces.len();
+    let all = response.keyspaces.len();
     format!(
         "without {} (node {}): of {all} keyspaces {stop} stop, {} get another leader, {stay} keep theirs",
         lost.join(", "),
@@ -88,18 +89,19 @@ fn summary(lost: &[String], told: &WhatIfResponse) -> String {
     )
 }
 
-/// A leader with its zone: "2 zone-b".
+/// Formats a leader's id with its zone: "2 zone-b".
 fn leader(node: u64, zones: &BTreeMap<u64, &str>) -> String {
     match node {
-        0 => "nobody".to_owned(),
+        0 => "none".to_owned(),
         node => format!("{} {}", id(node), zones.get(&node).unwrap_or(&"")),
     }
 }
 
 fn change(now: String, then: String) -> String {
-    match now == then {
-        true => now,
-        false => format!("{now} → {then}"),
+    if now == then {
+        now
+    } else {
+        format!("{now} → {then}")
     }
 }
 
@@ -108,7 +110,7 @@ fn write(outlook: &WriteOutlook) -> String {
     change(shown(outlook.now_us), shown(outlook.then_us))
 }
 
-/// All that is told of a keyspace but its name.
+/// Returns the table cells of a keyspace, without its name.
 fn cells(outlook: &KeyspaceOutlook, zones: &BTreeMap<u64, &str>) -> Vec<String> {
     let left = outlook.voters_left.len();
     let mut cells = vec![
@@ -145,7 +147,7 @@ fn show(
         let name = naming::with_owner(&outlook.name, &outlook.owner);
         let same = rows
             .iter_mut()
-            .find(|(other, _, told)| grouped && *other == fate && *told == cells);
+            .find(|(other, _, shown)| grouped && *other == fate && *shown == cells);
         match same {
             Some((_, names, _)) => names.push(name),
             None => rows.push((fate, vec![name], cells)),
@@ -160,8 +162,8 @@ fn show(
     screen.rows(&head, rows)
 }
 
-fn json(told: &WhatIfResponse) -> Value {
-    let keyspaces = told.keyspaces.iter().map(|outlook| {
+fn json(response: &WhatIfResponse) -> Value {
+    let keyspaces = response.keyspaces.iter().map(|outlook| {
         let writes = outlook.writes.iter().map(
             |write| json!({ "zone": write.zone, "now_us": write.now_us, "then_us": write.then_us }),
         );
@@ -177,7 +179,7 @@ fn json(told: &WhatIfResponse) -> Value {
         })
     });
     json!({
-        "lost_nodes": told.lost_nodes,
+        "lost_nodes": response.lost_nodes,
         "keyspaces": keyspaces.collect::<Vec<_>>(),
     })
 }
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_tells_what_changes_and_by_how_much() {
+    fn a_row_shows_what_changes_and_by_how_much() {
         let zones = [(1, "a"), (2, "b")].into();
         let row = cells(&outlook("orders", (1, 2), &["RTO 1 s: too long"]), &zones);
         assert_eq!(
@@ -224,7 +226,7 @@ mod tests {
         assert_eq!(cells(&outlook("orders", (2, 2), &[]), &zones)[0], "2 b");
         assert_eq!(
             cells(&outlook("orders", (2, 0), &[]), &zones)[0],
-            "2 b → nobody"
+            "2 b → none"
         );
     }
 
@@ -242,8 +244,8 @@ mod tests {
     }
 
     #[test]
-    fn a_sentence_tells_the_whole() {
-        let told = WhatIfResponse {
+    fn the_summary_counts_each_outcome() {
+        let response = WhatIfResponse {
             lost_nodes: vec![1, 4],
             keyspaces: vec![
                 outlook("a", (1, 2), &[]),
@@ -252,7 +254,7 @@ mod tests {
             ],
         };
         assert_eq!(
-            summary(&["zone-a".to_owned()], &told),
+            summary(&["zone-a".to_owned()], &response),
             "without zone-a (node 1, 4): of 3 keyspaces 1 stop, 1 get another leader, 1 keep theirs"
         );
     }

@@ -130,7 +130,7 @@ fn binary_keys_can_be_given_in_hexadecimal() {
 }
 
 #[test]
-fn mistakes_are_told_with_line_and_reason() {
+fn errors_give_the_line_and_the_reason() {
     for (text, reason) in [
         ("mod(\"k\" > \"0\"", "line 1: a comparison looks like"),
         ("mod(\"k\") ~ \"0\"", "relation"),

@@ -24,7 +24,7 @@ pub const EXAMPLES: &str = "Examples:
 pub enum RoleCommand {
     /// Add a role
     Add { role: String },
-    /// Delete a role, and take it from all users
+    /// Delete a role, and revoke it from all users
     Delete { role: String },
     /// Show the permissions of a role in all keyspaces
     Get { role: String },

@@ -1,4 +1,4 @@
-//! The value of `--auto-compaction`: how it is read and shown.
+//! Parses and formats the value of `--auto-compaction`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::args::duration;
 
-/// A policy, or `None` for the default of the nodes.
+/// An auto-compaction policy. `None` selects the nodes' default.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Retention(pub Option<AutoCompaction>);
 
@@ -26,7 +26,7 @@ pub fn parse(text: &str) -> Result<Retention, String> {
     Ok(Retention(Some(policy)))
 }
 
-/// The keyspace's own policy in words.
+/// Describes the keyspace's auto-compaction policy. Returns `None` if it uses the nodes' default.
 pub fn words(settings: &KeyspaceSettings) -> Option<String> {
     let policy = settings.auto_compaction?;
     Some(match (policy.revisions, policy.period_ms) {

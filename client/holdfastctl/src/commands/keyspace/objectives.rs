@@ -1,10 +1,10 @@
-//! The values of `--availability` and `--latency`.
+//! Parsers for the values of `--availability` and `--latency`.
 
 use holdfast_client::proto::v1::LatencyObjective;
 
 use crate::args::duration;
 
-/// A share in millionths; 0 for `none`.
+/// Parses a percentage into parts per million. Returns 0 for `none`.
 pub fn availability(text: &str) -> Result<u32, String> {
     if text == "none" {
         return Ok(0);
@@ -14,7 +14,7 @@ pub fn availability(text: &str) -> Result<u32, String> {
     })
 }
 
-/// The value of `--latency`; `None` takes the objective back.
+/// The value of `--latency`. `None` removes the objective.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Latency(pub Option<LatencyObjective>);
 

@@ -1,4 +1,4 @@
-//! Settings as they are given and shown.
+//! Tests of how keyspace settings are parsed and printed.
 
 use super::*;
 
@@ -17,12 +17,12 @@ fn only_what_was_given_is_altered() {
     assert_eq!(settings.rpo_ms, Some(0), "nothing may be lost");
     assert!(
         settings.failover.is_empty(),
-        "an empty list takes the order away"
+        "an empty list removes the failover order"
     );
 }
 
 #[test]
-fn a_replica_says_how_old_it_may_be_if_it_knows() {
+fn a_replica_shows_its_staleness_if_known() {
     let mut replica = Replica {
         node_id: 2,
         revision: 17,
@@ -65,7 +65,7 @@ fn a_row_says_auto_for_a_home_that_was_not_named() {
 }
 
 #[test]
-fn an_objective_can_be_taken_back() {
+fn an_objective_can_be_removed() {
     let given = Settings {
         rto: Some(recovery_time("none").unwrap()),
         rpo: Some(recovery_point("none").unwrap()),

@@ -1,14 +1,15 @@
 //! Packs changes into transactions.
 //!
-//! A revision is split only if it is too large for one transaction. Small revisions share one, unless they write the
-//! same key. That exception limits a busy key to one change per transaction, so a mirror that is far behind drops it
-//! and writes only the last value.
+//! A revision is split only if it is too large for one transaction. Small revisions share a transaction, unless they
+//! write the same key. This limits a busy key to one change per transaction. A mirror that is far behind therefore
+//! skips the intermediate values of a key and writes only the last one.
 
 use std::collections::BTreeMap;
 
 use holdfast_client::Bytes;
 
-/// The bytes of keys and values in one transaction. Servers accept 1.5 MiB by default. A larger change goes alone.
+/// The maximum bytes of keys and values in one transaction. Servers accept 1.5 MiB by default. A larger change gets its
+/// own transaction.
 const TXN_BYTES_MAX: usize = 1 << 20;
 
 /// A write to the destination.
@@ -23,11 +24,11 @@ pub(super) struct Change {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Batch {
     pub(super) changes: Vec<Change>,
-    /// The source revision that is complete after it, if any.
+    /// The last source revision that is fully applied after this batch, if any.
     pub(super) revision: Option<i64>,
 }
 
-/// Collects batches in order.
+/// Groups changes into batches, one per transaction, and keeps their order.
 pub(super) struct Batcher {
     ops_max: usize,
     /// Whether a change may replace an earlier one of the same key.
@@ -51,7 +52,7 @@ impl Batcher {
         }
     }
 
-    /// Adds changes that belong together. Returns whether they are in one transaction.
+    /// Adds changes that should be applied atomically. Returns whether they fit into one transaction.
     pub(super) fn push(&mut self, changes: Vec<Change>, revision: Option<i64>) -> bool {
         if !self.fits(&changes) {
             self.close();

@@ -8,19 +8,19 @@ use serde_json::json;
 use super::{Mirror, batch::Change};
 use crate::exit::{Failure, warn};
 
-/// The size that a page should have. The number of keys follows the size of the last page.
+/// The target size of one page of keys. The key limit of each page is computed from the size of the previous page.
 const PAGE_BYTES: usize = 4 << 20;
 const PAGE_KEYS_FIRST: i64 = 32;
 const PAGE_KEYS_MAX: i64 = 4096;
 
-/// How far a copy has come.
+/// The progress of the copy phase.
 #[derive(Clone)]
 pub(super) struct Copying {
     /// The first source key that is not copied yet.
     cursor: Bytes,
     page_keys: i64,
     keys_done: i64,
-    /// Keys that only the destination has.
+    /// The number of keys that exist only in the destination.
     extra_keys: u64,
 }
 
@@ -60,7 +60,7 @@ impl Mirror<'_> {
             .filter(|_| page.more)
             .map(|kv| successor(&kv.key));
 
-        // This also renews the leases, so the keys that the comparison finds cannot expire afterwards.
+        // `change` also renews the copied leases, so the destination's keys cannot expire after they were compared.
         let mut wanted = BTreeMap::new();
         for kv in page.kvs {
             if let Some(Change {
@@ -100,7 +100,8 @@ impl Mirror<'_> {
         self.report(text, fields, true)
     }
 
-    /// Removes from `wanted` what the destination has already. Counts the other keys of the range, and prunes them.
+    /// Removes from `wanted` the keys that are already correct in the destination. Returns the number of keys in the
+    /// range that exist only in the destination. With `--prune`, deletes those keys.
     async fn compare(
         &mut self,
         mut start: Bytes,
@@ -149,7 +150,7 @@ impl Mirror<'_> {
     }
 }
 
-/// Grows at most fourfold, because the next values may be much larger.
+/// Returns the key limit for the next page. It grows at most fourfold, because the next values may be much larger.
 fn next_page_keys(page: &[KeyValue]) -> i64 {
     let bytes: usize = page.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
     let keys = (page.len() * PAGE_BYTES / bytes.max(1)).min(4 * page.len());
@@ -160,7 +161,7 @@ fn successor(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 
-/// The start of a range. A request cannot name the empty key.
+/// Replaces an empty range start with `\0`, because a request cannot have an empty key.
 fn non_empty(key: &Bytes) -> Bytes {
     if key.is_empty() {
         successor(key)

@@ -1,7 +1,7 @@
-//! Writes to the destination of a mirror, and keeps the state key.
+//! Writes to the destination of a mirror, and maintains the state key, which stores the mirror's position.
 //!
-//! Each transaction compares and rewrites the state key. So the position changes together with the data, a delayed
-//! copy of an old transaction does nothing, and a mirror stops when another one takes over the key.
+//! Each transaction compares and rewrites the state key. As a result, the position changes atomically with the data. A
+//! delayed duplicate of an old transaction has no effect, and a mirror stops when another one takes over the key.
 
 use std::io;
 
@@ -14,11 +14,11 @@ use crate::exit::Failure;
 /// The value of the state key.
 #[derive(Deserialize, Serialize)]
 struct State {
-    /// What is mirrored. A position is valid only for that.
+    /// The source cluster, keyspace and prefixes. The stored revision is valid only for this source.
     source: String,
     /// All changes up to this source revision are applied. 0 until the first copy is complete.
     revision: i64,
-    /// A random id of the process that wrote this.
+    /// A random id of the mirror process that wrote this state.
     writer: u32,
 }
 
@@ -81,7 +81,7 @@ impl Destination {
             .is_some_and(|state| state.key == key)
     }
 
-    /// The revision in the state key, if there is one.
+    /// Returns the source revision that is stored in the state key, or `None` without a state key.
     pub(super) fn stored_revision(&self) -> Option<i64> {
         self.state_key.as_ref().map(|key| key.state.revision)
     }

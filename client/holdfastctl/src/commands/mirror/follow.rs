@@ -1,6 +1,6 @@
 //! The second phase of a mirror: it watches the source and applies each revision in order.
 //!
-//! It keeps reading while it writes, so a slow destination gets fewer and larger transactions.
+//! The mirror keeps reading events while it writes, so a slow destination gets fewer and larger transactions.
 
 use std::{pin::pin, time::Duration};
 
@@ -12,11 +12,11 @@ use tokio::time::{Instant, sleep_until};
 use super::{Mirror, TICK};
 use crate::exit::{Failure, warn};
 
-/// The events that are read ahead. At the bound, the watch waits.
+/// The maximum size of the events that are received but not yet applied. At this limit, reading the watch pauses.
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
-/// With more waiting events than this, values that a later event overwrites may be skipped.
+/// If more events than this are waiting, the mirror may skip values that a later event overwrites.
 const COALESCE_ABOVE_EVENTS: usize = 1000;
-/// How often leases are checked, and an idle position is stored.
+/// How often the mirror checks its leases and stores its position.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Events that are not applied yet.
@@ -44,7 +44,7 @@ impl Mirror<'_> {
         } else {
             i64::MAX
         };
-        // Without progress requests, only a watch of all keys shows how far the source is.
+        // Without reliable progress requests, the mirror must watch all keys to learn the source's revision.
         let has_progress = self.source_has_progress().await;
         let prefix = if has_progress {
             self.prefix.clone()
@@ -120,7 +120,7 @@ impl Mirror<'_> {
         Ok(())
     }
 
-    /// Stores a position that has moved without a write, so that a compaction does not overtake the stored one.
+    /// Stores the position if it has advanced without a write. Otherwise the source could compact the stored revision.
     async fn store_position(&mut self) -> Result<(), Failure> {
         if self.destination.stored_revision() == Some(self.revision) {
             return Ok(());
@@ -137,7 +137,7 @@ impl Mirror<'_> {
         self.report(text, json!({ "phase": "follow", "behind": behind }), urgent)
     }
 
-    /// Whether the source answers a progress request only after it has sent all earlier events.
+    /// Returns whether the source answers a watch progress request only after it has sent all earlier events.
     async fn source_has_progress(&self) -> bool {
         if self.source.server_kind() != ServerKind::Etcd {
             return true;

@@ -1,7 +1,7 @@
 //! The leases of mirrored keys.
 //!
-//! A copied lease has the id and the time to live of the original. The mirror renews it while the original exists.
-//! After the switch, its owner can renew it in the destination. Otherwise it expires there.
+//! A copied lease has the id and the time to live of the original. The mirror renews the copy while the original
+//! exists. When the lease's owner moves to the destination, it can renew the copy there. Otherwise the copy expires.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,12 +38,12 @@ impl Leases {
         }
     }
 
-    /// Whether the source has leases that may need a copy.
+    /// Returns whether the source has leases that may have to be copied.
     pub(super) async fn are_needed(&self) -> Result<bool> {
         Ok(self.mode == LeaseMode::Copy && !self.source.leases().await?.leases.is_empty())
     }
 
-    /// The lease in the destination for a key with lease `id`: 0 for no lease, and `None` if the key is left out.
+    /// Returns the destination's lease id for a key with the source lease `id`: 0 for no lease, `None` to skip the key.
     pub(super) async fn translate(&mut self, id: i64) -> Result<Option<i64>> {
         match self.mode {
             _ if id == 0 => return Ok(Some(0)),
@@ -70,12 +70,12 @@ impl Leases {
             ENDED_LEASE_TTL
         };
         let granted = self.destination.lease_grant(ttl).id(id).await;
-        // A grant that was sent twice fails although the lease exists.
+        // A retried grant can fail although it created the lease, so try to renew the lease in any case.
         let keeper = self.destination.lease_keep_alive(id).await;
         keeper.map_err(|error| granted.err().unwrap_or(error))
     }
 
-    /// Stops renewing the copies of leases that have ended. Fails if the copy of another lease is lost.
+    /// Stops renewing the copies of leases that have ended in the source. Fails if the copy of a live lease is lost.
     pub(super) async fn check(&mut self) -> Result<()> {
         if self.keepers.is_empty() {
             return Ok(());

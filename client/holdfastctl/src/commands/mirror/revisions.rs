@@ -1,8 +1,8 @@
 //! Keeps the revisions of the destination above those of the source.
 //!
 //! A client that moves to the destination resumes its watch at a revision of the source. If the destination had not
-//! reached that revision, the watch would wait in silence. After the jump it gets the compaction error instead, and the
-//! client reads the keys again.
+//! reached that revision, the watch would silently miss events. After the destination's revision is raised, the watch
+//! gets the compaction error instead, and the client reads the keys again.
 
 use clap::ValueEnum;
 use holdfast_client::{Bytes, ServerKind, prefix_end};
@@ -14,17 +14,18 @@ use crate::exit::{Code, Failure, warn};
 pub(super) enum RaiseMode {
     /// If the destination allows it, and has no keys outside the mirrored prefix
     Auto,
-    /// In any case; fail if it is not possible
+    /// Always raise the revision; fail if that is not possible
     Always,
     /// Leave the revisions of the destination alone
     Never,
 }
 
 impl Mirror<'_> {
-    /// Raises the destination, if a watch after `latest_revision` would not get the compaction error there.
+    /// Raises the destination's revision, unless a watch from `latest_revision + 1` already gets the compaction error
+    /// there.
     pub(super) async fn raise_revision(&mut self) -> Result<(), Failure> {
         let (mode, resumed_at) = (self.args.raise_revision, self.latest_revision + 1);
-        // No client has seen a revision of a source that was never written.
+        // A source at revision 1 was never written, so no client has a revision to resume from.
         if mode == RaiseMode::Never || self.latest_revision <= 1 || resumed_at < self.raised_to {
             return Ok(());
         }
@@ -45,10 +46,10 @@ impl Mirror<'_> {
         Ok(())
     }
 
-    /// Returns the reason if it does not ask the destination.
+    /// Asks the destination to raise its revision above `above`. Returns the reason if it sends no such request.
     async fn try_raise(&mut self, above: i64) -> holdfast_client::Result<Option<&'static str>> {
         if self.destination.client.server_kind() == ServerKind::Etcd {
-            return Ok(Some("etcd cannot do that"));
+            return Ok(Some("etcd does not support this"));
         }
         if self.args.raise_revision == RaiseMode::Auto && self.has_other_keys().await? {
             return Ok(Some(

@@ -1,4 +1,4 @@
-//! autopilot pause, resume and status.
+//! The `autopilot` commands: `pause`, `resume` and `status`.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ async fn warn_of_older_nodes(client: &Client) {
     }
 }
 
-/// The line that commands show during a pause.
+/// Returns the note that commands print while the autopilot is paused, or `None` if it is running.
 pub fn pause_note(paused_for_ms: u64) -> Option<String> {
     let left = whole_time(Duration::from_secs(paused_for_ms.div_ceil(1_000)));
     (paused_for_ms > 0).then(|| {

@@ -1,4 +1,4 @@
-//! drills: the scoreboard, scenario by keyspace.
+//! `drills`: prints the latest drill result for each scenario and keyspace.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! events: the history of the cluster, oldest first.
+//! `events`: prints the event history of the cluster, oldest first.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -29,7 +29,7 @@ const KINDS: [&str; 9] = [
     "autopilot",
     "feature",
 ];
-/// The end of the year 9999. A later time has no form in RFC 3339.
+/// The end of the year 9999, in milliseconds since 1970. RFC 3339 cannot represent a later time.
 const LATEST_MS: u64 = 253_402_300_799_999;
 
 #[derive(Debug, Args)]
@@ -79,7 +79,7 @@ pub async fn run(client: &Client, args: &EventsArgs, screen: &mut Screen) -> Res
     Ok(Code::Ok)
 }
 
-/// Milliseconds since 1970, as in 2026-01-31T12:00:00.000Z.
+/// Formats milliseconds since 1970 as a UTC time, such as 2026-01-31T12:00:00.000Z.
 pub(super) fn utc(at_ms: u64) -> String {
     let at = UNIX_EPOCH + Duration::from_millis(at_ms.min(LATEST_MS));
     humantime::format_rfc3339_millis(at).to_string()

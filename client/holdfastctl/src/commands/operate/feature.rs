@@ -1,4 +1,5 @@
-//! feature list and enable. Every node is asked, because nodes of different versions know different features.
+//! `feature list` and `feature enable`. Both query every node, because nodes of different versions support different
+//! features.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,7 @@ pub enum FeatureCommand {
     },
 }
 
-/// The answer of each node, by id.
+/// The feature list that each node returned, by node id.
 pub struct Features(pub BTreeMap<u64, Result<ListFeaturesResponse, Error>>);
 
 pub fn is_unsupported(error: &Error) -> bool {
@@ -49,7 +50,7 @@ impl Features {
         Self(join_all(asked).await.into_iter().collect())
     }
 
-    /// The features that any node knows, in order. One that is enabled on any node is enabled.
+    /// Returns the features that any node supports, in order. A feature counts as enabled if any node has it enabled.
     pub fn all(&self) -> Vec<Feature> {
         let mut all: Vec<Feature> = Vec::new();
         for feature in self.0.values().flatten().flat_map(|list| &list.features) {
@@ -66,7 +67,7 @@ impl Features {
         enabled.map(|feature| feature.name).collect()
     }
 
-    /// The features that are not enabled, and that every node knows.
+    /// Returns the features that every node supports and that are not enabled yet.
     pub fn available(&self) -> Vec<String> {
         let all = self.all().into_iter();
         all.filter(|feature| !feature.is_enabled && self.obstacles(&feature.name).is_empty())
@@ -74,7 +75,7 @@ impl Features {
             .collect()
     }
 
-    /// The nodes that are not known to support a feature, each with the reason.
+    /// Returns one message for each node that lacks the feature `name` or did not answer.
     fn obstacles(&self, name: &str) -> Vec<String> {
         let obstacles = self.0.iter().filter_map(|(node, answer)| {
             let why = match answer {
@@ -161,7 +162,7 @@ async fn enable(client: &Client, features: &Features, name: &str) -> Result<(), 
         )));
     }
     match client.enable_feature(name).await {
-        // An older node got the request. It cannot give the reason itself.
+        // The request reached an older node that does not support it, so build the explanation here.
         Err(error) if is_unsupported(&error) => {
             let obstacles = features.obstacles(name).join(", ");
             let why = format!("the feature {name} cannot be enabled yet: {obstacles}");
@@ -171,7 +172,7 @@ async fn enable(client: &Client, features: &Features, name: &str) -> Result<(), 
     }
 }
 
-/// Waits for the nodes that answer. The others learn of the feature when they return.
+/// Waits until every reachable node has enabled the feature. The other nodes enable it when they come back.
 async fn until_enabled(
     client: &Client,
     nodes: &[Node],

@@ -1,4 +1,4 @@
-//! incident list, show, note and report.
+//! The `incident` commands: `list`, `show`, `note` and `report`.
 
 use clap::Subcommand;
 use holdfast_client::{
@@ -142,9 +142,9 @@ fn summary(incident: &Incident) -> String {
     let stopped = incident.keyspaces.iter().filter(|it| it.rto_ms.is_some());
     let longest = time(incident.rto_ms);
     sentences.push(match stopped.count() {
-        0 => "No keyspace stopped taking writes.".to_owned(),
-        1 => format!("One keyspace took no writes for {longest}."),
-        count => format!("{count} keyspaces took no writes for up to {longest}."),
+        0 => "No keyspace stopped accepting writes.".to_owned(),
+        1 => format!("One keyspace accepted no writes for {longest}."),
+        count => format!("{count} keyspaces accepted no writes for up to {longest}."),
     });
     if incident.keyspaces.iter().any(|it| it.rto_objective_ms > 0) {
         sentences.push(match incident.objectives_missed {
@@ -226,10 +226,10 @@ fn report(incident: &Incident) -> String {
     let impacts = (!incident.keyspaces.is_empty())
         .then(|| table(&IMPACT_HEAD, incident.keyspaces.iter().map(impact_row)));
     let sections = [
-        ("What clients felt", impacts.unwrap_or_default()),
-        ("What healed it", bullets(&incident.healed_by)),
+        ("Impact on clients", impacts.unwrap_or_default()),
+        ("Recovery", bullets(&incident.healed_by)),
         ("Timeline", table(&TIMELINE_HEAD, timeline(incident))),
-        ("Owners concerned", bullets(&incident.owners)),
+        ("Affected owners", bullets(&incident.owners)),
         ("Notes", bullets(&notes(incident).collect::<Vec<_>>())),
     ];
     let causes = text(&incident.causes.join(", "));

@@ -1,6 +1,6 @@
-//! Writes Markdown in which names and notes stay text.
+//! Writes Markdown, and escapes names and notes so that they cannot inject markup.
 
-/// One line of text, with every character escaped that could begin markup, a link or a table cell.
+/// Escapes every character that could begin Markdown markup, a link or a table cell. Returns a single line.
 pub(super) fn text(plain: &str) -> String {
     let mut escaped = String::with_capacity(plain.len());
     for character in plain.chars() {
@@ -16,7 +16,7 @@ pub(super) fn text(plain: &str) -> String {
     escaped
 }
 
-/// A table whose cells are text.
+/// Formats a Markdown table, and escapes every cell.
 pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = impl AsRef<[String]>>) -> String {
     let line = |cells: Vec<String>| format!("| {} |", cells.join(" | "));
     let mut lines = vec![

@@ -1,4 +1,4 @@
-//! node list, add, drain, remove and replace.
+//! The `node` commands: `list`, `add`, `drain`, `remove` and `replace`.
 
 mod change;
 pub(super) mod member_list;
@@ -53,7 +53,7 @@ pub enum NodeCommand {
     },
     /// Wait until a healthy node can take the place of this one, and then remove it
     ///
-    /// If there is no such node, it prints the command that starts one. Every keyspace keeps its number of voters and
+    /// If there is no such node, this prints the command that starts one. Every keyspace keeps its number of voters and
     /// of zones.
     Replace(Target),
 }
@@ -69,7 +69,7 @@ pub struct AddArgs {
     /// The zone of the node, for the printed command
     #[arg(long, value_name = "ZONE")]
     node_zone: Option<String>,
-    /// The URL for clients, for the printed command [default: the port below that of the peer URL]
+    /// The URL for clients, for the printed command [default: the peer URL with its port minus 1]
     #[arg(long, value_parser = url, value_name = "URL")]
     client_url: Option<String>,
     #[command(flatten)]

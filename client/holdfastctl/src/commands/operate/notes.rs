@@ -1,6 +1,7 @@
-//! What `status` adds in words: a pause, members on their way in or out, features to enable, and warnings of nodes.
+//! The notes that `status` prints: an autopilot pause, joining and leaving members, features that can be enabled, and
+//! warnings from nodes.
 //!
-//! Errors are left out. etcd and older nodes have nothing to add, and `status` reports silent nodes itself.
+//! Failed requests are ignored. etcd and older nodes have no such data, and `status` already reports unreachable nodes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,19 +14,19 @@ use serde_json::{Value, json};
 
 use super::{autopilot::pause_note, feature::Features, node::member_list};
 
-/// A node that hangs delays `status` by no more than this.
+/// The longest time by which a hanging node can delay `status`.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub struct Notes {
     list: Option<ListMembersResponse>,
     available_features: Vec<String>,
-    /// By node.
+    /// The warnings that each node reports, by node id.
     pub warnings: BTreeMap<u64, Vec<String>>,
 }
 
 impl Notes {
-    /// `nodes` is empty for etcd.
+    /// Collects the notes from the cluster. Sends no requests if `nodes` is empty, as it is for etcd.
     pub async fn ask(client: &Client, nodes: &BTreeMap<u64, Node>) -> Self {
         if nodes.is_empty() {
             return Self::default();
@@ -56,7 +57,7 @@ impl Notes {
         }
         if let Some(last) = self.available_features.last() {
             lines.push(format!(
-                "all nodes support new features ({}): `holdfastctl feature enable {last}` enables them for good",
+                "all nodes support new features ({}): `holdfastctl feature enable {last}` enables them permanently",
                 self.available_features.join(", ")
             ));
         }

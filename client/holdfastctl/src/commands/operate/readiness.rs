@@ -1,6 +1,7 @@
-//! Decides whether the cluster can spare a node now.
+//! Decides whether the cluster tolerates the restart of one node now.
 //!
-//! [`Survey::take`] collects the facts, with requests that older nodes also serve. The rest has no I/O.
+//! [`ClusterState::fetch`] collects the cluster's state, with requests that older nodes also serve. The rest of the
+//! module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +20,10 @@ use super::{
 };
 use crate::{commands::naming::some_of, output};
 
-/// A replica that lacks more entries has not caught up. Placement uses the same number.
+/// A replica that lags by more log entries than this has not caught up. The placement controller uses the same limit.
 const LAG_ENTRIES_MAX: u64 = 1_000;
 
-/// What a problem is about.
+/// The category of a problem that prevents a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
     Nodes,
@@ -34,23 +35,23 @@ pub enum Topic {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Problem {
     pub topic: Topic,
-    /// The node that has it, if it is the problem of one node.
+    /// The affected node, if the problem concerns a single node.
     pub node: Option<u64>,
     pub text: String,
 }
 
-/// The cluster at one moment.
-pub struct Survey {
+/// The nodes, placement and replica states of the cluster at one moment.
+pub struct ClusterState {
     pub nodes: Vec<Node>,
     pub overview: OverviewResponse,
-    /// `None` if all nodes run an older version.
+    /// The member list. `None` if all nodes run an older version without that API.
     pub members: Option<ListMembersResponse>,
-    /// What each node says about its own replicas, or why it does not answer.
+    /// The replica states that each node reported, or the error of the request, by node id.
     groups: BTreeMap<u64, Result<GroupsResponse, String>>,
 }
 
-impl Survey {
-    pub async fn take(client: &Client) -> Result<Self, Error> {
+impl ClusterState {
+    pub async fn fetch(client: &Client) -> Result<Self, Error> {
         let (nodes, overview, members) = tokio::join!(
             client.nodes(),
             client.placement_overview(),
@@ -84,24 +85,24 @@ impl Survey {
         member_list::label(&self.name(node), node)
     }
 
-    /// Every risk that placement reports, with its keyspace.
+    /// Returns every risk that the placement controller reports, prefixed with its keyspace.
     pub fn risks(&self) -> BTreeSet<String> {
         let keyspaces = self.overview.keyspaces.iter();
         let risks = keyspaces.flat_map(|k| k.risks.iter().map(|r| format!("{}: {r}", k.name)));
         risks.collect()
     }
 
-    /// Everything that speaks against a restart of any one node. Causes come before their effects.
+    /// Returns the problems that make it unsafe to restart a node. Causes are listed before their effects.
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut add = |topic, node, text| problems.push(Problem { topic, node, text });
         for node in self.nodes.iter().map(|node| node.id) {
             let label = self.label(node);
-            if let Some(why) = self.sickness(node) {
+            if let Some(why) = self.health_problem(node) {
                 add(Topic::Nodes, Some(node), format!("{label} {why}"));
                 continue;
             }
-            // A keyspace without a leader is a problem of its own.
+            // Keyspaces without a leader are skipped here, and reported separately below.
             let left = self.catch_up(node).left;
             let led = self.overview.keyspaces.iter().filter(|k| k.leader != 0);
             let behind = led.map(|k| &k.name).filter(|name| left.contains_key(*name));
@@ -141,8 +142,8 @@ impl Survey {
         problems
     }
 
-    /// What is wrong with the node itself.
-    fn sickness(&self, node: u64) -> Option<String> {
+    /// Describes why a node is unhealthy, or returns `None` if it is healthy.
+    fn health_problem(&self, node: u64) -> Option<String> {
         let placed = self.overview.nodes.iter().find(|placed| placed.id == node);
         let health = placed.map(|placed| (placed.health(), placed.down_ms));
         let groups = match (self.groups.get(&node)?, health) {
@@ -171,7 +172,7 @@ impl Survey {
         Some(why.to_owned())
     }
 
-    /// How far the replicas of a node have caught up.
+    /// Returns which replicas of a node have caught up, and the lag of the others.
     pub fn catch_up(&self, node: u64) -> Replicas {
         let mut replicas = Replicas {
             action: "caught up",
@@ -189,7 +190,8 @@ impl Survey {
         replicas
     }
 
-    /// The entries that a replica has not received or not applied. `None` if it does not follow the leader.
+    /// Returns the number of log entries that a replica has not received or not applied. Returns `None` if it does not
+    /// follow the leader.
     fn lag(&self, keyspace: &PlacedKeyspace, node: u64) -> Option<u64> {
         let groups = &self.groups.get(&node)?.as_ref().ok()?.groups;
         let own = groups.iter().find(|group| group.id == keyspace.group_id)?;

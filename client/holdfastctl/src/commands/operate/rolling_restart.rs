@@ -1,10 +1,10 @@
-//! rolling-restart: runs the user's command for one node after the other.
+//! `rolling-restart`: runs the user's restart command for one node at a time.
 //!
 //! ```text
 //!   all healthy? ─▶ command ─▶ node is up again? ─▶ caught up? ─▶ all healthy for a while, no new risk? ─▶ next node
 //! ```
 //!
-//! A node has restarted if its uptime says so. Facts about a node reach the command only as environment variables.
+//! A restart is detected by the node's uptime. The command gets the node's details only as environment variables.
 
 use std::{
     collections::BTreeSet,
@@ -23,7 +23,7 @@ use tokio::{process::Command, time::timeout};
 
 use super::{
     node::member_list,
-    readiness::Survey,
+    readiness::ClusterState,
     slo::require_budgets,
     start_command::{host_and_port, quote},
     waiting::{Pending, Waiter, whole_time},
@@ -52,7 +52,7 @@ pub struct RollingRestartArgs {
     /// Check the cluster and print the order of the nodes, but run no command
     #[arg(long)]
     dry_run: bool,
-    /// Restart although the error budget of a keyspace is spent
+    /// Restart even if the error budget of a keyspace is exhausted
     #[arg(long)]
     ignore_budget: bool,
     /// Restart only these nodes, given by name or id [default: all]
@@ -64,12 +64,12 @@ pub struct RollingRestartArgs {
     /// How long a problem may last before it stops the restart
     #[arg(long, default_value = "30s", value_parser = duration, value_name = "TIME")]
     grace: Duration,
-    /// The time for the command, and again for the node to return and catch up
+    /// Timeout for the command, and separately for the node to come back and catch up
     #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
     wait_timeout: Duration,
 }
 
-/// One node of the plan.
+/// One node in the restart plan.
 struct Step {
     node: Node,
     name: String,
@@ -98,12 +98,12 @@ pub async fn run(
         signals: Signals::catch("the command may still run")?,
     };
     let checked = restart.until_healthy(None, Duration::ZERO);
-    let survey = restart.unless_signalled(checked).await?;
-    let mut plan = plan(&survey, &args.nodes)?;
+    let cluster = restart.unless_signalled(checked).await?;
+    let mut plan = plan(&cluster, &args.nodes)?;
     restart.check_budgets().await?;
     let mut result = Ok(());
     if !args.dry_run {
-        result = restart.all(&mut plan, &survey.risks()).await;
+        result = restart.all(&mut plan, &cluster.risks()).await;
     }
     show(&plan, args.dry_run, screen)?;
     screen.flush()?;
@@ -118,24 +118,24 @@ pub async fn run(
     result.map(|()| Code::Ok)
 }
 
-/// The chosen nodes, zone by zone.
-fn plan(survey: &Survey, chosen: &[String]) -> Result<Vec<Step>, Failure> {
+/// Returns the restart plan: the nodes in `chosen`, or all if it is empty, sorted by zone.
+fn plan(cluster: &ClusterState, chosen: &[String]) -> Result<Vec<Step>, Failure> {
     let mut ids = BTreeSet::new();
     for text in chosen {
-        let id = match &survey.members {
+        let id = match &cluster.members {
             Some(list) => member_list::find(list, text)?.map(|listed| listed.id()),
             None => member_list::id_in(text),
         };
-        let id = id.filter(|id| survey.nodes.iter().any(|node| node.id == *id));
+        let id = id.filter(|id| cluster.nodes.iter().any(|node| node.id == *id));
         let unknown = || format!("no member has the name or id {text:?}");
         ids.insert(id.ok_or_else(|| Failure::Stopped(Code::NotFound, unknown()))?);
     }
-    let mut nodes = survey.nodes.clone();
+    let mut nodes = cluster.nodes.clone();
     nodes.retain(|node| chosen.is_empty() || ids.contains(&node.id));
     nodes.sort_by(|one, other| (&one.zone, one.id).cmp(&(&other.zone, other.id)));
     let step = |node: Node| Step {
-        name: survey.name(node.id),
-        label: survey.label(node.id),
+        name: cluster.name(node.id),
+        label: cluster.label(node.id),
         node,
         took: None,
     };
@@ -176,9 +176,9 @@ fn host(node: &Node) -> String {
     host.trim_matches(['[', ']']).to_owned()
 }
 
-/// The node as it is listed now. It may have returned at another address, or with another id.
-fn current<'a>(survey: &'a Survey, old: &Node) -> Option<&'a Node> {
-    let nodes = survey.nodes.iter();
+/// Finds a restarted node in the current node list. It may have come back with another address or another id.
+fn current<'a>(cluster: &'a ClusterState, old: &Node) -> Option<&'a Node> {
+    let nodes = cluster.nodes.iter();
     let same = nodes.filter(|node| node.id == old.id || node.client_url == old.client_url);
     same.max_by_key(|node| node.id)
 }
@@ -229,29 +229,29 @@ impl Restart<'_> {
         &self,
         known_risks: Option<&BTreeSet<String>>,
         settle: Duration,
-    ) -> Result<Survey, Failure> {
+    ) -> Result<ClusterState, Failure> {
         let advice = match known_risks {
             None => "no node was touched",
             Some(_) => "the cluster is worse than before; no further node was touched",
         };
         let title = "checking the cluster".to_owned();
-        // The time to settle may begin at the end of the grace period.
+        // The settle time may start only at the end of the grace period, so the timeout includes both.
         let waiter = Waiter::new(title, self.args.grace + 2 * settle);
         let mut waiter = waiter.on_timeout(Code::AtRisk, advice);
         let mut healthy_since = None;
         let mut last_problem = None;
         loop {
-            let problem = match Survey::take(self.client).await {
-                Ok(survey) => {
+            let problem = match ClusterState::fetch(self.client).await {
+                Ok(cluster) => {
                     let mut problems: Vec<_> =
-                        survey.problems().into_iter().map(|p| p.text).collect();
+                        cluster.problems().into_iter().map(|p| p.text).collect();
                     if let Some(known) = known_risks.filter(|_| problems.is_empty()) {
-                        problems.extend(survey.risks().difference(known).next().cloned());
+                        problems.extend(cluster.risks().difference(known).next().cloned());
                     }
                     if problems.is_empty()
                         && healthy_since.get_or_insert_with(Instant::now).elapsed() >= settle
                     {
-                        return Ok(survey);
+                        return Ok(cluster);
                     }
                     (!problems.is_empty()).then(|| problems.join("; "))
                 }
@@ -270,7 +270,7 @@ impl Restart<'_> {
         }
     }
 
-    /// How long the process of a node has been running. A degraded node does not tell.
+    /// Returns how long the process of a node has been running. Fails for a degraded node, which does not report it.
     async fn uptime(&self, node: &Node) -> Result<Duration, String> {
         let seen = self.client.peers(&node.client_url).await;
         let seen = seen.map_err(|error| format!("it does not answer: {error}"))?;
@@ -293,7 +293,7 @@ impl Restart<'_> {
 
     async fn run_command(&self, step: &Step) -> Result<(), Failure> {
         let node = &step.node;
-        // The names do not begin with HOLDFAST_, because `holdfast start` would take them for its settings.
+        // These variables have no HOLDFAST_ prefix, because `holdfast start` would read them as its settings.
         let mut child = Command::new("sh")
             .arg("-c")
             .arg(&self.args.command)
@@ -303,7 +303,7 @@ impl Restart<'_> {
             .env("NODE_HOST", host(node))
             .env("NODE_CLIENT_URL", &node.client_url)
             .env("NODE_PEER_URL", &node.peer_url)
-            // Standard output is for the result alone.
+            // Send the command's output to standard error, so that standard output holds only the result.
             .stdout(io::stderr())
             .spawn()
             .map_err(|error| Failure::cannot_run(OsStr::new("sh"), &error))?;
@@ -316,7 +316,7 @@ impl Restart<'_> {
         Failure::check_child(status?)
     }
 
-    /// Waits until the node runs in a new process and has caught up. It had the uptime `before` at `begun`.
+    /// Waits until the node runs in a new process and has caught up. `before` is its uptime at the time `begun`.
     async fn until_returned(
         &self,
         step: &Step,
@@ -328,24 +328,24 @@ impl Restart<'_> {
         let mut waiter = waiter.on_timeout(Code::Unfinished, NOTHING_MORE);
         let command_ended = Instant::now();
         loop {
-            let survey = match Survey::take(self.client).await {
-                Ok(survey) => survey,
+            let cluster = match ClusterState::fetch(self.client).await {
+                Ok(cluster) => cluster,
                 Err(error) => {
                     waiter.pause(error.to_string()).await?;
                     continue;
                 }
             };
-            let node = current(&survey, &step.node).unwrap_or(&step.node);
-            // The old process reports at least `before` more than the time that has passed. A new one reports less
-            // than that time.
+            let node = current(&cluster, &step.node).unwrap_or(&step.node);
+            // The old process has an uptime of at least `before` plus the elapsed time. A new process has less than the
+            // elapsed time. The threshold lies between the two.
             let threshold = begun.elapsed() + before / 2;
             let pending = match self.uptime(node).await {
                 Err(reason) => reason.into(),
-                Ok(uptime) if uptime < threshold => match catching_up(&survey, node) {
+                Ok(uptime) if uptime < threshold => match catching_up(&cluster, node) {
                     Some(pending) => pending,
                     None => return Ok(()),
                 },
-                // A command may only ask for a restart, and return before it begins.
+                // The command may only trigger the restart, and exit before the restart begins.
                 Ok(_) if command_ended.elapsed() < self.args.grace => {
                     "its old process still runs".to_owned().into()
                 }
@@ -362,21 +362,21 @@ impl Restart<'_> {
     }
 }
 
-/// What a node that has restarted still lacks.
-fn catching_up(survey: &Survey, node: &Node) -> Option<Pending> {
+/// Returns what a restarted node still waits for, or `None` if it has caught up.
+fn catching_up(cluster: &ClusterState, node: &Node) -> Option<Pending> {
     // A node that has lost its data has two ids, until the new one has taken over all replicas.
-    let has_two_ids = survey
+    let has_two_ids = cluster
         .members
         .iter()
         .flat_map(member_list::of)
-        .find(|listed| listed.member.is_departing() && listed.member.name == survey.name(node.id));
-    if let Some((list, old)) = survey.members.as_ref().zip(has_two_ids) {
+        .find(|listed| listed.member.is_departing() && listed.member.name == cluster.name(node.id));
+    if let Some((list, old)) = cluster.members.as_ref().zip(has_two_ids) {
         return Some(member_list::moving_off(list, old));
     }
-    let mut problems = survey.problems().into_iter();
+    let mut problems = cluster.problems().into_iter();
     let own = problems.find(|problem| problem.node == Some(node.id))?;
     Some(Pending {
         reason: own.text,
-        replicas: Some(survey.catch_up(node.id)),
+        replicas: Some(cluster.catch_up(node.id)),
     })
 }

@@ -1,4 +1,4 @@
-//! slo: the error budgets of keyspaces.
+//! `slo`: prints the error budgets of keyspaces.
 
 use clap::Args;
 use holdfast_client::{Client, ErrorKind, proto::v1::Budget};
@@ -20,7 +20,7 @@ pub struct SloArgs {
     /// Only these keyspaces [default: all that have an objective]
     #[arg(value_name = "KEYSPACE")]
     names: Vec<String>,
-    /// Exit with 6 if a budget is spent
+    /// Exit with code 6 if an error budget is exhausted
     #[arg(long)]
     pub check: bool,
 }
@@ -61,7 +61,7 @@ pub async fn run(client: &Client, args: &SloArgs, screen: &mut Screen) -> Result
     Ok(if is_spent { Code::AtRisk } else { Code::Ok })
 }
 
-/// Fails if a budget is spent. Nodes of a version without budgets have none.
+/// Fails if any error budget is exhausted. Succeeds on older nodes, which do not track budgets.
 pub(super) async fn require_budgets(client: &Client) -> Result<(), Failure> {
     let budgets = match client.budgets().await {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => return Ok(()),

@@ -1,18 +1,18 @@
-//! Builds the command line that starts a new node, for a person to paste into a shell.
+//! Builds the `holdfast start` command line for a new node, which the user pastes into a shell.
 
 use std::{fmt, net::SocketAddr};
 
 use http::Uri;
 
-/// What is known about the new node. A word in capitals stands for each unknown part.
+/// The start command of a new node. Unknown values are printed as upper-case placeholders, such as `ZONE`.
 #[derive(Default)]
 pub struct StartCommand<'a> {
-    /// Client URLs of members.
+    /// The client URLs of existing members, for `--join`.
     pub join: Vec<String>,
     pub name: Option<&'a str>,
     pub zone: Option<&'a str>,
     pub peer_url: Option<&'a str>,
-    /// By default, the port below that of the peer URL.
+    /// Defaults to the peer URL with its port minus 1.
     pub client_url: Option<&'a str>,
 }
 
@@ -59,7 +59,7 @@ pub fn host_and_port(url: &str) -> Option<(String, u16)> {
     Some((uri.host()?.to_owned(), uri.port_u16()?))
 }
 
-/// The text as one word of a POSIX shell.
+/// Quotes the text as one word for a POSIX shell.
 pub fn quote(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {

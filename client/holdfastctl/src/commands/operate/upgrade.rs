@@ -1,4 +1,4 @@
-//! upgrade check: tells whether all nodes can be restarted with another version. It changes nothing.
+//! `upgrade check`: checks whether all nodes can be restarted with another version. It changes nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{
     autopilot::pause_note,
     feature::Features,
-    readiness::{Survey, Topic},
+    readiness::{ClusterState, Topic},
 };
 use crate::{
     commands::naming::some_of,
@@ -28,7 +28,7 @@ pub const EXAMPLES: &str = concat!(
     env!("CARGO_PKG_VERSION")
 );
 
-/// Each check, with its name and the text if it passes.
+/// The readiness checks: the problem category, the check's name, and the text to print if it passes.
 const CHECKS: [(Topic, &str, &str); 4] = [
     (Topic::Nodes, "nodes", "all are up, and none is degraded"),
     (Topic::Replicas, "replicas", "no healthy node is behind"),
@@ -44,7 +44,7 @@ const CHECKS: [(Topic, &str, &str); 4] = [
 pub enum UpgradeCommand {
     /// Check nodes, replicas, quorums and versions; exit with code 6 if there is a problem
     Check {
-        /// Also check the step from the version of each node to this one
+        /// Also check that each node can move from its current version to this one
         #[arg(long, value_parser = Version::parse, value_name = "VERSION")]
         to: Option<Version>,
     },
@@ -66,7 +66,8 @@ impl Version {
         }
     }
 
-    /// Why a node cannot go from this version to `to`. Only neighbouring releases work together.
+    /// Returns why a node cannot move from this version to `to`, if there is a reason. Only adjacent releases are
+    /// compatible.
     fn obstacle(self, to: Self, enabled_features: &[String]) -> Option<String> {
         let (from_release, to_release) = ((self.0, self.1), (to.0, to.1));
         let (older, newer) = (from_release.min(to_release), from_release.max(to_release));
@@ -96,7 +97,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// One line of the result.
+/// One row in the output of `upgrade check`.
 struct Finding {
     check: &'static str,
     /// "ok", "problem" or "note".
@@ -104,7 +105,7 @@ struct Finding {
     text: String,
 }
 
-/// One finding for each problem, or one that says that there is none.
+/// Returns one finding per problem, or a single "ok" finding with the text `passed`.
 fn findings(check: &'static str, problems: Vec<String>, passed: &str) -> Vec<Finding> {
     let finding = |result, text| Finding {
         check,
@@ -134,12 +135,12 @@ pub async fn run(
     if client.server_kind() == ServerKind::Etcd {
         return Err(Failure::usage("upgrade check works only with Holdfast"));
     }
-    let survey = Survey::take(client).await?;
+    let cluster = ClusterState::fetch(client).await?;
     let (features, versions) = tokio::join!(
-        Features::ask(client, &survey.nodes),
-        versions(client, &survey)
+        Features::ask(client, &cluster.nodes),
+        versions(client, &cluster)
     );
-    let (problems, enabled) = (survey.problems(), features.enabled());
+    let (problems, enabled) = (cluster.problems(), features.enabled());
     let mut all = Vec::new();
     for (topic, check, passed) in CHECKS {
         let found = problems.iter().filter(|problem| problem.topic == topic);
@@ -157,12 +158,12 @@ pub async fn run(
     }
     all.push(note(
         "versions",
-        versions_text(&survey, &versions, &features),
+        versions_text(&cluster, &versions, &features),
     ));
     let formats = features.0.values().flatten().map(|list| list.data_format);
     let data_format = formats.max();
     all.push(note("going back", going_back(&enabled, data_format)));
-    let paused_for_ms = survey.members.as_ref().map_or(0, |m| m.paused_for_ms);
+    let paused_for_ms = cluster.members.as_ref().map_or(0, |m| m.paused_for_ms);
     all.extend(pause_note(paused_for_ms).map(|text| note("autopilot", text)));
 
     let is_ready = all.iter().all(|finding| finding.result != "problem");
@@ -190,19 +191,24 @@ pub async fn run(
     Ok(if is_ready { Code::Ok } else { Code::AtRisk })
 }
 
-/// The version of each node that answers.
-async fn versions(client: &Client, survey: &Survey) -> BTreeMap<u64, String> {
-    let asked = survey.nodes.iter().map(async |node| {
+/// Returns the Holdfast version of each node that answers.
+async fn versions(client: &Client, cluster: &ClusterState) -> BTreeMap<u64, String> {
+    let asked = cluster.nodes.iter().map(async |node| {
         let status = client.status(&node.client_url).await.ok()?;
-        // Older nodes give their own version in etcd's field.
+        // Older nodes report their Holdfast version in etcd's `version` field.
         let own = Some(status.holdfast_version).filter(|version| !version.is_empty());
         Some((node.id, own.unwrap_or(status.version)))
     });
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Groups the nodes by program. Two builds of one version differ in the features that they know.
-fn versions_text(survey: &Survey, versions: &BTreeMap<u64, String>, features: &Features) -> String {
+/// Lists the nodes, grouped by version and supported data format. Two builds of one version can differ in their
+/// features.
+fn versions_text(
+    cluster: &ClusterState,
+    versions: &BTreeMap<u64, String>,
+    features: &Features,
+) -> String {
     let mut programs: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (node, version) in versions {
         let program = match features.0.get(node) {
@@ -210,7 +216,7 @@ fn versions_text(survey: &Survey, versions: &BTreeMap<u64, String>, features: &F
             _ => format!("{version} (without features)"),
         };
         let nodes = programs.entry(program).or_default();
-        nodes.push(survey.name(*node));
+        nodes.push(cluster.name(*node));
     }
     let programs = programs.iter();
     let programs = programs.map(|(program, nodes)| format!("{program} on {}", some_of(nodes)));

@@ -1,6 +1,6 @@
 //! Paces a polling loop, ends it at a deadline, and shows its progress on standard error.
 //!
-//! A terminal gets one line with a bar, which is redrawn. Anything else gets a line for each change.
+//! On a terminal, one line with a progress bar is redrawn. Otherwise a new line is printed for each change.
 
 use std::{
     collections::BTreeMap,
@@ -16,9 +16,9 @@ use crate::{
     output,
 };
 
-/// The pause between two polls grows from the first to the second. Each poll makes a node ask all others.
+/// The minimum and maximum pause between two polls. The pause grows, because each poll makes a node query all others.
 const POLL_INTERVAL: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
-/// Plain lines are at least this far apart.
+/// The minimum time between two progress lines when the output is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(1);
 /// An unchanged line is repeated after this time, to show that the command is alive.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
@@ -26,7 +26,7 @@ const BAR_WIDTH: usize = 20;
 
 #[derive(Debug, Args)]
 pub struct WaitArgs {
-    /// Return as soon as the change is on record
+    /// Return as soon as the cluster has recorded the change
     #[arg(long)]
     pub no_wait: bool,
     /// Stop waiting after this time, with exit code 7; the cluster continues
@@ -34,10 +34,10 @@ pub struct WaitArgs {
     pub wait_timeout: Duration,
 }
 
-/// What is left to do.
+/// The work that a command is still waiting for.
 #[derive(Debug, Default)]
 pub struct Pending {
-    /// What the command waits for.
+    /// A description of what the command waits for, for the progress line.
     pub reason: String,
     pub replicas: Option<Replicas>,
 }
@@ -51,29 +51,30 @@ impl From<String> for Pending {
     }
 }
 
-/// Replicas that move or catch up.
+/// The progress of replicas that are being moved or are catching up.
 #[derive(Debug, Default)]
 pub struct Replicas {
-    /// What happens to them, such as "moved".
+    /// The verb for the progress line, such as "moved".
     pub action: &'static str,
-    /// Those that are known to be done. Replicas that have vanished from `left` count as well.
+    /// The number of replicas that are known to be done. The meter also counts replicas that have disappeared from
+    /// `left`.
     pub done: usize,
-    /// The keyspace of each other one, and the entries that its copy lacks, if that is known.
+    /// The unfinished replicas by keyspace, each with its lag in log entries, if known.
     pub left: BTreeMap<String, Option<u64>>,
 }
 
-/// Turns samples of the work into a percentage and a time left.
+/// Estimates the percentage done and the remaining time from samples of the progress.
 #[derive(Default)]
 struct Meter {
     total: usize,
     /// The largest lag that was seen in each keyspace. A copy's progress is measured against it.
     peak_lags: BTreeMap<String, u64>,
-    /// The time and the fraction of the first sample.
+    /// The time of the first sample, and the fraction that was done then.
     first: Option<(Instant, f64)>,
 }
 
 impl Meter {
-    /// The fraction that is done, and a text with the figures.
+    /// Records a sample. Returns the fraction that is done, and a text with the percentage and the remaining time.
     fn read(&mut self, replicas: &Replicas, now: Instant) -> Option<(f64, String)> {
         self.total = self.total.max(replicas.done + replicas.left.len());
         if self.total == 0 {
@@ -87,7 +88,7 @@ impl Meter {
             *peak = lag.max(*peak);
             copied += (*peak - lag) as f64 / (*peak).max(1) as f64;
         }
-        // 100 % would say that the wait is over.
+        // Stay below 100%, which would suggest that the wait is over.
         let fraction = (copied / self.total as f64).min(0.99);
         let (total, action, percent) = (self.total, replicas.action, fraction * 100.0);
         let mut text = format!("{percent:.0}%, {done} of {total} replicas {action}");
@@ -101,7 +102,7 @@ impl Meter {
     }
 }
 
-/// A time without fractions of a second.
+/// Formats a duration in whole seconds, minutes or hours.
 pub fn whole_time(time: Duration) -> String {
     let seconds = time.as_secs_f64().round() as u64;
     match seconds {
@@ -124,9 +125,9 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    /// Waits for a change that the cluster carries out by itself.
+    /// Creates a waiter for a change that the cluster carries out by itself, even if the wait times out.
     pub fn new(title: String, timeout: Duration) -> Self {
-        let advice = "the change stays on record; run the command again to keep waiting";
+        let advice = "the cluster continues with the change; run the command again to keep waiting";
         Self {
             title,
             begun: Instant::now(),

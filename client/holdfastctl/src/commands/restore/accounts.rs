@@ -1,7 +1,7 @@
-//! Brings back the users and roles of a backup, and warns when protected data is left open.
+//! Restores the users and roles of a backup, and warns if data that required authentication no longer does.
 //!
-//! An import only adds, so it is safe to repeat. It runs after the keys are loaded, because the command may have no user
-//! with which it could go on once authentication is on.
+//! An import only adds users and permissions, so it is safe to repeat. It runs after the keys are loaded, because the
+//! command may have no credentials to continue with once authentication is on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,37 +31,37 @@ const ROOT: &str = "root";
 #[derive(Clone, Copy, Debug, ClapArgs)]
 #[group(multiple = false)]
 pub struct UserFlags {
-    /// Also add the users and roles of the backup, and switch authentication on if it was on [default when all
+    /// Also add the users and roles of the backup, and enable authentication if it was enabled [default when all
     /// keyspaces of a Holdfast cluster are restored into a new one]
     #[arg(long)]
     users: bool,
     /// Like --users, but restore no keyspace
     #[arg(long)]
     pub users_only: bool,
-    /// Leave the users and roles of the backup out
+    /// Do not restore the users and roles of the backup
     #[arg(long)]
     pub no_users: bool,
 }
 
-/// What a backup says about access to its data.
+/// The users, roles and authentication state that a backup records.
 pub struct Saved {
-    /// Its users and roles, if it has any.
+    /// The users and roles of the backup, if it has any.
     pub accounts: Option<BackupAccounts>,
-    /// Whether authentication was on. A backup of an older version does not tell.
+    /// Whether authentication was on. `None` for a backup from an older version, which does not record this.
     pub was_protected: Option<bool>,
-    /// The restore covers all keyspaces of a Holdfast cluster.
+    /// Whether the restore covers all keyspaces of a Holdfast cluster.
     pub is_whole: bool,
 }
 
 impl UserFlags {
-    /// Whether the command line asks for the users.
+    /// Returns whether `--users` or `--users-only` was given.
     pub fn are_required(self) -> bool {
         self.users || self.users_only
     }
 }
 
 impl Saved {
-    /// Of a backup that has users and roles.
+    /// Builds the value from the users and roles of a backup.
     pub fn of(accounts: BackupAccounts, is_whole: bool) -> Self {
         let is_empty = accounts.users.is_empty() && accounts.roles.is_empty();
         Self {
@@ -71,7 +71,7 @@ impl Saved {
         }
     }
 
-    /// Of the headers of a backup.
+    /// Reads the users and the authentication state from the keyspace headers of a backup.
     pub fn of_headers(contents: &[Contents], is_whole: bool) -> Self {
         let headers = || contents.iter().map(|it| &it.header);
         match headers().find_map(|header| header.accounts.clone()) {
@@ -84,7 +84,7 @@ impl Saved {
         }
     }
 
-    /// Of a snapshot of etcd. Its permissions go to `keyspace`.
+    /// Converts the users and roles of an etcd snapshot. Their permissions are granted in `keyspace`.
     pub fn of_etcd(etcd: &Accounts, keyspace: &str) -> Self {
         let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
         let users = etcd.users.iter().map(|user| {
@@ -113,7 +113,7 @@ impl Saved {
     }
 }
 
-/// Whether a cluster has authentication on. `None` if it does not tell, as etcd before 3.5.
+/// Returns whether a cluster has authentication on. Returns `None` if that is unknown, as with etcd before 3.5.
 async fn is_protected(client: &Client) -> Option<bool> {
     match client.auth_status().await {
         Ok(status) => Some(status.enabled),
@@ -121,7 +121,7 @@ async fn is_protected(client: &Client) -> Option<bool> {
     }
 }
 
-/// Whether a cluster has authentication on, and users besides `root`.
+/// Returns whether a cluster has authentication on, and users besides `root`.
 pub async fn has_own_users(client: &Client) -> Result<bool, Failure> {
     Ok(is_protected(client).await == Some(true)
         && client.user_list().await?.iter().any(|name| name != ROOT))
@@ -133,12 +133,13 @@ pub async fn warn_if_mirror_opens(source: &Client, destination: &Client, global:
     if is_source_protected && is_protected(destination).await != Some(true) {
         warn(
             "warning: authentication is on in the source and off in the destination, so every client can read and \
-             change the copied keys; `snapshot restore --users-only` takes over the users of a snapshot",
+             change the copied keys; `snapshot restore --users-only` imports the users of a snapshot",
         );
     }
 }
 
-/// The users and roles for a snapshot of all keyspaces. `None` if the node is too old to give them.
+/// Fetches the users and roles for a snapshot of all keyspaces. Returns `None` if the node's version cannot export
+/// them.
 pub async fn for_snapshot(client: &Client) -> Result<Option<BackupAccounts>, Failure> {
     match client.accounts().await {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => {
@@ -151,7 +152,7 @@ pub async fn for_snapshot(client: &Client) -> Result<Option<BackupAccounts>, Fai
     }
 }
 
-/// The users that a restore adds, and what it must say about access.
+/// The users and roles that a restore will add, and its warning about authentication.
 pub struct Import {
     accounts: Option<BackupAccounts>,
     is_alone: bool,
@@ -160,7 +161,7 @@ pub struct Import {
 }
 
 impl Import {
-    /// Decides before anything changes.
+    /// Decides which users and roles to import. Changes nothing.
     pub async fn plan(client: &Client, saved: Saved, flags: UserFlags) -> Result<Self, Failure> {
         if flags.are_required() && saved.accounts.is_none() {
             return Err(Failure::usage(
@@ -170,7 +171,7 @@ impl Import {
         let is_open = is_protected(client).await != Some(true);
         let mut accounts = saved.accounts.filter(|_| !flags.no_users);
         if accounts.is_some() && !flags.are_required() {
-            // A living cluster must not get back a user or a right that was taken away since the backup.
+            // A cluster in use must not get back a user or a permission that was removed since the backup.
             if !saved.is_whole {
                 accounts = None;
             } else if has_own_users(client).await? {
@@ -204,7 +205,7 @@ impl Import {
         })
     }
 
-    /// Ends a restore whose keyspaces were loaded with the result `loaded`.
+    /// Imports the users and roles if the keyspaces were loaded successfully. `loaded` is the exit code of that load.
     pub async fn finish(
         self,
         client: &Client,
@@ -228,7 +229,7 @@ impl Import {
         } else {
             ""
         };
-        let line = format!("{users} users and {roles} roles were taken over{state}");
+        let line = format!("{users} users and {roles} roles were imported{state}");
         if !self.is_alone {
             warn(line);
         } else if screen.format == Format::Json {
@@ -241,21 +242,22 @@ impl Import {
     }
 }
 
-/// The access of a role, by keyspace, first key and end of the range.
+/// The permissions of a role: the access type for each keyspace, start key and range end.
 type Rights = BTreeMap<(String, Bytes, Bytes), Type>;
 
-/// Joins the permissions for equal ranges. etcd can hold several and allows what any of them allows, but a grant
-/// replaces the permission for its range.
+/// Merges the permissions that cover the same range. etcd can store several of them and allows what any of them allows,
+/// but a grant replaces the permission for its range.
 fn rights<'a>(permissions: impl IntoIterator<Item = &'a KeyspacePermission>) -> Rights {
     let mut rights = Rights::new();
     for KeyspacePermission { keyspace, perm } in permissions {
         let Some(perm) = perm else { continue };
         let (mut key, end) = (perm.key.clone(), perm.range_end.clone());
-        // Older versions of etcd began the range of all keys in this way.
+        // Older versions of etcd stored the range of all keys with an empty start key.
         if key.is_empty() && !end.is_empty() {
             key = Bytes::from_static(b"\0");
         }
-        // They also stored permissions that allow nothing, which a grant refuses.
+        // Older versions of etcd also stored permissions for empty ranges. Skip these, because a grant would refuse
+        // them.
         let has_keys = !key.is_empty() && (end.is_empty() || end == "\0" || end > key);
         let (true, Ok(access)) = (has_keys, Type::try_from(perm.perm_type)) else {
             continue;
@@ -268,7 +270,7 @@ fn rights<'a>(permissions: impl IntoIterator<Item = &'a KeyspacePermission>) -> 
     rights
 }
 
-/// Adds the accounts. A user who exists keeps its password, and a role keeps its permissions.
+/// Adds the users and roles to the cluster. An existing user keeps its password, and an existing role its permissions.
 async fn import(client: &Client, accounts: &BackupAccounts) -> Result<(), Failure> {
     let users = BTreeSet::from_iter(client.user_list().await?);
     let mut roles = BTreeSet::from_iter(client.role_list().await?);
@@ -307,7 +309,7 @@ async fn import(client: &Client, accounts: &BackupAccounts) -> Result<(), Failur
             let password = Password::Hash(&user.password_hash);
             client.user_add(name, password).await?;
         }
-        // A role that does not exist allows nothing. Only `root` needs no record.
+        // Skip roles that do not exist, because they allow nothing. Only the role `root` works without being created.
         let granted = user.roles.iter();
         for role in granted.filter(|role| *role == ROOT || roles.contains(*role)) {
             client.user_grant_role(name, role).await?;

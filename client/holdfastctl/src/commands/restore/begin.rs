@@ -1,4 +1,5 @@
-//! The request that begins a restore, also on older nodes, and the advice when a keyspace has lost its quorum.
+//! Sends the request that begins a restore, with a fallback for older nodes. Explains what to do if the keyspace has
+//! lost its quorum.
 
 use holdfast_client::{
     Client, Error, ErrorKind,
@@ -7,7 +8,7 @@ use holdfast_client::{
 
 use crate::exit::{Code, Failure};
 
-/// Sends the request. An older node gets only its first part, and so stages nothing.
+/// Sends the restore request. For an older node, falls back to `BeginRestore`, which loads without a staging keyspace.
 pub async fn send(client: &Client, request: RestoreRequest) -> Result<RestoreResponse, Error> {
     let begin = request.begin.clone().unwrap_or_default();
     let is_switch = request.staged_group_id != 0;
@@ -23,7 +24,7 @@ pub async fn send(client: &Client, request: RestoreRequest) -> Result<RestoreRes
     }
 }
 
-/// Adds the way out to a refusal, if its cause is that most voters of the keyspace are down.
+/// Adds recovery instructions to an error if the keyspace has lost its quorum.
 pub async fn explain(client: &Client, name: &str, error: Error) -> Failure {
     if !error.is_retryable() {
         return error.into();
@@ -43,12 +44,13 @@ pub async fn explain(client: &Client, name: &str, error: Error) -> Failure {
     Failure::Stopped(Code::Unreachable, without_quorum(name, &names))
 }
 
-/// The old group could still serve behind a partition. Only an operator can say that its nodes are gone.
+/// Returns the instructions for a keyspace without a quorum. The restore cannot replace it automatically, because its
+/// old Raft group could still serve behind a partition. Only an operator can confirm that its nodes are gone.
 fn without_quorum(name: &str, down: &[&str]) -> String {
     let remove = |node| format!("\n  holdfastctl node remove {node} --force");
     format!(
         "keyspace {name:?} has no quorum, because these of its voters are down: {}. Nothing was changed. Start them \
-         if they still have their data. If they are lost for good, give the keyspace up:\n  \
+         if they still have their data. If they are lost permanently, drop the keyspace:\n  \
          holdfastctl keyspace drop {name} --confirm {name} --force{}\n\
          Then run this restore again, with --default-settings if a zone of the keyspace is gone. To keep the writes \
          that are newer than the backup, use `holdfast recover` instead",

@@ -1,4 +1,4 @@
-//! Finds the users and the settings that belong to a restore from an archive.
+//! Finds the catalog for a restore from an archive. A catalog holds the users and the keyspace settings of one cluster.
 
 use std::collections::BTreeSet;
 
@@ -23,33 +23,36 @@ use crate::{
     output::Screen,
 };
 
-/// What tells whose catalog a restore needs.
+/// The criteria that select which cluster's catalog (users and keyspace settings) a restore uses.
 pub struct Search<'a> {
-    /// The clusters of the histories that are restored.
+    /// The clusters that wrote the backups which are being restored.
     pub restored: BTreeSet<&'a str>,
-    /// `--history`.
+    /// The first value of `--history`.
     pub history: Option<&'a str>,
-    /// The cluster that is restored into.
+    /// The id of the destination cluster in the archive.
     pub own_cluster: Option<&'a str>,
-    /// From where its keyspaces were restored, if the command may continue a restore that has not brought all users yet.
+    /// The backups from which the destination's keyspaces were restored. Empty unless the command may continue an
+    /// earlier restore that has not imported all users.
     pub origins: &'a [String],
-    /// It has authentication on and users of its own. Then the command asks before it uses the origins.
+    /// Whether the destination has authentication on and its own users. If so, its own catalog stays a candidate beside
+    /// those of `origins`, and the user must choose with `--history`.
     pub is_living: bool,
-    /// The time that is restored.
+    /// The point in time to restore, in milliseconds since 1970.
     pub time_ms: u64,
 }
 
-/// The catalog of a restore.
+/// The catalog (users and keyspace settings) that was selected for a restore.
 pub struct Found {
     catalog: Catalog,
-    /// The restore covers all keyspaces.
+    /// Whether the restore covers all keyspaces.
     is_whole: bool,
-    /// The keyspaces to restore of which the archive has only the settings.
+    /// The keyspaces to restore for which the archive has settings but no data.
     unwritten: Vec<String>,
 }
 
 impl Search<'_> {
-    /// `None` if the cluster had written no catalog by then, or if it is unreadable and the restore needs no users.
+    /// Finds the catalog for the restore. Returns `None` if none existed at the restored time, or if it is unreadable
+    /// and the restore needs no users.
     pub async fn find(
         &self,
         archive: &Archive,
@@ -67,7 +70,7 @@ impl Search<'_> {
             }
             Err(error @ Error::Object { .. }) => {
                 warn(format_args!(
-                    "warning: {error}; the settings of the base are used"
+                    "warning: {error}; the settings of the base snapshot are used"
                 ));
                 return Ok(None);
             }
@@ -88,7 +91,7 @@ impl Search<'_> {
         }))
     }
 
-    /// The one catalog that can be meant, with its cluster.
+    /// Reads the only matching catalog and returns it with its cluster id. Fails if several clusters match.
     async fn read(&self, archive: &Archive) -> Result<Option<(String, Catalog)>, Error> {
         let mut found = Vec::new();
         for cluster in self.clusters(archive.clusters_with_catalogs().await?) {
@@ -109,7 +112,7 @@ impl Search<'_> {
         Ok(found.pop())
     }
 
-    /// Those of `all` that can be meant.
+    /// Returns the clusters in `all` whose catalog matches the search.
     fn clusters(&self, mut all: Vec<String>) -> Vec<String> {
         let is_other = |cluster: &str| Some(cluster) != self.own_cluster;
         let is_origin =
@@ -118,7 +121,8 @@ impl Search<'_> {
         if let Some(cluster) = self.history.map(cluster_of).or(other) {
             all.retain(|it| it == cluster);
         } else if all.iter().any(|it| is_origin(it)) {
-            // An earlier restore has brought the keys, which now have their own histories. It may have left the users out.
+            // An earlier restore loaded the keys, so they now have backups of this cluster too. It may have skipped the
+            // users.
             all.retain(|it| is_origin(it) || self.is_living && !is_other(it));
         } else if !self.restored.is_empty() {
             all.retain(|it| !is_other(it));
@@ -131,7 +135,7 @@ fn is_initial(name: &str, settings: &KeyspaceSettings) -> bool {
     name == DEFAULT_KEYSPACE && *settings == KeyspaceSettings::default()
 }
 
-/// Whether it is that of a new cluster.
+/// Returns whether a catalog is that of a new cluster: no users, and only the default keyspace with default settings.
 fn is_unused(catalog: &Catalog) -> bool {
     let mut keyspaces = catalog.keyspaces.iter();
     catalog.accounts == Default::default() && keyspaces.all(|(name, it)| is_initial(name, it))
@@ -184,7 +188,7 @@ pub async fn restore(
 
 /// Creates a keyspace without keys, unless it exists and has data or settings.
 ///
-/// It is restored, not created, because a restore also works where a new keyspace would be refused.
+/// This uses the restore API, because a restore also works where creating a keyspace would be refused.
 async fn add_unwritten(
     client: &Client,
     name: &str,

@@ -1,4 +1,4 @@
-//! Chooses the history of each keyspace of a restore, with the help of what the cluster knows about itself.
+//! Chooses the backup history from which each keyspace is restored, using the state of the destination cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,16 +13,17 @@ use holdfast_client::{Client, ErrorKind};
 
 use crate::exit::{Failure, warn};
 
-/// Longest wait for the leaders to name their histories. A restore must also work while nodes hang.
+/// The longest wait for the leaders to report their backup histories. A restore must also work while nodes hang.
 const ACTIVITY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The cluster that is restored into.
+/// The backup state of the destination cluster of a restore.
 pub struct Own {
-    /// How its histories are named. An older node cannot tell.
+    /// The cluster's id in the archive, which is the prefix of its history ids. `None` if the node is too old to report
+    /// it.
     pub cluster: Option<String>,
-    /// From where its keyspaces were restored. Each text names a history or a snapshot.
+    /// The source from which each keyspace was restored. Each text names a backup history or a snapshot.
     pub origins: Vec<String>,
-    /// The history that each keyspace writes, if its leader has said so.
+    /// The id of the backup history that each keyspace is writing, if its leader reported one.
     histories: BTreeMap<String, String>,
 }
 
@@ -55,7 +56,8 @@ impl Own {
         }
     }
 
-    /// A recent deletion is in the history that the keyspace writes now, also if that began after `at`.
+    /// Chooses the backup history for `--undelete`. The default is the one that the keyspace writes now, even if it
+    /// began after `at`, because that history contains recent deletions.
     pub async fn choose_for_undelete(
         &self,
         archive: &Archive,
@@ -70,7 +72,8 @@ impl Own {
         archive.choose(wanted).await
     }
 
-    /// `ids` are those of `--history`. With `is_all`, the keyspaces that have none of them use the cluster of the first.
+    /// Chooses a backup history for each keyspace. `ids` are the values of `--history`. With `is_all`, a keyspace that
+    /// matches none of them uses a history of the same cluster as the first id.
     pub async fn choose<'a>(
         &self,
         archive: &Archive,
@@ -98,7 +101,7 @@ impl Own {
         let is_used = |id: &str| chosen.iter().any(|(_, it)| it.id() == id);
         if let Some(id) = ids.iter().find(|id| id.contains('-') && !is_used(id)) {
             return Err(Error::Missing(format!(
-                "no keyspace has that state in history {id}; `holdfastctl restore --list` shows what there is"
+                "no keyspace has that state in history {id}; `holdfastctl restore --list` shows the available backups"
             )));
         }
         self.check_one_cluster(chosen.iter().map(|(_, it)| it.cluster()).collect())?;

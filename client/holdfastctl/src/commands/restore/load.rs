@@ -1,10 +1,11 @@
-//! Sends a checked backup to the cluster. `snapshot restore` and `restore` share this.
+//! Loads a verified backup into the cluster, for `snapshot restore` and `restore`.
 //!
 //! ```text
 //!   check the backup ─▶ ask whether every keyspace would be accepted ─▶ for each: begin ─▶ load … ─▶ finish
 //! ```
 //!
-//! A keyspace that has data is replaced in two more steps. The backup is loaded beside it, and then the cluster switches.
+//! Replacing a keyspace that has data takes two more steps. The backup is loaded into a staging keyspace, and then the
+//! cluster switches to it.
 
 use std::{collections::HashMap, io, time::Duration};
 
@@ -33,20 +34,20 @@ use crate::{
     output::{Format, Screen},
 };
 
-/// Requests in flight. A few keep the log busy; more would only delay other keyspaces.
+/// The maximum number of load requests in flight. A few keep the log busy; more would only delay other keyspaces.
 const LOADS_RUNNING_MAX: usize = 4;
-/// The time for one request with its retries. It outlasts an election.
+/// The timeout of one request with its retries. It is long enough to outlast a leader election.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, ClapArgs)]
 pub struct Options {
-    /// Restore under this name, beside the present keyspace
+    /// Restore under this name, and keep the existing keyspace
     #[arg(long = "as", value_name = "NAME")]
     pub name: Option<String>,
-    /// Replace the present data of the keyspace, once the backup is loaded
+    /// Replace the existing data of the keyspace, once the backup is loaded
     #[arg(long)]
     pub replace: bool,
-    /// Let holders renew the restored leases [default: keep-alives fail, and the leases run out]
+    /// Let clients renew the restored leases [default: keep-alives fail, and the leases expire]
     #[arg(long)]
     keep_leases: bool,
     /// Continue N revisions above the backup [default: above every revision that a client can have seen]
@@ -57,44 +58,44 @@ pub struct Options {
     pub default_settings: bool,
 }
 
-/// What is restored from one source.
+/// The keyspaces to restore from one snapshot file or backup history.
 pub struct Plan {
     source: Source,
-    /// By their names in the source: the name in the cluster, and the contents.
+    /// The destination name and the contents of each keyspace, by its name in the backup.
     keyspaces: HashMap<String, (String, Contents)>,
-    /// Only for a state of an archive.
+    /// Set only if the source is a backup archive, not a snapshot file.
     pub archived: Option<Archived>,
-    /// They replace the settings in the source, which can be older.
+    /// Keyspace settings from the archive's catalog. They override those in the source, which can be older.
     pub settings: Option<KeyspaceSettings>,
 }
 
-/// What an archive tells about a restore besides its state.
+/// Extra information for a restore from a backup archive.
 pub struct Archived {
-    /// Names the history and the point. It is the same when the command is run again.
+    /// Describes the backup history and the restored point. The text is the same when the command is run again.
     pub origin: String,
     /// The highest revision that the restored keyspace is known to have had, and its time.
     pub seen: (i64, u64),
-    /// The state is the newest of the cluster's own history.
+    /// Whether the restore loads the newest backup that the destination cluster itself has written.
     pub is_own_newest: bool,
-    /// It is a part of `--all`.
+    /// Whether `--all` was given.
     pub is_of_all: bool,
 }
 
 impl Plan {
-    /// The names that its keyspaces get.
+    /// Returns the names that the restored keyspaces get in the cluster.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.keyspaces.values().map(|(name, _)| name.as_str())
     }
 }
 
-/// Reads and checks a whole source.
+/// Reads and verifies a whole backup, and returns a summary of each keyspace in it.
 pub async fn check(source: &Source) -> Result<Vec<Contents>, Error> {
     let mut progress = Progress::default();
     let show = |keys| progress.show(|| format!("checked {keys} keys"));
     source.check(show).await
 }
 
-/// Reads and checks a state of an archive. It warns of each object that it had to do without.
+/// Reads and verifies the backup of a history at the point `at`. Warns about each unreadable object that was skipped.
 pub async fn check_point(history: &History, at: At) -> Result<(Source, Vec<Contents>), Error> {
     let mut progress = Progress::default();
     let show = |keys| progress.show(|| format!("checked {keys} keys"));
@@ -115,7 +116,7 @@ pub fn plan(
     options: &Options,
 ) -> Result<Plan, Failure> {
     let names: Vec<String> = contents.iter().map(|it| it.header.name.clone()).collect();
-    // etcd has no keyspaces, so `chosen` can only mean where its keys go.
+    // An etcd snapshot has no keyspaces, so `chosen` can only name the destination of its keys.
     if let Some(chosen) = chosen.filter(|_| !source.is_of_etcd()) {
         contents.retain(|it| it.header.name == chosen);
     }
@@ -167,7 +168,8 @@ impl Plan {
         }
     }
 
-    /// Asks whether a keyspace would be accepted. Returns false if an interrupted run has restored it already.
+    /// Checks that the cluster would accept the restore of a keyspace. Returns false if an interrupted run has restored
+    /// it already.
     async fn is_needed(
         &self,
         client: &Client,
@@ -192,7 +194,8 @@ impl Plan {
         let exists = matches!(error.kind(), ErrorKind::Refused { code, .. } if *code == tonic::Code::AlreadyExists);
         if is_one_of_many && exists {
             let from = client.describe_keyspace(name).await?.0.restored_from;
-            // A restored keyspace begins its own history, which the next run finds.
+            // A restored keyspace starts a new backup history, so a repeated command may select that instead of the
+            // original one.
             if from == origin || !from.is_empty() && archived.is_some_and(|it| it.is_own_newest) {
                 exit::warn(format_args!(
                     "{name:?} is left as it is: it was already restored from {from}; --replace restores it again"
@@ -320,9 +323,10 @@ async fn restore(
 
 /// Loads one keyspace.
 struct Loader<'a> {
-    /// For the keyspace that takes the records.
+    /// A client for the keyspace that receives the records, which can be a staging keyspace.
     client: Client,
-    /// The request that began the restore, if that keyspace is only staged.
+    /// The request that began the restore. Set if the records go to a staging keyspace, which must be switched to at
+    /// the end.
     switch: Option<RestoreRequest>,
     name: &'a str,
     contents: &'a Contents,
@@ -339,11 +343,11 @@ struct Loader<'a> {
 impl Loader<'_> {
     async fn add(&mut self, records: BackupRecords) -> Result<(), Failure> {
         for lease in records.leases {
-            self.make_room(&lease).await?;
+            self.reserve(&lease).await?;
             self.chunk.leases.push(lease);
         }
         for kv in records.keys {
-            self.make_room(&kv).await?;
+            self.reserve(&kv).await?;
             self.chunk.keys.push(kv);
             self.keys += 1;
         }
@@ -354,8 +358,8 @@ impl Loader<'_> {
         Ok(())
     }
 
-    async fn make_room(&mut self, record: &impl Message) -> Result<(), Failure> {
-        // The field number and the length come before a record.
+    async fn reserve(&mut self, record: &impl Message) -> Result<(), Failure> {
+        // Allow 5 bytes for the protobuf tag and length of the record.
         let bytes = record.encoded_len() + 5;
         let bytes_max = CHUNK_BYTES.min(self.begun.load_bytes_max as usize);
         if self.chunk_bytes > 0 && self.chunk_bytes + bytes > bytes_max {
@@ -375,13 +379,13 @@ impl Loader<'_> {
             finish,
         };
         let client = self.client.clone();
-        // As a task, the request makes progress while the backup is read.
+        // Spawn a task, so that the request makes progress while the backup is read.
         let task = tokio::spawn(async move { client.load(request).await });
         let done = async { Ok(task.await.map_err(io::Error::other)??) };
         self.running.push(Box::pin(done));
     }
 
-    /// Waits until at most so many requests are in flight.
+    /// Waits until at most `running_max` requests are in flight.
     async fn wait_for(&mut self, running_max: usize) -> Result<(), Failure> {
         while self.running.len() > running_max {
             self.running.next().await.transpose()?;

@@ -6,7 +6,7 @@ use crate::exit;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// The time of the last report.
+/// Limits the rate of progress lines. Holds the time of the last line.
 pub struct Progress(Instant);
 
 impl Default for Progress {
@@ -16,7 +16,7 @@ impl Default for Progress {
 }
 
 impl Progress {
-    /// Prints the line if it is time for one.
+    /// Prints the line if `INTERVAL` has passed since the last one.
     pub fn show(&mut self, line: impl FnOnce() -> String) {
         if self.0.elapsed() >= INTERVAL {
             self.0 = Instant::now();

@@ -1,10 +1,10 @@
-//! `restore --undelete`: puts back the keys that one revision deleted, and keeps all later writes.
+//! `restore --undelete`: restores the keys that one revision deleted, and keeps all later writes.
 //!
 //! ```text
 //!   changes after --at ─▶ the deletion, at revision D ─▶ the keys at D - 1 ─▶ put each one that is still missing
 //! ```
 //!
-//! Each put is conditional, so the command is safe beside other writers, and safe to repeat.
+//! Each put requires that the key is missing, so the command is safe with concurrent writers, and safe to repeat.
 
 use std::{
     collections::HashMap,
@@ -28,7 +28,7 @@ use crate::{
     output::{Format, Screen},
 };
 
-/// The longest wait for the archive to reach the present revision. It is normally a second behind.
+/// The longest wait for the archive to reach the current revision. The archive is normally one second behind.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Keys in one transaction. Servers accept 128 operations by default.
@@ -97,7 +97,8 @@ pub async fn run(
     writer.report(&deletion, screen).map(|()| Code::Ok)
 }
 
-/// A deletion that has just happened must not be mistaken for an earlier one.
+/// Waits until the archive has reached `revision`. Otherwise a recent deletion could be missed, and an earlier one
+/// undone.
 async fn until_archived(history: &History, revision: i64) -> Result<(), Error> {
     let deadline = Instant::now() + CATCH_UP_MAX;
     loop {
@@ -120,7 +121,7 @@ struct Writer<'a> {
     /// Whether each lease still exists.
     live_leases: HashMap<i64, bool>,
     written: u64,
-    /// Keys that are left out, because their lease has ended.
+    /// The number of keys that were skipped because their lease has ended.
     expired: u64,
 }
 
@@ -152,7 +153,8 @@ impl Writer<'_> {
         Ok(is_live)
     }
 
-    /// Writes the keys together. If one of them exists, or the server's limits are lower, it writes them one by one.
+    /// Writes the missing keys in one transaction. Falls back to one transaction per key if a key exists, or if the
+    /// batch exceeds the server's limits.
     async fn write(&mut self, batch: &[KeyValue]) -> Result<(), Failure> {
         if batch.len() > 1 {
             match self.write_if_all_missing(batch).await {

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use crate::commands::naming;
 
-/// A node that hangs delays `status` by no more than this.
+/// The longest time by which a hanging node can delay `status`.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Different problems that are shown. The JSON has all.
+/// The maximum number of distinct backup problems that are printed. The JSON output has all.
 const PROBLEMS_SHOWN: usize = 10;
 
 /// The keyspaces that have data and a leader, each with its backup if the leader makes one.
@@ -31,7 +31,8 @@ fn problem(state: &BackupState) -> Option<&str> {
 }
 
 impl Backups {
-    /// etcd is not asked. Older nodes have nothing to report, so errors are left out.
+    /// Fetches the backup state, unless the server is etcd. Errors are ignored, because older nodes do not support the
+    /// request.
     pub async fn ask(client: &Client, is_holdfast: bool) -> Self {
         if !is_holdfast {
             return Self::default();
@@ -55,7 +56,7 @@ impl Backups {
         self.0.iter().filter_map(|(_, state)| state.as_ref())
     }
 
-    /// Whether a leader reports a problem. A backup that has only just begun is none.
+    /// Returns whether a leader reports a backup problem. A backup that has only just started does not count as one.
     pub fn has_problem(&self) -> bool {
         self.states().any(|state| problem(state).is_some())
     }

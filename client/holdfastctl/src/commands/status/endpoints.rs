@@ -1,4 +1,4 @@
-//! How far each node is in the log of the keyspace, as `etcdctl endpoint status` shows it.
+//! Prints the Raft state of the keyspace on each node, like `etcdctl endpoint status`.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::{
     output::{self, Screen, id},
 };
 
-/// A row for each node.
+/// Prints one row per node.
 pub(super) fn show(
     rows: &BTreeMap<u64, Row>,
     hash: bool,
@@ -30,7 +30,7 @@ pub(super) fn show(
     screen.rows(&head, rows)
 }
 
-/// The version of the program. Holdfast's field `version` names the etcd API that it serves.
+/// Returns the server's own version. In Holdfast, the field `version` holds the version of the etcd API that it serves.
 fn version(status: &StatusResponse) -> &str {
     if status.holdfast_version.is_empty() {
         &status.version
@@ -86,7 +86,7 @@ fn cells(row: &Row, hash: bool) -> Vec<String> {
     cells
 }
 
-/// The same for programs, with all that was said.
+/// Returns the state of one node as JSON, with all fields.
 pub(super) fn json(row: &Row) -> Value {
     let mut json = json!({ "endpoint": row.endpoint, "zone": row.zone });
     match &row.status {

@@ -1,7 +1,7 @@
-//! Zones, their nodes, what is led there, how far apart they are, and what is at risk.
+//! Prints the cluster overview: zones, nodes, leaders, round-trip times and keyspaces at risk.
 //!
-//! It stays short however many keyspaces there are: those that are in the same trouble share a line, and a few of them
-//! are named. `keyspace list` has them all.
+//! The output stays short with many keyspaces. Keyspaces with the same risk share a line, which names only a few of
+//! them. `keyspace list` shows all.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::{
     output::{self, Screen, id},
 };
 
-/// Reasons for which keyspaces are at risk that are shown; the list of keyspaces has all.
+/// The maximum number of distinct risks that are printed. `keyspace list` shows all.
 const RISKS_SHOWN: usize = 10;
 
 const NODES: [&str; 8] = [
@@ -51,7 +51,7 @@ pub(super) fn show(
     show_risks(&placement.keyspaces, screen)
 }
 
-/// The state of a node in a word or two, as the node that was asked sees it.
+/// Formats the health of a node, as seen by the node that answered the placement request.
 fn state(node: &PlacedNode, keyspaces: &[PlacedKeyspace]) -> String {
     let is_unreplicated = |keyspace: &PlacedKeyspace| {
         keyspace.voters.contains(&node.id)
@@ -93,7 +93,8 @@ fn node_cells(node: &PlacedNode, row: Option<&Row>, keyspaces: &[PlacedKeyspace]
     ]
 }
 
-/// What a node says against others or itself, or why it says nothing.
+/// Returns a row with the problems that a node reports about itself and its peers, or with the error if it does not
+/// answer.
 fn complaint(node: u64, row: &Row) -> Option<[String; 2]> {
     let mut words = vec![peers::complaints(&row.seen)];
     match &row.status {
@@ -107,7 +108,7 @@ fn complaint(node: u64, row: &Row) -> Option<[String; 2]> {
     (!words.is_empty()).then(|| [id(node), words.join("; ")])
 }
 
-/// For each zone the ways to all that were measured.
+/// Returns one row per zone, with its measured round-trip times to all zones.
 fn distances(placement: &OverviewResponse) -> Vec<[String; 2]> {
     let mut ways: BTreeMap<&str, Vec<(&str, u64)>> = BTreeMap::new();
     for way in &placement.distances {
@@ -130,18 +131,18 @@ fn distances(placement: &OverviewResponse) -> Vec<[String; 2]> {
     rows.collect()
 }
 
-/// Keyspaces that are in the same trouble, the trouble that most are in first.
-fn troubles(keyspaces: &[PlacedKeyspace]) -> Vec<(&str, Vec<String>)> {
-    let mut troubles: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+/// Groups the keyspaces by risk. The risk that affects the most keyspaces comes first.
+fn by_risk(keyspaces: &[PlacedKeyspace]) -> Vec<(&str, Vec<String>)> {
+    let mut by_risk: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for keyspace in keyspaces {
         for risk in &keyspace.risks {
             let named = naming::with_owner(&keyspace.name, &keyspace.owner);
-            troubles.entry(risk).or_default().push(named);
+            by_risk.entry(risk).or_default().push(named);
         }
     }
-    let mut troubles: Vec<_> = troubles.into_iter().collect();
-    troubles.sort_by_key(|(_, keyspaces)| std::cmp::Reverse(keyspaces.len()));
-    troubles
+    let mut by_risk: Vec<_> = by_risk.into_iter().collect();
+    by_risk.sort_by_key(|(_, keyspaces)| std::cmp::Reverse(keyspaces.len()));
+    by_risk
 }
 
 fn show_risks(keyspaces: &[PlacedKeyspace], screen: &mut Screen) -> Result<(), Failure> {
@@ -154,12 +155,12 @@ fn show_risks(keyspaces: &[PlacedKeyspace], screen: &mut Screen) -> Result<(), F
         return Ok(());
     }
     screen.line(format!("{at_risk} of {all} keyspaces at risk:"))?;
-    let troubles = troubles(keyspaces);
-    let shown = troubles.iter().take(RISKS_SHOWN);
+    let by_risk = by_risk(keyspaces);
+    let shown = by_risk.iter().take(RISKS_SHOWN);
     let rows = shown.map(|(why, names)| [naming::some_of(names), (*why).to_owned()]);
     screen.rows(&["at risk", "why"], rows)?;
-    if troubles.len() > RISKS_SHOWN {
-        let more = troubles.len() - RISKS_SHOWN;
+    if by_risk.len() > RISKS_SHOWN {
+        let more = by_risk.len() - RISKS_SHOWN;
         screen.line(format!(
             "and for {more} more reasons: see `holdfastctl keyspace list --at-risk`"
         ))?;
@@ -167,7 +168,7 @@ fn show_risks(keyspaces: &[PlacedKeyspace], screen: &mut Screen) -> Result<(), F
     Ok(())
 }
 
-/// The same for programs, with all that was said.
+/// Returns the placement overview as JSON, with all fields.
 pub(super) fn json(placement: &OverviewResponse) -> Value {
     let nodes = placement.nodes.iter().map(|node| {
         json!({
@@ -198,7 +199,6 @@ pub(super) fn json(placement: &OverviewResponse) -> Value {
     })
 }
 
-/// One keyspace for programs.
 fn keyspace_json(keyspace: &PlacedKeyspace) -> Value {
     json!({
         "name": keyspace.name,

@@ -1,6 +1,6 @@
-//! Puts a change of the members on record, and waits until the cluster has carried it out.
+//! Requests a membership change, and waits until the cluster has carried it out.
 //!
-//! A name is resolved once. After that only the id counts, because a successor may take the name.
+//! A node name is resolved to an id once, at the start, because a replacement node may take over the name.
 
 use holdfast_client::{
     Client,
@@ -26,7 +26,7 @@ use crate::{
 
 /// The state of a node when a command ends.
 pub struct Outcome {
-    /// `None` for a node that was removed earlier, and of which only the name is known.
+    /// The member id. `None` if the node was removed earlier and only its name is known.
     id: Option<u64>,
     name: String,
     state: &'static str,
@@ -64,7 +64,7 @@ impl Outcome {
     }
 }
 
-/// Polls the members until nothing is pending, and returns the last list.
+/// Polls the member list until `pending` returns `None`, and returns the last list.
 async fn until(
     client: &Client,
     mut waiter: Waiter,
@@ -97,7 +97,7 @@ fn existing<'a>(list: &'a ListMembersResponse, text: &str) -> Result<Listed<'a>,
     member_list::find(list, text)?.ok_or_else(|| no_such_node(list, text))
 }
 
-/// The client URLs of the members that are up and will stay.
+/// Returns the client URLs for `--join`: those of the members that are up and not leaving, except the member `except`.
 fn join_urls(list: &ListMembersResponse, except: u64) -> Vec<String> {
     let up = member_list::of(list)
         .filter(|m| m.status.is_up && !m.member.is_departing() && m.id() != except);
@@ -105,7 +105,7 @@ fn join_urls(list: &ListMembersResponse, except: u64) -> Vec<String> {
     urls.collect()
 }
 
-/// Prints a start command at once, because the wait that follows needs it to be run.
+/// Prints and flushes the command that starts a node. The user must run it before the following wait can end.
 fn show_start(intro: &str, command: &str, screen: &mut Screen) -> Result<(), Failure> {
     if screen.format == Format::Json {
         warn(format_args!("{intro}\n  {command}"));
@@ -136,13 +136,14 @@ pub async fn add(
         let intro = format!("Start {label} on its machine:");
         show_start(&intro, start_command.insert(command.to_string()), screen)?;
     }
-    let pending = |list: &ListMembersResponse| match member_list::newest(list, member.first_id) {
+    let pending = |list: &ListMembersResponse| match member_list::by_first_id(list, member.first_id)
+    {
         None => Some("the member is not listed".to_owned().into()),
         Some(_) if args.wait.no_wait => None,
         Some(new) => member_list::joining(list, new),
     };
     let list = until(client, waiter("adding", &label, &args.wait), pending).await?;
-    let new = member_list::newest(&list, member.first_id);
+    let new = member_list::by_first_id(&list, member.first_id);
     let new = new.expect("the wait ends only with a list that has the member");
     Ok(Outcome {
         start_command,
@@ -187,7 +188,7 @@ pub async fn cancel_drain(
     let list = until(client, waiter, |list| {
         let now = member_list::by_id(list, node.id())?;
         if [MemberState::Draining, MemberState::Leaving].contains(&now.member.state()) {
-            Some("the change has not arrived yet".to_owned().into())
+            Some("the change is not visible yet".to_owned().into())
         } else if now.status.is_up {
             member_list::joining(list, now)
         } else {
@@ -228,22 +229,23 @@ async fn remove_member(
     Ok(Outcome::new(node, "removed"))
 }
 
-/// Tells a repeated removal from a mistyped name or id.
+/// Handles a removal of a node that is not a member. Succeeds if the node was removed earlier, and fails for an unknown
+/// name or id.
 async fn already_removed(
     client: &Client,
     list: &ListMembersResponse,
     text: &str,
 ) -> Result<Outcome, Failure> {
     let id = member_list::id_in(text);
-    if let Some(healed) = id.and_then(|id| member_list::newest(list, id)) {
+    if let Some(rejoined) = id.and_then(|id| member_list::by_first_id(list, id)) {
         let message = format!(
             "node {text} has joined again, and is now {}",
-            healed.label()
+            rejoined.label()
         );
         return Err(Failure::Stopped(Code::NotFound, message));
     }
     if let Some(id) = id {
-        // The cluster refuses an id that it has never given.
+        // The cluster answers `NotFound` for a member id that it has never assigned.
         match client.remove_node(id, false).await {
             Err(error) if error.code() == Some(tonic::Code::NotFound) => {
                 return Err(no_such_node(list, text));
@@ -270,7 +272,7 @@ pub async fn replace(
     target: &Target,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    // If a successor has taken the name, the node to replace is still the one that is on its way out.
+    // If the replacement has taken over the name, the name still means the node that is leaving.
     let going =
         member_list::of(list).find(|m| m.member.is_departing() && m.member.name == target.node);
     let Some(old) = going.or(member_list::find(list, &target.node)?) else {

@@ -1,4 +1,4 @@
-//! Reads a list of members: finds a node, and tells what a change still waits for. No I/O.
+//! Interprets the member list: finds a node, and reports what a membership change still waits for. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +19,10 @@ use crate::{
     output::id,
 };
 
-/// Every member has a replica of this keyspace, also a drained one.
+/// The keyspace of the cluster's own records. Every member has a replica of it, even a drained member.
 pub const SYSTEM: &str = "system";
 
-/// One entry of the list.
+/// One member and its status in the member list.
 #[derive(Clone, Copy)]
 pub struct Listed<'a> {
     pub member: &'a Member,
@@ -40,18 +40,18 @@ pub fn by_id(list: &ListMembersResponse, id: u64) -> Option<Listed<'_>> {
     of(list).find(|listed| listed.id() == id)
 }
 
-/// The node that first had this id, under the id that it has now.
-pub fn newest(list: &ListMembersResponse, first_id: u64) -> Option<Listed<'_>> {
+/// Returns the current entry of the node whose first member id was `first_id`. A node gets a new id when it rejoins.
+pub fn by_first_id(list: &ListMembersResponse, first_id: u64) -> Option<Listed<'_>> {
     let ids = of(list).filter(|listed| listed.member.first_id == first_id);
     ids.max_by_key(Listed::id)
 }
 
-/// The id in `5` or `node-5`.
+/// Parses a member id that is written as `5` or `node-5`.
 pub fn id_in(text: &str) -> Option<u64> {
     number(text.strip_prefix("node-").unwrap_or(text)).ok()
 }
 
-/// The member with this name or id. If a name has two ids, because its node has joined again, it is the newer one.
+/// Finds the member with this name or id. If a node has rejoined and its name has two ids, returns the newer one.
 pub fn find<'a>(list: &'a ListMembersResponse, text: &str) -> Result<Option<Listed<'a>>, Failure> {
     let named = of(list).filter(|listed| !text.is_empty() && listed.member.name == text);
     let named = named.max_by_key(Listed::id);
@@ -75,7 +75,7 @@ impl<'a> Listed<'a> {
         self.member.id
     }
 
-    /// The node in a message.
+    /// Returns the name and id of the node, for messages.
     pub fn label(&self) -> String {
         label(&self.member.name, self.id())
     }
@@ -93,7 +93,7 @@ impl<'a> Listed<'a> {
         }
     }
 
-    /// A sentence about a member that is on its way in or out.
+    /// Describes a member that is joining, draining or leaving. Returns `None` for an active or spare member.
     pub fn note(&self) -> Option<String> {
         let left = self.duties().count();
         let what = match self.state() {
@@ -107,13 +107,13 @@ impl<'a> Listed<'a> {
         Some(format!("{} {what}", self.label()))
     }
 
-    /// The replicas that a drain moves away.
+    /// Returns the replicas that a drain must move away: all except a non-voting replica of `system`.
     pub fn duties(&self) -> impl Iterator<Item = &'a MemberReplica> + use<'a> {
         let replicas = self.status.replicas.iter();
         replicas.filter(|replica| replica.is_voter || replica.keyspace != SYSTEM)
     }
 
-    /// Whether placement may give it replicas.
+    /// Returns whether the placement controller may put replicas on this node.
     fn can_receive(&self) -> bool {
         self.member.state() == MemberState::Active && self.status.is_up && !self.status.is_degraded
     }
@@ -124,7 +124,7 @@ impl<'a> Listed<'a> {
     }
 }
 
-/// "db4 (id 7)", or "node-4" if the name says the id.
+/// Formats a node for messages: "db4 (id 7)", or only "node-4" if the node has its default name.
 pub fn label(name: &str, node: u64) -> String {
     if name.is_empty() || name == format!("node-{node}") {
         format!("node-{}", id(node))
@@ -133,8 +133,8 @@ pub fn label(name: &str, node: u64) -> String {
     }
 }
 
-/// The keyspaces in which no healthy node can take over the vote of `old`. If `is_strict`, a node only counts if
-/// replication to it works, and if the voters stay spread over as many zones.
+/// Returns the keyspaces in which no healthy node can replace `old` as a voter. With `is_strict`, a node only counts if
+/// replication to it works, and if the voters stay spread over the same number of zones.
 pub fn without_spare(list: &ListMembersResponse, old: Listed<'_>, is_strict: bool) -> Vec<String> {
     let mut voters: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
     for listed in of(list) {
@@ -161,7 +161,7 @@ pub fn without_spare(list: &ListMembersResponse, old: Listed<'_>, is_strict: boo
         .collect()
 }
 
-/// Why placement can make no step.
+/// Returns why replicas cannot be moved now: the autopilot is paused, or a keyspace has no leader.
 fn blocked(list: &ListMembersResponse) -> Option<String> {
     pause_note(list.paused_for_ms).or_else(|| {
         let names = some_of(&list.leaderless);
@@ -169,13 +169,13 @@ fn blocked(list: &ListMembersResponse) -> Option<String> {
     })
 }
 
-/// What is pending until placement has nothing left to do.
+/// Returns what to wait for while the placement controller is still moving replicas, or `None` when it is done.
 pub fn settling(list: &ListMembersResponse) -> Option<Pending> {
     let moving = || "placement is still moving replicas".to_owned();
     (!list.is_settled).then(|| blocked(list).unwrap_or_else(moving).into())
 }
 
-/// What is pending until `old` has no replicas.
+/// Returns the progress of moving all replicas off the node `old`.
 pub fn moving_off(list: &ListMembersResponse, old: Listed<'_>) -> Pending {
     let mut left: BTreeMap<String, Option<u64>> = BTreeMap::new();
     left.extend(old.duties().map(|replica| (replica.keyspace.clone(), None)));
@@ -191,7 +191,7 @@ pub fn moving_off(list: &ListMembersResponse, old: Listed<'_>) -> Pending {
     let reason = blocked(list).or(copying).unwrap_or_else(|| {
         let stuck = some_of(&without_spare(list, old, false));
         if old.member.state() == MemberState::Active {
-            "the node is active: the change has not arrived yet, or was cancelled".to_owned()
+            "the node is active: the change is not visible yet, or was cancelled".to_owned()
         } else if stuck.is_empty() {
             "waiting for the next step of placement".to_owned()
         } else {
@@ -209,7 +209,7 @@ pub fn moving_off(list: &ListMembersResponse, old: Listed<'_>) -> Pending {
     }
 }
 
-/// What is pending until a new node is up, has caught up, and has all replicas that placement gives it.
+/// Returns what a new node still waits for, or `None` when it is up and all of its replicas have caught up.
 pub fn joining(list: &ListMembersResponse, new: Listed<'_>) -> Option<Pending> {
     if !new.member.has_started() {
         return Some("waiting for the node to start".to_owned().into());
@@ -247,7 +247,8 @@ pub fn joining(list: &ListMembersResponse, new: Listed<'_>) -> Option<Pending> {
 mod tests {
     use super::*;
 
-    /// Nodes 1 to 3 vote in `system`. Each further one is a spare.
+    /// Builds a member list with one node per entry of `zones`. Nodes 1 to 3 vote in `system`, and the others are
+    /// spares.
     fn list(zones: &[&str]) -> ListMembersResponse {
         let members = zones.iter().zip(1..).map(|(zone, id)| MemberStatus {
             member: Some(Member {

@@ -2,8 +2,8 @@ use holdfast_client::proto::v1::{Group, PlacedNode, ReplicaLag};
 
 use super::*;
 
-/// Healthy nodes that all vote in the keyspace `orders`, led by node 1.
-fn healthy(nodes: u64) -> Survey {
+/// Builds a cluster of healthy nodes that all vote in the keyspace `orders`. Node 1 is the leader.
+fn healthy(nodes: u64) -> ClusterState {
     let ids = 1..=nodes;
     let placed = |id| PlacedNode {
         id,
@@ -32,7 +32,7 @@ fn healthy(nodes: u64) -> Survey {
         id,
         ..Node::default()
     };
-    Survey {
+    ClusterState {
         nodes: ids.clone().map(node).collect(),
         overview: OverviewResponse {
             nodes: ids.clone().map(placed).collect(),
@@ -44,8 +44,8 @@ fn healthy(nodes: u64) -> Survey {
     }
 }
 
-fn found(survey: &Survey) -> Vec<(Topic, Option<u64>)> {
-    let problems = survey.problems().into_iter();
+fn found(cluster: &ClusterState) -> Vec<(Topic, Option<u64>)> {
+    let problems = cluster.problems().into_iter();
     problems.map(|p| (p.topic, p.node)).collect()
 }
 
@@ -57,27 +57,27 @@ fn three_healthy_voters_can_spare_one_and_two_cannot() {
 
 #[test]
 fn a_sick_node_is_a_problem_although_the_quorum_would_hold() {
-    let mut survey = healthy(5);
-    survey.overview.nodes[3].set_health(NodeHealth::Sick);
-    assert_eq!(found(&survey), [(Topic::Nodes, Some(4))]);
+    let mut cluster = healthy(5);
+    cluster.overview.nodes[3].set_health(NodeHealth::Sick);
+    assert_eq!(found(&cluster), [(Topic::Nodes, Some(4))]);
 }
 
 #[test]
 fn entries_that_are_not_received_or_not_applied_count_as_lag() {
-    let mut survey = healthy(3);
-    survey.overview.keyspaces[0].lags[2].entries = 600;
-    assert_eq!(found(&survey), []);
-    let own = survey.groups.get_mut(&3).unwrap().as_mut().unwrap();
+    let mut cluster = healthy(3);
+    cluster.overview.keyspaces[0].lags[2].entries = 600;
+    assert_eq!(found(&cluster), []);
+    let own = cluster.groups.get_mut(&3).unwrap().as_mut().unwrap();
     own.groups[0].last_log_index = 600;
     let expected = [(Topic::Replicas, Some(3)), (Topic::Survival, None)];
-    assert_eq!(found(&survey), expected);
-    assert_eq!(survey.catch_up(3).left["orders"], Some(1_200));
+    assert_eq!(found(&cluster), expected);
+    assert_eq!(cluster.catch_up(3).left["orders"], Some(1_200));
 }
 
 #[test]
 fn a_learner_means_that_a_change_is_under_way() {
-    let mut survey = healthy(4);
-    survey.overview.keyspaces[0].voters.pop();
-    survey.overview.keyspaces[0].learners.push(4);
-    assert_eq!(found(&survey), [(Topic::Members, None)]);
+    let mut cluster = healthy(4);
+    cluster.overview.keyspaces[0].voters.pop();
+    cluster.overview.keyspaces[0].learners.push(4);
+    assert_eq!(found(&cluster), [(Topic::Members, None)]);
 }

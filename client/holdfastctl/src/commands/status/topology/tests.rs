@@ -31,7 +31,7 @@ fn keyspace(name: &str, leader: u64, risks: &[&str]) -> PlacedKeyspace {
 }
 
 #[test]
-fn a_node_tells_what_it_leads_and_how_far_it_is_behind() {
+fn a_node_row_shows_led_keyspaces_and_lag() {
     let keyspaces = [
         keyspace("orders", 1, &[]),
         keyspace("users", 1, &[]),
@@ -44,13 +44,13 @@ fn a_node_tells_what_it_leads_and_how_far_it_is_behind() {
 }
 
 #[test]
-fn the_way_to_every_zone_is_told_from_both_ends() {
+fn round_trip_times_are_listed_for_both_zones() {
     let way = |zone: &str, other: &str, round_trip_us| ZoneDistance {
         zone: zone.to_owned(),
         other_zone: other.to_owned(),
         round_trip_us,
     };
-    let told = OverviewResponse {
+    let response = OverviewResponse {
         distances: vec![
             way("a", "a", 200),
             way("a", "b", 60_000),
@@ -58,7 +58,7 @@ fn the_way_to_every_zone_is_told_from_both_ends() {
         ],
         ..Default::default()
     };
-    let rows = distances(&told).into_iter();
+    let rows = distances(&response).into_iter();
     let rows: Vec<String> = rows.map(|row| row.join("|")).collect();
     assert_eq!(
         rows,
@@ -71,19 +71,19 @@ fn the_way_to_every_zone_is_told_from_both_ends() {
 }
 
 #[test]
-fn three_hundred_keyspaces_in_the_same_trouble_are_one_line_with_an_owner() {
+fn three_hundred_keyspaces_with_the_same_risk_are_one_line_with_an_owner() {
     let mut keyspaces: Vec<PlacedKeyspace> = (0..299)
         .map(|n| keyspace(&format!("k{n}"), 1, &["zone"]))
         .collect();
     keyspaces.insert(0, keyspace("orders", 1, &["zone", "sick"]));
     keyspaces.push(keyspace("well", 1, &[]));
-    let troubles = troubles(&keyspaces);
-    let told: Vec<String> = troubles
+    let by_risk = by_risk(&keyspaces);
+    let lines: Vec<String> = by_risk
         .iter()
         .map(|(why, names)| format!("{why}: {}", naming::some_of(names)))
         .collect();
     assert_eq!(
-        told,
+        lines,
         [
             "zone: orders (shop@a.b), k0, k1 and 297 more",
             "sick: orders (shop@a.b)"
@@ -92,8 +92,8 @@ fn three_hundred_keyspaces_in_the_same_trouble_are_one_line_with_an_owner() {
 }
 
 #[test]
-fn programs_get_everything() {
-    let told = OverviewResponse {
+fn json_has_every_field() {
+    let response = OverviewResponse {
         node_id: 1,
         decided_by: 3,
         nodes: vec![node(2, "b", NodeHealth::Down)],
@@ -101,7 +101,7 @@ fn programs_get_everything() {
         keyspaces: vec![keyspace("orders", 1, &["zone"])],
     };
     assert_eq!(
-        json(&told).to_string(),
+        json(&response).to_string(),
         r#"{"answered_by":1,"decided_by":3,"distances":[],"keyspaces":[{"group_id":0,"home":"","lags":[{"entries":40,"node_id":2}],"leader":1,"learners":[],"name":"orders","owner":"shop@a.b","risks":["zone"],"voters":[1,2,3]}],"nodes":[{"down_ms":12000,"health":"down","id":2,"zone":"b"}]}"#
     );
 }
