@@ -14,11 +14,11 @@ async fn main() -> Result<()> {
 
     let work = tokio::time::sleep(std::time::Duration::from_secs(3));
     tokio::select! {
-        // This comes before the key can expire.
+        // `lost` returns before the lease can expire on the server.
         error = lease.lost() => return Err(error),
         () = work => println!("still registered: {:?}", client.get("workers/7").first().await?),
     }
 
-    // Without this, the key would stay for up to 2 s.
+    // Without the revocation, the key would stay for up to 2 s.
     lease.revoke().await
 }

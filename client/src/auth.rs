@@ -15,45 +15,45 @@ use crate::{
     error::{Effect, Error, ErrorKind, Result},
 };
 
-/// How a new user proves who it is.
+/// The credential with which a new user authenticates.
 #[derive(Clone, Copy)]
 pub enum Password<'a> {
-    /// With this password.
+    /// A plain-text password.
     Text(&'a str),
-    /// With the password of this bcrypt hash.
+    /// The bcrypt hash of a password.
     Hash(&'a [u8]),
-    /// Only with a certificate whose common name is the user's name.
+    /// No password. The user needs a client certificate whose common name is the user's name.
     None,
 }
 
 impl Client {
-    /// Switches authentication on. The user `root` must exist and have the role `root`.
+    /// Enables authentication. The user `root` must exist and have the role `root`.
     pub async fn auth_enable(&self) -> Result<()> {
         self.run(pb::AuthEnableRequest {}).await.map(drop)
     }
 
-    /// Switches authentication off. Users and roles stay.
+    /// Disables authentication. Users and roles are kept.
     pub async fn auth_disable(&self) -> Result<()> {
         self.run(pb::AuthDisableRequest {}).await.map(drop)
     }
 
-    /// Whether authentication is on.
+    /// Returns whether authentication is enabled, and the revision of the auth store.
     pub async fn auth_status(&self) -> Result<AuthStatusResponse> {
         self.run(pb::AuthStatusRequest {}).await
     }
 
-    /// All users and roles, with the hashes of the passwords. It needs the role `root`. etcd does not support it.
+    /// Returns all users and roles, including password hashes. Requires the role `root`. etcd does not support this.
     pub async fn accounts(&self) -> Result<BackupAccounts> {
         self.run(BackupAccountsRequest {}).await
     }
 
-    /// Replaces the secret that signs tokens. All tokens end, and clients with a password sign in again. etcd does not
-    /// have this call.
+    /// Replaces the secret that signs tokens. All tokens become invalid, and clients with a password sign in again.
+    /// etcd does not support this.
     pub async fn auth_rotate_secret(&self) -> Result<()> {
         self.run(RotateSecretRequest {}).await.map(drop)
     }
 
-    /// A token for requests that do not go through this library.
+    /// Signs in and returns an auth token, for requests that do not go through this library.
     pub async fn authenticate(&self, name: &str, password: &str) -> Result<String> {
         let (name, password) = (name.to_owned(), password.to_owned());
         Ok(self
@@ -65,7 +65,7 @@ impl Client {
     /// Adds a user without roles.
     pub async fn user_add(&self, name: &str, password: Password<'_>) -> Result<()> {
         if name.is_empty() {
-            // The server's words for this also mean that a token is missing.
+            // Check the name here, because the server's error "user name is empty" also means that a token is missing.
             let (code, message) = (tonic::Code::InvalidArgument, "a user needs a name".into());
             return Err(Error::new(
                 ErrorKind::Refused { code, message },
@@ -84,13 +84,13 @@ impl Client {
         self.run(request).await.map(drop)
     }
 
-    /// Deletes a user. Its tokens and watches end.
+    /// Deletes a user. This invalidates the user's tokens and cancels the user's watches.
     pub async fn user_delete(&self, name: &str) -> Result<()> {
         let name = name.to_owned();
         self.run(pb::AuthUserDeleteRequest { name }).await.map(drop)
     }
 
-    /// Changes a password. The user's tokens end.
+    /// Changes the password of a user. This invalidates the user's tokens.
     pub async fn user_change_password(&self, name: &str, password: &str) -> Result<()> {
         let request = pb::AuthUserChangePasswordRequest {
             name: name.to_owned(),
@@ -100,18 +100,18 @@ impl Client {
         self.run(request).await.map(drop)
     }
 
-    /// The names of all users.
+    /// Returns the names of all users.
     pub async fn user_list(&self) -> Result<Vec<String>> {
         Ok(self.run(pb::AuthUserListRequest {}).await?.users)
     }
 
-    /// The roles of a user.
+    /// Returns the names of a user's roles.
     pub async fn user_get(&self, name: &str) -> Result<Vec<String>> {
         let name = name.to_owned();
         Ok(self.run(pb::AuthUserGetRequest { name }).await?.roles)
     }
 
-    /// Gives a role to a user.
+    /// Grants a role to a user.
     pub async fn user_grant_role(&self, user: &str, role: &str) -> Result<()> {
         let (user, role) = (user.to_owned(), role.to_owned());
         self.run(pb::AuthUserGrantRoleRequest { user, role })
@@ -119,7 +119,7 @@ impl Client {
             .map(drop)
     }
 
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     pub async fn user_revoke_role(&self, user: &str, role: &str) -> Result<()> {
         let (name, role) = (user.to_owned(), role.to_owned());
         self.run(pb::AuthUserRevokeRoleRequest { name, role })
@@ -133,18 +133,18 @@ impl Client {
         self.run(pb::AuthRoleAddRequest { name }).await.map(drop)
     }
 
-    /// Deletes a role, and takes it from all users.
+    /// Deletes a role, and revokes it from all users.
     pub async fn role_delete(&self, name: &str) -> Result<()> {
         let role = name.to_owned();
         self.run(pb::AuthRoleDeleteRequest { role }).await.map(drop)
     }
 
-    /// The names of all roles.
+    /// Returns the names of all roles.
     pub async fn role_list(&self) -> Result<Vec<String>> {
         Ok(self.run(pb::AuthRoleListRequest {}).await?.roles)
     }
 
-    /// The permissions of a role in all keyspaces.
+    /// Returns the permissions of a role in all keyspaces.
     pub async fn role_get(&self, name: &str) -> Result<Vec<KeyspacePermission>> {
         let role = name.to_owned();
         let answer = self.run(pb::AuthRoleGetRequest { role }).await?;
@@ -158,7 +158,8 @@ impl Client {
         Ok(answer.perm.into_iter().map(in_default).collect())
     }
 
-    /// Grants a permission in this handle's keyspace. It replaces one for the same range. A namespace does not apply.
+    /// Grants a role a permission in this client's keyspace. It replaces an existing permission for the same range. The
+    /// client's namespace prefix is not added to the keys.
     pub async fn role_grant_permission(&self, role: &str, permission: Permission) -> Result<()> {
         let (name, perm) = (role.to_owned(), Some(permission));
         self.run(pb::AuthRoleGrantPermissionRequest { name, perm })

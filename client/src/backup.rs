@@ -21,10 +21,10 @@ use crate::{
     verdict::judge,
 };
 
-/// The shortest wait for the next bytes of a snapshot. A busy node pauses between them.
+/// The minimum timeout for the next chunk of a snapshot. A busy node pauses between chunks.
 const SILENCE_MIN: Duration = Duration::from_secs(30);
 
-/// The bytes of a snapshot, as one node sends them. The stream does not move to another node.
+/// The bytes of a snapshot, streamed from one node. The stream does not fail over to another node.
 #[derive(Debug)]
 pub struct SnapshotStream {
     responses: Streaming<SnapshotResponse>,
@@ -32,7 +32,7 @@ pub struct SnapshotStream {
 }
 
 impl SnapshotStream {
-    /// The next bytes; `None` at the end.
+    /// Returns the next chunk of the snapshot, or `None` at the end.
     pub async fn message(&mut self) -> Result<Option<Bytes>> {
         match tokio::time::timeout(self.timeout, self.responses.message()).await {
             Ok(Ok(response)) => Ok(response.map(|response| response.blob)),
@@ -53,7 +53,7 @@ impl Rpc for SnapshotRequest {
         channel: Channel,
         mut request: Request<Self>,
     ) -> Result<Response<Self::Response>, Status> {
-        // A deadline would end the whole stream.
+        // Remove the gRPC timeout, because it would limit the whole stream.
         request.metadata_mut().remove(TIMEOUT);
         let mut service = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
         service.snapshot(request).await
@@ -61,7 +61,7 @@ impl Rpc for SnapshotRequest {
 }
 
 impl Client {
-    /// Streams a snapshot of this handle's keyspace. A namespace does not limit it.
+    /// Streams a snapshot of this client's whole keyspace, regardless of its namespace.
     pub async fn snapshot(&self) -> Result<SnapshotStream> {
         Ok(SnapshotStream {
             responses: self.run(SnapshotRequest {}).await?,
@@ -69,7 +69,8 @@ impl Client {
         })
     }
 
-    /// Begins to restore this handle's keyspace. It serves no client until [`load`](Self::load) has finished.
+    /// Begins to restore this client's keyspace. The keyspace serves no requests until [`load`](Self::load) has
+    /// finished the restore.
     pub async fn begin_restore(
         &self,
         request: BeginRestoreRequest,
@@ -82,14 +83,14 @@ impl Client {
         self.run(request).await
     }
 
-    /// Makes the history of this handle's keyspace begin after the revision `above`, and returns where it begins. If the
-    /// revision must jump for that, the history so far is compacted.
+    /// Raises the revision of this client's keyspace, if necessary, so that its history begins after the revision
+    /// `above`. Raising it compacts the existing history. Returns the compact revision.
     pub async fn raise_revision(&self, above: i64) -> Result<i64> {
         let raised = self.run(RaiseRevisionRequest { above }).await?;
         Ok(raised.compact_revision)
     }
 
-    /// How the names of this cluster's histories begin in an archive.
+    /// Returns the cluster's id in a backup archive. The ids of its backup histories begin with it.
     pub async fn archive_id(&self) -> Result<String> {
         Ok(self.run(ArchiveIdRequest {}).await?.id)
     }
@@ -99,7 +100,7 @@ impl Client {
         self.run(request).await.map(drop)
     }
 
-    /// The setting `backup.to` of a node, if it has one.
+    /// Returns the location of the backups (the node's setting `backup.to`), if it is set.
     pub async fn backup_location(&self) -> Result<Option<String>> {
         let location = self.run(BackupLocationRequest {}).await?.location;
         Ok(Some(location).filter(|location| !location.is_empty()))

@@ -1,82 +1,85 @@
-//! The circuit breaker of an endpoint: whether it gets requests, as a pure function of what became of those before.
+//! The circuit breaker of an endpoint. It decides from earlier outcomes whether the endpoint gets requests, and does no
+//! I/O.
 //!
 //! ```text
 //!            connection lost, shuts down, hangs, slower than another;
-//!            five doubtful outcomes in a row
+//!            five unclear failures in a row
 //!          ┌───────────────────────────────────────────────────────────┐
 //!          │                                                           ▼
-//!       Closed ◀── a request is served ── HalfOpen ◀── a probe is ── Open ── probes, further and further apart
+//!       Closed ◀── a request is served ── HalfOpen ◀── a probe is ── Open ── probes with growing pauses
 //!      all requests                     one at a time    answered     ▲      no requests
 //!                                           │                         │
 //!                                           └──── it is not served ───┘
 //! ```
 //!
-//! Who chooses an endpoint prefers those that admit requests, and takes one that does not rather than none
-//! ([`Cluster::pick`](crate::cluster::Cluster::pick)). So breakers that are all open, as when the cluster has no
-//! leader, keep nobody from asking, and the first answer closes one.
+//! [`Cluster::pick`](crate::cluster::Cluster::pick) prefers endpoints that admit requests, but falls back to one that
+//! does not. So requests are still sent when all breakers are open, for example while the cluster has no leader. The
+//! first response then closes a breaker.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Pause before the first probe of an endpoint that was left. It doubles with every opening since the last
-/// request that was served, and with every probe that is not answered.
+/// The pause before the first probe after a breaker opens. It doubles with every unanswered probe, and with every
+/// opening since the last served request.
 const PROBE_PAUSE_FIRST: Duration = Duration::from_millis(20);
-/// Longest pause between two probes of an endpoint that answers none.
+/// The longest pause between two probes of an endpoint that does not answer them.
 const SILENT_PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Longest pause before an endpoint that answers probes, and serves no request, is tried with another.
+/// The longest pause before another trial request to an endpoint that answers probes but fails requests.
 const FAILING_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// How long a request on trial keeps others away.
+/// How long a half-open breaker waits for its trial request before it admits another one.
 const TRIAL_TIME: Duration = Duration::from_secs(1);
-/// Doubtful outcomes in a row until the endpoint is left.
-const DOUBTS_MAX: u32 = 5;
+/// The number of consecutive failures with an unclear cause that opens the breaker.
+const UNCLEAR_FAILURES_MAX: u32 = 5;
 
-/// State of the circuit breaker of an endpoint. Every endpoint has one of its own, and none needs tuning.
+/// The state of an endpoint's circuit breaker. Every endpoint has its own breaker, which needs no tuning.
 ///
-/// - **Opens at once** when the connection breaks or cannot be made, when the node shuts down, takes no part in the
-///   cluster, or hangs; and when another endpoint has answered a request that waited here for
-///   [`slow_after`](crate::ClientBuilder::slow_after). These are facts, not statistics: to wait for a second one would
-///   cost a second request.
-/// - **5 doubtful outcomes in a row** open it as well: the node found no leader, was overloaded, or failed without a
-///   reason; another endpoint answered a hedged read first. Each may be the fault of one keyspace, of the request, or of
-///   chance, and then others are served in between. What befalls one request in ten does so five times in a row once in
-///   100,000.
-/// - **20 ms** later it is probed: a process that restarts, or a keyspace that elects a leader, is back within tens of
-///   milliseconds, and a probe costs a node less than a request. The pause doubles while that does not help.
-/// - **500 ms** is the longest pause between probes that nobody answers, which bounds how long an endpoint that is
-///   back goes unused.
-/// - **5 s** is the longest pause before an endpoint that answers probes, and fails every request, is tried again:
-///   each trial costs a request its time.
-/// - **One request at a time** passes while it is half-open, for at most **1 s**: as long as a slow answer takes. The
-///   first that is served closes the breaker, the first that is not opens it.
+/// - **It opens at once** when the connection breaks or cannot be made, or when the node shuts down, hangs or takes no
+///   part in the cluster. It also opens when another endpoint answers a request that has waited here for
+///   [`slow_after`](crate::ClientBuilder::slow_after). These signals are reliable, and waiting for a second one would
+///   cost another request.
+/// - **5 unclear failures in a row** also open it: the node found no leader, was overloaded or failed without a reason,
+///   or another endpoint answered a hedged read first. Such a failure can be caused by one keyspace, by the request or
+///   by chance, and then other requests succeed in between. If 10% of the requests fail at random, five failures in a
+///   row have a probability of 1 in 100,000.
+/// - **The first probe follows after 20 ms**, because a process restart or a leader election takes tens of
+///   milliseconds, and a probe is cheaper than a request. The pause doubles after each failure.
+/// - **500 ms** is the longest pause between unanswered probes. This bounds how long a recovered endpoint stays unused.
+/// - **5 s** is the longest pause between trials of an endpoint that answers probes but fails every request, because
+///   each trial delays a real request.
+/// - **One trial request at a time** passes while the breaker is half-open. It blocks others for at most **1 s**, the
+///   time after which a response counts as slow. A success closes the breaker, and a failure opens it again.
 ///
-/// If no endpoint is closed, requests go to one that is open rather than to none.
+/// If no breaker is closed, requests still go to an endpoint whose breaker is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BreakerState {
-    /// All is well: it gets requests.
+    /// The endpoint is healthy and gets requests.
     Closed,
-    /// It gets none, but is probed.
+    /// The endpoint has failed. It gets probes instead of requests.
     Open,
-    /// It answers probes; the next request tells whether it serves.
+    /// The endpoint has answered a probe. The next request decides whether the breaker closes or opens again.
     HalfOpen,
 }
 
-/// - What became of a request counts only if nothing has changed since it was sent: a hundred requests that one broken
-///   connection fails are one failure.
-/// - It is probed exactly while it is open, by whoever got the [`Probing`] of that opening.
+/// The circuit breaker of one endpoint.
+///
+/// - The outcome of a request counts only if the breaker has not opened or been probed successfully since the request
+///   was sent. So a hundred requests that fail on one broken connection count as one failure.
+/// - The endpoint is probed exactly while the breaker is open, by the task that received the [`Probing`] of that
+///   opening.
 #[derive(Debug)]
 pub(crate) struct Breaker {
     state: BreakerState,
-    /// Counts openings and answered probes.
+    /// Incremented by each opening and each answered probe, so that outcomes of older requests can be ignored.
     generation: u64,
-    /// Since the last request that was served.
+    /// How often the breaker has opened since the last served request.
     openings: u32,
-    doubts: u32,
-    /// When the last request on trial was sent, while half-open.
+    unclear_failures: u32,
+    /// When the last trial request was sent in the half-open state.
     trial: Option<Instant>,
 }
 
-/// Under which state a request was sent.
+/// The state of the circuit breaker at the time when a request was sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pass {
     generation: u64,
@@ -84,23 +87,23 @@ pub(crate) struct Pass {
 }
 
 impl Pass {
-    /// The endpoint was trusted, so that whatever fails with it leaves it for good: there is one such failure a
-    /// request and opening.
+    /// Returns whether the breaker was closed when the request was sent. A failure of such a request opens the breaker,
+    /// so it can happen only once per request and opening.
     pub(crate) fn was_closed(self) -> bool {
         self.was_closed
     }
 }
 
-/// The duty to probe an endpoint that was left, and when.
+/// The schedule for probing an endpoint after its breaker has opened. The receiver must run the probes.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[must_use = "an open breaker that nobody probes stays open"]
+#[must_use = "an open breaker stays open unless it is probed"]
 pub(crate) struct Probing {
     generation: u64,
     pub(crate) pause: Duration,
 }
 
 impl Probing {
-    /// After a probe that was not answered.
+    /// Doubles the pause after an unanswered probe, up to `SILENT_PAUSE_MAX`.
     pub(crate) fn longer(self) -> Self {
         Self {
             pause: (self.pause * 2).min(SILENT_PAUSE_MAX),
@@ -110,18 +113,18 @@ impl Probing {
 }
 
 impl Breaker {
-    /// That of an endpoint the user vouches for.
+    /// Creates a closed breaker, for an endpoint that the user configured.
     pub(crate) fn closed() -> Self {
         Self {
             state: BreakerState::Closed,
             generation: 0,
             openings: 0,
-            doubts: 0,
+            unclear_failures: 0,
             trial: None,
         }
     }
 
-    /// That of an endpoint known by hearsay: the first answered probe closes it.
+    /// Creates an open breaker, for a discovered endpoint. The first answered probe closes it.
     pub(crate) fn unproven() -> (Self, Probing) {
         let breaker = Self {
             state: BreakerState::Open,
@@ -138,7 +141,7 @@ impl Breaker {
         self.state
     }
 
-    /// Whether a request may be sent at this time.
+    /// Returns whether the breaker allows a request at the time `now`.
     pub(crate) fn admits(&self, now: Instant) -> bool {
         match self.state {
             BreakerState::Closed => true,
@@ -147,7 +150,8 @@ impl Breaker {
         }
     }
 
-    /// A request is sent, admitted or not.
+    /// Records that a request is sent, even if the breaker does not admit it. Returns the pass for reporting its
+    /// outcome.
     pub(crate) fn enter(&mut self, now: Instant) -> Pass {
         if self.state == BreakerState::HalfOpen {
             self.trial = Some(now);
@@ -158,41 +162,43 @@ impl Breaker {
         }
     }
 
-    /// The endpoint has answered a request, with a result or with a refusal that is the request's own fault.
+    /// Records that the endpoint answered a request, with a result or with an error that the request itself caused.
     pub(crate) fn served(&mut self, pass: Pass) {
         if pass.generation == self.generation {
             self.state = BreakerState::Closed;
-            (self.openings, self.doubts, self.trial) = (0, 0, None);
+            (self.openings, self.unclear_failures, self.trial) = (0, 0, None);
         }
     }
 
-    /// The endpoint has failed a request.
+    /// Records that the endpoint failed a request. Returns the probe schedule if this opens the breaker.
     pub(crate) fn failed(&mut self, pass: Pass) -> Option<Probing> {
         (pass.generation == self.generation)
             .then(|| self.open())
             .flatten()
     }
 
-    /// The endpoint may have failed a request, or the request was at fault, or chance.
-    pub(crate) fn doubted(&mut self, pass: Pass) -> Option<Probing> {
+    /// Records a failure that the endpoint, the request or chance may have caused. Returns the probe schedule if this
+    /// opens the breaker.
+    pub(crate) fn maybe_failed(&mut self, pass: Pass) -> Option<Probing> {
         if pass.generation != self.generation {
             return None;
         }
-        self.doubts += 1;
+        self.unclear_failures += 1;
         let is_on_trial = self.state == BreakerState::HalfOpen;
-        (is_on_trial || self.doubts >= DOUBTS_MAX)
+        (is_on_trial || self.unclear_failures >= UNCLEAR_FAILURES_MAX)
             .then(|| self.open())
             .flatten()
     }
 
-    /// The endpoint is known not to serve. None if it is open, so that somebody probes it.
+    /// Opens the breaker and returns the probe schedule. Returns `None` if it is already open, and so already being
+    /// probed.
     pub(crate) fn open(&mut self) -> Option<Probing> {
         if self.state == BreakerState::Open {
             return None;
         }
         self.state = BreakerState::Open;
         self.generation += 1;
-        self.doubts = 0;
+        self.unclear_failures = 0;
         let doubled = 1 << self.openings.min(16);
         self.openings += 1;
         Some(Probing {
@@ -201,18 +207,19 @@ impl Breaker {
         })
     }
 
-    /// The probes of this opening are still wanted.
+    /// Returns whether the probes of this schedule should continue, because the breaker is still open from the same
+    /// opening.
     pub(crate) fn wants(&self, probing: Probing) -> bool {
         self.state == BreakerState::Open && self.generation == probing.generation
     }
 
-    /// A probe was answered.
+    /// Records an answered probe. The breaker becomes half-open, or closed if the endpoint has never failed.
     pub(crate) fn probed(&mut self, probing: Probing) {
         if self.wants(probing) {
             self.generation += 1;
             self.trial = None;
             self.state = match self.openings {
-                // It has never failed a request.
+                // A newly discovered endpoint has never failed a request, so it needs no trial.
                 0 => BreakerState::Closed,
                 _ => BreakerState::HalfOpen,
             };

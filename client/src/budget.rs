@@ -1,33 +1,33 @@
-//! The retry budget: how much a client may add to the load that its requests are.
+//! The retry budget, which limits the load that a client's retries add to a cluster.
 //!
-//! When a cluster has too much to do, every request that it refuses or answers late would come back, so that the
-//! load grows as the cluster fails, and keeps it down when the cause has gone. So requests share a budget for being
-//! sent again, as in Finagle and in gRPC's retry throttling: a small part of the requests of late, and a few a second
-//! for clients that send little.
+//! Without a limit, an overloaded cluster would get every refused or slow request again. The load would grow as the
+//! cluster fails, and keep it down after the cause is gone. So all requests share a budget for retries, as in Finagle
+//! and in gRPC's retry throttling. It allows a fraction of the recent requests, plus a few retries per second for
+//! clients that send little.
 //!
-//! A request that finds the budget spent waits for its turn, as long as it has time: what all of them send stays bounded,
-//! and none fails because a cluster was away for some seconds. What a request has paid for comes back when it is
-//! answered in the end, so that the others follow at once when the cluster is back.
+//! If the budget is exhausted, a request waits for it until its deadline. So the total load stays bounded, and requests
+//! survive an outage of a few seconds. When a request finally succeeds, its retries are refunded, so that the waiting
+//! requests follow at once after the outage.
 //!
-//! A keyspace that gets more requests in a second than it may is refused while the cluster is well. Such repeats have a
-//! budget of their own in each keyspace, so that the others keep theirs.
+//! A healthy cluster also refuses requests to a keyspace that exceeds its rate limit. Retries of these use a separate
+//! budget per keyspace, so that other keyspaces are not affected.
 //!
-//! What it pays for are repeats that a living cluster has to deal with: after a refusal, beside a slow attempt, and
-//! hedges. Leaving an endpoint that broke down is free, once a request and breakdown: its work went with it, and the
-//! circuit breaker sees to it that it gets no more.
+//! The budget covers retries that add load to the cluster: retries after a refusal, parallel attempts beside a slow
+//! one, and hedged reads. Failing over from a broken endpoint is free, once per request and failure. That endpoint no
+//! longer works on the request, and its circuit breaker keeps further requests away.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Repeats for each request. A tenth more load is what a cluster can take that is short of room.
+/// The retries that each request earns. A cluster near its capacity can take about 10% more load.
 const REPEATS_PER_REQUEST: f64 = 0.1;
-/// Repeats that are free in each second: enough for one request to keep asking until a leader is elected.
+/// The retries per second that are always allowed. They let one request keep retrying until a leader is elected.
 const REPEATS_PER_SECOND: f64 = 10.0;
-/// For how long a request counts: through a disturbance, and not from one to the next.
-const MEMORY: Duration = Duration::from_secs(10);
+/// The time over which earned retries decay. It is longer than one disturbance, and shorter than the gap between two.
+const DECAY_TIME: Duration = Duration::from_secs(10);
 
-/// - `balance` is never negative, and never above what the requests of about [`MEMORY`] give.
+/// A token bucket for retries. `balance` is never negative, and at most what the requests of about [`DECAY_TIME`] earn.
 #[derive(Debug)]
 pub(crate) struct Budget {
     balance: f64,
@@ -35,30 +35,30 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// That of a client which has sent nothing yet.
+    /// Creates the budget of an idle client, which holds only the retries that are always allowed.
     pub(crate) fn new(now: Instant) -> Self {
         Self {
-            balance: REPEATS_PER_SECOND * MEMORY.as_secs_f64(),
+            balance: REPEATS_PER_SECOND * DECAY_TIME.as_secs_f64(),
             as_of: now,
         }
     }
 
-    /// Income comes in evenly, and what is not spent is forgotten as it ages.
+    /// Updates the balance to the time `now`. It moves exponentially towards the balance of an idle client.
     fn settle(&mut self, now: Instant) {
         let elapsed = now.saturating_duration_since(self.as_of);
-        let kept = (-elapsed.as_secs_f64() / MEMORY.as_secs_f64()).exp();
-        let at_rest = REPEATS_PER_SECOND * MEMORY.as_secs_f64();
+        let kept = (-elapsed.as_secs_f64() / DECAY_TIME.as_secs_f64()).exp();
+        let at_rest = REPEATS_PER_SECOND * DECAY_TIME.as_secs_f64();
         self.balance = at_rest + (self.balance - at_rest) * kept;
         self.as_of = self.as_of.max(now);
     }
 
-    /// A request is sent for the first time.
+    /// Credits the budget for the first attempt of a request.
     pub(crate) fn deposit(&mut self, now: Instant) {
         self.settle(now);
         self.balance += REPEATS_PER_REQUEST;
     }
 
-    /// Whether a request may be sent once more.
+    /// Takes one retry from the budget. Returns false if the budget is exhausted.
     #[must_use]
     pub(crate) fn withdraw(&mut self, now: Instant) -> bool {
         self.settle(now);
@@ -69,7 +69,7 @@ impl Budget {
         has_one
     }
 
-    /// A request was answered that had been sent once more.
+    /// Refunds one retry after the retried request has succeeded.
     pub(crate) fn refund(&mut self, now: Instant) {
         self.settle(now);
         self.balance += 1.0;

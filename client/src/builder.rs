@@ -18,11 +18,11 @@ use crate::{
 
 /// Endpoint that is used when none is given.
 pub const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
-/// Time that a request has, retries included, unless set otherwise.
+/// The default timeout of a request, including its retries.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Client {
-    /// Starts with the settings of a client.
+    /// Returns a builder with the default settings.
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
     }
@@ -33,7 +33,7 @@ impl Client {
     }
 }
 
-/// Makes a [`Client`].
+/// Configures and creates a [`Client`].
 ///
 /// | setting | default |
 /// | --- | --- |
@@ -53,12 +53,13 @@ impl Client {
 ///
 /// # Retry budget
 ///
-/// Whatever fails, a client adds little to the load of a cluster that has too much of it: its requests are sent again at
-/// most once for every **10 requests** of the last 10 s or so, plus **10 times a second**, hedges included. When that is
-/// spent a request waits for its turn; if its time is up first, it fails with its own error, which says so
-/// ([`Error::is_budget_spent`]). A request that is answered in the end gives back what it has spent. What adds no load is
-/// free: a request that could not be sent, and one that lost its endpoint with the connection. What a keyspace is refused
-/// because it gets too many requests in a second is paid from a budget of its own.
+/// A retry budget keeps a client from adding much load to an overloaded cluster. It allows one retry or hedge for every
+/// **10 requests** of about the last 10 s, plus **10 retries per second**. If the budget is exhausted, a request waits
+/// for it. If its deadline passes first, it fails with its last error, and [`Error::is_budget_spent`] returns true. A
+/// request that finally succeeds gets its retries refunded.
+///
+/// Retries that add no load are free: those of a request that could not be sent, or whose connection broke. Retries
+/// after a keyspace's rate limit was exceeded use a separate budget for that keyspace.
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until connect() is awaited"]
 pub struct ClientBuilder {
@@ -77,7 +78,7 @@ pub struct ClientBuilder {
 }
 
 impl Transport {
-    /// One connection, with the default keepalive.
+    /// Returns the default transport settings: one plain connection per endpoint, with the default keepalive.
     pub(crate) fn single() -> Self {
         Self {
             connections_per_endpoint: 1,
@@ -115,16 +116,16 @@ impl Default for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Adds endpoints: `host:port`, `http://host:port` or `https://host:port`. Without any, `127.0.0.1:2379`.
+    /// Adds endpoints: `host:port`, `http://host:port` or `https://host:port`. Default: `127.0.0.1:2379`.
     ///
-    /// All must belong to one cluster. [`Client::check_endpoints`] tells if they do not.
+    /// All endpoints must belong to one cluster. [`Client::check_endpoints`] checks this.
     pub fn endpoints<E: AsRef<str>>(mut self, endpoints: impl IntoIterator<Item = E>) -> Self {
         self.endpoints
             .extend(endpoints.into_iter().map(|e| e.as_ref().to_owned()));
         self
     }
 
-    /// Uses TLS for every connection, whatever the scheme of an endpoint says. The files are read again for each new
+    /// Uses TLS for every connection, regardless of the endpoint's scheme. The files are read again for each new
     /// connection, so they can be renewed while the client runs.
     ///
     /// Default: no TLS. One endpoint with `https://` switches it on, with the CAs of the system.
@@ -142,17 +143,17 @@ impl ClientBuilder {
         self
     }
 
-    /// Signs in as this user, and again whenever its token has ended. While authentication is off, it is not needed.
+    /// Signs in as this user, and again whenever the token becomes invalid. Has no effect while authentication is off.
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
         self.transport.login = Some(Arc::new(Login::new(name.into(), password.into())));
         self
     }
 
-    /// The zone in which the client runs. Requests go to nodes of this zone while one of them is healthy, and of these
-    /// to the leader of the keyspace if it is there; then to the nearest others.
+    /// Sets the zone in which the client runs. Requests go to healthy nodes of this zone, preferably to the keyspace's
+    /// leader. If the zone has no healthy node, they go to the nearest other nodes.
     ///
-    /// Default: measured. Requests go to the nodes with the shortest round trip, and to all alike between which less than
-    /// 5 ms lie; [`Client::zone`] tells what was found.
+    /// By default, the client measures round-trip times. It spreads its requests over the nearest node and all nodes
+    /// within 5 ms of that one. [`Client::zone`] returns the zone that it detected.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.zone = Some(zone.into());
         self
@@ -164,108 +165,111 @@ impl ClientBuilder {
         self.zone(zone)
     }
 
-    /// The keyspace of the client that is made; see [`Client::keyspace`].
+    /// Sets the keyspace that the client uses. See [`Client::keyspace`].
     pub fn keyspace(mut self, name: impl Into<String>) -> Self {
         self.keyspace = Some(name.into());
         self
     }
 
-    /// The host that requests are sent to as they say themselves (`:authority`), whatever the endpoint. Default: the
-    /// endpoint. For proxies that route by it; and a host such as `orders.localhost` chooses a keyspace without
-    /// metadata.
+    /// Sets the HTTP/2 `:authority` header of all requests. Default: the address of the endpoint. This is useful for
+    /// proxies that route by host. A host such as `orders.localhost` also selects a keyspace without gRPC metadata.
     pub fn authority(mut self, host: impl Into<String>) -> Self {
         self.transport.authority = Some(host.into());
         self
     }
 
-    /// Time that a request has, retries included. Default: 5 s.
+    /// Sets the timeout of a request, including its retries. Default: 5 s.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// How long [`connect`](Self::connect) waits for the first answer. Default: 2 s.
+    /// Sets how long [`connect`](Self::connect) waits for the first response. Default: 2 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// Whether to use nodes of the cluster that are not among the endpoints given. Default: yes.
+    /// Sets whether the client also uses nodes that it discovers, besides the given endpoints. Default: yes.
     pub fn discover(mut self, yes: bool) -> Self {
         self.discover = yes;
         self
     }
 
-    /// How often the list of nodes is read again. Default: 10 s.
+    /// Sets how often the client fetches the list of nodes. Default: 10 s.
     pub fn refresh_interval(mut self, interval: Duration) -> Self {
         self.refresh_interval = interval;
         self
     }
 
-    /// Connections to each endpoint, used in turn. Default: 1.
+    /// Sets the number of connections to each endpoint. They are used round-robin. Default: 1.
     pub fn connections_per_endpoint(mut self, connections: usize) -> Self {
         self.transport.connections_per_endpoint = connections;
         self
     }
 
-    /// A connection that has been silent for `interval` is pinged, and is given up if the answer
-    /// takes longer than `timeout`. Default: 500 ms and 1 s. Slower against etcd, which hangs up on
-    /// clients that ping often.
+    /// Sets the HTTP/2 keepalive. A connection is pinged after `interval` of silence, and closed if the ping takes
+    /// longer than `timeout`. Default: 500 ms and 1 s. Longer times are used with etcd, which disconnects clients that
+    /// ping often.
     pub fn keepalive(mut self, interval: Duration, timeout: Duration) -> Self {
         self.transport.keepalive_interval = interval;
         self.transport.keepalive_timeout = timeout;
         self
     }
 
-    /// A read that is not answered within this time is sent to a second node as well; the first good answer counts and
-    /// the other attempt is given up. Linearizable reads stay linearizable. Default: never.
+    /// Enables hedged reads: a read without a response after this time is also sent to a second node. The first
+    /// successful response is used, and the other attempt is cancelled. Linearizable reads stay linearizable. Default:
+    /// never.
     ///
-    /// It cuts the slowest answers short, at the price of some reads done twice: the 95th percentile of what reads take is
-    /// a good value, so that one in twenty is hedged. Hedges are paid from the retry budget. One read is hedged by
-    /// [`Get::hedge_after`](crate::Get::hedge_after).
+    /// Hedging reduces tail latency, but executes some reads twice. A good value is the 95th percentile of the read
+    /// latency, so that 5% of the reads are hedged. Hedges use the retry budget.
+    /// [`Get::hedge_after`](crate::Get::hedge_after) hedges a single read.
     pub fn hedge_after(mut self, time: Duration) -> Self {
         self.hedge_after = Some(time);
         self
     }
 
-    /// A request that waits at an endpoint for longer than this is tried on another as well, where that is safe. If that
-    /// one answers first, the slow endpoint is left ([`BreakerState`](crate::BreakerState)). Default: 1 s.
+    /// Sets the time after which a waiting request is also sent to another endpoint, if that is safe. If the other
+    /// endpoint answers first, the circuit breaker of the slow one opens ([`BreakerState`](crate::BreakerState)).
+    /// Default: 1 s.
     pub fn slow_after(mut self, time: Duration) -> Self {
         self.policy.slow_after = time;
         self
     }
 
-    /// An endpoint that has answered nothing for this long, although a request waits for it, is asked whether
-    /// it lives; if it answers nothing in as long again, or in twice its round trip if that is longer, it is left, and
-    /// requests that wait for it are tried on another endpoint, where that is safe. Default: 200 ms.
+    /// Sets how fast the client detects a hanging endpoint. Default: 200 ms.
+    ///
+    /// An endpoint is probed if it has been silent for this time while a request waits. The probe gets the same time
+    /// again, or two round trips if that is longer. If the endpoint stays silent, its circuit breaker opens, and its
+    /// waiting requests are retried elsewhere if that is safe.
     pub fn hang_after(mut self, time: Duration) -> Self {
         self.hang_after = time;
         self
     }
 
-    /// How often a request is sent at most; 1 for no retries. Default: as often as its time and the
+    /// Sets the maximum number of attempts per request; 1 disables retries. Default: as many as the timeout and the
     /// [retry budget](Self#retry-budget) allow.
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.policy.attempts_max = attempts.max(1);
         self
     }
 
-    /// Also repeats writes of unknown effect on a server that does not know retry ids. They may
-    /// then take effect more than once. Default: no.
+    /// Sets whether writes with an unknown outcome are retried even if the server does not support retry ids. Such a
+    /// write may then take effect more than once. Default: no.
     pub fn retry_unprotected_writes(mut self, yes: bool) -> Self {
         self.policy.repeat_unprotected = yes;
         self
     }
 
-    /// Whether writes carry retry ids. Default: yes. Without them this is a stock etcd client: a
-    /// write of unknown effect is not repeated, whatever the server.
+    /// Sets whether writes carry retry ids. Default: yes. Without them, the client behaves like a standard etcd client
+    /// and does not retry a write with an unknown outcome.
     pub fn retry_ids(mut self, yes: bool) -> Self {
         self.policy.retry_ids = yes;
         self
     }
 
-    /// Makes the client without waiting for the cluster. Must be called within a tokio runtime.
-    /// Until an endpoint has answered, writes of unknown effect are not repeated.
+    /// Creates the client without waiting for the cluster. Must be called within a tokio runtime. Until an endpoint has
+    /// answered, writes with an unknown outcome are not retried.
     pub fn connect_lazy(mut self) -> Result<Client> {
         let is_https = |url: &String| url.trim().to_ascii_lowercase().starts_with("https://");
         let has_https = self.endpoints.iter().any(is_https);
@@ -273,7 +277,7 @@ impl ClientBuilder {
             let refused = |error| Error::new(ErrorKind::InvalidTls(error), Effect::None);
             self.transport.dialer = Dialer::ToHost(Credentials::load(files).map_err(refused)?);
         }
-        // A clone of this builder may be for another cluster, which must not see the token.
+        // Do not share the auth token with clones of this builder, because they may connect to another cluster.
         self.transport.login = self.transport.login.map(|login| Arc::new(login.again()));
         let is_secure = self.transport.dialer.is_secure();
         let mut seeds = Vec::<Arc<str>>::new();
@@ -310,10 +314,10 @@ impl ClientBuilder {
         }
     }
 
-    /// Makes the client and waits until an endpoint has answered.
+    /// Creates the client and waits until an endpoint has answered.
     pub async fn connect(self) -> Result<Client> {
-        let patience = self.connect_timeout;
-        let deadline = Instant::now() + patience;
+        let connect_timeout = self.connect_timeout;
+        let deadline = Instant::now() + connect_timeout;
         let client = self.connect_lazy()?;
         let mut kind = client.cluster().watch_kind();
         let known = kind.wait_for(|kind| *kind != ServerKind::Unknown);
@@ -327,6 +331,6 @@ impl ClientBuilder {
             return Ok(client);
         }
         let last = client.cluster().last_failure();
-        Err(Error::deadline(patience, last, Effect::None, 0))
+        Err(Error::deadline(connect_timeout, last, Effect::None, 0))
     }
 }

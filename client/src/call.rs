@@ -1,4 +1,4 @@
-//! The engine that carries every request: attempts, failover, hedging, backoff, budget, deadline.
+//! Executes every request: attempts, failover, hedging, backoff, retry budget and deadline.
 //!
 //! ```text
 //!  run ─▶ retry id (writes) ─▶ round ─────────────────────────────▶ answer
@@ -10,19 +10,19 @@
 //!                                   untried endpoint is left, else after a random pause that grows
 //! ```
 //!
-//! A retry id comes from the cluster; the first write has a task register for it. A cluster that has
-//! forgotten the id refuses the write, which is then sent under a new one, if no sending of it is in
-//! doubt.
+//! The cluster assigns the client id in a retry id. The first write spawns a task that registers for one. If the
+//! cluster has forgotten the client id, it refuses the write. The write is then sent with a new id, unless an earlier
+//! attempt has an unknown outcome.
 //!
-//! What it promises:
+//! Guarantees:
 //!
-//! - nothing is awaited past the deadline, and every attempt tells the server what is left of it;
-//! - a request that may have taken effect is sent again only if it is a read, is idempotent, or is a write whose
-//!   retry id the server understands, or the user has opted in;
-//! - an attempt says so (`holdfast-retry: 1`) if an earlier one may have taken effect. One that was
-//!   refused before anything was done leaves no trace, and the next is as good as the first;
-//! - what a living cluster is asked once more is paid from the budget ([`crate::budget`]);
-//! - what every endpoint has refused is sent again after the time that the last one stated, if it did.
+//! - Nothing is awaited past the deadline, and every attempt sends the remaining time to the server.
+//! - A request that may have taken effect is sent again only if it is a read, is idempotent or has a retry id, or if
+//!   the user has opted in.
+//! - An attempt carries `holdfast-retry: 1` if an earlier attempt may have taken effect. An attempt that was refused
+//!   without any effect does not count.
+//! - Every retry that adds load to the cluster uses the retry budget ([`crate::budget`]).
+//! - If every endpoint has refused a request, the retry waits for the delay that the last refusal asked for, if any.
 
 mod round;
 
@@ -60,52 +60,52 @@ use crate::{
     verdict::{Fault, Verdict, judge, pushback},
 };
 
-/// Bounds of the pause before another attempt: the n-th is random between 0 and
-/// `min(BACKOFF_MAX_MS, BACKOFF_MS * 2^n)`.
+/// The backoff before the n-th retry is random between 0 and `min(BACKOFF_MAX_MS, BACKOFF_MS * 2^n)` milliseconds.
 const BACKOFF_MS: u64 = 8;
 const BACKOFF_MAX_MS: u64 = 200;
-/// Longest pause between two looks of a request that waits for its turn in the budget; half of it on average.
+/// The longest pause between two checks of an exhausted retry budget. Each pause is random, half of this on average.
 const TURN_MS_MAX: u64 = 100;
 
-/// How requests are repeated.
+/// The retry settings of a client.
 #[derive(Clone, Debug)]
 pub(crate) struct Policy {
-    /// An attempt that takes longer is tried on a second endpoint beside it.
+    /// After this time without a response, the request is also sent to a second endpoint.
     pub(crate) slow_after: Duration,
-    /// 1 means that nothing is repeated.
+    /// The maximum number of attempts per request. 1 disables retries.
     pub(crate) attempts_max: u32,
-    /// Repeat writes of unknown effect although the server does not know retry ids.
+    /// Whether to retry writes with an unknown outcome even if the server does not support retry ids.
     pub(crate) repeat_unprotected: bool,
-    /// Writes carry retry ids.
+    /// Whether writes carry retry ids.
     pub(crate) retry_ids: bool,
 }
 
-/// What a handle says of its requests.
+/// The time limits that a client handle applies to its requests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Time that a request has, retries included.
+    /// The timeout of a request, including its retries.
     pub(crate) timeout: Duration,
     /// A read that takes longer is sent to a second endpoint as well.
     pub(crate) hedge_after: Option<Duration>,
 }
 
-/// Everything the calls of one client share.
+/// The state that all clones of one client share.
 pub(crate) struct Core {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) policy: Policy,
     pub(crate) budget: Mutex<Budget>,
-    /// By name, so that all handles on a keyspace share them.
+    /// The state of each keyspace by name, so that all handles for a keyspace share it.
     pub(crate) scopes: Mutex<HashMap<String, Arc<Scope>>>,
-    /// How often a request was sent after its first time.
+    /// The total number of attempts beyond the first of each request.
     pub(crate) repeats: AtomicU64,
 }
 
-/// A keyspace, the retry ids for it, and who leads it.
+/// The client's state for one keyspace: its name, retry ids, retry budget and known leader.
 pub(crate) struct Scope {
-    /// None for the default one.
+    /// The keyspace name for the gRPC metadata. `None` for the default keyspace.
     pub(crate) keyspace: Option<MetadataValue<Ascii>>,
     pub(crate) sessions: Arc<Sessions>,
-    /// For what is refused because the keyspace gets too many requests, so that it takes nothing from the others.
+    /// The budget for retries after the keyspace's rate limit was exceeded. It is separate, so that other keyspaces are
+    /// not affected.
     budget: Mutex<Budget>,
     leader: Arc<Leader>,
 }
@@ -121,22 +121,22 @@ impl Scope {
     }
 }
 
-/// Where one call stands.
+/// The state of one request across all of its attempts.
 struct Call<'a, R> {
     core: &'a Core,
     request: R,
     scope: &'a Scope,
     ticket: Option<Ticket<'a>>,
     deadline: Instant,
-    /// When a second endpoint is asked as well; only of a read.
+    /// The time after which a read is also sent to a second endpoint. Always `None` for writes.
     hedge_after: Option<Duration>,
     attempts: u32,
     tried: Vec<Arc<Endpoint>>,
-    /// An earlier attempt of a write may have taken effect.
-    in_doubt: bool,
-    /// So may one that is still under way.
+    /// Whether an earlier attempt of this write may have taken effect.
+    is_outcome_unknown: bool,
+    /// Whether several attempts of the current round run in parallel, so that another one may take effect.
     hedged: bool,
-    /// Who has paid for repeats after a failure, once for each.
+    /// The budget that each retry was taken from. The retries are refunded if the request succeeds.
     paid: Vec<&'a Mutex<Budget>>,
     last: Option<Error>,
 }
@@ -156,7 +156,7 @@ impl Core {
         scope.budget.lock().deposit(now);
         let limit = (now + timeout, timeout);
         if self.cluster.id().is_none() {
-            // Boxed, so that the futures of all later requests stay small.
+            // Box this rarely needed future, so that the future of every request stays small.
             let chosen = Box::pin(timeout_at(limit.0, self.cluster.wait_for_choice())).await;
             chosen.map_err(|_| Error::deadline(timeout, None, Effect::None, 0))?;
         }
@@ -192,12 +192,12 @@ impl Core {
         }
     }
 
-    /// Takes a repeat from the budget, if there is one.
+    /// Takes one retry from the budget. Returns false if the budget is exhausted.
     fn may_spend(&self) -> bool {
         self.budget.lock().withdraw(Instant::now())
     }
 
-    /// A retry id for a write. None where the server does not know what that is.
+    /// Returns a retry id for a write, or `None` if retry ids are disabled or the server does not support them.
     async fn ticket<'a>(
         self: &Arc<Self>,
         scope: &'a Arc<Scope>,
@@ -226,7 +226,7 @@ impl Core {
         Ok(None)
     }
 
-    /// Registers for a lane; false where the server does not know what that is.
+    /// Registers a new client id for a lane of retry ids. Returns false if the server does not support retry ids.
     async fn register(
         self: Arc<Self>,
         scope: Arc<Scope>,
@@ -236,7 +236,7 @@ impl Core {
         let call = Call::new(&self, RegisterRequest {}, &scope, None, deadline, 0);
         let registered = match call.run(Class::Read, timeout).await {
             Ok(registered) => registered,
-            // A plain etcd, or a cluster in which not every node knows it yet.
+            // The server is etcd, or not every node of the cluster supports retry ids yet.
             Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => return Ok(false),
             Err(error) => return Err(error),
         };
@@ -266,7 +266,7 @@ impl<'a, R: Rpc> Call<'a, R> {
             hedge_after: None,
             attempts,
             tried: Vec::new(),
-            in_doubt: false,
+            is_outcome_unknown: false,
             hedged: false,
             paid: Vec::new(),
             last: None,
@@ -275,7 +275,7 @@ impl<'a, R: Rpc> Call<'a, R> {
 
     async fn run(mut self, class: Class, timeout: Duration) -> Result<R::Response> {
         let mut failures = 0;
-        // Every endpoint has failed this request.
+        // Becomes true once every usable endpoint has failed this request.
         let mut lapped = false;
         loop {
             self.hedged = false;
@@ -287,7 +287,7 @@ impl<'a, R: Rpc> Call<'a, R> {
                     return Ok(answer);
                 }
                 Round::OutOfTime => {
-                    self.in_doubt |= class != Class::Read;
+                    self.is_outcome_unknown |= class != Class::Read;
                     return Err(self.out_of_time(timeout));
                 }
                 Round::Failed(status, sent) => {
@@ -295,7 +295,7 @@ impl<'a, R: Rpc> Call<'a, R> {
                     let (verdict, pushback) = (judge(&status), pushback(&status));
                     self.blame(&sent, verdict.fault);
                     let again = self.may_repeat(class, &verdict);
-                    self.settle_doubt(class, &verdict);
+                    self.update_outcome(class, &verdict);
                     let adds_no_load = adds_no_load(&verdict, &sent);
                     let url = sent.to.url.clone();
                     let error = verdict.into_error(self.effect(), url, self.attempts);
@@ -335,7 +335,7 @@ impl<'a, R: Rpc> Call<'a, R> {
         }
     }
 
-    /// May be sent again although an earlier attempt may have taken effect.
+    /// Returns whether the request may be sent again although an earlier attempt may have taken effect.
     fn repeatable(&self, class: Class) -> bool {
         match class {
             Class::Read | Class::Idempotent => true,
@@ -344,8 +344,7 @@ impl<'a, R: Rpc> Call<'a, R> {
         }
     }
 
-    /// The server makes sure that a write takes effect once, however often it is sent: it gave the
-    /// write its id.
+    /// Returns whether the write has a retry id, so that the server applies it at most once.
     fn protected(&self) -> bool {
         self.ticket.is_some()
     }
@@ -357,19 +356,20 @@ impl<'a, R: Rpc> Call<'a, R> {
         safe && self.attempts < self.core.policy.attempts_max && (verdict.again || elsewhere())
     }
 
-    fn settle_doubt(&mut self, class: Class, verdict: &Verdict) {
+    fn update_outcome(&mut self, class: Class, verdict: &Verdict) {
         if class == Class::Read {
             return;
         }
-        // With a retry id the state machine's own answer is the fate of every attempt: had an
-        // earlier one taken effect, this one would have got its answer. Any other refusal, of a
-        // proxy or of a node that looked at the request alone, knows nothing of earlier attempts.
-        let vouched = verdict.settled && self.protected();
-        self.in_doubt = !vouched && (self.in_doubt || verdict.effect == Effect::Unknown);
+        // With a retry id, a response from the state machine decides the outcome of all attempts. If an earlier attempt
+        // had taken effect, this one would have received its stored response. A refusal by a proxy, or by a node's
+        // request validation, says nothing about earlier attempts.
+        let is_settled = verdict.settled && self.protected();
+        self.is_outcome_unknown =
+            !is_settled && (self.is_outcome_unknown || verdict.effect == Effect::Unknown);
     }
 
     fn effect(&self) -> Effect {
-        if self.in_doubt {
+        if self.is_outcome_unknown {
             Effect::Unknown
         } else {
             Effect::None
@@ -381,18 +381,18 @@ impl<'a, R: Rpc> Call<'a, R> {
     }
 
     fn blame(&self, sent: &Sent, fault: Fault) {
-        // What fails as the deadline passes has mostly failed because of it.
+        // Do not blame the endpoint for a failure at the deadline, because the deadline is the most likely cause.
         if Instant::now() + Duration::from_millis(2) >= self.deadline {
             return;
         }
         match fault {
             Fault::None => sent.to.breaker.lock().served(sent.pass),
-            Fault::Unclear => self.core.cluster.doubted(sent),
+            Fault::Unclear => self.core.cluster.maybe_failed(sent),
             Fault::Gone => self.core.cluster.failed(sent),
         }
     }
 
-    /// Sends the request once. The future owns all it needs.
+    /// Sends one attempt of the request. The returned future does not borrow `self`.
     fn attempt(
         &mut self,
         endpoint: &Endpoint,
@@ -410,7 +410,7 @@ impl<'a, R: Rpc> Call<'a, R> {
         if let Some(ticket) = &self.ticket {
             metadata.insert(CLIENT_ID, ticket.client_id());
             metadata.insert(REQUEST_SEQ, ticket.seq().into());
-            if self.in_doubt || self.hedged {
+            if self.is_outcome_unknown || self.hedged {
                 metadata.insert(RETRY, MetadataValue::from_static("1"));
             }
         }
@@ -418,7 +418,7 @@ impl<'a, R: Rpc> Call<'a, R> {
     }
 }
 
-/// Takes a repeat from the budget as soon as there is one; false if the deadline comes first.
+/// Waits until the budget allows a retry, and takes it. Returns false if the deadline passes first.
 async fn spend_by(budget: &Mutex<Budget>, deadline: Instant) -> bool {
     while !budget.lock().withdraw(Instant::now()) {
         let pause = rand::rng().random_range(1..=TURN_MS_MAX);
@@ -431,21 +431,20 @@ async fn spend_by(budget: &Mutex<Budget>, deadline: Instant) -> bool {
     true
 }
 
-/// Whether another attempt may succeed; if not the same endpoint's, then that of another: one whose disk is damaged
-/// cannot read what others can.
+/// Returns whether another attempt may succeed. A read that failed for an unclear reason may succeed on another node,
+/// for example if this node's disk is damaged.
 fn may_fare_better(class: Class, verdict: &Verdict) -> bool {
     verdict.again || (class == Class::Read && verdict.fault == Fault::Unclear)
 }
 
-/// Whether the cluster has no more to do if the request is sent again: nothing was sent, or the endpoint broke down with
-/// the request, and had been trusted until then.
+/// Returns whether a retry adds no load to the cluster: either nothing was sent, or a previously healthy endpoint went
+/// down during the request.
 fn adds_no_load(verdict: &Verdict, sent: &Sent) -> bool {
     matches!(verdict.kind, ErrorKind::Unreachable(_))
         || (verdict.fault == Fault::Gone && sent.pass.was_closed())
 }
 
-/// "Full jitter": anything up to the bound, so that clients that failed together do not return
-/// together.
+/// Returns a random backoff with "full jitter", so that clients that failed together do not retry together.
 fn backoff(failures: u32) -> Duration {
     let bound = (BACKOFF_MS << failures.min(16)).min(BACKOFF_MAX_MS);
     Duration::from_micros(rand::rng().random_range(0..=bound * 1000))

@@ -1,11 +1,11 @@
-//! A connection that signs in when it must, and adds the token to each request.
+//! A gRPC channel that signs in when needed, and adds the auth token to each request.
 //!
 //! ```text
 //!   request ─ token known? ── no ─▶ Authenticate at this endpoint ─┐
 //!                 └─ yes ──────────────────────────────────────────┴─▶ send ─▶ token refused? forget it
 //! ```
 //!
-//! All endpoints share one token. The caller repeats a request whose token was refused, as it repeats any other.
+//! All endpoints share one token. If the token is refused, the caller retries the request like any other failed one.
 
 use std::{
     fmt,
@@ -33,18 +33,19 @@ use tonic::{
     transport,
 };
 
-/// How etcd refuses a token.
+/// The error message with which etcd refuses an auth token.
 pub(crate) const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
-/// The refusals after which a new token helps. Without a user, authentication was switched on meanwhile.
+/// The error messages after which the client must sign in again. "user name is empty" means that authentication was
+/// enabled after the last sign-in.
 const NEEDS_TOKEN: [&str; 3] = [
     INVALID_TOKEN,
     "etcdserver: user name is empty",
     "etcdserver: revision of auth store is old",
 ];
-/// Longest wait for a token. Many clients may be in the queue for a password check.
+/// The timeout for signing in. It is long because many clients may be waiting for a password check.
 const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What `Authenticate` has answered.
+/// The result of the `Authenticate` call.
 #[derive(Clone, PartialEq)]
 enum Token {
     Issued(HeaderValue),
@@ -72,12 +73,12 @@ impl Login {
         }
     }
 
-    /// The same user without a token, for a client of its own.
+    /// Returns a copy with the same credentials and no token, for a separate client.
     pub(crate) fn again(&self) -> Self {
         Self::new(self.request.name.clone(), self.request.password.clone())
     }
 
-    /// Forgets the token if a watch was refused for it. Returns whether it was.
+    /// Discards the token if `cancel_reason` shows that a watch was refused because of it. Returns whether it did.
     pub(crate) fn forget_after(&self, cancel_reason: &str) -> bool {
         let is_cause = NEEDS_TOKEN.iter().any(|it| cancel_reason.ends_with(it));
         if is_cause {
@@ -109,7 +110,8 @@ impl Login {
 pub(crate) struct Channel {
     inner: transport::Channel,
     login: Option<Arc<Login>>,
-    /// Held while this connection signs in. Another endpoint does not wait for it, because this one may hang.
+    /// Held while this connection signs in. The lock is per connection, so that a hanging endpoint does not block the
+    /// others.
     signing_in: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -123,7 +125,7 @@ impl Channel {
         }
     }
 
-    /// The same connection, for a request that must not wait for a token.
+    /// Returns the same connection without authentication, for a request that must not wait for a token.
     pub(crate) fn without_login(self) -> Self {
         Self {
             login: None,
@@ -140,7 +142,7 @@ impl Channel {
         if let Some(token) = known() {
             return Ok(token);
         }
-        // A task, so that a request with little time does not waste the password check.
+        // Sign in on a separate task, so that the password check is not wasted if this request times out.
         let (login, channel) = (login.clone(), self.inner.clone());
         let task = tokio::spawn(async move { (login.sign_in(channel).await, turn).0 });
         task.await
@@ -171,13 +173,13 @@ impl Channel {
     }
 }
 
-/// The failure of signing in as that of a request, which has not left this client.
+/// Converts a failed sign-in into the error of the request, marked as having had no effect.
 fn not_sent(status: Status) -> Result<Response<Body>, StdError> {
     if std::error::Error::source(&status).is_some() {
         return Err(tonic::ConnectError(status.into()).into());
     }
     let code = match status.code() {
-        // A wrong password.
+        // The server uses these codes for a wrong password.
         Code::InvalidArgument | Code::Unknown => Code::Unauthenticated,
         code => code,
     };

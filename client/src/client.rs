@@ -1,4 +1,4 @@
-//! The handle programs hold: a keyspace, a deadline, and the shared core behind them.
+//! [`Client`], the handle that applications use. It holds a keyspace, a namespace, a timeout and the shared state.
 
 use std::{
     pin::Pin,
@@ -39,21 +39,21 @@ use crate::{
 /// The future of a request.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Name of the keyspace that requests reach when no other is chosen.
+/// The name of the keyspace that a client uses by default.
 pub const DEFAULT_KEYSPACE: &str = "default";
 
-/// Keyspaces that are remembered. At the bound: those to which there is no handle are forgotten, and their retry ids
-/// with them; a later handle registers anew.
+/// The maximum number of keyspaces whose state the client caches. At this limit, it discards the keyspaces without a
+/// handle, including their retry ids. A later handle registers again.
 const SCOPES_MAX: usize = 1024;
 
 /// A client of a cluster. Cloning is cheap; all clones share connections and retry ids.
 ///
-/// - A request goes to the nearest healthy endpoint, and moves on to another when that fails: see
-///   [how requests find their node](crate#how-requests-find-their-node).
-/// - A write of unknown outcome is sent again, and takes effect at most once, if the server is
-///   Holdfast. Against another server it fails with [`Effect::Unknown`] instead.
-/// - At most 2,048 writes are in flight at a time in one keyspace; further ones wait their turn.
-/// - Dropping the future of a request gives the request up; a write may still take effect.
+/// - A request goes to the nearest healthy endpoint, and fails over to another one: see [how requests find their
+///   node](crate#how-requests-find-their-node).
+/// - With Holdfast, a write with an unknown outcome is retried, and takes effect at most once. With another server, it
+///   fails with [`Effect::Unknown`] instead.
+/// - At most 2,048 writes per keyspace are in flight at a time. Further writes wait.
+/// - Dropping the future of a request cancels the request. A write may still take effect.
 #[derive(Clone)]
 pub struct Client {
     core: Arc<Core>,
@@ -84,8 +84,8 @@ impl Client {
         }
     }
 
-    /// A handle on another keyspace. The name must be visible ASCII; whether the keyspace exists
-    /// shows with the first request.
+    /// Returns a handle for another keyspace. The name must be visible ASCII. This does not check that the keyspace
+    /// exists; the first request does.
     pub fn keyspace(&self, name: &str) -> Result<Self> {
         let valid = !name.is_empty() && name.bytes().all(|b| b.is_ascii_graphic());
         let value = if valid { name.parse().ok() } else { None };
@@ -93,7 +93,7 @@ impl Client {
             .ok_or_else(|| Error::new(ErrorKind::InvalidKeyspace(name.to_owned()), Effect::None))?;
         let mut scopes = self.core.scopes.lock();
         if scopes.len() >= SCOPES_MAX {
-            // A write under way has a handle too, so no retry id is lost that may still be needed.
+            // A write in flight holds a handle too, so this discards no retry id that is still needed.
             scopes.retain(|_, scope| Arc::strong_count(scope) > 1);
         }
         let scope = scopes
@@ -107,8 +107,8 @@ impl Client {
         })
     }
 
-    /// A handle that sees only the keys that start with `prefix`, and sees them without it. This applies to reads,
-    /// writes, transactions, watches, locks and elections. Namespaces can be nested.
+    /// Returns a handle that adds `prefix` to all keys in requests, and removes it from responses. This applies to
+    /// reads, writes, transactions, watches, locks and elections. Namespaces can be nested.
     ///
     /// Revisions, compaction and lease ids belong to the whole keyspace. The server does not enforce a namespace.
     pub fn namespace(&self, prefix: impl Into<Bytes>) -> Self {
@@ -118,39 +118,39 @@ impl Client {
         }
     }
 
-    /// A handle whose requests have this much time, retries included.
+    /// Returns a handle whose requests have this timeout, including their retries.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         let mut client = self.clone();
         client.limits.timeout = timeout;
         client
     }
 
-    /// A handle whose reads are sent to a second node as well when they take longer than this.
+    /// Returns a handle whose reads are also sent to a second node if they take longer than `time`.
     pub(crate) fn with_hedge_after(&self, time: Duration) -> Self {
         let mut client = self.clone();
         client.limits.hedge_after = Some(time);
         client
     }
 
-    /// What kind of server answers.
+    /// Returns whether the server is Holdfast or etcd, as far as the client has detected.
     pub fn server_kind(&self) -> ServerKind {
         self.core.cluster.kind()
     }
 
-    /// The zone in which the client runs: as it was told, or that of the nearest nodes. None while nothing is measured,
-    /// and if nodes of several zones are equally near.
+    /// Returns the client's zone: the configured one, or else the zone of the nearest nodes. Returns `None` if nothing
+    /// is measured yet, or if nodes of several zones are equally near.
     pub fn zone(&self) -> Option<String> {
         self.core.cluster.zone().as_deref().map(str::to_owned)
     }
 
-    /// The endpoints in use, as this client sees them at the moment. Asks nobody.
+    /// Returns the client's current view of its endpoints. Sends no request.
     pub fn endpoints(&self) -> Vec<EndpointStatus> {
         let endpoints = self.core.cluster.endpoints();
         let usable = endpoints.iter().filter(|e| !e.is_foreign());
         usable.map(|e| e.status()).collect()
     }
 
-    /// The URL of each endpoint in use, and whether it is up as far as this client knows.
+    /// Returns the URL of each endpoint in use, and whether the client considers it up.
     pub fn endpoint_health(&self) -> Vec<(String, bool)> {
         let endpoints = self.endpoints().into_iter();
         endpoints
@@ -158,7 +158,7 @@ impl Client {
             .collect()
     }
 
-    /// The id of the cluster in use. `None` until an endpoint has answered.
+    /// Returns the id of the cluster in use, or `None` until an endpoint has answered.
     pub fn cluster_id(&self) -> Option<u64> {
         self.core.cluster.id()
     }
@@ -174,8 +174,7 @@ impl Client {
         self.core.cluster.check_endpoints().await
     }
 
-    /// How often a request of this client or of its clones was sent again: after a failure, or beside an
-    /// attempt that was slow.
+    /// Returns the total number of retries and parallel attempts that this client and its clones have sent.
     pub fn repeats(&self) -> u64 {
         self.core.repeats.load(Ordering::Relaxed)
     }
@@ -215,67 +214,64 @@ impl Client {
         self.core.run(request, &self.scope, self.limits).await
     }
 
-    /// The members of the cluster in etcd's terms.
+    /// Returns the members of the cluster, from etcd's `MemberList` call.
     pub async fn members(&self) -> Result<Vec<Member>> {
         Ok(self.member_list().await?.members)
     }
 
-    /// The same as [`members`](Self::members), with the response header.
+    /// Like [`members`](Self::members), but also returns the response header.
     pub async fn member_list(&self) -> Result<MemberListResponse> {
         self.run(MemberListRequest { linearizable: true }).await
     }
 
-    /// The nodes with their zones. Only Holdfast knows this.
+    /// Returns the nodes of the cluster with their zones. etcd does not support this.
     pub async fn nodes(&self) -> Result<Vec<Node>> {
         Ok(self.run(NodesRequest {}).await?.nodes)
     }
 
-    /// The state of the node at `endpoint`. Asked of that node alone, once.
+    /// Returns the status of the node at `endpoint`, without retries or failover.
     pub async fn status(&self, endpoint: &str) -> Result<StatusResponse> {
         self.ask(endpoint, StatusRequest {}).await
     }
 
-    /// Hash of the contents at `revision`, 0 for the present one, on the node at `endpoint`. Asked
-    /// of that node alone, once.
+    /// Returns the hash of the data at `revision` (0 for the current one) on the node at `endpoint`, without retries or
+    /// failover.
     pub async fn hash_kv(&self, endpoint: &str, revision: i64) -> Result<HashKvResponse> {
         self.ask(endpoint, HashKvRequest { revision }).await
     }
 
-    /// The groups as the node at `endpoint` sees them. Only Holdfast knows this. Asked of that node
-    /// alone, once.
+    /// Returns the Raft groups on the node at `endpoint`, without retries or failover. etcd does not support this.
     pub async fn groups(&self, endpoint: &str) -> Result<GroupsResponse> {
         self.ask(endpoint, GroupsRequest {}).await
     }
 
-    /// What the node at `endpoint` sees of all nodes. Only Holdfast knows this. Asked of that node alone,
-    /// once.
+    /// Returns the failure detector's view of all nodes from the node at `endpoint`, without retries or failover. etcd
+    /// does not support this.
     pub async fn peers(&self, endpoint: &str) -> Result<PeersResponse> {
         self.ask(endpoint, PeersRequest {}).await
     }
 
-    /// What an operator should change on the node at `endpoint`, such as a certificate that ends soon.
+    /// Returns the warnings of the node at `endpoint` for its operator, such as a certificate that expires soon.
     pub async fn warnings(&self, endpoint: &str) -> Result<Vec<String>> {
         Ok(self.ask(endpoint, WarningsRequest {}).await?.warnings)
     }
 
-    /// Starts groups on the node at `endpoint`, and on no other: for tests and measurements, where the
-    /// node allows it.
+    /// Starts Raft groups on the node at `endpoint` only. It is for tests and measurements, and the node must allow it.
     #[doc(hidden)]
     pub async fn debug_create_groups(&self, endpoint: &str, groups: Vec<NewGroup>) -> Result<()> {
         let created = self.ask(endpoint, DebugCreateGroupsRequest { groups });
         created.await.map(drop)
     }
 
-    /// Drops groups on the node at `endpoint`, and on no other: for tests and measurements, where the
-    /// node allows it.
+    /// Drops Raft groups on the node at `endpoint` only. It is for tests and measurements, and the node must allow it.
     #[doc(hidden)]
     pub async fn debug_drop_groups(&self, endpoint: &str, ids: Vec<u64>) -> Result<()> {
         let dropped = self.ask(endpoint, DebugDropGroupsRequest { ids });
         dropped.await.map(drop)
     }
 
-    /// Hands the leadership of this handle's keyspace to another node and returns the id of the new
-    /// leader. `to_node` 0 leaves the choice to Holdfast; etcd needs a node.
+    /// Transfers the leadership of this client's keyspace to another node, and returns the id of the new leader. If
+    /// `to_node` is 0, Holdfast chooses the node; etcd requires an id.
     pub async fn transfer_leader(&self, to_node: u64) -> Result<u64> {
         if self.server_kind() != ServerKind::Etcd {
             let name = self.scope.keyspace.as_ref().and_then(|k| k.to_str().ok());
@@ -285,7 +281,7 @@ impl Client {
                 .await?
                 .leader);
         }
-        // etcd moves its leader only when the leader itself is asked.
+        // etcd accepts `MoveLeader` only on the current leader, so find that node first.
         for endpoint in self.core.cluster.endpoints().iter() {
             let Ok(status) = self.status(&endpoint.url).await else {
                 continue;
@@ -299,7 +295,7 @@ impl Client {
         Err(Error::new(ErrorKind::NoLeader, Effect::None))
     }
 
-    /// Sends a request to one endpoint, once.
+    /// Sends a request to one endpoint, without retries or failover.
     pub(crate) async fn ask<R: Rpc>(&self, endpoint: &str, message: R) -> Result<R::Response> {
         let dialer = self.core.cluster.settings.transport.dialer.clone();
         let url = normalize(endpoint, dialer.is_secure())?;
@@ -327,12 +323,12 @@ impl Client {
         };
         let answer = async {
             match send().await {
-                // Nothing was done, and the channel signs in again.
+                // The refused request had no effect. Send it once more, which makes the channel sign in again.
                 Err(status) if status.message() == INVALID_TOKEN => send().await,
                 answer => answer,
             }
         };
-        let in_doubt = if class == Class::Read {
+        let effect_of_timeout = if class == Class::Read {
             Effect::None
         } else {
             Effect::Unknown
@@ -348,7 +344,12 @@ impl Client {
                 };
                 Err(verdict.into_error(effect, url, 1))
             }
-            Err(_) => Err(Error::deadline(self.limits.timeout, None, in_doubt, 1)),
+            Err(_) => Err(Error::deadline(
+                self.limits.timeout,
+                None,
+                effect_of_timeout,
+                1,
+            )),
         }
     }
 }

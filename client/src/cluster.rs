@@ -1,15 +1,15 @@
-//! What the client knows of the cluster, and how it keeps knowing it.
+//! The client's list of endpoints, and the background tasks that keep it up to date.
 //!
-//! The endpoints the user gave are the seeds. Whoever answers tells who else there is ([`crate::discovery`]), and so
-//! the list grows and shrinks with the cluster. Requests only look at the list; everything slow happens in background
-//! tasks, which end when the last handle of the client is dropped.
+//! The endpoints that the user configured are called seeds. Each node that answers lists the other nodes
+//! ([`crate::discovery`]), so the list grows and shrinks with the cluster. Requests only read the list. All slow work
+//! happens in background tasks, which end when the last handle of the client is dropped.
 //!
 //! ```text
 //!   request fails ─▶ breaker opens ─▶ prober: asks, every 20 ms … 500 ms ─▶ answered ─▶ breaker half-opens
 //!                                       │
-//!   refresh: one at every interval ─────┴──▶ Sighting ─▶ learn(): kind, cluster id, zones, new endpoints,
+//!   refresh: one at every interval ─────┴─▶ Discovery ─▶ learn(): kind, cluster id, zones, new endpoints,
 //!                                       │                         endpoints that are gone
-//!                                       └──▶ round trip ─▶ rank(): who is near, and in which zone the client is
+//!                                       └──▶ round trip ─▶ rank(): nearest endpoints, the client's zone
 //! ```
 
 mod identity;
@@ -32,15 +32,14 @@ use tonic::Status;
 
 use crate::{
     breaker::{Breaker, BreakerState, Pass, Probing},
-    discovery::{QUESTION_TIMEOUT, Sighting, discover},
+    discovery::{DISCOVERY_TIMEOUT, Discovery, discover},
     distance,
     endpoint::{Endpoint, ServerKind, Transport},
     error::{Effect, Error},
     verdict::judge,
 };
 
-/// Pauses between the questions that first measure how far an endpoint is. They lie apart, because what delays one
-/// of them on a busy machine delays the next as well.
+/// The pauses between an endpoint's first round-trip samples, so that one burst of load does not delay all of them.
 const MEASURING_PAUSES_MS: [u64; 4] = [0, 20, 50, 100];
 
 pub(crate) struct Settings {
@@ -49,34 +48,35 @@ pub(crate) struct Settings {
     pub(crate) discover: bool,
     pub(crate) refresh_interval: Duration,
     pub(crate) hang_after: Duration,
-    /// How long the first answer waits for the seeds that are listed before its own.
+    /// How long the choice of the cluster waits for seeds that are listed before the first one that answered.
     pub(crate) earlier_seeds_timeout: Duration,
 }
 
-/// - every url occurs once in `endpoints`; every known node id at most once among those that are
-///   not seeds, and not beside a seed that answers
-/// - an endpoint in the list whose breaker is open has exactly one prober
+/// The endpoints of the cluster, and what the client knows about them.
+///
+/// - Every URL occurs once. An endpoint in the list whose breaker is open has exactly one probing task.
+/// - A node id occurs at most once among the discovered endpoints, and not at all if a seed answers for that node.
 pub(crate) struct Cluster {
     pub(crate) settings: Settings,
     endpoints: RwLock<Arc<[Arc<Endpoint>]>>,
-    /// Whose turn it is among equals.
+    /// The round-robin counter for choosing among equally good endpoints.
     turn: AtomicUsize,
     kind: watch::Sender<ServerKind>,
-    /// 0 while unknown.
+    /// The id of the cluster in use. 0 while it is unknown.
     cluster_id: AtomicU64,
-    /// Signals the end of each first contact with a seed.
+    /// Notified whenever the first request to a configured endpoint has been answered or has failed.
     contacts: watch::Sender<()>,
     /// Serialises [`Cluster::learn`] and [`Cluster::rank`].
     learning: Mutex<()>,
-    /// Where the client is, as far as it was told or has found out.
+    /// The client's zone, as configured or as detected from round-trip times.
     zone: Mutex<Option<Arc<str>>>,
-    /// Several endpoints lie in that zone, so it makes a difference which of them leads.
+    /// Whether the client's zone has several endpoints, so that it is worth preferring the leader among them.
     leader_matters: AtomicBool,
-    /// How the latest failed probe failed, for the error of a connect that nobody answered.
+    /// The error of the last failed probe. `connect` reports it if no endpoint answers.
     last_failure: Mutex<Option<Error>>,
 }
 
-/// Where an attempt went, and under which state of the breaker.
+/// The endpoint to which an attempt was sent, and the state of its circuit breaker at that time.
 #[derive(Clone)]
 pub(crate) struct Sent {
     pub(crate) to: Arc<Endpoint>,
@@ -120,7 +120,7 @@ impl Cluster {
         *self.kind.borrow()
     }
 
-    /// How long an endpoint may answer nothing before it is looked at, and then before it is left.
+    /// Returns how long an endpoint may be silent before it is probed, and then again before its breaker opens.
     pub(crate) fn hang_after(&self) -> Duration {
         self.settings.hang_after
     }
@@ -145,15 +145,14 @@ impl Cluster {
         self.zone.lock().clone()
     }
 
-    /// Whether anybody would do something else if the leader of a keyspace were known.
+    /// Returns whether knowing a keyspace's leader would change the choice of endpoint.
     pub(crate) fn leader_matters(&self) -> bool {
         self.leader_matters.load(Ordering::Relaxed)
     }
 
-    /// The endpoint for the next attempt: a known member before any other,
-    /// one that admits requests before one that does not, untried before tried,
-    /// near before far, of those in the client's zone the one that leads (a node id, or 0), and in turn among equals.
-    /// There always is one.
+    /// Chooses the endpoint for the next attempt; it always returns one. In order of priority, it prefers a known
+    /// member, an endpoint that admits requests, an untried one, a nearer one, and among the nearest the node `leader`
+    /// (0 for none). Equally good endpoints are chosen round-robin.
     pub(crate) fn pick(&self, tried: &[Arc<Endpoint>], leader: u64) -> Sent {
         let now = Instant::now();
         let endpoints = self.endpoints.read();
@@ -187,7 +186,7 @@ impl Cluster {
         Sent { to, pass }
     }
 
-    /// There is an endpoint that admits requests and is not among those tried.
+    /// Returns whether any endpoint that is not in `tried` admits requests.
     pub(crate) fn has_fresh(&self, tried: &[Arc<Endpoint>]) -> bool {
         let now = Instant::now();
         self.endpoints.read().iter().any(|e| {
@@ -197,19 +196,19 @@ impl Cluster {
         })
     }
 
-    /// The endpoint has failed a request.
+    /// Records that an endpoint failed a request, and starts probing it if its breaker opens.
     pub(crate) fn failed(self: &Arc<Self>, sent: &Sent) {
         let probing = sent.to.breaker.lock().failed(sent.pass);
         self.probe(&sent.to, probing);
     }
 
-    /// The endpoint may have failed a request.
-    pub(crate) fn doubted(self: &Arc<Self>, sent: &Sent) {
-        let probing = sent.to.breaker.lock().doubted(sent.pass);
+    /// Records a failure with an unclear cause, and starts probing the endpoint if its breaker opens.
+    pub(crate) fn maybe_failed(self: &Arc<Self>, sent: &Sent) {
+        let probing = sent.to.breaker.lock().maybe_failed(sent.pass);
         self.probe(&sent.to, probing);
     }
 
-    /// The endpoint does not answer, whatever it is asked.
+    /// Opens the breaker of an unresponsive endpoint, and starts probing it.
     pub(crate) fn leave(self: &Arc<Self>, endpoint: &Arc<Endpoint>) {
         let probing = endpoint.breaker.lock().open();
         self.probe(endpoint, probing);
@@ -217,43 +216,43 @@ impl Cluster {
 
     fn probe(self: &Arc<Self>, endpoint: &Arc<Endpoint>, probing: Option<Probing>) {
         if let Some(probing) = probing {
-            tracing::debug!(url = %endpoint.url, "endpoint left");
+            tracing::debug!(url = %endpoint.url, "circuit breaker is open; probing the endpoint");
             let cluster = Arc::downgrade(self);
             tokio::spawn(probe_until_answered(cluster, endpoint.clone(), probing));
         }
     }
 
-    /// Takes in what an endpoint says of the cluster.
-    fn learn(self: &Arc<Self>, from: &Arc<Endpoint>, sighting: &Sighting) {
+    /// Updates the endpoint list, the server kind and the zones from one node's discovery response.
+    fn learn(self: &Arc<Self>, from: &Arc<Endpoint>, discovered: &Discovery) {
         let learning = self.learning.lock();
-        if !self.accept(from, sighting.cluster_id) {
+        if !self.accept(from, discovered.cluster_id) {
             self.rank(&learning);
             return;
         }
-        from.node_id.store(sighting.answering, Ordering::Relaxed);
+        from.node_id.store(discovered.answering, Ordering::Relaxed);
         let mut endpoints = self.endpoints().to_vec();
         if self.kind() == ServerKind::Unknown {
             for endpoint in &endpoints {
-                endpoint.reconnect(sighting.kind, &self.settings.transport);
+                endpoint.reconnect(discovered.kind, &self.settings.transport);
             }
         }
         for endpoint in &endpoints {
-            // The address tells the id until the node itself has answered, and after the node has got a new id.
-            let known = sighting.node(endpoint.id());
-            let has_answered = Arc::ptr_eq(endpoint, from) && sighting.answering != 0;
+            // Look up the node id by address until the node itself has answered, and after it has got a new id.
+            let known = discovered.node(endpoint.id());
+            let has_answered = Arc::ptr_eq(endpoint, from) && discovered.answering != 0;
             if !has_answered
                 && known.is_none_or(|node| node.url.as_ref() == Some(&endpoint.url))
-                && let Some(node) = sighting.newest_at(&endpoint.url)
+                && let Some(node) = discovered.newest_at(&endpoint.url)
             {
                 endpoint.node_id.store(node.id, Ordering::Relaxed);
             }
         }
         let mut added = Vec::new();
         if self.settings.discover {
-            added = self.merge(&mut endpoints, from, sighting);
+            added = self.merge(&mut endpoints, from, discovered);
         }
         for endpoint in &endpoints {
-            let node = sighting.node(endpoint.id());
+            let node = discovered.node(endpoint.id());
             *endpoint.zone.lock() = node.and_then(|node| node.zone.clone());
         }
         *self.endpoints.write() = endpoints.into();
@@ -264,24 +263,22 @@ impl Cluster {
         self.kind.send_if_modified(|kind| {
             let first = *kind == ServerKind::Unknown;
             if first {
-                *kind = sighting.kind;
+                *kind = discovered.kind;
             }
             first
         });
     }
 
-    /// Drops endpoints whose nodes are gone or that double a seed; returns those that are new.
+    /// Removes discovered endpoints whose nodes are gone or that duplicate a seed. Adds and returns the new ones.
     ///
-    /// A seed stands for its node only while it answers: a node that is silent there may have moved, and is then
-    /// found where the others say that it is.
-    ///
-    /// An endpoint that is not listed stays while it serves. The list may come from a node that was removed or cut
-    /// off, and that does not know the newer members.
+    /// - If a seed is silent, its node may have moved, so the node's address from the list is used too.
+    /// - An endpoint that is missing from the list is kept while it serves requests. The list may come from a removed
+    ///   or partitioned node that does not know the newer members.
     fn merge(
         &self,
         endpoints: &mut Vec<Arc<Endpoint>>,
         from: &Arc<Endpoint>,
-        sighting: &Sighting,
+        discovered: &Discovery,
     ) -> Vec<(Arc<Endpoint>, Probing)> {
         let answers = |seed: &Arc<Endpoint>| {
             Arc::ptr_eq(seed, from) || seed.breaker.lock().state() != BreakerState::Open
@@ -289,23 +286,23 @@ impl Cluster {
         let seeds = endpoints.iter().filter(|e| e.seed && answers(e));
         let seed_ids: Vec<u64> = seeds.map(|e| e.id()).collect();
         endpoints.retain(|e| {
-            let is_current = match sighting.node(e.id()) {
+            let is_current = match discovered.node(e.id()) {
                 Some(node) => node.url.as_ref() == Some(&e.url),
                 None => !e.is_foreign() && e.breaker.lock().state() == BreakerState::Closed,
             };
             e.seed || (!seed_ids.contains(&e.id()) && is_current)
         });
         let mut added = Vec::new();
-        for node in &sighting.nodes {
+        for node in &discovered.nodes {
             let Some(url) = &node.url else { continue };
-            let node = sighting.newest_at(url).unwrap_or(node);
+            let node = discovered.newest_at(url).unwrap_or(node);
             let is_known = |e: &Arc<Endpoint>| e.url == *url || (!e.seed && e.id() == node.id);
             if seed_ids.contains(&node.id) || endpoints.iter().any(is_known) {
                 continue;
             }
             let (breaker, probing) = Breaker::unproven();
             let transport = &self.settings.transport;
-            match Endpoint::new(url.clone(), false, breaker, sighting.kind, transport) {
+            match Endpoint::new(url.clone(), false, breaker, discovered.kind, transport) {
                 Ok(endpoint) => {
                     tracing::debug!(%url, node = node.id, "endpoint discovered");
                     endpoint.node_id.store(node.id, Ordering::Relaxed);
@@ -319,15 +316,16 @@ impl Cluster {
         added
     }
 
-    /// Takes in how long a question took that the endpoint answered by itself.
+    /// Records the round-trip time of a discovery request, and ranks the endpoints again if the distance has changed.
     fn observe(&self, endpoint: &Endpoint, round_trip: Duration) {
         if endpoint.distance.lock().observe(round_trip) {
             self.rank(&self.learning.lock());
         }
     }
 
-    /// Ranks the endpoints by nearness. A zone that the user names comes before all others, however far it is;
-    /// otherwise the client is in the zone in which all lie that are nearest, if others lie elsewhere.
+    /// Ranks the endpoints by round-trip time, and determines the client's zone. A configured zone ranks first,
+    /// regardless of its distance. Otherwise the client's zone is the one that holds all nearest endpoints, if the
+    /// cluster has other zones too.
     fn rank(&self, _learning: &MutexGuard<'_, ()>) {
         let endpoints = self.endpoints();
         let ours: Vec<_> = endpoints.iter().filter(|e| !e.is_foreign()).collect();
@@ -336,9 +334,10 @@ impl Cluster {
         let mut tiers = distance::tiers(&distances);
         if let Some(named) = &self.settings.zone {
             for (tier, zone) in tiers.iter_mut().zip(&zones) {
-                *tier = match zone.as_ref() == Some(named) {
-                    true => 0,
-                    false => tier.saturating_add(1),
+                *tier = if zone.as_ref() == Some(named) {
+                    0
+                } else {
+                    tier.saturating_add(1)
                 };
             }
         }
@@ -370,7 +369,7 @@ impl Cluster {
     }
 }
 
-/// Returns after this time, or when the last handle of the client is dropped; false if it is.
+/// Sleeps for `time` and returns true. Returns false early if the last handle of the client is dropped.
 async fn pause(cluster: &Weak<Cluster>, time: Duration) -> bool {
     let Some(mut kind) = cluster.upgrade().map(|cluster| cluster.watch_kind()) else {
         return false;
@@ -379,23 +378,23 @@ async fn pause(cluster: &Weak<Cluster>, time: Duration) -> bool {
     timeout(time, dropped).await.is_err()
 }
 
-/// Asks one endpoint about the cluster and takes in what it says. Keeps nobody from dropping the client meanwhile.
-async fn ask(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) -> Option<Sighting> {
+/// Sends a discovery request to one endpoint and applies the response. Does not keep the client alive while it waits.
+async fn ask(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) -> Option<Discovery> {
     let kind = cluster.upgrade()?.kind();
-    let question = discover(
+    let request = discover(
         endpoint.channel(),
         endpoint.is_secure(),
         kind,
-        QUESTION_TIMEOUT,
+        DISCOVERY_TIMEOUT,
     );
-    let answer = timeout(QUESTION_TIMEOUT, question).await;
+    let answer = timeout(DISCOVERY_TIMEOUT, request).await;
     let cluster = cluster.upgrade()?;
     match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("probe timed out"))) {
-        Ok(sighting) => {
-            endpoint.distance.lock().met(sighting.round_trip);
-            cluster.wait_for_earlier_seeds(endpoint, &sighting).await;
-            cluster.learn(endpoint, &sighting);
-            Some(sighting)
+        Ok(discovered) => {
+            endpoint.distance.lock().met(discovered.round_trip);
+            cluster.wait_for_earlier_seeds(endpoint, &discovered).await;
+            cluster.learn(endpoint, &discovered);
+            Some(discovered)
         }
         Err(status) => {
             let error = judge(&status).into_error(Effect::None, endpoint.url.clone(), 1);
@@ -405,25 +404,25 @@ async fn ask(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) -> Option<Sighti
     }
 }
 
-/// Times some questions on one connection, of which the first opens it.
+/// Measures the round-trip time of an endpoint with several requests, after one that only opens the connection.
 async fn measure(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) {
     let channel = endpoint.channel();
-    let question = async || {
+    let request = async || {
         let kind = cluster.upgrade()?.kind();
-        let question = discover(
+        let request = discover(
             channel.clone(),
             endpoint.is_secure(),
             kind,
-            QUESTION_TIMEOUT,
+            DISCOVERY_TIMEOUT,
         );
-        timeout(QUESTION_TIMEOUT, question).await.ok()?.ok()
+        timeout(DISCOVERY_TIMEOUT, request).await.ok()?.ok()
     };
-    if question().await.is_none() {
+    if request().await.is_none() {
         return;
     }
     for pause_ms in MEASURING_PAUSES_MS {
         sleep(Duration::from_millis(pause_ms)).await;
-        let answer = question().await;
+        let answer = request().await;
         let (Some(answer), Some(cluster)) = (answer, cluster.upgrade()) else {
             return;
         };
@@ -431,7 +430,7 @@ async fn measure(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) {
     }
 }
 
-/// The first contact with a seed.
+/// Contacts a configured endpoint for the first time. Measures its distance if it answers, or else opens its breaker.
 async fn meet(cluster: Weak<Cluster>, endpoint: Arc<Endpoint>) {
     let answer = ask(&cluster, &endpoint).await;
     if let Some(cluster) = cluster.upgrade() {
@@ -444,7 +443,7 @@ async fn meet(cluster: Weak<Cluster>, endpoint: Arc<Endpoint>) {
     }
 }
 
-/// Asks one endpoint at every interval, each in its turn.
+/// Sends a discovery request once per `interval`, to the endpoints in round-robin order.
 async fn refresh(cluster: Weak<Cluster>, interval: Duration) {
     for turn in 0.. {
         let jitter = rand::rng().random_range(0.75..1.25);
@@ -454,19 +453,19 @@ async fn refresh(cluster: Weak<Cluster>, interval: Duration) {
         let Some(endpoints) = cluster.upgrade().map(|cluster| cluster.endpoints()) else {
             return;
         };
-        // Those that are open are probed by others.
+        // Skip endpoints with an open breaker, because they have their own probing tasks.
         let asked = |e: &&Arc<Endpoint>| e.breaker.lock().state() != BreakerState::Open;
         let asked: Vec<_> = endpoints.iter().filter(asked).collect();
         let Some(endpoint) = asked.get(turn % asked.len().max(1)) else {
             continue;
         };
-        // A seed that was restarted under another address or id shows up here too.
+        // This also detects a seed whose node has restarted with another address or id.
         let answer = ask(&cluster, endpoint).await;
         let Some(cluster) = cluster.upgrade() else {
             return;
         };
         match answer {
-            Some(sighting) => cluster.observe(endpoint, sighting.round_trip),
+            Some(discovered) => cluster.observe(endpoint, discovered.round_trip),
             None => cluster.leave(endpoint),
         }
     }

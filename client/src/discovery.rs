@@ -1,4 +1,4 @@
-//! What one node says of the cluster: `holdfast.v1.Admin/Nodes`, or `Cluster/MemberList` where that is not served.
+//! Fetches the node list from one node, with `holdfast.v1.Admin/Nodes` or, for etcd, with `Cluster/MemberList`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,17 +12,17 @@ use tonic::{Code, Request, Status};
 use crate::channel::Channel;
 use crate::endpoint::{ServerKind, is_reachable_address, normalize};
 
-/// A question that takes longer has failed.
-pub(crate) const QUESTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout of a discovery request.
+pub(crate) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What one node said about the cluster.
-pub(crate) struct Sighting {
+/// One node's response to a discovery request: the cluster id and the list of nodes.
+pub(crate) struct Discovery {
     pub(crate) kind: ServerKind,
     pub(crate) cluster_id: u64,
-    /// The node that said it.
+    /// The id of the node that responded.
     pub(crate) answering: u64,
     pub(crate) nodes: Vec<SeenNode>,
-    /// How long it took to say it.
+    /// The duration of the discovery request.
     pub(crate) round_trip: Duration,
 }
 
@@ -32,12 +32,13 @@ pub(crate) struct SeenNode {
     pub(crate) url: Option<Arc<str>>,
 }
 
-impl Sighting {
+impl Discovery {
     pub(crate) fn node(&self, id: u64) -> Option<&SeenNode> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// The node at this address. A node that has joined again is listed twice for a while, and its new id is higher.
+    /// Returns the node at this address with the highest id. A node that has rejoined is listed twice for a while, and
+    /// its new id is higher.
     pub(crate) fn newest_at(&self, url: &str) -> Option<&SeenNode> {
         let nodes = self.nodes.iter();
         let there = nodes.filter(|node| node.url.as_deref() == Some(url));
@@ -45,13 +46,13 @@ impl Sighting {
     }
 }
 
-/// Asks a node who the members of its cluster are. It has this much time to answer.
+/// Asks a node for the members of its cluster, with the timeout `time`.
 pub(crate) async fn discover(
     channel: Channel,
     is_secure: bool,
     kind: ServerKind,
     time: Duration,
-) -> Result<Sighting, Status> {
+) -> Result<Discovery, Status> {
     if kind != ServerKind::Etcd {
         let asked = Instant::now();
         match AdminClient::new(channel.clone())
@@ -71,7 +72,7 @@ pub(crate) async fn discover(
                     zone: Some(n.zone).filter(|zone| !zone.is_empty()).map(Arc::from),
                     url: usable(&n.client_url, is_secure),
                 });
-                return Ok(Sighting {
+                return Ok(Discovery {
                     kind: ServerKind::Holdfast,
                     cluster_id: response.cluster_id,
                     answering,
@@ -98,7 +99,7 @@ pub(crate) async fn discover(
         zone: None,
         url: m.client_ur_ls.iter().find_map(|url| usable(url, is_secure)),
     });
-    Ok(Sighting {
+    Ok(Discovery {
         kind: ServerKind::Etcd,
         cluster_id: header.cluster_id,
         answering: header.member_id,
@@ -113,7 +114,8 @@ fn with_timeout<T>(message: T, time: Duration) -> Request<T> {
     request
 }
 
-/// A client with TLS uses it for every node, so that no list of members can switch it off.
+/// Normalizes a discovered URL, or returns `None` if it is unusable. A TLS client always gets `https`, so that a member
+/// list cannot disable TLS.
 fn usable(url: &str, is_secure: bool) -> Option<Arc<str>> {
     normalize(url, is_secure)
         .ok()

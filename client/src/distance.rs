@@ -1,41 +1,40 @@
-//! How far away endpoints are, from round trips of questions that every node answers by itself at once.
+//! Estimates the network distance to each endpoint from round-trip times.
 //!
-//! What requests take says little: a write waits for a quorum, a linearizable read for the leader. So the client times
-//! the questions that it asks anyway, about the members of the cluster.
+//! The latency of normal requests says little about distance: a write waits for a quorum, and a linearizable read for
+//! the leader. So the client times its discovery requests, which every node answers locally.
 //!
 //! ```text
 //!   round trips ─▶ least of the last 8 ─▶ distance, which stays ─▶ tiers:  0.3 ms  1.1 ms │ 30 ms  31 ms │ 80 ms
 //!                                         while little changes               equals          equals
 //! ```
 //!
-//! A busy machine adds to a round trip and never takes away, so the least of several is the one that tells the way.
+//! Load on a machine can only lengthen a round trip, so the minimum of several samples is the best estimate.
 
 use std::time::Duration;
 
-/// Round trips that are remembered.
+/// The number of round-trip samples that are kept per endpoint.
 const SAMPLES: usize = 8;
-/// Endpoints are equally near if no more than this lies between them. A busy machine adds as much by itself, so that
-/// nodes of one place, and of zones of one region, share the load; who wants to tell these apart names the zone.
+/// Endpoints whose round-trip times differ by at most this much count as equally near. Load alone can add this much. As
+/// a result, nearby zones of one region share the requests, unless the user configures the client's zone.
 const EQUAL_WITHIN: Duration = Duration::from_millis(5);
-/// A distance is taken for changed only by more than this, so that noise moves nobody from one tier to another and
-/// back.
+/// A distance is updated only if it changes by more than this, so that noise does not move endpoints between tiers.
 const STAYS_WITHIN: Duration = Duration::from_millis(3);
 
-/// The tier of endpoints that nobody has measured, beside others that are.
+/// The tier of endpoints without a measurement, if other endpoints have one. It ranks after all measured tiers.
 pub(crate) const UNMEASURED: u8 = u8::MAX - 1;
 
-/// Round trips to one endpoint.
+/// The recent round-trip times of one endpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Distance {
     samples: [Option<Duration>; SAMPLES],
     next: usize,
     settled: Option<Duration>,
-    /// How long the first answer took.
+    /// The duration of the first request, which may include opening the connection.
     first: Option<Duration>,
 }
 
 impl Distance {
-    /// True if the distance has changed.
+    /// Records a round-trip sample. Returns whether the settled distance has changed.
     pub(crate) fn observe(&mut self, round_trip: Duration) -> bool {
         self.samples[self.next] = Some(round_trip);
         self.next = (self.next + 1) % SAMPLES;
@@ -49,30 +48,30 @@ impl Distance {
         changed
     }
 
-    /// The endpoint has answered a question, after this time. The first one may have opened the connection too, so it
-    /// tells nothing but that the endpoint is no farther.
+    /// Records the duration of the first request. It may include opening the connection, so it is only an upper bound
+    /// of the round-trip time.
     pub(crate) fn met(&mut self, time: Duration) {
         self.first.get_or_insert(time);
     }
 
-    /// What a round trip takes at most while nothing else delays it, as soon as the endpoint has answered once.
+    /// Returns an upper bound of the round-trip time without load. Returns `None` until the endpoint has answered once.
     pub(crate) fn bound(&self) -> Option<Duration> {
         self.round_trip().or(self.first)
     }
 
-    /// The round trip without what a busy machine adds, if it was measured.
+    /// Returns the minimum of the recent round-trip samples, if there are any.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.samples.iter().flatten().min().copied()
     }
 
-    /// The round trip of when it last changed by much.
+    /// Returns the round-trip time that is used for ranking. It ignores changes of up to `STAYS_WITHIN`.
     pub(crate) fn settled(&self) -> Option<Duration> {
         self.settled
     }
 }
 
-/// Ranks distances: the nearest and all that are equally near are in tier 0, the nearest of the rest in tier 1, and
-/// so on. While nothing is measured all are equal.
+/// Groups distances into tiers. Tier 0 has the nearest endpoint and all within `EQUAL_WITHIN` of it, tier 1 the nearest
+/// of the rest, and so on. If nothing is measured, all are in tier 0.
 pub(crate) fn tiers(distances: &[Option<Duration>]) -> Vec<u8> {
     let mut tiers = vec![0; distances.len()];
     let mut measured: Vec<(Duration, usize)> = distances

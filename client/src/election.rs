@@ -21,7 +21,7 @@ use crate::{
 impl Client {
     /// Waits until the caller leads the election `name`. Observers then see `value`.
     ///
-    /// It waits and fails like [`lock`](Self::lock).
+    /// The call waits and fails in the same way as [`lock`](Self::lock).
     pub async fn campaign(
         &self,
         name: impl Into<Bytes>,
@@ -33,7 +33,7 @@ impl Client {
         Ok(Leadership(lock))
     }
 
-    /// The key and the value of the leader of the election `name`, if it has one.
+    /// Returns the key and the value of the leader of the election `name`, if it has one.
     pub async fn leader(&self, name: impl Into<Bytes>) -> Result<Option<KeyValue>> {
         let candidates = self.get(queue_prefix(&name.into())).prefix();
         let oldest_first = candidates.sort(SortTarget::Create, SortOrder::Ascend);
@@ -61,17 +61,17 @@ impl Client {
 pub struct Leadership(Lock);
 
 impl Leadership {
-    /// The key that exists while the caller leads.
+    /// Returns the leader's key, which exists while the caller leads.
     pub fn key(&self) -> &Bytes {
         self.0.key()
     }
 
-    /// The fencing revision. Each later leader has a higher one.
+    /// Returns the fencing revision. Each later leader has a higher one.
     pub fn revision(&self) -> i64 {
         self.0.revision()
     }
 
-    /// A comparison that is true only while the caller leads.
+    /// Returns a comparison that is true only while the caller leads.
     pub fn fence(&self) -> Compare {
         self.0.fence()
     }
@@ -89,23 +89,23 @@ impl Leadership {
         fenced_revision(&write.await?).map(drop)
     }
 
-    /// Lets the next candidate lead.
+    /// Gives up the leadership, so that the next candidate can lead.
     pub async fn resign(self) -> Result<()> {
         self.0.unlock().await
     }
 }
 
-/// The leaders of an election and their values, in order. It continues after failures of nodes.
+/// A stream of the leaders of an election and their values, in order. It continues after node failures.
 ///
 /// It skips leaders only if it falls behind a compaction.
 #[derive(Debug)]
 pub struct ObserveStream {
     client: Client,
     queue: Bytes,
-    /// `None` while `candidates` must be read again.
+    /// The watch on the candidates' keys. `None` while `candidates` must be read again.
     watch: Option<WatchStream>,
     candidates: BTreeMap<Bytes, KeyValue>,
-    /// The leaders of one watch response that are not returned yet.
+    /// The leader changes from the last watch response that `message` has not returned yet.
     pending: VecDeque<KeyValue>,
     last_leader: Option<KeyValue>,
 }
@@ -154,7 +154,7 @@ impl ObserveStream {
 
     fn apply(&mut self, events: &[Event]) {
         let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
-        // A candidate that is deleted together with the leader has never led.
+        // Apply each revision as a whole, because a candidate that is deleted together with the leader has never led.
         for events in events.chunk_by(|one, other| revision(one) == revision(other)) {
             for event in events {
                 let Some(kv) = &event.kv else { continue };

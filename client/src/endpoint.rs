@@ -1,5 +1,4 @@
-//! One node as the client sees it: its connections, where it is, and whether to trust it with a request
-//! ([`crate::breaker`]).
+//! The client's state for one node: its connections, zone, distance and circuit breaker ([`crate::breaker`]).
 
 use std::{
     sync::{
@@ -21,55 +20,56 @@ use crate::{
     error::{Effect, Error, ErrorKind},
 };
 
-/// Longest wait for each round trip that a new connection needs.
+/// The timeout for each round trip of a connection handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// HTTP/2 flow-control window of a stream; large answers arrive without waiting for updates.
+/// The HTTP/2 flow-control window of a stream. It lets large responses arrive without waiting for window updates.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// HTTP/2 flow-control window of a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// HTTP/2 flow-control window of a watch: what it buffers while it is not read.
+/// The HTTP/2 flow-control window of a watch. It bounds the data that is buffered while the watch is not read.
 const WATCH_WINDOW_BYTES: u32 = 256 << 10;
-/// The window of a connection for watches. The windows of its streams bound the memory. This one is far above their sum,
-/// because h2 derives from it how many small unread frames it accepts before it closes the connection.
+/// The HTTP/2 flow-control window of a connection for watches. The stream windows already bound the memory. This one is
+/// far above their sum, because the `h2` crate derives from it how many small unread frames it accepts before it closes
+/// the connection.
 const WATCH_CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
-/// Watches on one connection. At the bound: another connection is opened.
+/// The maximum number of watches on one connection. Further watches open another connection.
 const WATCHES_PER_CONNECTION_MAX: u32 = 100;
 
-/// What answers at the endpoints.
+/// The server implementation that the client is connected to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ServerKind {
-    /// Nothing has answered yet.
+    /// No endpoint has answered yet.
     Unknown,
-    /// Holdfast: it knows retry ids.
+    /// Holdfast, which supports retry ids.
     Holdfast,
-    /// Another server of the etcd v3 API: it does not.
+    /// etcd, or another server of the etcd v3 API without retry ids.
     Etcd,
 }
 
-/// An endpoint as a client sees it, for operators and for an application's own metrics.
+/// The client's view of one endpoint, for operators and for an application's own metrics.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct EndpointStatus {
-    /// `http://host:port` or `https://host:port`
+    /// The URL, as `http://host:port` or `https://host:port`.
     pub url: String,
-    /// Id of the node that answers there; none while it is unknown.
+    /// The id of the node at this URL. `None` while it is unknown.
     pub node: Option<u64>,
-    /// Zone of the node; none while it is unknown, and with a server that has no zones.
+    /// The zone of the node. `None` while it is unknown, or if the server has no zones.
     pub zone: Option<String>,
-    /// Round trip to the node and back; none while it has not been measured.
+    /// The round-trip time to the node. `None` until it has been measured.
     pub round_trip: Option<Duration>,
-    /// Whether it gets requests.
+    /// The state of the circuit breaker, which decides whether the endpoint gets requests.
     pub breaker: BreakerState,
 }
 
-/// How connections are made.
+/// The settings for opening connections to endpoints.
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
     pub(crate) connections_per_endpoint: usize,
     pub(crate) keepalive_interval: Duration,
     pub(crate) keepalive_timeout: Duration,
-    /// The host that requests name; the endpoint if it is not given.
+    /// The HTTP/2 `:authority` header of requests. `None` uses the endpoint's address.
     pub(crate) authority: Option<String>,
     pub(crate) dialer: Dialer,
     pub(crate) login: Option<Arc<Login>>,
@@ -82,39 +82,40 @@ impl Transport {
 }
 
 pub(crate) struct Endpoint {
-    /// `http://host:port` or `https://host:port`
+    /// The URL, as `http://host:port` or `https://host:port`.
     pub(crate) url: Arc<str>,
-    /// Given by the user, so it is kept whatever the cluster says.
+    /// Whether the user configured this endpoint. Such an endpoint is kept even if the cluster does not list it.
     pub(crate) seed: bool,
     channels: RwLock<Arc<[Channel]>>,
     next_channel: AtomicUsize,
-    /// Each watch holds a reference to its connection.
+    /// The connections for watches. Each watch holds a reference to its connection, so the reference count gives its
+    /// load.
     watch_channels: Mutex<Vec<Arc<Channel>>>,
     pub(crate) breaker: Mutex<Breaker>,
-    /// The id of its cluster, if that is not the client's. Otherwise 0. Such an endpoint gets no request until it
-    /// answers with the id of the client's cluster, as a node does that has healed a foreign disk.
+    /// The endpoint's cluster id if it differs from the client's, otherwise 0. Such an endpoint gets no requests until
+    /// it answers with the client's cluster id. That happens when a node discards another cluster's data and rejoins.
     pub(crate) foreign: AtomicU64,
-    /// It has answered with the id of the client's cluster.
+    /// Whether the endpoint has answered with the id of the client's cluster.
     pub(crate) confirmed: AtomicBool,
-    /// The first question to this seed has been answered or has failed.
+    /// Whether the first request to this configured endpoint has been answered or has failed.
     pub(crate) contacted: AtomicBool,
     epoch: Instant,
-    /// Milliseconds after `epoch` at which it last answered anything.
+    /// The time of the endpoint's last response, in milliseconds after `epoch`.
     heard_ms: AtomicU64,
-    /// Somebody asks it whether it lives.
+    /// Whether a task is currently checking if this endpoint hangs.
     examined: AtomicBool,
-    /// Tells those who wait for an answer that it hangs.
+    /// Notifies the requests that wait for this endpoint when it is found to hang.
     pub(crate) hung: Notify,
-    /// 0 while unknown.
+    /// The id of the node at this endpoint. 0 while it is unknown.
     pub(crate) node_id: AtomicU64,
     pub(crate) zone: Mutex<Option<Arc<str>>>,
     pub(crate) distance: Mutex<Distance>,
-    /// Rank by nearness; 0 for the nearest.
+    /// The rank by round-trip time. 0 is the nearest.
     pub(crate) tier: AtomicU8,
 }
 
 impl Endpoint {
-    /// `url` must have passed [`normalize`].
+    /// Creates an endpoint that connects lazily. `url` must be a result of [`normalize`].
     pub(crate) fn new(
         url: Arc<str>,
         seed: bool,
@@ -144,7 +145,7 @@ impl Endpoint {
         })
     }
 
-    /// Makes new connections, with the settings that suit the kind of server.
+    /// Replaces the connections with new ones that have the right keepalive settings for this kind of server.
     pub(crate) fn reconnect(&self, kind: ServerKind, transport: &Transport) {
         match connect(&self.url, kind, transport) {
             Ok(channels) => *self.channels.write() = channels,
@@ -152,7 +153,7 @@ impl Endpoint {
         }
     }
 
-    /// One of the connections, in turn.
+    /// Returns one of the connections, in round-robin order.
     pub(crate) fn channel(&self) -> Channel {
         let channels = self.channels.read();
         let at = match channels.len() {
@@ -162,8 +163,8 @@ impl Endpoint {
         channels[at].clone()
     }
 
-    /// A connection for a watch. Watches have their own connections, with a window that holds the windows of all
-    /// their streams. So a watch that is not read blocks no other stream.
+    /// Returns a connection for a watch. Watches have their own connections, whose flow-control window exceeds the sum
+    /// of their stream windows. So a watch that is not read blocks no other stream.
     pub(crate) fn watch_channel(
         &self,
         kind: ServerKind,
@@ -171,11 +172,11 @@ impl Endpoint {
     ) -> Result<Arc<Channel>, Error> {
         let mut channels = self.watch_channels.lock();
         let watches = |channel: &Arc<Channel>| Arc::strong_count(channel) as u32 - 1;
-        // One idle connection stays for the next watch.
+        // Close the idle connections, but keep one for the next watch.
         let mut has_idle = false;
         channels.retain(|channel| watches(channel) > 0 || !std::mem::replace(&mut has_idle, true));
-        let has_room = |channel: &&Arc<Channel>| watches(channel) < WATCHES_PER_CONNECTION_MAX;
-        if let Some(channel) = channels.iter().find(has_room) {
+        let has_capacity = |channel: &&Arc<Channel>| watches(channel) < WATCHES_PER_CONNECTION_MAX;
+        if let Some(channel) = channels.iter().find(has_capacity) {
             return Ok(channel.clone());
         }
         let endpoint = configure(&self.url, kind, transport)?
@@ -204,19 +205,19 @@ impl Endpoint {
         }
     }
 
-    /// It has answered something.
+    /// Records that the endpoint has just sent a response.
     pub(crate) fn heard(&self) {
         let now = self.epoch.elapsed().as_millis() as u64;
         self.heard_ms.store(now, Ordering::Relaxed);
     }
 
-    /// Whether it has answered anything within this time.
+    /// Returns whether the endpoint has sent any response within the last `time`.
     pub(crate) fn was_heard_within(&self, time: Duration) -> bool {
         let heard = Duration::from_millis(self.heard_ms.load(Ordering::Relaxed));
         self.epoch.elapsed().saturating_sub(heard) < time
     }
 
-    /// True for the one who asks it; everybody else waits for what that finds out.
+    /// Claims the check of whether this endpoint hangs. Returns false if another task is already running that check.
     #[must_use]
     pub(crate) fn begins_examination(&self) -> bool {
         !self.examined.swap(true, Ordering::AcqRel)
@@ -226,7 +227,8 @@ impl Endpoint {
         self.examined.store(false, Ordering::Release);
     }
 
-    /// Whether it is known to belong to the client's cluster: it said so, or the cluster lists its address.
+    /// Returns whether the endpoint is known to belong to the client's cluster, from its own response or from the node
+    /// list.
     pub(crate) fn is_member(&self) -> bool {
         !self.is_foreign() && (self.id() != 0 || self.confirmed.load(Ordering::Relaxed))
     }
@@ -259,7 +261,7 @@ fn configure(
         None => endpoint,
         Some(host) => {
             let origin = format!("http://{host}").parse();
-            endpoint.origin(origin.map_err(|_| invalid(host, "it is not the name of a host"))?)
+            endpoint.origin(origin.map_err(|_| invalid(host, "it is not a host name"))?)
         }
     };
     Ok(match kind {
@@ -267,8 +269,8 @@ fn configure(
             .http2_keep_alive_interval(transport.keepalive_interval)
             .keep_alive_timeout(transport.keepalive_timeout)
             .keep_alive_while_idle(true),
-        // A gRPC server in Go hangs up on clients that ping more often than every 5 s, or at all
-        // without a request under way.
+        // Ping less often: a Go gRPC server disconnects clients that ping more often than every 5 s, or without an
+        // active request.
         ServerKind::Etcd | ServerKind::Unknown => endpoint
             .http2_keep_alive_interval(transport.keepalive_interval.max(Duration::from_secs(6)))
             .keep_alive_timeout(transport.keepalive_timeout.max(Duration::from_secs(2))),
@@ -283,7 +285,8 @@ fn invalid(endpoint: &str, reason: &str) -> Error {
     Error::new(kind, Effect::None)
 }
 
-/// Writes `host:port` or a URL as `http://host:port`, or with `https` for a client with TLS. The port defaults to 2379.
+/// Converts `host:port` or a URL to `http://host:port`, or to `https://host:port` for a TLS client. The port defaults
+/// to 2379.
 pub(crate) fn normalize(endpoint: &str, is_secure: bool) -> Result<Arc<str>, Error> {
     let given = endpoint.trim();
     let with_scheme = if given.contains("://") {
@@ -296,7 +299,10 @@ pub(crate) fn normalize(endpoint: &str, is_secure: bool) -> Result<Arc<str>, Err
         .map_err(|_| invalid(endpoint, "it is not a URL"))?;
     match uri.scheme_str() {
         Some("https") if !is_secure => {
-            return Err(invalid(endpoint, "it has TLS, and this client has none"));
+            return Err(invalid(
+                endpoint,
+                "it needs TLS, which this client does not use",
+            ));
         }
         Some("http" | "https") => {}
         _ => return Err(invalid(endpoint, "the scheme must be http or https")),
@@ -312,7 +318,7 @@ pub(crate) fn normalize(endpoint: &str, is_secure: bool) -> Result<Arc<str>, Err
     if authority.contains('@') {
         return Err(invalid(endpoint, "user names are not supported"));
     }
-    // The parser takes a port that is not a number, or too large, for none.
+    // Parse the port here, because `Uri` silently ignores a port that is not a number or is too large.
     let port = match authority[host.len()..].strip_prefix(':') {
         None => 2379,
         Some(text) => text
@@ -323,7 +329,7 @@ pub(crate) fn normalize(endpoint: &str, is_secure: bool) -> Result<Arc<str>, Err
     Ok(format!("{scheme}://{}:{port}", host.to_ascii_lowercase()).into())
 }
 
-/// False for addresses that a node can listen on but nobody can connect to.
+/// Returns false for wildcard addresses, on which a node can listen but to which a client cannot connect.
 pub(crate) fn is_reachable_address(url: &str) -> bool {
     !(url.contains("://0.0.0.0:") || url.contains("://[::]:"))
 }

@@ -1,32 +1,30 @@
-//! What can go wrong, and the one question that matters after it did: **has the request changed
-//! anything?**
+//! The errors of the client. Every [`Error`] reports **whether the request may have changed anything**.
 //!
-//! Every [`Error`] answers it. [`Effect::None`] promises that the request changed nothing and never
-//! will; [`Effect::Unknown`] says that it may have taken effect, or may still. The second kind
-//! reaches a caller only when the deadline ran out, when the cluster no longer remembers the
-//! request, or when the server is a plain etcd, which cannot recognise a repeated request.
+//! [`Effect::None`] guarantees that the request changed nothing and never will. [`Effect::Unknown`] means that it may
+//! have taken effect, or may still do so. A caller sees an unknown effect only if the deadline passed, if the cluster
+//! no longer remembers the request, or if the server is etcd, which cannot recognize a retried request.
 
 use std::{error::Error as StdError, fmt, sync::Arc, time::Duration};
 
 use tonic::Code;
 
-/// Result of a request.
+/// The result of a request.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Whether a failed request has changed anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// It changed nothing and never will. Reads always fail with this.
+    /// The request changed nothing and never will. Failed reads always have this effect.
     None,
-    /// It may have taken effect, or may yet take effect, at most once on Holdfast.
+    /// The request may have taken effect, or may still do so. With Holdfast, it takes effect at most once.
     Unknown,
 }
 
 /// Why a request failed, and whether it has changed anything.
 ///
 /// - A read never fails with [`Effect::Unknown`].
-/// - The effect is that of all attempts together: one lost attempt makes it unknown, until a later
-///   attempt of the same write gets an answer that the cluster vouches for.
+/// - The effect covers all attempts. One attempt without a response makes it unknown, until a later attempt of the same
+///   write gets a definite result from the cluster's state machine.
 #[derive(Clone)]
 pub struct Error(Box<Details>);
 
@@ -49,13 +47,13 @@ pub enum ErrorKind {
     InvalidEndpoint {
         /// The endpoint as it was given.
         endpoint: String,
-        /// What is wrong with it.
+        /// Why the endpoint is invalid.
         reason: String,
     },
     /// A certificate, key or CA file cannot be used.
     #[error("TLS: {0}")]
     InvalidTls(holdfast_tls::FileError),
-    /// A keyspace name that cannot be sent.
+    /// The keyspace name is empty, or has characters other than visible ASCII.
     #[error("keyspace name {0:?} is not valid: it must be visible ASCII")]
     InvalidKeyspace(String),
     /// The key of the request is empty.
@@ -64,16 +62,16 @@ pub enum ErrorKind {
     /// `ignore_value` or `ignore_lease` needs a key that exists.
     #[error("the key does not exist")]
     KeyNotFound,
-    /// `ignore_value` together with a value.
+    /// A put has both a value and the option `ignore_value`.
     #[error("a value was given together with ignore_value")]
     ValueProvided,
-    /// `ignore_lease` together with a lease.
+    /// A put has both a lease and the option `ignore_lease`.
     #[error("a lease was given together with ignore_lease")]
     LeaseProvided,
     /// The lease does not exist.
     #[error("the lease does not exist")]
     LeaseNotFound,
-    /// More operations in a transaction than the server allows.
+    /// The transaction has more operations than the server allows.
     #[error("too many operations in the transaction")]
     TooManyOperations,
     /// A transaction writes one key twice.
@@ -85,25 +83,25 @@ pub enum ErrorKind {
     /// The request is larger than the server allows.
     #[error("the request is too large")]
     TooLarge,
-    /// The revision asked for has been compacted.
+    /// The requested revision has been compacted.
     #[error("the revision has been compacted")]
     Compacted,
-    /// The revision asked for does not exist yet.
+    /// The requested revision does not exist yet.
     #[error("the revision is in the future")]
     FutureRevision,
-    /// No keyspace of that name.
+    /// The requested keyspace does not exist. Holds the server's message.
     #[error("{0}")]
     KeyspaceNotFound(String),
     /// The database has reached its quota.
     #[error("the database is out of space")]
     NoSpace,
-    /// The server has too much to do; it did nothing for this request.
+    /// The server is overloaded and refused the request without executing it.
     #[error("the server is overloaded: {0}")]
     Overloaded(String),
     /// The keyspace has no leader at the moment.
     #[error("no leader")]
     NoLeader,
-    /// The cluster took the request but could not tell what became of it.
+    /// The cluster accepted the request but could not determine its outcome.
     #[error("{0}")]
     Interrupted(String),
     /// The node is shutting down.
@@ -112,20 +110,21 @@ pub enum ErrorKind {
     /// No connection could be made; nothing was sent.
     #[error("cannot connect: {0}")]
     Unreachable(String),
-    /// The connection broke while the request was under way.
+    /// The connection broke while the request was in flight.
     #[error("connection lost: {0}")]
     Disconnected(String),
-    /// The cluster no longer remembers whether the request, sent before, took effect.
+    /// The request was a retry, and the cluster no longer remembers whether an earlier attempt took effect.
     #[error("the cluster no longer remembers this request: {0}")]
     RetryForgotten(String),
-    /// The cluster has forgotten this client, idle for longest of more than it remembers. Only what
-    /// was in doubt already is unknown; the client is known again with the next write.
+    /// The cluster has evicted this client's id, because it tracks a limited number of clients and this one was idle
+    /// for longest. The effect is unknown only if an earlier attempt got no response. The next write registers a new
+    /// id.
     #[error("the cluster no longer remembers this client: {0}")]
     ClientForgotten(String),
-    /// The server does not know the operation.
+    /// The server does not support the operation.
     #[error("not supported by the server: {0}")]
     Unsupported(String),
-    /// Not allowed.
+    /// Authentication failed, or the user lacks a permission.
     #[error("not allowed: {0}")]
     Denied(String),
     /// Data on the server is damaged.
@@ -136,7 +135,7 @@ pub enum ErrorKind {
     Refused {
         /// The gRPC code.
         code: Code,
-        /// The server's words.
+        /// The server's error message.
         message: String,
     },
     /// The server failed in a way that it does not explain.
@@ -144,15 +143,15 @@ pub enum ErrorKind {
     Server {
         /// The gRPC code.
         code: Code,
-        /// The server's words.
+        /// The server's error message.
         message: String,
     },
     /// The deadline passed.
     #[error("no answer within {timeout:?}{}", last_cause(.last))]
     DeadlineExceeded {
-        /// The time the request had.
+        /// The timeout of the request.
         timeout: Duration,
-        /// How the last attempt that ended had failed.
+        /// The error of the last attempt that failed before the deadline.
         last: Option<Box<Error>>,
     },
     /// The endpoints belong to more than one cluster. See [`Client::check_endpoints`](crate::Client::check_endpoints).
@@ -208,7 +207,7 @@ impl Error {
         }))
     }
 
-    /// That of a request of which the last attempt failed so, at this endpoint.
+    /// Creates the error of a request whose last attempt failed at `endpoint`.
     pub(crate) fn of_attempt(
         kind: ErrorKind,
         code: Code,
@@ -248,47 +247,48 @@ impl Error {
         }))
     }
 
-    /// The request would have been sent again, had there been a retry left.
+    /// Marks the error: the request was not retried because the retry budget was exhausted.
     pub(crate) fn with_budget_spent(mut self) -> Self {
         self.0.budget_spent = true;
         self
     }
 
-    /// Why it failed.
+    /// Returns the reason why the request failed.
     pub fn kind(&self) -> &ErrorKind {
         &self.0.kind
     }
 
-    /// Whether the request has changed anything.
+    /// Returns whether the request may have changed anything.
     pub fn effect(&self) -> Effect {
         self.0.effect
     }
 
-    /// The gRPC code of the last attempt, if a server or the transport gave one.
+    /// Returns the gRPC code of the last attempt, if a server or the transport gave one.
     pub fn code(&self) -> Option<Code> {
         self.0.code
     }
 
-    /// The endpoint of the last attempt.
+    /// Returns the endpoint of the last attempt.
     pub fn endpoint(&self) -> Option<&str> {
         self.0.endpoint.as_deref()
     }
 
-    /// How often the request was sent.
+    /// Returns how often the request was sent.
     pub fn attempts(&self) -> u32 {
         self.0.attempts
     }
 
-    /// The request was not sent again because the client had spent its retry budget: much has failed of late, and more
-    /// requests would not help the cluster. See [`ClientBuilder`](crate::ClientBuilder).
+    /// Returns whether the request was not retried because the client's retry budget was exhausted. This happens after
+    /// many recent failures, when more requests would not help the cluster. See
+    /// [`ClientBuilder`](crate::ClientBuilder).
     pub fn is_budget_spent(&self) -> bool {
         self.0.budget_spent
     }
 
-    /// The same request may succeed when it is made again later.
+    /// Returns whether the same request may succeed if it is sent again later.
     ///
-    /// This says nothing about its effect: a write whose [`effect`](Self::effect) is unknown may
-    /// take effect a second time when it is made again as a new request.
+    /// This does not mean that a retry is safe. A write whose [`effect`](Self::effect) is unknown may take effect a
+    /// second time if it is sent as a new request.
     pub fn is_retryable(&self) -> bool {
         use ErrorKind::*;
         matches!(
@@ -304,7 +304,7 @@ impl Error {
         )
     }
 
-    /// No node of the cluster could be reached or was able to serve the request in time.
+    /// Returns whether the request failed because no node was reachable or able to serve it in time.
     pub fn is_unavailable(&self) -> bool {
         match &self.0.kind {
             ErrorKind::DeadlineExceeded {

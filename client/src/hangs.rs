@@ -1,14 +1,13 @@
-//! Whether an endpoint hangs: its process is stopped, or its machine is gone without a word.
+//! Detects an endpoint that hangs: its process is stopped, or its machine is gone without closing the connection.
 //!
-//! A request that takes long proves nothing, since the cluster may be electing. So an endpoint that has
-//! answered nothing for a while, although requests wait for it, is asked something that every node answers
-//! by itself at once. If neither that nor anything else is answered in as long again, it is left: requests
-//! that wait there are tried elsewhere where that is safe, and others avoid it until a probe is answered.
-//! An endpoint that is far away has more time for the question: twice the round trip.
+//! A slow request is no proof, because the cluster may be electing a leader. So if an endpoint is silent for
+//! `hang_after` while requests wait, the client sends it a probe that every node answers locally. If the endpoint stays
+//! silent for the same time again, its circuit breaker opens. Waiting requests are then retried elsewhere if that is
+//! safe, and new ones avoid it until it answers a probe. A distant endpoint gets at least two round trips to answer.
 //!
 //! ```text
-//!   request ──▶ nothing heard for `hang_after` ──▶ question ──▶ nothing heard for as long ──▶ breaker opens,
-//!                                                                                all that wait are told
+//!   request ──▶ silent for `hang_after` ──▶ probe ──▶ still silent ──▶ breaker opens,
+//!                                                                      waiting requests are notified
 //! ```
 
 use std::{
@@ -20,14 +19,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     cluster::Cluster,
-    discovery::{QUESTION_TIMEOUT, discover},
+    discovery::{DISCOVERY_TIMEOUT, discover},
     endpoint::Endpoint,
     error::ErrorKind,
     verdict::judge,
 };
 
 impl Cluster {
-    /// Waits, on behalf of a request that `endpoint` has got, until that is found to hang.
+    /// Waits until `endpoint` is found to hang. A request calls this while it waits for a response from that endpoint.
     pub(crate) async fn hangs(self: &Arc<Self>, endpoint: &Arc<Endpoint>) {
         let mut found = pin!(endpoint.hung.notified());
         let after = self.hang_after();
@@ -46,31 +45,32 @@ impl Cluster {
 async fn examine(cluster: Weak<Cluster>, endpoint: Arc<Endpoint>) {
     let asked = cluster.upgrade().map(|cluster| {
         let round_trip = endpoint.distance.lock().bound().unwrap_or_default();
-        let patience = cluster.hang_after().max(2 * round_trip);
-        // Who runs out of time by itself would look like a broken connection.
-        let time = patience + QUESTION_TIMEOUT;
-        let question = discover(
-            // A refusal shows as well that the endpoint lives.
+        let silence_max = cluster.hang_after().max(2 * round_trip);
+        // Give the probe a longer gRPC timeout than this wait, because an expired one would look like a broken
+        // connection.
+        let time = silence_max + DISCOVERY_TIMEOUT;
+        let probe = discover(
+            // Send the probe without signing in, because a refusal also proves that the endpoint is alive.
             endpoint.channel().without_login(),
             endpoint.is_secure(),
             cluster.kind(),
             time,
         );
-        (patience, question)
+        (silence_max, probe)
     });
-    let Some((patience, question)) = asked else {
+    let Some((silence_max, probe)) = asked else {
         return;
     };
-    let answer = timeout(patience, question).await;
+    let answer = timeout(silence_max, probe).await;
     endpoint.ends_examination();
     match answer {
         Ok(Ok(_)) => endpoint.heard(),
         Ok(Err(status)) if matches!(judge(&status).kind, ErrorKind::Denied(_)) => endpoint.heard(),
-        // The connection is broken, which the requests on it find out too.
+        // The connection is broken. The requests on it get their own errors, so nothing needs to be done.
         Ok(Err(_)) => {}
         Err(_) => {
             if let Some(cluster) = cluster.upgrade()
-                && !endpoint.was_heard_within(patience)
+                && !endpoint.was_heard_within(silence_max)
             {
                 tracing::debug!(url = %endpoint.url, "endpoint hangs");
                 cluster.leave(&endpoint);

@@ -1,12 +1,12 @@
 //! The bounds of key ranges, as the etcd API encodes them.
 //!
-//! A range includes its key and excludes its end. One zero byte means the first key as a key, and
-//! no upper bound as an end.
+//! A range includes its start key and excludes its end. A single zero byte means the first key if it is the start, and
+//! no upper bound if it is the end.
 
 use bytes::Bytes;
 
-/// End of the range of all keys that start with `prefix`: the smallest key above them all. One
-/// zero byte, which means "to the last key", if there is none.
+/// Returns the range end for all keys that start with `prefix`: the smallest key above all of them. If there is no such
+/// key, returns a single zero byte, which means no upper bound.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let kept = prefix
         .iter()
@@ -18,7 +18,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
     }
 }
 
-/// The empty key cannot be asked for: the first possible key stands in for it.
+/// Replaces an empty key with `\0`, the first possible key, because the API refuses the empty key.
 pub(crate) fn first_key(key: &mut Bytes) {
     if key.is_empty() {
         *key = Bytes::from_static(b"\0");

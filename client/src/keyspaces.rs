@@ -1,4 +1,4 @@
-//! Keyspaces as operators see them: created, listed, described, altered, dropped. Only Holdfast knows this.
+//! Creates, lists, describes, alters and drops keyspaces. etcd does not support these calls.
 
 use holdfast_proto::v1::{
     AlterKeyspaceRequest, CreateKeyspaceRequest, CreateKeyspaceResponse, DescribeKeyspaceRequest,
@@ -9,10 +9,10 @@ use holdfast_proto::v1::{
 use crate::{client::Client, error::Result};
 
 impl Client {
-    /// Creates a keyspace. The answer says whether it serves already; if not, it soon does.
+    /// Creates a keyspace. The response says whether it already serves requests. If not, it will soon.
     ///
-    /// A name is 1 to 63 of `a-z0-9-` and neither begins nor ends with `-`. What the present nodes cannot meet is
-    /// refused with the reason.
+    /// A name has 1 to 63 characters from `a-z0-9-`, and neither begins nor ends with `-`. The call fails if the
+    /// current nodes cannot satisfy the settings.
     pub async fn create_keyspace(
         &self,
         name: &str,
@@ -25,19 +25,19 @@ impl Client {
         self.run(request).await
     }
 
-    /// All keyspaces, by name.
+    /// Returns all keyspaces, sorted by name.
     pub async fn keyspaces(&self) -> Result<Vec<Keyspace>> {
         Ok(self.run(ListKeyspacesRequest {}).await?.keyspaces)
     }
 
-    /// One keyspace, and what the node that answers holds of it, if it does.
+    /// Returns one keyspace, and the state of its replica on the responding node, if that node has one.
     pub async fn describe_keyspace(&self, name: &str) -> Result<(Keyspace, Option<Replica>)> {
         let name = name.to_owned();
         let described = self.run(DescribeKeyspaceRequest { name }).await?;
         Ok((described.keyspace.unwrap_or_default(), described.replica))
     }
 
-    /// Changes those settings of a keyspace that `fields` names, such as `home` or `failover`.
+    /// Changes the settings of a keyspace that are listed in `fields`, such as `home` or `failover`.
     pub async fn alter_keyspace(
         &self,
         name: &str,
@@ -52,11 +52,11 @@ impl Client {
         Ok(self.run(request).await?.keyspace.unwrap_or_default())
     }
 
-    /// Drops a keyspace with all its data, for good. `confirm` is its name again; one that was ever written to is
-    /// refused unless it is forced.
+    /// Permanently drops a keyspace with all its data. `confirm` must repeat the name. A keyspace that was ever written
+    /// to is only dropped with `force`.
     ///
-    /// Answers with the nodes that may serve it still, because they have not heard of that. There are none unless a
-    /// quorum of its nodes is out of reach; its name is not given again before they have.
+    /// Returns the nodes that have not learned of the drop and may still serve the keyspace. The list is empty unless a
+    /// quorum of the keyspace's nodes is unreachable. The name cannot be reused until they have learned of the drop.
     pub async fn drop_keyspace(&self, name: &str, confirm: &str, force: bool) -> Result<Vec<u64>> {
         let request = DropKeyspaceRequest {
             name: name.to_owned(),
@@ -66,8 +66,7 @@ impl Client {
         Ok(self.run(request).await?.not_heard_by)
     }
 
-    /// What was decided about the placement of a keyspace, or of all, and what became of it: the last decisions,
-    /// oldest first.
+    /// Returns the recent placement decisions and their results, oldest first, for one keyspace or for all.
     pub async fn placement_history(&self, keyspace: Option<&str>) -> Result<Vec<PlacementRecord>> {
         let keyspace = keyspace.unwrap_or_default().to_owned();
         Ok(self

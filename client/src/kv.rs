@@ -58,7 +58,7 @@ impl Client {
         Delete::bound(self.clone(), key.into())
     }
 
-    /// Forgets all versions that were superseded at or before `revision`.
+    /// Compacts the history: discards all versions that were superseded at or before `revision`.
     pub fn compact(&self, revision: i64) -> Compact {
         let request = CompactionRequest {
             revision,
@@ -71,7 +71,7 @@ impl Client {
     }
 }
 
-/// The client a request builder is bound to, or none.
+/// Marks whether a request builder has a [`Client`] and can be awaited, or is [`Unbound`].
 pub trait Binding {}
 impl Binding for Client {}
 impl Binding for Unbound {}
@@ -127,26 +127,26 @@ impl<C: Binding> Get<C> {
         self
     }
 
-    /// At most this many keys; 0 for all.
+    /// Returns at most this many keys. 0 means no limit.
     pub fn limit(mut self, keys: i64) -> Self {
         self.request.limit = keys;
         self
     }
 
-    /// As of this revision; 0 for the present.
+    /// Reads the keys as of this revision. 0 means the current one.
     pub fn revision(mut self, revision: i64) -> Self {
         self.request.revision = revision;
         self
     }
 
-    /// Order of the answer; by default ascending by key.
+    /// Sets the order of the returned keys. Default: ascending by key.
     pub fn sort(mut self, target: SortTarget, order: SortOrder) -> Self {
         self.request.set_sort_target(target);
         self.request.set_sort_order(order);
         self
     }
 
-    /// Leaves the values out.
+    /// Returns only the keys, without their values.
     pub fn keys_only(mut self) -> Self {
         self.request.keys_only = true;
         self
@@ -158,45 +158,45 @@ impl<C: Binding> Get<C> {
         self
     }
 
-    /// Answered by the node that gets the request from what it has, perhaps stale. Without it the
-    /// read is linearizable.
+    /// Reads from the local state of the node that gets the request, which may be stale. By default, reads are
+    /// linearizable.
     pub fn serializable(mut self) -> Self {
         self.request.serializable = true;
         self
     }
 
-    /// Only keys last written at this revision or later.
+    /// Returns only keys that were last written at this revision or later.
     pub fn min_mod_revision(mut self, revision: i64) -> Self {
         self.request.min_mod_revision = revision;
         self
     }
 
-    /// Only keys last written at this revision or earlier.
+    /// Returns only keys that were last written at this revision or earlier.
     pub fn max_mod_revision(mut self, revision: i64) -> Self {
         self.request.max_mod_revision = revision;
         self
     }
 
-    /// Only keys created at this revision or later.
+    /// Returns only keys that were created at this revision or later.
     pub fn min_create_revision(mut self, revision: i64) -> Self {
         self.request.min_create_revision = revision;
         self
     }
 
-    /// Only keys created at this revision or earlier.
+    /// Returns only keys that were created at this revision or earlier.
     pub fn max_create_revision(mut self, revision: i64) -> Self {
         self.request.max_create_revision = revision;
         self
     }
 
-    /// The message that is sent.
+    /// Returns the protobuf message of the request.
     pub fn into_request(self) -> RangeRequest {
         self.request
     }
 }
 
 impl Get<Client> {
-    /// The first key of the answer, if there is one.
+    /// Sends the read and returns the first key-value pair, if there is one.
     pub async fn first(self) -> Result<Option<KeyValue>> {
         let limited = if self.request.limit == 0 {
             self.limit(1)
@@ -206,9 +206,9 @@ impl Get<Client> {
         Ok(limited.await?.kvs.into_iter().next())
     }
 
-    /// Sends the read to a second node as well if it is not answered within this time; the first good answer counts. It
-    /// is linearizable all the same, unless it is [`serializable`](Self::serializable). See
-    /// [`ClientBuilder::hedge_after`](crate::ClientBuilder::hedge_after) for what it costs.
+    /// Also sends the read to a second node if there is no response within this time, and uses the first successful
+    /// response. This does not change the consistency of the read. See
+    /// [`ClientBuilder::hedge_after`](crate::ClientBuilder::hedge_after) for the cost.
     pub fn hedge_after(mut self, time: Duration) -> Self {
         self.client = self.client.with_hedge_after(time);
         self
@@ -242,31 +242,31 @@ impl<C: Binding> Put<C> {
         }
     }
 
-    /// Hangs the key on a lease.
+    /// Attaches the key to a lease, so that it is deleted when the lease ends.
     pub fn lease(mut self, id: i64) -> Self {
         self.request.lease = id;
         self
     }
 
-    /// Answers with what the key held before.
+    /// Also returns the previous key-value pair.
     pub fn prev_kv(mut self) -> Self {
         self.request.prev_kv = true;
         self
     }
 
-    /// Keeps the present value; the key must exist and the value given be empty.
+    /// Keeps the current value. The key must exist, and the given value must be empty.
     pub fn ignore_value(mut self) -> Self {
         self.request.ignore_value = true;
         self
     }
 
-    /// Keeps the present lease; the key must exist.
+    /// Keeps the current lease. The key must exist.
     pub fn ignore_lease(mut self) -> Self {
         self.request.ignore_lease = true;
         self
     }
 
-    /// The message that is sent.
+    /// Returns the protobuf message of the request.
     pub fn into_request(self) -> PutRequest {
         self.request
     }
@@ -281,7 +281,8 @@ pub struct Delete<C: Binding = Unbound> {
 }
 
 impl Delete {
-    /// Deletes one key, unless widened.
+    /// Deletes one key. [`prefix`](Self::prefix), [`from_key`](Self::from_key) and [`range_end`](Self::range_end)
+    /// select a range instead.
     pub fn new(key: impl Into<Bytes>) -> Self {
         Delete::bound(Unbound, key.into())
     }
@@ -318,19 +319,19 @@ impl<C: Binding> Delete<C> {
         self
     }
 
-    /// Answers with what the deleted keys held.
+    /// Also returns the deleted key-value pairs.
     pub fn prev_kv(mut self) -> Self {
         self.request.prev_kv = true;
         self
     }
 
-    /// The message that is sent.
+    /// Returns the protobuf message of the request.
     pub fn into_request(self) -> DeleteRangeRequest {
         self.request
     }
 }
 
-/// Forgets all versions that were superseded at or before a revision.
+/// A compaction request, which discards all versions that were superseded at or before a revision.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless awaited"]
 pub struct Compact {
@@ -339,18 +340,18 @@ pub struct Compact {
 }
 
 impl Compact {
-    /// Answers only when the versions are gone from storage.
+    /// Waits until the compacted versions are removed from storage.
     pub fn physical(mut self) -> Self {
         self.request.physical = true;
         self
     }
 }
 
-/// Makes a bound builder awaitable and gives it a deadline of its own.
+/// Implements `IntoFuture` and a `timeout` method for a request builder that has a client.
 macro_rules! awaitable {
     ($builder:ty => $response:ty) => {
         impl $builder {
-            /// How long this request may take, retries included.
+            /// Sets the timeout of this request, including its retries.
             pub fn timeout(mut self, timeout: Duration) -> Self {
                 self.client = self.client.with_timeout(timeout);
                 self
@@ -372,11 +373,11 @@ macro_rules! awaitable {
 }
 pub(crate) use awaitable;
 
-/// Gives an unbound builder a client.
+/// Implements the method `on`, which binds a request builder to a client.
 macro_rules! bindable {
     ($builder:ident) => {
         impl $builder {
-            /// The same request, bound to a client, so that it can be awaited.
+            /// Binds the request to a client, so that it can be awaited.
             pub fn on(self, client: &Client) -> $builder<Client> {
                 $builder {
                     client: client.clone(),

@@ -1,9 +1,9 @@
-//! Who leads a keyspace, as far as the client knows: a preference among the nodes of its own zone, never more.
+//! Tracks the leader of a keyspace. The client uses it only to prefer one of the nodes in its own zone.
 //!
-//! Every node answers every request, and one that does not lead asks the one that does. So to know the leader saves a
-//! hop, and to be wrong costs one. The client finds out for nothing when that changes: every answer of the KV API tells
-//! the term of its keyspace, and a new leader has a new term. Then, and only if several nodes are in the client's zone,
-//! it asks once.
+//! Every node accepts every request, and a follower forwards to the leader. So knowing the leader saves one hop, and a
+//! wrong guess costs one. Leader changes are detected without extra requests, because every KV response carries the
+//! keyspace's Raft term. When the term grows, the client asks for the new leader, but only if its zone has several
+//! nodes.
 //!
 //! ```text
 //!   answer: term 7 ─▶ known for term 7? ─ yes ─▶ nothing to do
@@ -29,29 +29,28 @@ use tonic::{
 
 use crate::{endpoint::Endpoint, rpc::Rpc};
 
-/// Least time between two questions for the leader, so that a keyspace which has none for long is not asked with every
-/// request.
-const QUESTIONS_APART: Duration = Duration::from_secs(1);
-/// A question that takes longer is given up.
-const QUESTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The minimum time between two leader look-ups, so that a keyspace without a leader does not cause one per request.
+const LOOKUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The timeout of a leader look-up.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The leader of one keyspace.
+/// The last known leader of one keyspace.
 #[derive(Debug, Default)]
 pub(crate) struct Leader {
-    /// Of the term that `node` led; 0 while unknown.
+    /// The Raft term for which the leader was looked up. 0 while it is unknown.
     term: AtomicU64,
-    /// 0 while unknown.
+    /// The node id of the leader. 0 while it is unknown.
     node: AtomicU64,
     asked: Mutex<Option<Instant>>,
 }
 
 impl Leader {
-    /// Id of the node that led when last heard of; 0 if none is known.
+    /// Returns the id of the last known leader, or 0 if none is known.
     pub(crate) fn node(&self) -> u64 {
         self.node.load(Ordering::Relaxed)
     }
 
-    /// An answer of `endpoint` has told the term of the keyspace. Asks who leads in it, if that is not known.
+    /// Handles the Raft term in a response from `endpoint`. If the term is new, looks up its leader in the background.
     pub(crate) fn saw(
         self: &Arc<Self>,
         term: u64,
@@ -63,21 +62,20 @@ impl Leader {
         }
         let now = Instant::now();
         let mut asked = self.asked.lock();
-        if asked.is_some_and(|asked| now < asked + QUESTIONS_APART) {
+        if asked.is_some_and(|asked| now < asked + LOOKUP_INTERVAL_MIN) {
             return;
         }
         *asked = Some(now);
         drop(asked);
         let mut request = Request::new(StatusRequest {});
-        request.set_timeout(QUESTION_TIMEOUT);
+        request.set_timeout(LOOKUP_TIMEOUT);
         if let Some(keyspace) = keyspace {
             request.metadata_mut().insert(KEYSPACE, keyspace.clone());
         }
         let answer = StatusRequest::send(endpoint.channel(), request);
         let leader = Arc::downgrade(self);
         tokio::spawn(async move {
-            let (answer, Some(leader)) =
-                (timeout(QUESTION_TIMEOUT, answer).await, leader.upgrade())
+            let (answer, Some(leader)) = (timeout(LOOKUP_TIMEOUT, answer).await, leader.upgrade())
             else {
                 return;
             };
@@ -89,7 +87,7 @@ impl Leader {
                         leader.term.store(status.raft_term, Ordering::Relaxed);
                     }
                 }
-                // Only root may ask, so another question in this term is in vain.
+                // Only root may call `Status`, so do not try again in this term.
                 Ok(Err(refusal)) if refusal.code() == tonic::Code::PermissionDenied => {
                     leader.term.store(term, Ordering::Relaxed)
                 }

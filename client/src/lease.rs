@@ -41,7 +41,7 @@ impl Client {
 
     /// Renews a lease now, and then in the background until the keeper is dropped.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeeper> {
-        // Other keepers may exist for this lease, so the keys of its locks get random numbers.
+        // Other keepers may exist for this lease, so start the suffixes of its lock keys at a random number.
         LeaseKeeper::start(self, id, rand::random()).await
     }
 
@@ -50,7 +50,7 @@ impl Client {
         Ok(keeper::renew(self, id).await?.response)
     }
 
-    /// The remaining time of a lease. `ttl` is -1 if the lease does not exist.
+    /// Requests the remaining time of a lease. `ttl` in the response is -1 if the lease does not exist.
     pub fn lease_time_to_live(&self, id: i64) -> LeaseTimeToLive {
         LeaseTimeToLive {
             client: self.clone(),
@@ -58,7 +58,7 @@ impl Client {
         }
     }
 
-    /// All leases of the keyspace.
+    /// Returns the ids of all leases in the keyspace.
     pub async fn leases(&self) -> Result<LeaseLeasesResponse> {
         self.run(LeaseLeasesRequest {}).await
     }
@@ -73,7 +73,7 @@ pub struct LeaseGrant {
 }
 
 impl LeaseGrant {
-    /// Chooses the id. By default the server does.
+    /// Sets the lease id. By default, the server chooses one.
     pub fn id(mut self, id: i64) -> Self {
         self.request.id = id;
         self

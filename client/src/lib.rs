@@ -1,7 +1,7 @@
 //! Client library of Holdfast.
 //!
-//! Several endpoints, failover, deadlines, and writes that may safely be sent again. It speaks the
-//! etcd v3 API, so it works against etcd too, without the last of these.
+//! It offers several endpoints, failover, deadlines and safe retries of writes. It uses the etcd v3 API, so it also
+//! works with etcd, except for the safe retries.
 //!
 //! ```no_run
 //! # async fn example() -> holdfast_client::Result<()> {
@@ -34,7 +34,7 @@
 //!
 //! # How requests find their node
 //!
-//! Every node answers every request, so any will do, and the question is only which answers soonest.
+//! Every node accepts every request, so the client only has to choose the node that will respond fastest.
 //!
 //! ```text
 //!      endpoints ─▶ breaker closed? ─▶ in the client's zone? ─▶ leads the keyspace? ─▶ in turn
@@ -43,38 +43,38 @@
 //!                   one that is open      the nearest
 //! ```
 //!
-//! 1. **Who there is.** The endpoints given are a beginning: whoever answers names the other nodes of the cluster, again
-//!    every 10 s.
-//! 2. **Who is well.** Each endpoint has a circuit breaker ([`BreakerState`]). It opens when the endpoint breaks down,
-//!    hangs, or cannot serve; then the endpoint is probed until it answers, and tried with one request. When none is
-//!    closed, an open one is asked rather than nobody.
-//! 3. **Who is near.** The client's zone is [given](ClientBuilder::zone) or measured: the round trips of the questions in
-//!    1 rank the endpoints, and all that are about as near as the nearest share the requests.
-//! 4. **Who leads.** A write, or a linearizable read, that reaches another node costs a hop to the leader. If that is in the
-//!    client's zone it is asked first. Serializable reads are spread over the zone.
-//! 5. **If it fails** the request goes to the next endpoint at once, in the same order, as long as that is safe: a write
-//!    whose effect is unknown is repeated only under its retry id. Repeats have a
-//!    [budget](ClientBuilder#retry-budget), so that clients do not hold down a cluster that has too much to do.
-//! 6. **If it takes long** another endpoint is asked as well: a read after [`hedge_after`](Get::hedge_after), if that is
-//!    set; anything after 1 s, or once its endpoint is found to hang. The first good answer counts, whoever gives it.
+//! 1. **Discovery.** The client starts with the given endpoints, and fetches the list of nodes from them every 10 s.
+//! 2. **Health.** Each endpoint has a circuit breaker ([`BreakerState`]). It opens when the endpoint fails, hangs or
+//!    cannot serve. The endpoint is then probed until it answers, and tested with one request. If no breaker is closed,
+//!    requests still go to an endpoint with an open one.
+//! 3. **Distance.** The client's zone is [configured](ClientBuilder::zone) or measured. The round-trip times of the
+//!    discovery requests rank the endpoints, and the nearest ones share the requests.
+//! 4. **Leader.** A write or a linearizable read costs an extra hop if it reaches a follower. So these requests go to
+//!    the leader if it is in the client's zone. Serializable reads are spread over the zone.
+//! 5. **Failover.** A failed request goes to the next endpoint at once, if that is safe: a write with an unknown
+//!    outcome is retried only with its retry id. Retries have a [budget](ClientBuilder#retry-budget), so that clients
+//!    do not keep an overloaded cluster down.
+//! 6. **Slow requests.** A read is also sent to another endpoint after [`hedge_after`](Get::hedge_after), if that is
+//!    set. Other requests follow after 1 s, or when their endpoint is found to hang. The first successful response is
+//!    used.
 //!
-//! [`Client::endpoints`] and [`Client::zone`] tell what a client has found. Two clients share nothing; clones of one share
-//! everything.
+//! [`Client::endpoints`] and [`Client::zone`] return what a client has detected. Clones of a client share all state,
+//! and separate clients share none.
 //!
-//! # Inside
+//! # Internals
 //!
 //! ```text
-//!  Client ── Get, Put, Delete, Txn … (kv, txn) ──▶ call: attempts, backoff, deadline ─▶ call/round: side by side
+//!  Client ── Get, Put, Delete, Txn … (kv, txn) ──▶ call: attempts, backoff, deadline ─▶ call/round: parallel attempts
 //!                                                    │         │            │
 //!                                        sessions: retry ids   │            verdict, error: effect known?
-//!                                        leader: who leads     │            budget: may it be sent again?
+//!                                        leader: leader hint    │            budget: may it be sent again?
 //!                                                              ▼
 //!                                        cluster: which endpoint, discovery, probes, hangs
 //!                                                    │                     │
-//!                                        distance: who is near    endpoint: connections, breaker
+//!                                        distance: round trips    endpoint: connections, breaker
 //! ```
 //!
-//! The tracing target `holdfast_client` tells what the background tasks find out.
+//! The background tasks log to the tracing target `holdfast_client`.
 
 mod auth;
 mod backup;
@@ -133,5 +133,5 @@ pub use stale::{StaleGet, StaleRead};
 pub use txn::{Compare, CompareTo, Op, Txn};
 pub use watch::{Watch, WatchFilterType, WatchStream};
 
-/// The messages on the wire.
+/// The protobuf messages and gRPC services of the API.
 pub use holdfast_proto as proto;

@@ -34,7 +34,7 @@ use crate::{
     watch::WatchFilterType,
 };
 
-/// The pause before a step is repeated whose attempts have all failed.
+/// The pause before a lock or election request is repeated, after all of its attempts have failed.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Client {
@@ -81,23 +81,23 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// The key that exists while the lock is held.
+    /// Returns the holder's key, which exists while the lock is held.
     pub fn key(&self) -> &Bytes {
         &self.key
     }
 
-    /// The fencing revision: the create revision of the key. Each later holder of the lock has a higher one.
-    /// Another system can refuse requests with a lower revision than it has seen.
+    /// Returns the fencing revision: the create revision of the key. Each later holder of the lock has a higher one.
+    /// Another system can refuse requests with a lower revision than the highest that it has seen.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// A comparison that is true only while the lock is held. Use it in the namespace of the lock.
+    /// Returns a comparison that is true only while the lock is held. Use it in the namespace of the lock.
     pub fn fence(&self) -> Compare {
         Compare::create_revision(self.key.clone()).equal(self.revision)
     }
 
-    /// The lease of the lock.
+    /// Returns the lease that the lock's key is attached to.
     pub fn lease(&self) -> &LeaseKeeper {
         &self.lease
     }
@@ -127,7 +127,7 @@ impl Lock {
         Ok(())
     }
 
-    /// Writes the key of a contender.
+    /// Joins the queue of the lock `name` by writing a key with the lease. Does not wait for the lock.
     pub(crate) async fn enqueue(
         client: &Client,
         name: &[u8],
@@ -139,7 +139,7 @@ impl Lock {
         }
         let queue = queue_prefix(name);
         let key = Bytes::from([&queue[..], lease.claim_name().as_bytes()].concat());
-        // It exists before the write, so that it deletes the key if the outcome is unknown.
+        // Create the `Lock` before the write, so that its `Drop` deletes the key if the outcome is unknown.
         let mut lock = Self {
             client: client.clone(),
             lease: lease.clone(),
@@ -150,7 +150,8 @@ impl Lock {
         };
         let put = Put::new(key.clone(), value).lease(lease.id());
         let write = client.txn().and_then([put]).and_then([Get::new(key)]);
-        // If the caller gives up, the task still waits for the write. Otherwise the delete could overtake it.
+        // Write on a separate task, which finishes even if the caller is cancelled. Otherwise the delete in `Drop`
+        // could overtake the write.
         let task = tokio::spawn(async move {
             let written = last_range(write.await?).kvs;
             lock.revision = written.first().ok_or_else(lock_lost)?.create_revision;
@@ -179,7 +180,8 @@ impl Lock {
         }
     }
 
-    /// Returns true if this contender is first. Otherwise waits until the one before it has left.
+    /// Returns true if this contender holds the lock. Otherwise waits until the previous contender has left, and
+    /// returns false.
     async fn wait_for_predecessor(&self) -> Result<bool> {
         let Some((before, revision)) = self.predecessor().await? else {
             return Ok(true);
@@ -188,7 +190,8 @@ impl Lock {
         Ok(false)
     }
 
-    /// The contender before this one, and the revision of the read. Fails if the own key is gone.
+    /// Returns the key of the previous contender in the queue, and the revision of the read. Fails if this contender's
+    /// key is gone.
     async fn predecessor(&self) -> Result<Option<(KeyValue, i64)>> {
         let before = Get::new(self.queue.clone())
             .prefix()
@@ -233,12 +236,13 @@ pub(crate) fn queue_prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// Whether reading and watching again can succeed.
+/// Returns whether a lock or election can recover from this error by reading and watching again.
 pub(crate) fn is_transient(error: &Error) -> bool {
     error.is_retryable() || matches!(error.kind(), ErrorKind::WatchCompacted { .. })
 }
 
-/// The revision of a transaction that compares the fence. Fails if the comparison was false.
+/// Returns the revision of a transaction that checked a lock's fence. Fails with `LockLost` if the comparison was
+/// false.
 pub(crate) fn fenced_revision(response: &TxnResponse) -> Result<i64> {
     if !response.succeeded {
         return Err(lock_lost());
@@ -250,7 +254,7 @@ fn lock_lost() -> Error {
     Error::new(ErrorKind::LockLost, Effect::None)
 }
 
-/// The result of the read that ends a transaction.
+/// Returns the result of the last operation of a transaction, which must be a read.
 fn last_range(mut response: TxnResponse) -> RangeResponse {
     match response.responses.pop().and_then(|op| op.response) {
         Some(Response::ResponseRange(range)) => range,

@@ -27,7 +27,7 @@ impl Client {
         self.run(request).await
     }
 
-    /// Asks the node at `endpoint` to free unused space. Holdfast does that all the time, so it answers at once.
+    /// Asks the node at `endpoint` to free unused space. Holdfast does this continuously, so it responds at once.
     pub async fn defragment(&self, endpoint: &str) -> Result<DefragmentResponse> {
         self.ask(endpoint, DefragmentRequest {}).await
     }
@@ -40,7 +40,7 @@ impl Client {
             ..Default::default()
         };
         match self.ask(endpoint, request).await {
-            // As for etcdctl, a node that checks permissions is well.
+            // As in etcdctl, a node that answers "permission denied" counts as healthy.
             Err(error) if matches!(error.kind(), ErrorKind::Denied(why) if why.ends_with("permission denied")) => {
                 Ok(())
             }

@@ -1,8 +1,8 @@
 //! Changes the members of a cluster, and reads its events and features.
 //!
-//! The `member_*` functions are etcd's and work with both servers. Only Holdfast knows the others. Each of those is
-//! safe to repeat, and returns when the change is on record. [`Client::node_list`] shows how far the cluster has
-//! carried it out.
+//! The `member_*` functions use etcd's API and work with both servers. Only Holdfast supports the other functions. Each
+//! of those is safe to repeat, and returns when the cluster has recorded the change. [`Client::node_list`] shows its
+//! progress.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -27,7 +27,7 @@ use crate::{
 };
 
 impl Client {
-    /// The members with their state and their replicas, as one node sees them. Needs no quorum.
+    /// Returns the members with their state and their replicas, as one node sees them. Needs no quorum.
     pub async fn node_list(&self) -> Result<ListMembersResponse> {
         self.read_from_upgraded(ListMembersRequest {}).await
     }
@@ -43,7 +43,8 @@ impl Client {
 
     /// Moves all replicas off a node, which stays a member.
     ///
-    /// With `force`, a keyspace may be left with fewer working voters. A step that costs a quorum is always refused.
+    /// With `force`, a keyspace may be left with fewer working voters. A step that would lose a quorum is always
+    /// refused.
     pub async fn drain_node(&self, id: u64, force: bool) -> Result<()> {
         let request = DrainMemberRequest {
             id,
@@ -68,7 +69,8 @@ impl Client {
         self.run(RemoveMemberRequest { id, force }).await.map(drop)
     }
 
-    /// The events that the cluster still keeps, oldest first. `since` leaves out earlier ones. Needs no quorum.
+    /// Returns the events that the cluster has kept, oldest first, optionally only from the time `since`. Needs no
+    /// quorum.
     pub async fn events(&self, since: Option<SystemTime>) -> Result<ListEventsResponse> {
         let since = since.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let since_ms = since.map_or(0, millis);
@@ -78,7 +80,7 @@ impl Client {
 
     /// Stops the automatic actions of the cluster for this time. It replaces an earlier pause.
     pub async fn pause_autopilot(&self, time: Duration) -> Result<()> {
-        // 0 would resume.
+        // Send at least 1 ms, because 0 would resume the autopilot.
         let for_ms = millis(time).max(1);
         self.run(PauseAutopilotRequest { for_ms }).await.map(drop)
     }
@@ -89,7 +91,7 @@ impl Client {
         self.run(request).await.map(drop)
     }
 
-    /// The features and the data format of the node at `endpoint`. It asks only that node, once.
+    /// Returns the features and the data format of the node at `endpoint`, without retries or failover.
     pub async fn features(&self, endpoint: &str) -> Result<ListFeaturesResponse> {
         self.ask(endpoint, ListFeaturesRequest {}).await
     }
@@ -100,7 +102,7 @@ impl Client {
         self.run(EnableFeatureRequest { name }).await.map(drop)
     }
 
-    /// etcd's MemberAdd. A learner gets no vote until [`member_promote`](Self::member_promote).
+    /// Adds a member with etcd's `MemberAdd`. A learner does not vote until [`member_promote`](Self::member_promote).
     pub async fn member_add(
         &self,
         peer_urls: Vec<String>,
@@ -113,12 +115,12 @@ impl Client {
         self.run(request).await
     }
 
-    /// etcd's MemberRemove.
+    /// Removes a member with etcd's `MemberRemove`.
     pub async fn member_remove(&self, id: u64) -> Result<MemberRemoveResponse> {
         self.run(MemberRemoveRequest { id }).await
     }
 
-    /// etcd's MemberUpdate: changes the peer URLs of a member.
+    /// Changes the peer URLs of a member with etcd's `MemberUpdate`.
     pub async fn member_update(
         &self,
         id: u64,
@@ -131,12 +133,13 @@ impl Client {
         self.run(request).await
     }
 
-    /// etcd's MemberPromote: lets a learner vote.
+    /// Makes a learner a voter with etcd's `MemberPromote`.
     pub async fn member_promote(&self, id: u64) -> Result<MemberPromoteResponse> {
         self.run(MemberPromoteRequest { id }).await
     }
 
-    /// Runs a read that older nodes do not know. During an upgrade, it finds a node that does.
+    /// Runs a read that older nodes do not support. If it reaches such a node during an upgrade, it tries all
+    /// endpoints.
     pub(crate) async fn read_from_upgraded<R: Rpc>(&self, request: R) -> Result<R::Response> {
         let error = match self.run(request.clone()).await {
             Err(error)

@@ -14,7 +14,7 @@ use holdfast_proto::{
 
 use crate::{key_range::prefix_end, rpc::Rpc};
 
-/// The prefix of a client handle. An empty one changes nothing.
+/// The key prefix of a client handle. An empty prefix changes no key.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Namespace(Bytes);
 
@@ -33,7 +33,7 @@ impl Namespace {
 
     pub(crate) fn prefix_range(&self, key: &mut Bytes, range_end: &mut Bytes) {
         if key.is_empty() {
-            // The server refuses the empty key, as it does without a namespace.
+            // Leave an empty key without the prefix, so that the server refuses it as it would without a namespace.
             return range_end.clear();
         }
         *key = self.join(key);
@@ -50,7 +50,7 @@ impl Namespace {
         }
     }
 
-    /// Returns whether the key is in the namespace.
+    /// Removes the namespace prefix from a key. Returns whether the key had the prefix.
     fn strip_key(&self, key: &mut Bytes) -> bool {
         let is_inside = key.starts_with(&self.0);
         if is_inside {
@@ -60,7 +60,7 @@ impl Namespace {
     }
 }
 
-/// A request that a namespace applies to. The defaults are for messages without keys.
+/// A request whose keys get the namespace prefix. The default methods do nothing, for messages without keys.
 pub(crate) trait Namespaced: Rpc {
     fn add_prefix(&mut self, _: &Namespace) {}
 

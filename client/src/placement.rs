@@ -1,5 +1,4 @@
-//! Placement as operators see it: what is led where and why, what is at risk, what a loss would do. Only Holdfast knows
-//! this.
+//! Reads the placement of leaders and replicas, its reasons and its risks. etcd does not support these calls.
 
 use holdfast_proto::v1::{
     ExplainRequest, Explanation, OverviewRequest, OverviewResponse, WhatIfRequest, WhatIfResponse,
@@ -8,20 +7,21 @@ use holdfast_proto::v1::{
 use crate::{client::Client, error::Result};
 
 impl Client {
-    /// Nodes, distances between zones, and all keyspaces with what is at risk, as one node finds them now.
+    /// Returns one node's current view of the nodes, the round-trip times between zones, and all keyspaces with their
+    /// risks.
     pub async fn placement_overview(&self) -> Result<OverviewResponse> {
         self.run(OverviewRequest {}).await
     }
 
-    /// Why a keyspace is where it is, and what it waits for.
+    /// Returns the reasons for a keyspace's leader and voters, and what a pending move is waiting for.
     pub async fn explain_placement(&self, keyspace: &str) -> Result<Explanation> {
         let keyspace = keyspace.to_owned();
         let explained = self.run(ExplainRequest { keyspace }).await?;
         Ok(explained.explanation.unwrap_or_default())
     }
 
-    /// What would become of every keyspace if these were lost now: zones by name, nodes by id, as `5` or `node-5`.
-    /// Nothing is changed.
+    /// Predicts how every keyspace would be affected by the loss of these zones or nodes. Give a zone by name, and a
+    /// node as `5` or `node-5`. Changes nothing.
     pub async fn what_if(&self, lost: Vec<String>) -> Result<WhatIfResponse> {
         self.run(WhatIfRequest { lost }).await
     }

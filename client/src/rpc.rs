@@ -1,5 +1,4 @@
-//! The unary calls this client makes, each tied to its request message, so that one engine
-//! ([`crate::call`]) can carry them all.
+//! Maps each request message to its unary gRPC method and its retry class, so that [`crate::call`] can run all of them.
 
 use std::future::Future;
 
@@ -36,16 +35,17 @@ use tonic::{Request, Response, Status};
 
 use crate::channel::Channel;
 
-/// What repeating a request does.
+/// The retry class of a request, which says when it is safe to send it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Class {
-    /// It changes nothing: repeat it at will.
+    /// The request changes nothing, so it can always be retried.
     Read,
-    /// It carries a retry id: repeat it where the cluster knows what that is.
+    /// The request changes data. It can be retried safely if the cluster supports retry ids.
     Write,
-    /// It changes something and has no retry id: repeat it only if it was not carried out.
+    /// The request changes something and has no retry id. It is retried only if it had no effect.
     Once,
-    /// It changes something, and a second time changes nothing more: repeat it, but a failure leaves its effect unknown.
+    /// The request changes something, but a repeat changes nothing more. It can be retried, but its effect after a
+    /// failure is unknown.
     Idempotent,
 }
 
@@ -55,12 +55,12 @@ pub(crate) trait Rpc: Clone + Send + Sync + 'static {
 
     fn class(&self) -> Class;
 
-    /// The leader of the keyspace has a part in the answer, so it answers soonest.
+    /// Returns whether the request involves the keyspace's leader, so that sending it to the leader is fastest.
     fn needs_leader(&self) -> bool {
         false
     }
 
-    /// The term of the keyspace that an answer tells; 0 if it tells none.
+    /// Returns the keyspace's Raft term from a response, or 0 if the response has none.
     fn term(_: &Self::Response) -> u64 {
         0
     }
@@ -96,7 +96,7 @@ macro_rules! rpc {
                 channel: Channel,
                 request: Request<Self>,
             ) -> Result<Response<Self::Response>, Status> {
-                // The size of an answer is the server's to bound.
+                // Set no limit on the response size, because the server limits it.
                 $client::new(channel)
                     .max_decoding_message_size(usize::MAX)
                     .$method(request)
@@ -174,20 +174,20 @@ rpc!(WhatIfRequest => WhatIfResponse, PlacementClient.what_if, |_| Class::Read);
 rpc!(GroupsRequest => GroupsResponse, AdminClient.groups, |_| Class::Read);
 rpc!(PeersRequest => PeersResponse, AdminClient.peers, |_| Class::Read);
 rpc!(WarningsRequest => WarningsResponse, AdminClient.warnings, |_| Class::Read);
-// An id that nobody uses gives way by itself.
+// Registration is safe to retry, because the cluster eventually evicts unused client ids.
 rpc!(RegisterRequest => RegisterResponse, SessionsClient.register, |_| Class::Read);
 rpc!(TransferLeaderRequest => TransferLeaderResponse, AdminClient.transfer_leader, |_| Class::Once);
 rpc!(v1::BackupAccountsRequest => v1::BackupAccounts, BackupsClient.accounts, |_| Class::Read);
 rpc!(BeginRestoreRequest => BeginRestoreResponse, BackupsClient.begin_restore, |begin| if begin.check_only { Class::Read } else { Class::Once });
 rpc!(v1::RestoreRequest => v1::RestoreResponse, BackupsClient.restore, |restore| if restore.begin.as_ref().is_some_and(|it| it.check_only) { Class::Read } else { Class::Once });
-// A repeat finds the revision raised.
+// Safe to retry: a repeat finds the revision already raised.
 rpc!(v1::RaiseRevisionRequest => v1::RaiseRevisionResponse, BackupsClient.raise_revision, |_| Class::Read);
 rpc!(v1::ArchiveIdRequest => v1::ArchiveIdResponse, BackupsClient.archive_id, |_| Class::Read);
-// A repeat writes the same records.
+// Safe to retry: a repeat writes the same records.
 rpc!(LoadRequest => LoadResponse, BackupsClient.load, |_| Class::Read);
 rpc!(BackupLocationRequest => BackupLocationResponse, BackupsClient.location, |_| Class::Read);
 
-/// A transaction that only reads may be repeated like any read.
+/// Returns `Class::Read` for a transaction without writes, and `Class::Write` otherwise.
 fn class_of_txn(txn: &TxnRequest) -> Class {
     fn reads(ops: &[RequestOp]) -> bool {
         ops.iter().all(|op| match &op.request {

@@ -1,19 +1,17 @@
-//! Retry ids: what makes it safe to send a write again.
+//! Retry ids, which make it safe to send a write again.
 //!
-//! A write carries a client id and a sequence number. The cluster keeps its answers in 128 slots a
-//! client id (slot = number mod 128), so a number is remembered until the number 128 later is used.
-//! The promise kept here: **while a write is in flight, no number 128 or more above its own is
-//! given out under the same id.** Otherwise the answer of a write that may still be sent again
-//! could be forgotten.
+//! A write carries a client id and a sequence number. The cluster stores its responses in 128 slots per client id (slot
+//! = number mod 128), so a response is kept until the number that is 128 higher is used. This module guarantees:
+//! **while a write is in flight, no number that is 128 or more above its own is used with the same client id.**
+//! Otherwise the cluster could forget the response to a write that may still be retried.
 //!
-//! One id would cap the client at 128 writes in flight, fewer behind one slow write. So there are
-//! several ids, called lanes; a further lane is used only when those before it are full. When all
-//! are full, new writes wait.
+//! One client id would limit the client to 128 writes in flight, and fewer behind one slow write. So the client has
+//! several ids, called lanes. It uses a further lane only when all earlier ones are full. When all lanes are full, new
+//! writes wait.
 //!
-//! The cluster gives an id to a client that registers, and knows no other: the first write that
-//! finds a lane closed has it registered for, and the lane is closed again when the cluster says
-//! that it has forgotten the id. Such an id never comes back, so what is still on its way under it
-//! comes to nothing.
+//! The cluster accepts only client ids that it has assigned. The first write that finds a lane closed starts its
+//! registration. The lane is closed again when the cluster reports that it has forgotten the id. An id is never reused,
+//! so writes that are still in flight with it have no effect.
 //!
 //! ```text
 //!  lane 0   base ─▶ [x . x x . . x x ......... 128 wide .........] ◀─ next      x done  . in flight
@@ -21,7 +19,7 @@
 //!  lane 2   closed: not used yet, or forgotten
 //! ```
 //!
-//! Every keyspace has its own lanes, because it has its own memory of answers.
+//! Every keyspace has its own lanes, because each keyspace stores its own responses.
 
 use std::sync::Arc;
 
@@ -29,21 +27,21 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::metadata::{Ascii, MetadataValue};
 
-/// Most numbers in flight under one id: the width of a lane's map. The cluster says how many of them
-/// it remembers.
+/// The maximum span of sequence numbers in flight under one client id. The cluster can set a lower limit at
+/// registration.
 pub(crate) const WINDOW: u64 = 128;
-/// Client ids of one [`Client`](crate::Client) in one keyspace; times [`WINDOW`], its most writes in
-/// flight.
+/// The maximum number of client ids of one [`Client`](crate::Client) in one keyspace. `LANES` times [`WINDOW`] writes
+/// can be in flight.
 pub(crate) const LANES: usize = 16;
 
-/// All lanes of one client in one keyspace.
+/// The retry ids of one client in one keyspace, as a list of lanes with one client id each.
 pub(crate) struct Sessions {
     lanes: Vec<Mutex<Lane>>,
-    /// Signalled when a full lane may have room again, or a lane was opened or closed.
-    room: Notify,
+    /// Notified when a write ends, or a lane is opened or closed, so that waiting writes check the lanes again.
+    changed: Notify,
 }
 
-/// An id as the cluster gave it, and the lane that it was given for.
+/// A client id that the cluster assigned, and the index of its lane.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Session {
     lane: usize,
@@ -52,14 +50,16 @@ pub(crate) struct Session {
 
 enum Lane {
     Closed,
-    /// Somebody registers for it.
+    /// A task is registering a client id for this lane.
     Opening,
     Open(Window),
 }
 
-/// - `base <= next <= base + width`, `width <= WINDOW`
-/// - bit `i` of `done` belongs to the number `base + i`; bit 0 is never set
-/// - bits at or above `next - base` are never set
+/// The sliding window of the sequence numbers in flight under one client id.
+///
+/// - `base <= next <= base + width`, and `width <= WINDOW`.
+/// - Bit `i` of `done` is set if the write `base + i` has ended. Bit 0 is never set.
+/// - Bits at or above `next - base` are never set.
 struct Window {
     id: MetadataValue<Ascii>,
     width: u64,
@@ -101,25 +101,25 @@ impl Window {
     }
 }
 
-/// What a write gets that asks for a retry id.
+/// The result of requesting a retry id for a write.
 pub(crate) enum Claim<'a> {
-    /// Its id.
+    /// The retry id for the write.
     Ticket(Ticket<'a>),
-    /// The task to register for a lane. Then it asks again.
+    /// The caller must register a client id for this lane, and then request a retry id again.
     Open(Opening),
 }
 
-/// The retry id of one write. Dropping it lets the window move on.
+/// The retry id of one write. Dropping it marks the write as ended, so that the window of sequence numbers can advance.
 pub(crate) struct Ticket<'a> {
     sessions: &'a Sessions,
     session: Session,
     seq: u64,
 }
 
-/// A lane that is registered for. Dropping it closes the lane again.
+/// A lane whose client id is being registered. Dropping it without calling `open` closes the lane again.
 ///
-/// All writes wait for whoever holds it, so it belongs to a task, which always goes on, and not to the future of a
-/// write, which its owner may keep without polling it.
+/// Other writes wait for the registration. So a spawned task must own this value, not the future of a write, which the
+/// caller could stop polling.
 pub(crate) struct Opening {
     sessions: Arc<Sessions>,
     lane: usize,
@@ -131,7 +131,7 @@ impl Sessions {
         let lanes = (0..LANES).map(|_| Mutex::new(Lane::Closed)).collect();
         Arc::new(Self {
             lanes,
-            room: Notify::new(),
+            changed: Notify::new(),
         })
     }
 
@@ -149,7 +149,7 @@ impl Sessions {
                         }));
                     }
                 }
-                // One at a time: every id takes a place in the cluster's memory.
+                // Register one lane at a time, because every client id uses memory in the cluster.
                 Lane::Opening => return None,
                 Lane::Closed => {
                     *lane = Lane::Opening;
@@ -164,30 +164,31 @@ impl Sessions {
         None
     }
 
-    /// A fresh number, or the task to register; waits while all lanes are full or one is opening.
+    /// Returns a new retry id, or a lane that the caller must register. Waits while all lanes are full or one is being
+    /// registered.
     pub(crate) async fn claim(self: &Arc<Self>) -> Claim<'_> {
         if let Some(claim) = self.try_claim() {
             return claim;
         }
         loop {
-            // Made before the look at the lanes, so that nothing between the two is missed.
-            let room = self.room.notified();
+            // Create the notification future before checking the lanes, so that no notification is missed.
+            let changed = self.changed.notified();
             if let Some(claim) = self.try_claim() {
-                // Only one waiter is woken for a completion that may make room for several, so each
-                // that gets in wakes the next.
-                self.room.notify_one();
+                // An ended write wakes only one waiter but may free several numbers, so each successful waiter wakes
+                // the next.
+                self.changed.notify_one();
                 return claim;
             }
-            room.await;
+            changed.await;
         }
     }
 
-    /// The cluster has forgotten this id.
+    /// Closes the lane of a client id that the cluster has forgotten.
     pub(crate) fn forget(&self, session: &Session) {
         let mut lane = self.lanes[session.lane].lock();
         if matches!(&*lane, Lane::Open(window) if window.id == session.id) {
             *lane = Lane::Closed;
-            self.room.notify_waiters();
+            self.changed.notify_waiters();
         }
     }
 }
@@ -208,18 +209,18 @@ impl Ticket<'_> {
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        // A lane that has another id by now knows nothing of this number.
+        // If the lane has a new client id by now, this sequence number is not part of its window.
         if let Lane::Open(window) = &mut *self.sessions.lanes[self.session.lane].lock()
             && window.id == self.session.id
         {
             window.complete(self.seq);
         }
-        self.sessions.room.notify_one();
+        self.sessions.changed.notify_one();
     }
 }
 
 impl Opening {
-    /// The cluster gave this id, and remembers so many requests of it.
+    /// Opens the lane with the assigned client id. `width` is the number of responses that the cluster keeps for it.
     pub(crate) fn open(mut self, id: MetadataValue<Ascii>, width: u64) {
         *self.sessions.lanes[self.lane].lock() = Lane::Open(Window::new(id, width));
         self.opened = true;
@@ -231,8 +232,8 @@ impl Drop for Opening {
         if !self.opened {
             *self.sessions.lanes[self.lane].lock() = Lane::Closed;
         }
-        // All of them: a single one may be a future that nobody polls.
-        self.sessions.room.notify_waiters();
+        // Wake all waiters, because a single one could be a future that is no longer polled.
+        self.sessions.changed.notify_waiters();
     }
 }
 

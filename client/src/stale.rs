@@ -1,4 +1,4 @@
-//! Reads of what the nearest node has, with how old it may be.
+//! Stale reads: reads from the local state of the nearest node, with a bound on the age of the data.
 //!
 //! ```no_run
 //! # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
@@ -9,8 +9,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! - What was acknowledged longer before the request than the bound allows is in the answer, whatever server gives
-//!   it: one that does not know bounds, as etcd, is asked for a linearizable read instead.
+//! The response includes every write that was acknowledged more than the bound before the request. If the server does
+//! not support staleness bounds, as with etcd, the client sends a linearizable read instead.
 
 use std::{future::IntoFuture, time::Duration};
 
@@ -32,7 +32,7 @@ use crate::{
     rpc::{Class, Rpc},
 };
 
-/// A read that may be stale and tells how much.
+/// A read that may return stale data, and that reports the maximum age of the data.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless awaited"]
 pub struct StaleGet {
@@ -43,22 +43,22 @@ pub struct StaleGet {
 /// The answer to a read that may be stale.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StaleRead {
-    /// What was read.
+    /// The keys and values that were read.
     pub response: RangeResponse,
-    /// All that was acknowledged longer than this before the request was sent is in the answer. None if the
-    /// server does not know.
+    /// The maximum age of the data: it includes every write that was acknowledged more than this time before the
+    /// request was sent. `None` if the server does not know the age.
     pub staleness: Option<Duration>,
 }
 
 impl Get<Client> {
-    /// Answered by the node that gets the request from what it has, unless that may be older than `max`: then the
-    /// node asks the leader first, and refuses if it cannot.
+    /// Reads from the node's local state if that is at most `max` old. Otherwise the node contacts the leader first,
+    /// and refuses the read if it cannot.
     pub fn max_staleness(self, max: Duration) -> StaleGet {
         let max = Some(max);
         StaleGet { get: self, max }
     }
 
-    /// As [`serializable`](Self::serializable), with how old the answer may be.
+    /// Like [`serializable`](Self::serializable), but also returns the maximum age of the data.
     pub fn stale(self) -> StaleGet {
         StaleGet {
             get: self,
@@ -95,7 +95,7 @@ impl IntoFuture for StaleGet {
     }
 }
 
-/// A range with what stands beside it.
+/// A range request, and the staleness bound that is sent with it as gRPC metadata.
 #[derive(Clone)]
 struct StaleRange {
     request: RangeRequest,
@@ -116,7 +116,7 @@ impl Rpc for StaleRange {
         }
         let request = Request::from_parts(metadata, extensions, range.request);
         let answer = RangeRequest::send(channel, request).await?;
-        let staleness = told(answer.metadata());
+        let staleness = reported_staleness(answer.metadata());
         Ok(answer.map(|response| StaleRead {
             response,
             staleness,
@@ -134,7 +134,7 @@ impl Namespaced for StaleRange {
     }
 }
 
-fn told(metadata: &MetadataMap) -> Option<Duration> {
+fn reported_staleness(metadata: &MetadataMap) -> Option<Duration> {
     let ms = metadata.get(STALENESS_MS)?.to_str().ok()?;
     ms.parse().ok().map(Duration::from_millis)
 }

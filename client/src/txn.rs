@@ -1,4 +1,4 @@
-//! Transactions: comparisons, and one of two lists of operations, atomically.
+//! Transactions: the server evaluates comparisons and runs one of two lists of operations, all atomically.
 //!
 //! ```no_run
 //! # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
@@ -31,7 +31,7 @@ use crate::{
 };
 
 impl Client {
-    /// A transaction.
+    /// Starts an empty transaction, which is sent when it is awaited.
     pub fn txn(&self) -> Txn<Client> {
         Txn::bound(self.clone(), TxnRequest::default())
     }
@@ -42,7 +42,7 @@ impl Client {
 pub struct Op(RequestOp);
 
 impl Op {
-    /// The message that is sent.
+    /// Returns the protobuf message of the operation.
     pub fn into_request(self) -> RequestOp {
         self.0
     }
@@ -70,11 +70,11 @@ impl From<RequestOp> for Op {
     }
 }
 
-/// A comparison: what of which key, related how to what.
+/// A condition of a transaction. It compares a key's version, revision, value or lease with a constant.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Compare(pb::Compare);
 
-/// The left side of a comparison; the relation completes it.
+/// The left side of a comparison. A method such as [`equal`](Self::equal) completes it.
 #[derive(Clone, Debug)]
 #[must_use = "a comparison needs a relation"]
 pub struct CompareTo<T> {
@@ -96,32 +96,32 @@ impl Compare {
         CompareTo { compare, union }
     }
 
-    /// Number of writes since the key was created; 0 if it does not exist.
+    /// Compares the number of writes since the key was created. It is 0 if the key does not exist.
     pub fn version(key: impl Into<Bytes>) -> CompareTo<i64> {
         Self::of(CompareTarget::Version, key, TargetUnion::Version)
     }
 
-    /// Revision at which the key was created; 0 if it does not exist.
+    /// Compares the revision at which the key was created. It is 0 if the key does not exist.
     pub fn create_revision(key: impl Into<Bytes>) -> CompareTo<i64> {
         Self::of(CompareTarget::Create, key, TargetUnion::CreateRevision)
     }
 
-    /// Revision of the last write to the key; 0 if it does not exist.
+    /// Compares the revision of the last write to the key. It is 0 if the key does not exist.
     pub fn mod_revision(key: impl Into<Bytes>) -> CompareTo<i64> {
         Self::of(CompareTarget::Mod, key, TargetUnion::ModRevision)
     }
 
-    /// The value. False for a key that does not exist, whatever the relation.
+    /// Compares the value of the key. The comparison is always false if the key does not exist.
     pub fn value(key: impl Into<Bytes>) -> CompareTo<Bytes> {
         Self::of(CompareTarget::Value, key, TargetUnion::Value)
     }
 
-    /// The lease the key hangs on; 0 for none.
+    /// Compares the id of the key's lease. It is 0 if the key has no lease.
     pub fn lease(key: impl Into<Bytes>) -> CompareTo<i64> {
         Self::of(CompareTarget::Lease, key, TargetUnion::Lease)
     }
 
-    /// Must hold for every key that starts with the key.
+    /// Requires the comparison to be true for all keys that start with the key.
     pub fn prefix(mut self) -> Self {
         self.0.range_end = prefix_end(&self.0.key);
         if self.0.key.is_empty() {
@@ -130,13 +130,13 @@ impl Compare {
         self
     }
 
-    /// Must hold for every key from the key up to, not including, `end`.
+    /// Requires the comparison to be true for all keys from the key up to, not including, `end`.
     pub fn range_end(mut self, end: impl Into<Bytes>) -> Self {
         self.0.range_end = end.into();
         self
     }
 
-    /// The message that is sent.
+    /// Returns the protobuf message of the comparison.
     pub fn into_request(self) -> pb::Compare {
         self.0
     }
@@ -156,28 +156,28 @@ impl<T> CompareTo<T> {
         Compare(self.compare)
     }
 
-    /// Left equals right.
+    /// Requires the key's field to equal `right`.
     pub fn equal(self, right: impl Into<T>) -> Compare {
         self.is(CompareResult::Equal, right)
     }
 
-    /// Left differs from right.
+    /// Requires the key's field to differ from `right`.
     pub fn not_equal(self, right: impl Into<T>) -> Compare {
         self.is(CompareResult::NotEqual, right)
     }
 
-    /// Left is above right.
+    /// Requires the key's field to be greater than `right`.
     pub fn greater(self, right: impl Into<T>) -> Compare {
         self.is(CompareResult::Greater, right)
     }
 
-    /// Left is below right.
+    /// Requires the key's field to be less than `right`.
     pub fn less(self, right: impl Into<T>) -> Compare {
         self.is(CompareResult::Less, right)
     }
 }
 
-/// A transaction.
+/// A transaction: comparisons, the operations to run if all are true, and the operations to run otherwise.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless awaited"]
 pub struct Txn<C: Binding = Unbound> {
@@ -186,7 +186,7 @@ pub struct Txn<C: Binding = Unbound> {
 }
 
 impl Txn {
-    /// An empty transaction, for use inside another.
+    /// Creates an empty transaction without a client, for example to nest it in another one.
     pub fn new() -> Self {
         Txn::bound(Unbound, TxnRequest::default())
     }
@@ -209,7 +209,7 @@ impl<C: Binding> Txn<C> {
         Self { client, request }
     }
 
-    /// Adds comparisons; all must hold.
+    /// Adds comparisons. The transaction succeeds if all of them are true.
     pub fn when(mut self, compares: impl IntoIterator<Item = Compare>) -> Self {
         self.request
             .compare
@@ -217,7 +217,7 @@ impl<C: Binding> Txn<C> {
         self
     }
 
-    /// Adds operations for the case that all comparisons hold.
+    /// Adds operations that run if all comparisons are true.
     pub fn and_then<O: Into<Op>>(mut self, ops: impl IntoIterator<Item = O>) -> Self {
         self.request
             .success
@@ -225,7 +225,7 @@ impl<C: Binding> Txn<C> {
         self
     }
 
-    /// Adds operations for the case that a comparison fails.
+    /// Adds operations that run if any comparison is false.
     pub fn or_else<O: Into<Op>>(mut self, ops: impl IntoIterator<Item = O>) -> Self {
         self.request
             .failure
@@ -233,7 +233,7 @@ impl<C: Binding> Txn<C> {
         self
     }
 
-    /// The message that is sent.
+    /// Returns the protobuf message of the request.
     pub fn into_request(self) -> TxnRequest {
         self.request
     }

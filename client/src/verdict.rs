@@ -1,5 +1,5 @@
-//! What one failed attempt of a request means: the only place that reads gRPC statuses, so that etcd's
-//! words, Holdfast's own and the transport's failures are told apart once.
+//! Classifies the gRPC status of a failed attempt. The error messages of etcd and Holdfast, and transport failures, are
+//! told apart here.
 //!
 //! ```text
 //!  gRPC status ──▶ judge() ──▶ Verdict { kind, effect, again, fault }
@@ -15,50 +15,49 @@ use tonic::{Code, Status};
 
 use crate::error::{Effect, Error, ErrorKind};
 
-/// Beside a refusal: the time after which the server takes such a request again (gRPC's retry design, A6).
+/// The gRPC metadata key with which a server says how long to wait before a retry (gRPC's retry design, A6).
 const RETRY_PUSHBACK: &str = "grpc-retry-pushback-ms";
 
-/// What one failed attempt means.
+/// The classification of one failed attempt: its error, its effect, and whether a retry may succeed.
 #[derive(Debug)]
 pub(crate) struct Verdict {
     pub(crate) kind: ErrorKind,
     pub(crate) code: Code,
-    /// Of this attempt alone, if the request is a write.
+    /// The effect of this attempt alone, if the request is a write.
     pub(crate) effect: Effect,
-    /// Another attempt may fare better, even at the same endpoint.
+    /// Whether another attempt may succeed, even at the same endpoint.
     pub(crate) again: bool,
-    /// This is the state machine's own answer, so it is the fate of every attempt of the request
-    /// under its retry id: none of them took effect.
+    /// Whether the state machine itself refused the request. Then no attempt with the same retry id has taken effect.
     pub(crate) settled: bool,
     pub(crate) fault: Fault,
 }
 
 impl Verdict {
-    /// The error of a request of which this was the last attempt, with the effect of all of them.
+    /// Converts the verdict of the last attempt into the request's error. `effect` must cover all attempts.
     pub(crate) fn into_error(self, effect: Effect, endpoint: Arc<str>, attempts: u32) -> Error {
         Error::of_attempt(self.kind, self.code, effect, endpoint, attempts)
     }
 }
 
-/// What a failed attempt says about the endpoint.
+/// What a failed attempt says about the health of the endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// It works; the request was at fault.
+    /// The endpoint works. The request itself caused the failure.
     None,
-    /// Perhaps it does not work; perhaps only this keyspace does not, or nobody can serve the request.
+    /// The cause is unclear: it may be the endpoint, only this keyspace, or a request that no node can serve.
     Unclear,
-    /// It takes no requests any more, or not yet.
+    /// The endpoint is not serving requests: it is down, stopping, or not ready yet.
     Gone,
 }
 
-/// How long the server asks to be left alone with requests for this keyspace. It does so when the keyspace gets more in a
-/// second than it may; the node is well, and serves others.
+/// Returns the retry delay that the server asks for. The server sends it when a keyspace exceeds its rate limit. The
+/// node itself is healthy and serves other keyspaces.
 pub(crate) fn pushback(status: &Status) -> Option<Duration> {
     let ms = status.metadata().get(RETRY_PUSHBACK)?.to_str().ok()?;
     ms.parse().ok().map(Duration::from_millis)
 }
 
-/// Reads a gRPC status: etcd's codes and messages, and the transport's failures.
+/// Classifies a gRPC status by its code and message, or by the transport error that caused it.
 pub(crate) fn judge(status: &Status) -> Verdict {
     if let Some(source) = status.source() {
         return judge_transport(status, source);
@@ -66,8 +65,8 @@ pub(crate) fn judge(status: &Status) -> Verdict {
     let code = status.code();
     let text = status.message();
     let short = text.strip_prefix("etcdserver: ").unwrap_or(text);
-    // Code and message may be those of a proxy, or of a server that never heard of the attempts
-    // before. This is said by Holdfast alone.
+    // The code and message may come from a proxy, or from a server that knows nothing of earlier attempts. Only
+    // Holdfast sets the outcome metadata, so it can be trusted.
     let said = status.metadata().get(OUTCOME).map(|value| value.as_bytes());
     let settled = said == Some(outcome::REFUSED.as_bytes());
     let not_appended = said == Some(outcome::NOT_APPENDED.as_bytes());
@@ -100,9 +99,10 @@ pub(crate) fn judge(status: &Status) -> Verdict {
     let unknown = |kind, fault| Verdict {
         kind,
         code,
-        effect: match not_appended {
-            true => Effect::None,
-            false => Effect::Unknown,
+        effect: if not_appended {
+            Effect::None
+        } else {
+            Effect::Unknown
         },
         again: true,
         settled: false,
@@ -121,7 +121,7 @@ pub(crate) fn judge(status: &Status) -> Verdict {
         (_, "mvcc: required revision has been compacted") => refused(ErrorKind::Compacted),
         (_, "mvcc: required revision is a future revision") => refused(ErrorKind::FutureRevision),
         (_, "mvcc: database space exceeded") => refused(ErrorKind::NoSpace),
-        // The limit of a keyspace, and whom to ask.
+        // The quota of one keyspace is exceeded. Keep the message, because it names the keyspace and its owner.
         (_, m) if m.starts_with("mvcc: database space exceeded: ") => refused(ErrorKind::Refused {
             code,
             message: text.into(),
@@ -129,20 +129,20 @@ pub(crate) fn judge(status: &Status) -> Verdict {
         (_, "no leader" | "not leader" | "rpc not supported for learner") => {
             nothing_done(ErrorKind::NoLeader, Fault::Unclear)
         }
-        // The channel has forgotten the token, and signs in again.
+        // The channel has discarded the token, and signs in again for the next attempt.
         (_, "invalid auth token") => nothing_done(ErrorKind::Denied(text.into()), Fault::None),
         (_, "user name is empty") => refused(ErrorKind::Denied(format!(
             "{text}: the cluster needs a user"
         ))),
         (_, "server stopped") => unknown(ErrorKind::Stopping, Fault::Gone),
-        // How gRPC servers, in Go and in Rust, refuse a message above their own limit.
+        // The messages with which gRPC servers in Go and in Rust refuse a request above their size limit.
         (Code::ResourceExhausted, m) if m.contains("larger than max") => {
             refused(ErrorKind::TooLarge)
         }
         (Code::OutOfRange, m) if m.contains("message length too large") => {
             refused(ErrorKind::TooLarge)
         }
-        // The node does not take part in the cluster; others do.
+        // This node does not take part in the cluster, but another node can serve the request.
         (Code::Unavailable, m) if m.starts_with("holdfast: this node") => {
             nothing_done(ErrorKind::NoLeader, Fault::Gone)
         }
@@ -153,7 +153,7 @@ pub(crate) fn judge(status: &Status) -> Verdict {
             };
             nothing_done(ErrorKind::Overloaded(text.into()), fault)
         }
-        // The one use that Holdfast makes of this code.
+        // Holdfast uses `Aborted` only for a retry whose earlier outcome it no longer remembers.
         (Code::Aborted, m) if m.starts_with("holdfast:") => Verdict {
             kind: ErrorKind::RetryForgotten(text.into()),
             code,
@@ -205,7 +205,7 @@ pub(crate) fn judge(status: &Status) -> Verdict {
     }
 }
 
-/// A failure that no server reported: the connection could not be made, or broke.
+/// Classifies a transport failure: the connection could not be made, or it broke.
 fn judge_transport(status: &Status, source: &(dyn StdError + 'static)) -> Verdict {
     let code = status.code();
     let mut innermost: &dyn StdError = source;

@@ -1,4 +1,4 @@
-//! Watches: the changes of a key or a range, in order, each once, across failures of nodes.
+//! Watches, which deliver each change of a key or range once and in order, even when nodes fail.
 //!
 //! ```no_run
 //! # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
@@ -78,8 +78,8 @@ impl Watch {
         self
     }
 
-    /// The first revision to report. With 0, the watch starts after the current revision of the node that accepts it.
-    /// That node may lag. To continue from a read, pass the revision of the read plus 1.
+    /// Sets the first revision to report. With 0, the watch starts after the current revision of the node that accepts
+    /// it. That node may lag. To continue from a read, pass the revision of the read plus 1.
     pub fn start_revision(mut self, revision: i64) -> Self {
         self.request.start_revision = revision;
         self
@@ -159,7 +159,7 @@ impl WatchStream {
         self.next().await.transpose()
     }
 
-    /// The revision from which a new watch would continue this one, after the responses returned so far.
+    /// Returns the revision at which a new watch must start to continue after the responses returned so far.
     pub fn next_revision(&self) -> i64 {
         self.next_revision
     }

@@ -1,5 +1,5 @@
-//! Nodes die, stall, drain and come back under load: no request fails, no write takes effect twice,
-//! and the time that requests take stays far from their deadline.
+//! Tests of nodes that die, stall, drain and come back under load. No request may fail, take effect twice, or come
+//! close to its deadline.
 
 mod mock;
 
@@ -17,7 +17,7 @@ use tokio::{task::JoinHandle, time::sleep};
 use tonic::Status;
 
 const WRITERS: u64 = 32;
-/// What may lie between the round trips to nodes that share the load.
+/// The maximum difference in round-trip time between nodes that are expected to share the load.
 const EQUAL_WITHIN: Duration = Duration::from_millis(2);
 
 struct Load {
@@ -28,7 +28,7 @@ struct Load {
 }
 
 impl Load {
-    /// Writers that panic with the first request that fails.
+    /// Starts concurrent writers. Each panics if one of its requests fails.
     fn start(client: &Client) -> Self {
         let (stop, done) = (
             Arc::new(AtomicBool::new(false)),
@@ -61,7 +61,7 @@ impl Load {
         }
     }
 
-    /// Waits until so many more requests have been answered.
+    /// Waits until `requests` more writes have succeeded.
     async fn progress(&self, requests: u64) {
         let goal = self.done.load(Ordering::Relaxed) + requests;
         let give_up = Instant::now() + Duration::from_secs(30);
@@ -75,8 +75,8 @@ impl Load {
         }
     }
 
-    /// Whether a node was measured to be farther away than others, as may happen on a busy machine. It is not asked
-    /// then while nearer ones answer.
+    /// Returns whether the client measured a node as farther away than others, as can happen on a busy machine. Such a
+    /// node gets no requests while nearer ones answer.
     fn is_far(&self, node: u64) -> bool {
         let endpoints = self.client.endpoints();
         let nearest = endpoints.iter().filter_map(|e| e.round_trip).min();
@@ -86,7 +86,7 @@ impl Load {
             .is_some_and(|(here, nearest)| here > nearest + EQUAL_WITHIN)
     }
 
-    /// The slowest request.
+    /// Stops the writers and returns the duration of the slowest request.
     async fn stop(self) -> Duration {
         self.stop.store(true, Ordering::Relaxed);
         let mut slowest = Duration::ZERO;
@@ -106,12 +106,12 @@ fn all_there(mock: &Mock, writes: u64) {
     );
 }
 
-/// So long that a request that needed it would stand out: what is tested must not depend on it.
+/// A timeout so long that a request which waits for it fails the test.
 const NEVER: Duration = Duration::from_secs(40);
-/// Far above what a busy machine needs, far below `NEVER`.
+/// The limit for the slowest request: far above what a busy machine needs, and far below `NEVER`.
 const SOON: Duration = Duration::from_secs(15);
 
-/// A client that notices nothing but connections that close.
+/// Configures a client whose timers never fire, so that it detects only closed connections.
 fn without_timers() -> ClientBuilder {
     Client::builder()
         .timeout(2 * NEVER)
@@ -141,7 +141,7 @@ async fn under_load(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_node_is_left_at_once() {
+async fn requests_fail_over_from_a_killed_node_at_once() {
     let slowest = under_load(without_timers(), async |mock, load| {
         mock.nodes[1].kill();
         load.progress(500).await;
@@ -167,7 +167,7 @@ async fn a_drained_node_fails_nothing() {
 async fn a_stalled_node_is_worked_around() {
     let slowest = under_load(Client::builder().timeout(NEVER), async |mock, load| {
         mock.nodes[2].stall();
-        // More than the writers alone can have had in flight on the other nodes.
+        // Wait for more writes than can have been in flight on the other nodes, so that some had to fail over.
         load.progress(20 * WRITERS).await;
         mock.nodes[2].resume();
     })
@@ -177,7 +177,7 @@ async fn a_stalled_node_is_worked_around() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stalled_node_is_left_long_before_a_slow_one() {
+async fn a_stalled_node_is_detected_without_the_slow_timer() {
     let builder = without_timers().hang_after(Duration::from_millis(100));
     let slowest = under_load(builder, async |mock, load| {
         mock.nodes[2].stall();
@@ -189,9 +189,9 @@ async fn a_stalled_node_is_left_long_before_a_slow_one() {
     assert!(slowest < SOON, "{slowest:?}");
 }
 
-/// A node that answers nothing because the cluster has no leader still says who its members are.
+/// A node whose writes wait for a leader still answers discovery requests, so it must not count as hanging.
 #[tokio::test]
-async fn a_node_that_lives_is_not_left_because_writes_take_long() {
+async fn slow_writes_do_not_make_a_live_node_count_as_hanging() {
     let mock = Mock::holdfast(&["zone-a", "zone-b"]);
     let hang_after = Duration::from_secs(1);
     let client = without_timers().hang_after(hang_after);
@@ -199,21 +199,21 @@ async fn a_node_that_lives_is_not_left_because_writes_take_long() {
     let client = client.expect("connect");
     mock.world.script(|_| Fate::Held);
     let write = tokio::spawn(client.put("k", "v").into_future());
-    // Long enough for three looks at the node.
+    // Wait long enough for three probes of the node.
     sleep(4 * hang_after).await;
     mock.world.gate.send_replace(true);
     write.await.expect("the task ends").expect("it is written");
     assert_eq!(mock.world.seen().len(), 1, "it was sent once");
 }
 
-/// A client that asks another node as well after a moment.
+/// Connects a client that also sends a request to another node after 20 ms.
 async fn soon_elsewhere(mock: &Mock) -> Client {
     let client = without_timers().slow_after(Duration::from_millis(20));
     let client = client.endpoints(mock.urls()).connect().await;
     client.expect("connect")
 }
 
-/// As when there is much to send: others are asked as well, and whoever was asked first is done first.
+/// With a large request, the client starts parallel attempts, but the first attempt may still finish first.
 #[tokio::test]
 async fn an_attempt_that_takes_long_is_not_given_up_for_others() {
     let mock = Mock::holdfast(&["zone-a", "zone-b", "zone-c"]);
@@ -233,9 +233,9 @@ async fn an_attempt_that_takes_long_is_not_given_up_for_others() {
     mock.world.never_twice();
 }
 
-/// The others have failed meanwhile, and are well again.
+/// The first attempt hangs and the other nodes fail once. The client must retry on those nodes.
 #[tokio::test]
-async fn an_attempt_that_hangs_keeps_nobody_from_trying_again() {
+async fn a_hanging_attempt_does_not_block_retries() {
     let mock = Mock::holdfast(&["zone-a", "zone-b", "zone-c"]);
     let client = soon_elsewhere(&mock).await;
     let sent = AtomicU64::new(0);
@@ -253,7 +253,7 @@ async fn an_attempt_that_hangs_keeps_nobody_from_trying_again() {
 }
 
 #[tokio::test]
-async fn what_one_node_cannot_read_is_read_from_another() {
+async fn a_read_fails_over_from_a_damaged_node() {
     let mock = Mock::holdfast(&["zone-a", "zone-b", "zone-c"]);
     let client = without_timers().endpoints(mock.urls()).connect().await;
     let client = client.expect("connect");
@@ -265,7 +265,7 @@ async fn what_one_node_cannot_read_is_read_from_another() {
     }
     mock.world.damaged.lock().insert(2);
     mock.world.take_reads();
-    let error = client.get("k").await.expect_err("nobody can");
+    let error = client.get("k").await.expect_err("no node can read");
     assert!(error.to_string().contains("checksum"), "{error}");
     let reads = mock.world.take_reads();
     assert!(reads.values().all(|times| *times == 1), "{reads:?}");

@@ -1,4 +1,4 @@
-//! When a keeper reports the loss of its lease, and when it does not.
+//! Tests of when a `LeaseKeeper` reports the loss of its lease.
 
 #![allow(
     clippy::unwrap_used,
@@ -54,7 +54,7 @@ async fn a_lease_survives_one_dead_and_one_silent_node() {
 }
 
 #[tokio::test]
-async fn a_lease_without_answers_is_lost_for_good_before_it_can_expire() {
+async fn a_lease_without_answers_is_lost_permanently_before_it_can_expire() {
     let (mock, client) = cluster(2).await;
     let keeper = client.lease_keep_alive(1).await.unwrap();
     mock.nodes.iter().for_each(mock::Node::stall);

@@ -1,4 +1,4 @@
-//! What a client adds to the load of a cluster in trouble, and what it does not give up for that.
+//! Tests that a client adds little load to an overloaded cluster, and still completes its requests after an outage.
 
 mod mock;
 
@@ -11,7 +11,7 @@ use holdfast_client::{BreakerState, Client, Effect, EndpointStatus, Error, Error
 use mock::{Fate, Mock, until};
 use tonic::Status;
 
-/// Writes all at once; their errors.
+/// Sends `writes` puts concurrently, and returns their errors.
 async fn write_at_once(client: &Client, writes: usize) -> Vec<Error> {
     let writes: Vec<_> = (0..writes)
         .map(|n| tokio::spawn(client.put(format!("{n}"), "v").into_future()))
@@ -34,7 +34,7 @@ async fn an_overloaded_cluster_is_not_asked_much_more_often() {
     assert_eq!(errors.len(), 1000);
     let seconds = begun.elapsed().as_secs() as usize + 1;
     let sent = mock.world.seen().len();
-    // 100 from the start, a tenth of the requests, and ten a second.
+    // The retry budget allows 100 retries at the start, 10% of the 1,000 requests, and 10 per second.
     assert!(
         sent <= 1000 + 100 + 100 + 10 * seconds,
         "{sent} in {seconds} s"
@@ -54,7 +54,7 @@ async fn an_overloaded_cluster_is_not_asked_much_more_often() {
     assert!(spent.is_retryable());
 }
 
-/// How Holdfast refuses a request for a keyspace that gets too many in a second.
+/// Builds Holdfast's refusal for a keyspace above its rate limit, with a retry delay of `ms`.
 fn too_many(ms: u64) -> Fate {
     let mut status = Status::resource_exhausted("holdfast: too many requests in a second");
     status
@@ -64,7 +64,7 @@ fn too_many(ms: u64) -> Fate {
 }
 
 #[tokio::test]
-async fn a_keyspace_past_its_limit_costs_the_others_neither_nodes_nor_repeats() {
+async fn a_rate_limited_keyspace_opens_no_breaker_and_spends_no_shared_budget() {
     let mock = Mock::holdfast(&["home", "away"]);
     let client = Client::builder().endpoints(mock.urls()).zone("home");
     let client = client.connect().await.expect("connect");
@@ -73,7 +73,7 @@ async fn a_keyspace_past_its_limit_costs_the_others_neither_nodes_nor_repeats() 
         Some(_) => too_many(1),
         None => Fate::Refused(Status::unavailable("etcdserver: no leader")),
     });
-    // More than fill what one keyspace may repeat.
+    // Send enough writes to exhaust the retry budget of this keyspace.
     let writers = write_at_once(&orders, 60);
     let refused = until("much is sent again", || mock.world.seen().len() > 170);
     tokio::select! {
@@ -96,9 +96,10 @@ async fn a_node_is_not_asked_before_the_time_that_it_states() {
     let refused = OnceLock::new();
     mock.world.script(move |_| {
         let refused: &Instant = refused.get_or_init(Instant::now);
-        match refused.elapsed() < Duration::from_millis(300) {
-            true => too_many(300),
-            false => Fate::Served,
+        if refused.elapsed() < Duration::from_millis(300) {
+            too_many(300)
+        } else {
+            Fate::Served
         }
     });
     client.put("k", "v").await.expect("put");
@@ -106,7 +107,7 @@ async fn a_node_is_not_asked_before_the_time_that_it_states() {
 }
 
 #[tokio::test]
-async fn what_a_dead_node_had_is_sent_elsewhere_whatever_the_budget() {
+async fn requests_fail_over_from_a_dead_node_regardless_of_the_budget() {
     let mut mock = Mock::holdfast(&["home", "away"]);
     let client = Client::builder()
         .endpoints(mock.urls())

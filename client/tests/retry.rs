@@ -1,4 +1,4 @@
-//! Retry ids, deadlines, discovery: what goes over the wire, and what an error says.
+//! Tests of retry ids, deadlines and discovery. They check the requests that are sent and the errors that are returned.
 
 mod mock;
 
@@ -18,7 +18,7 @@ async fn connect(mock: &Mock) -> Client {
     Client::connect(mock.urls()).await.expect("connect")
 }
 
-/// The endpoints in use, and whether each gets requests.
+/// Returns the URL of each endpoint in use, and whether it gets requests.
 fn known(client: &Client) -> Vec<(String, bool)> {
     let endpoints = client.endpoints().into_iter();
     endpoints
@@ -31,9 +31,12 @@ async fn a_lost_answer_is_asked_for_again_under_the_same_id() {
     let mock = Mock::holdfast(&["a", "b", "c"]);
     let client = connect(&mock).await;
     assert_eq!(client.server_kind(), ServerKind::Holdfast);
-    mock.world.script(|write| match write.retry {
-        false => Fate::AnswerLost(Status::unavailable("etcdserver: leader changed")),
-        true => Fate::Served,
+    mock.world.script(|write| {
+        if write.retry {
+            Fate::Served
+        } else {
+            Fate::AnswerLost(Status::unavailable("etcdserver: leader changed"))
+        }
     });
     for n in 1..=3 {
         let answer = client
@@ -99,7 +102,7 @@ async fn against_etcd_an_unknown_outcome_is_reported_not_repeated() {
     assert_eq!((error.effect(), error.attempts()), (Effect::Unknown, 1));
     assert_eq!(mock.world.seen().len(), 1);
 
-    // A connection that breaks is no different.
+    // A broken connection also leaves the outcome unknown, so the write is not retried.
     mock.world.script(|_| Fate::Silence);
     let write = tokio::spawn(client.put("k", "v").into_future());
     until("the write has arrived", || mock.world.seen().len() == 2).await;
@@ -134,7 +137,7 @@ async fn against_etcd_what_was_not_done_is_repeated() {
 }
 
 #[tokio::test]
-async fn who_opts_in_gets_unprotected_retries() {
+async fn unprotected_retries_can_be_enabled() {
     let mock = Mock::etcd(1);
     let client = Client::builder()
         .endpoints(mock.urls())
@@ -179,8 +182,8 @@ async fn the_deadline_holds_and_tells_the_last_failure() {
     mock.world
         .script(|_| Fate::Refused(Status::unavailable("etcdserver: no leader")));
     let limit = Duration::from_millis(300);
-    // A deadline that passes during an attempt leaves that one unknown, as it should. On a busy machine
-    // it may take a few deadlines until one passes between two attempts.
+    // If the deadline passes during an attempt, the effect is correctly unknown. On a busy machine, it may take several
+    // tries until the deadline passes between two attempts.
     let mut tries = 0;
     let error = loop {
         let begun = Instant::now();
@@ -213,24 +216,27 @@ async fn the_deadline_holds_and_tells_the_last_failure() {
         .await
         .expect_err("silence");
     assert_eq!(error.effect(), Effect::Unknown);
-    let told = mock
+    let sent = mock
         .world
         .seen()
         .last()
         .and_then(|w| w.timeout.clone())
         .expect("grpc-timeout");
-    let (digits, unit) = told.split_at(told.len() - 1);
-    let told = digits.parse::<u64>().expect("digits") / if unit == "n" { 1_000_000 } else { 1_000 };
-    assert!(told <= 300, "{told} ms");
+    let (digits, unit) = sent.split_at(sent.len() - 1);
+    let sent = digits.parse::<u64>().expect("digits") / if unit == "n" { 1_000_000 } else { 1_000 };
+    assert!(sent <= 300, "{sent} ms");
 }
 
 #[tokio::test]
-async fn a_refusal_after_a_lost_answer_is_vouched_for_by_holdfast() {
+async fn a_refusal_by_the_state_machine_settles_an_unknown_outcome() {
     let mock = Mock::holdfast(&["a"]);
     let client = connect(&mock).await;
-    mock.world.script(|write| match write.retry {
-        false => Fate::Refused(Status::unavailable("etcdserver: leader changed")),
-        true => Fate::RefusedForGood(Status::invalid_argument("etcdserver: key not found")),
+    mock.world.script(|write| {
+        if write.retry {
+            Fate::RefusedByStateMachine(Status::invalid_argument("etcdserver: key not found"))
+        } else {
+            Fate::Refused(Status::unavailable("etcdserver: leader changed"))
+        }
     });
     let error = client
         .put("k", "")
@@ -241,10 +247,10 @@ async fn a_refusal_after_a_lost_answer_is_vouched_for_by_holdfast() {
     assert_eq!(error.effect(), Effect::None);
 }
 
-/// A proxy, a node that does not know the keyspace, a stock etcd behind the same name: none of them
-/// knows what became of an earlier attempt.
+/// A refusal can come from a proxy, from a node that does not know the keyspace, or from an etcd at the same address.
+/// None of them knows the outcome of an earlier attempt.
 #[tokio::test]
-async fn a_refusal_that_is_not_the_state_machines_leaves_a_lost_answer_in_doubt() {
+async fn any_other_refusal_leaves_the_outcome_unknown() {
     let mock = Mock::holdfast(&["a"]);
     let client = connect(&mock).await;
     for refusal in [
@@ -256,13 +262,16 @@ async fn a_refusal_that_is_not_the_state_machines_leaves_a_lost_answer_in_doubt(
         Status::failed_precondition("not here"),
     ] {
         let said = refusal.clone();
-        mock.world.script(move |write| match write.retry {
-            false => Fate::AnswerLost(Status::unavailable("etcdserver: leader changed")),
-            true => Fate::Refused(said.clone()),
+        mock.world.script(move |write| {
+            if write.retry {
+                Fate::Refused(said.clone())
+            } else {
+                Fate::AnswerLost(Status::unavailable("etcdserver: leader changed"))
+            }
         });
         let error = client.put("k", "v").await.expect_err("refused");
         assert_eq!(error.effect(), Effect::Unknown, "{refusal:?}");
-        // Alone it tells what became of its own attempt.
+        // Without an earlier lost response, the same refusal proves that the write had no effect.
         let said = refusal.clone();
         mock.world.script(move |_| Fate::Refused(said.clone()));
         let error = client.put("k", "v").await.expect_err("refused");
@@ -275,7 +284,7 @@ async fn a_refusal_that_is_not_the_state_machines_leaves_a_lost_answer_in_doubt(
 async fn numbers_in_flight_stay_within_the_window_of_the_server() {
     let mock = Mock::holdfast(&["a", "b"]);
     let client = connect(&mock).await;
-    // The second write of every lane is held, so the lane must stop 127 numbers later.
+    // The second write of every client id is held, so that id must stop 127 sequence numbers later.
     mock.world.script(|write| match write.seq {
         2 => Fate::Held,
         _ => Fate::Served,
@@ -336,12 +345,12 @@ async fn a_client_registers_once_in_each_keyspace_before_its_first_write() {
     assert_eq!(last, [(&ids[1], 1), (&ids[1], 2)]);
 }
 
-/// As when `select!` has polled it by reference and another branch was ready.
+/// A future can stop being polled, for example if `select!` has polled it by reference and another branch was ready.
 #[tokio::test]
-async fn a_write_that_nobody_polls_keeps_no_other_from_its_retry_id() {
+async fn an_unpolled_write_does_not_block_the_retry_ids_of_others() {
     let mock = Mock::holdfast(&["a", "b"]);
     let client = connect(&mock).await;
-    // The first has an id registered for, the second waits for that.
+    // The first write starts the registration of a client id, and the second waits for it.
     let mut begun = ["1", "2"].map(|key| client.put(key, "v").into_future());
     for write in &mut begun {
         let polled = poll_fn(|context| Poll::Ready(write.as_mut().poll(context))).await;
@@ -378,21 +387,24 @@ async fn a_forgotten_client_registers_again_and_loses_no_write() {
     assert_eq!(mock.world.state.lock().revision, 2);
 }
 
-/// What was lost may have taken effect under the id that is forgotten now; under a new one it would
-/// take effect again.
+/// A write whose response was lost may have taken effect under the forgotten client id. Under a new id, it would take
+/// effect twice.
 #[tokio::test]
-async fn a_write_in_doubt_is_never_sent_under_a_new_id() {
+async fn a_write_with_an_unknown_outcome_is_never_sent_under_a_new_id() {
     let mock = Mock::holdfast(&["a", "b"]);
     let client = connect(&mock).await;
     client.put("k", "1").await.expect("put");
-    mock.world.script(|write| match write.retry {
-        false => Fate::AnswerLost(Status::unavailable("etcdserver: leader changed")),
-        true => Fate::Served,
+    mock.world.script(|write| {
+        if write.retry {
+            Fate::Served
+        } else {
+            Fate::AnswerLost(Status::unavailable("etcdserver: leader changed"))
+        }
     });
     // The answer is lost, and then the client is forgotten.
     let world = mock.world.clone();
     world.forget_after_apply.store(true, Ordering::Relaxed);
-    let error = client.put("k", "2").await.expect_err("nobody knows");
+    let error = client.put("k", "2").await.expect_err("unknown");
     assert!(
         matches!(error.kind(), ErrorKind::ClientForgotten(_)),
         "{error:?}"
@@ -406,7 +418,7 @@ async fn a_write_in_doubt_is_never_sent_under_a_new_id() {
 }
 
 #[tokio::test]
-async fn what_left_no_trace_is_not_marked_as_a_retry() {
+async fn an_attempt_is_marked_as_a_retry_only_after_an_unknown_outcome() {
     let mock = Mock::holdfast(&["a", "b"]);
     let client = connect(&mock).await;
     let attempts = AtomicU32::new(0);
@@ -563,7 +575,7 @@ async fn a_cluster_that_is_not_there_is_reported_in_time() {
         .connect_timeout(Duration::from_millis(300))
         .connect()
         .await
-        .expect_err("nobody answers");
+        .expect_err("no node answers");
     assert!(begun.elapsed() < Duration::from_secs(3));
     assert!(error.is_unavailable(), "{error:?}");
     assert_eq!(error.effect(), Effect::None);

@@ -1,4 +1,4 @@
-//! Which node gets a request: the nearest healthy one, in the client's zone if there is one, the leader first.
+//! Tests of the choice of endpoint: healthy nodes first, then the client's zone or the nearest one, then the leader.
 
 mod mock;
 
@@ -16,10 +16,11 @@ use tokio::time::sleep;
 use tonic::Status;
 
 const MS: Duration = Duration::from_millis(1);
-/// So long that whatever needed it would fail its test.
+/// A timeout so long that a request which waits for it fails the test.
 const NEVER: Duration = Duration::from_secs(60);
 
-/// A client that measures often, so that a busy machine misleads it for moments only.
+/// Configures a client that measures round trips every 10 ms, so that a wrong measurement on a busy machine is soon
+/// corrected.
 fn measuring() -> ClientBuilder {
     Client::builder().refresh_interval(10 * MS)
 }
@@ -29,7 +30,7 @@ async fn connect(builder: ClientBuilder, mock: &Mock) -> Client {
     client.expect("connect")
 }
 
-/// Reads until a hundred in a row were served as wanted.
+/// Sends batches of 100 reads until `served` accepts the number of reads per node in a batch.
 async fn until_reads(client: &Client, mock: &Mock, served: impl Fn(&HashMap<u64, u32>) -> bool) {
     let give_up = Instant::now() + Duration::from_secs(20);
     loop {
@@ -94,7 +95,7 @@ async fn nodes_that_are_equally_near_share_the_load() {
 #[tokio::test]
 async fn the_zone_that_is_given_serves_while_it_can() {
     let mut mock = Mock::holdfast(&["zone-a", "zone-b", "zone-c"]);
-    // Nothing is nearer than what the user says is near.
+    // The configured zone must win, even though its node has the longest round trip.
     *mock.world.round_trips.lock() = HashMap::from([(2, 10 * MS)]);
     let client = connect(measuring().zone("zone-b"), &mock).await;
     for _ in 0..100 {
@@ -136,7 +137,7 @@ async fn the_leader_is_preferred_if_it_is_in_the_clients_zone() {
             }
             assert!(Instant::now() < give_up, "node {leader} leads: {writes:?}");
         }
-        // Every node answers these by itself.
+        // Serializable reads do not need the leader, so they are spread over the zone.
         until_reads(&client, &mock, evenly(&[1, 2])).await;
     }
     *mock.world.leader.lock() = (3, 6);
@@ -169,7 +170,7 @@ async fn an_endpoint_that_fails_everything_gets_few_requests_until_it_serves() {
         client.put("k", "v").await.expect("served elsewhere");
     }
     let asked = mock.world.seen().iter().filter(|w| w.node == 1).count();
-    // Five to find out, then one after each pause: 20 ms, 40 ms, … 5 s.
+    // Five failures open the breaker. Then one trial request follows each pause: 20 ms, 40 ms, … 5 s.
     let trials = 9 + begun.elapsed().as_secs() as usize / 2;
     assert!((5..=5 + trials).contains(&asked), "{asked}");
     mock.world.script(|_| Fate::Served);
@@ -201,7 +202,7 @@ async fn nodes_are_followed_to_new_addresses_until_none_is_where_it_was() {
     client.put("k", "v").await.expect("put");
 }
 
-/// The ids of the endpoints that get requests, in order.
+/// Returns the sorted node ids of the endpoints that get requests.
 fn ids_in_use(client: &Client) -> Vec<u64> {
     let endpoints = client.endpoints().into_iter();
     let usable = endpoints.filter(|e| e.breaker != BreakerState::Open);
@@ -211,7 +212,7 @@ fn ids_in_use(client: &Client) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn a_node_that_heals_a_foreign_disk_is_used_again_with_its_new_id() {
+async fn a_node_of_another_cluster_is_used_again_after_it_rejoins() {
     let mut mock = Mock::holdfast(&["a", "b", "c"]);
     let client = connect(measuring(), &mock).await;
     until("all are used", || ids_in_use(&client) == [1, 2, 3]).await;
@@ -247,7 +248,8 @@ async fn a_member_is_kept_while_it_serves_and_forgotten_when_it_has_left() {
     let client = measuring().endpoints(&mock.urls()[..1]).connect().await;
     let client = client.expect("connect");
     until_reads(&client, &mock, |reads| reads.contains_key(&3)).await;
-    // A list without node 3, as from a node that has missed the join. The new zone shows that it was read.
+    // Remove node 3 from the list, as if the responding node had missed its join. The changed zone shows when the
+    // client has read the list.
     mock.world.nodes.lock().pop();
     mock.world.nodes.lock()[0].zone = "z".to_owned();
     until("the list is read", || {
@@ -330,7 +332,7 @@ async fn a_hedged_read_is_answered_by_the_faster_node() {
     }
     assert!(begun.elapsed() < NEVER / 2, "{:?}", begun.elapsed());
     assert_eq!(mock.world.take_reads(), HashMap::from([(2, 5)]));
-    // Whoever loses every race is left, even for those who do not hedge.
+    // A node that loses every hedged read gets its breaker opened, which also affects requests without hedging.
     let state = client.endpoints()[0].breaker;
     assert_ne!(state, BreakerState::Closed);
 }

@@ -1,4 +1,4 @@
-//! Reads that may be stale: what a client is told, and what it does where servers know no bound.
+//! Tests of stale reads: the reported staleness, and the fallback for servers without staleness bounds.
 
 mod mock;
 

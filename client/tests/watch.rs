@@ -1,4 +1,4 @@
-//! Where a watch resumes after each kind of failure. The tests play the server.
+//! Tests of where a watch resumes after each kind of failure. The tests send the server's responses themselves.
 
 #![allow(
     clippy::unwrap_used,
@@ -96,7 +96,7 @@ async fn progress_is_returned_only_when_it_is_wanted() {
     call.send(response(21, &[21])).await;
     assert_eq!(revisions(&mut watch).await, [21]);
 
-    // The request survives a failover.
+    // A pending progress request is sent again after a failover.
     let mut call = call;
     watch.request_progress();
     call.requests.message().await.unwrap().unwrap();
@@ -228,7 +228,7 @@ async fn watches_that_are_not_read_stop_the_server_and_block_nothing_else() {
         }
         panic!("the client has accepted 9 MB");
     };
-    // Together they hold more than the window of a connection for other requests.
+    // Together, these unread watches buffer more than the flow-control window of a connection for other requests.
     let mut stalled = Vec::new();
     for _ in 0..40 {
         let (watch, call) = create(&mock, client.watch("k")).await;

@@ -2,7 +2,7 @@ use super::*;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// One that was left once, and has answered a probe.
+/// Returns a breaker that has opened once and then had a probe answered.
 fn half_open() -> Breaker {
     let mut breaker = Breaker::closed();
     let probing = breaker.open().expect("it was closed");
@@ -15,7 +15,7 @@ fn half_open() -> Breaker {
 fn a_failure_opens_a_probe_half_opens_and_a_request_closes() {
     let (mut breaker, now) = (Breaker::closed(), Instant::now());
     let pass = breaker.enter(now);
-    let probing = breaker.failed(pass).expect("somebody is to probe");
+    let probing = breaker.failed(pass).expect("the breaker opens");
     assert_eq!(probing.pause, 20 * MS);
     assert!(!breaker.admits(now));
     breaker.probed(probing);
@@ -36,13 +36,13 @@ fn requests_that_fail_together_are_one_failure() {
     breaker.probed(probing);
     assert_eq!(breaker.failed(passes[2]), None, "it was sent before");
     assert_eq!(breaker.state(), BreakerState::HalfOpen);
-    // Nor does an answer that was on its way vouch for a node that has gone since.
+    // A late response to an old request must not close the breaker either, because the node may have failed since.
     breaker.served(passes[2]);
     assert_eq!(breaker.state(), BreakerState::HalfOpen);
 }
 
 #[test]
-fn one_that_fails_every_trial_gets_fewer_and_fewer() {
+fn failed_trials_become_less_frequent() {
     let mut now = Instant::now();
     let (mut breaker, begun, mut trials) = (half_open(), now, 0);
     while now < begun + Duration::from_secs(60) {
@@ -57,11 +57,11 @@ fn one_that_fails_every_trial_gets_fewer_and_fewer() {
     let trial = breaker.enter(now);
     breaker.served(trial);
     let probing = breaker.open().expect("it was closed");
-    assert_eq!(probing.pause, 20 * MS, "what was served counts anew");
+    assert_eq!(probing.pause, 20 * MS, "a served request resets the pause");
 }
 
 #[test]
-fn a_trial_that_ends_in_nothing_gives_way_to_the_next() {
+fn an_unfinished_trial_blocks_the_next_only_for_the_trial_time() {
     let (mut breaker, now) = (half_open(), Instant::now());
     breaker.enter(now);
     assert!(!breaker.admits(now + TRIAL_TIME - MS));
@@ -69,7 +69,7 @@ fn a_trial_that_ends_in_nothing_gives_way_to_the_next() {
 }
 
 #[test]
-fn silence_is_asked_twice_a_second() {
+fn the_pause_between_unanswered_probes_doubles_up_to_500_ms() {
     let mut probing = Breaker::closed().open().expect("it was closed");
     let mut pauses = Vec::new();
     for _ in 0..7 {
@@ -80,29 +80,32 @@ fn silence_is_asked_twice_a_second() {
 }
 
 #[test]
-fn doubts_are_chance_and_five_in_a_row_are_not() {
+fn only_five_unclear_failures_in_a_row_open_the_breaker() {
     let (mut breaker, now) = (Breaker::closed(), Instant::now());
     for _ in 0..10 {
-        for _ in 1..DOUBTS_MAX {
+        for _ in 1..UNCLEAR_FAILURES_MAX {
             let pass = breaker.enter(now);
-            assert_eq!(breaker.doubted(pass), None);
+            assert_eq!(breaker.maybe_failed(pass), None);
         }
         let pass = breaker.enter(now);
         breaker.served(pass);
     }
-    for _ in 1..DOUBTS_MAX {
+    for _ in 1..UNCLEAR_FAILURES_MAX {
         let pass = breaker.enter(now);
-        assert_eq!(breaker.doubted(pass), None);
+        assert_eq!(breaker.maybe_failed(pass), None);
     }
     let pass = breaker.enter(now);
-    let probing = breaker.doubted(pass).expect("the fifth");
+    let probing = breaker.maybe_failed(pass).expect("the fifth");
     breaker.probed(probing);
     let trial = breaker.enter(now);
-    assert!(breaker.doubted(trial).is_some(), "on trial one is enough");
+    assert!(
+        breaker.maybe_failed(trial).is_some(),
+        "on trial one is enough"
+    );
 }
 
 #[test]
-fn an_open_one_that_serves_all_the_same_closes() {
+fn a_served_request_closes_an_open_breaker() {
     let (mut breaker, now) = (Breaker::closed(), Instant::now());
     let probing = breaker.open().expect("it was closed");
     let forced = breaker.enter(now);
@@ -115,7 +118,7 @@ fn an_open_one_that_serves_all_the_same_closes() {
 }
 
 #[test]
-fn hearsay_needs_one_probe() {
+fn a_discovered_endpoint_needs_one_probe() {
     let (mut breaker, probing) = Breaker::unproven();
     assert!(!breaker.admits(Instant::now()));
     breaker.probed(probing);

@@ -1,6 +1,6 @@
 use super::*;
 
-/// Repeats that are granted in a time in which every request would be sent again for ever.
+/// Simulates requests that retry as often as the budget allows, and returns the total number of retries.
 fn granted(budget: &mut Budget, from: Instant, seconds: u32, requests_per_second: u32) -> u32 {
     let mut granted = 0;
     for n in 0..seconds * requests_per_second {
@@ -28,13 +28,13 @@ fn a_client_that_sends_little_may_ask_ten_times_a_second() {
     let begun = Instant::now();
     let mut budget = Budget::new(begun);
     let first = granted(&mut budget, begun, 1, 1);
-    assert_eq!(first, 100, "what has come together");
+    assert_eq!(first, 100, "the initial balance");
     let more = granted(&mut budget, begun + Duration::from_secs(1), 10, 1);
     assert!((90..=101).contains(&more), "{more}");
 }
 
 #[test]
-fn what_is_not_spent_grows_with_the_load_and_is_forgotten_with_it() {
+fn the_balance_grows_with_the_load_and_decays_without_it() {
     let begun = Instant::now();
     let mut budget = Budget::new(begun);
     for n in 0..60_000 {
@@ -55,7 +55,7 @@ fn what_is_not_spent_grows_with_the_load_and_is_forgotten_with_it() {
 }
 
 #[test]
-fn what_an_answered_request_had_spent_is_there_for_others() {
+fn refunded_retries_are_available_to_other_requests() {
     let now = Instant::now();
     let mut budget = Budget::new(now);
     while budget.withdraw(now) {}

@@ -1,4 +1,4 @@
-//! One attempt of a request, and others beside it if it takes long.
+//! One round of a request: an attempt, and parallel attempts at other endpoints if it is slow.
 //!
 //! ```text
 //!   first attempt ─┬─▶ answered ──────────────────────────────────────────────────────▶ done
@@ -8,9 +8,9 @@
 //!                                                                          the first good answer counts
 //! ```
 //!
-//! Another attempt needs an endpoint that was not tried, and a repeat from the budget unless the last endpoint hangs.
-//! Whoever was asked before may still answer first, as when there is much to send, so no attempt is given up before the
-//! request has ended. Each attempt is a whole request, so a linearizable read stays one.
+//! A parallel attempt needs an untried endpoint. It also needs a retry from the budget, unless the last endpoint hangs.
+//! An earlier attempt may still finish first, for example if the request is large, so no attempt is cancelled before
+//! the request ends. Each attempt is a complete request, so a linearizable read stays linearizable.
 
 use std::{
     future::poll_fn,
@@ -29,7 +29,7 @@ use crate::{
     verdict::judge,
 };
 
-/// How one round ended.
+/// The result of one round of attempts.
 pub(super) enum Round<T> {
     Answer(T),
     Failed(Status, Sent),
@@ -39,15 +39,15 @@ pub(super) enum Round<T> {
 
 type Outcome<R> = Result<Response<<R as Rpc>::Response>, Status>;
 
-/// An attempt that is under way, beside others.
+/// One of several attempts of a request that run in parallel.
 struct Attempt<'a, R: Rpc> {
     sent: Sent,
     outcome: Pin<Box<dyn Future<Output = Outcome<R>> + Send + 'a>>,
-    /// Why another was made while this one waited.
+    /// Why another attempt was started while this one was waiting, if one was.
     outrun: Option<Reason>,
 }
 
-/// Waits until one of several attempts has ended, and says which.
+/// Waits until one of the attempts has ended, and returns its index and outcome.
 async fn first_of<R: Rpc>(attempts: &mut [Attempt<'_, R>]) -> (usize, Outcome<R>) {
     poll_fn(|context| {
         let ended = attempts.iter_mut().enumerate().find_map(|(at, attempt)| {
@@ -61,10 +61,10 @@ async fn first_of<R: Rpc>(attempts: &mut [Attempt<'_, R>]) -> (usize, Outcome<R>
     .await
 }
 
-/// Why a request is sent to another endpoint while it waits at one.
+/// The reason for sending a request to another endpoint while an earlier attempt is still waiting.
 #[derive(Clone, Copy, PartialEq)]
 enum Reason {
-    /// The caller wants a read hedged.
+    /// The read has waited for its `hedge_after` time.
     Hedge,
     Slow,
     Hangs,
@@ -74,14 +74,15 @@ enum Reason {
 
 impl<R: Rpc> Call<'_, R> {
     fn choose(&self) -> Sent {
-        let leader = match self.request.needs_leader() {
-            true => self.scope.leader.node(),
-            false => 0,
+        let leader = if self.request.needs_leader() {
+            self.scope.leader.node()
+        } else {
+            0
         };
         self.core.cluster.pick(&self.tried, leader)
     }
 
-    /// One attempt, and others beside it while it is slow.
+    /// Sends one attempt, and parallel attempts at other endpoints while it is slow.
     pub(super) async fn round(&mut self, class: Class) -> Round<R::Response> {
         let sent = self.choose();
         let mut first = pin!(self.attempt(&sent.to));
@@ -99,11 +100,11 @@ impl<R: Rpc> Call<'_, R> {
             outcome: Box::pin(first),
             outrun: Some(reason),
         };
-        // Boxed, so that the many requests that need no second attempt stay small.
+        // Box this future, so that the futures of the many requests without a second attempt stay small.
         Box::pin(self.race(class, vec![first])).await
     }
 
-    /// Makes another attempt beside those under way, and more as long as there is a reason.
+    /// Starts a parallel attempt, and further ones while all are slow. Returns the first success or the final failure.
     async fn race(
         &mut self,
         class: Class,
@@ -135,14 +136,15 @@ impl<R: Rpc> Call<'_, R> {
             };
             let verdict = judge(&status);
             if attempts.is_empty() || !may_fare_better(class, &verdict) {
-                // The fate of those that are given up is not known.
-                self.in_doubt |= class != Class::Read && !attempts.is_empty();
+                // The remaining attempts are cancelled, so their outcome is unknown.
+                self.is_outcome_unknown |= class != Class::Read && !attempts.is_empty();
                 return Round::Failed(status, sent);
             }
             self.blame(&sent, verdict.fault);
-            self.settle_doubt(class, &verdict);
+            self.update_outcome(class, &verdict);
             if !self.core.cluster.has_fresh(&self.tried) {
-                // Those that have failed may serve by now; those that are still asked are not asked twice.
+                // Allow the endpoints that failed to be tried again, but not those that still have an attempt in
+                // flight.
                 let waiting = attempts.iter().map(|attempt| attempt.sent.to.clone());
                 self.tried = waiting.collect();
             }
@@ -161,12 +163,12 @@ impl<R: Rpc> Call<'_, R> {
         }
     }
 
-    /// An endpoint was asked before another and has answered nothing by the time that did.
+    /// Reports to the circuit breaker that an endpoint was overtaken by a later attempt at another endpoint.
     fn outrun(&self, slower: &Attempt<'_, R>) {
         match slower.outrun {
-            Some(Reason::Hedge) => self.core.cluster.doubted(&slower.sent),
+            Some(Reason::Hedge) => self.core.cluster.maybe_failed(&slower.sent),
             Some(Reason::Slow) => self.core.cluster.failed(&slower.sent),
-            // The breaker is open already, or nobody was asked because of it.
+            // Nothing to report: the breaker is already open, or this attempt did not cause another one.
             Some(Reason::Hangs | Reason::OutOfTime) | None => {}
         }
     }
@@ -187,7 +189,8 @@ impl<R: Rpc> Call<'_, R> {
         }
     }
 
-    /// Waits, beside an attempt, until there is a reason to send the request elsewhere as well, and it may be.
+    /// Waits until a parallel attempt is both needed and allowed, and returns the reason. Returns `OutOfTime` at the
+    /// deadline.
     async fn until_another(&self, sent: &Sent, class: Class) -> Reason {
         let core = self.core;
         if !self.repeatable(class) || self.attempts >= core.policy.attempts_max {
@@ -196,7 +199,7 @@ impl<R: Rpc> Call<'_, R> {
         }
         let slow_after = core.policy.slow_after;
         let begun = Instant::now();
-        // A request is hedged once; whatever comes after is because of slowness.
+        // A request is hedged only once. Further attempts wait for `slow_after`.
         let hedge_after = self.hedge_after.filter(|_| !self.hedged);
         let (mut wake, mut reason) = match hedge_after {
             Some(after) if after < slow_after => (begun + after, Reason::Hedge),

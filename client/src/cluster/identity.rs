@@ -1,8 +1,8 @@
 //! Keeps a client in one cluster, even if its endpoints belong to several.
 //!
-//! The order of the seeds decides, not the order of their answers. Otherwise two clients with the same list would
-//! write to different clusters. A seed that the answering node lists as a member is not waited for, so a correct list
-//! normally costs no time.
+//! The order of the configured endpoints (seeds) decides which cluster is used, not the order of their responses.
+//! Otherwise two clients with the same list could write to different clusters. The client does not wait for a seed that
+//! the responding node lists as a member, so a correct list normally adds no delay.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -10,18 +10,19 @@ use tokio::time::timeout;
 
 use super::Cluster;
 use crate::{
-    discovery::Sighting,
+    discovery::Discovery,
     endpoint::Endpoint,
     error::{Effect, Error, ErrorKind, Result},
 };
 
-/// Whether this is a seed whose first answer is still needed to tell its cluster.
+/// Returns whether this is a configured endpoint whose cluster is unknown because its first request has not ended yet.
 fn is_pending(endpoint: &Arc<Endpoint>) -> bool {
     endpoint.seed && !endpoint.contacted.load(Ordering::Acquire) && !endpoint.is_member()
 }
 
 impl Cluster {
-    /// Waits until every seed has answered or failed, if the last failure is that the user was refused.
+    /// Waits until every seed has answered or failed and the last failure is an authentication or permission error.
+    /// Returns that error.
     pub(crate) async fn wait_for_denial(&self) -> Error {
         let mut contacts = self.contacts.subscribe();
         loop {
@@ -31,7 +32,7 @@ impl Cluster {
             if let Some(denial) = denial.filter(|_| !self.endpoints().iter().any(is_pending)) {
                 return denial;
             }
-            // The sender lives in `self`.
+            // This cannot fail, because `self` holds the sender.
             let _ = contacts.changed().await;
         }
     }
@@ -48,7 +49,7 @@ impl Cluster {
             self.cluster_id.store(cluster_id, Ordering::Relaxed);
             return true;
         }
-        // A node with an empty directory does not know its cluster yet.
+        // The cluster id 0 is no mismatch: a node with an empty data directory does not know its cluster yet.
         if cluster_id != 0
             && from.foreign.swap(cluster_id, Ordering::Relaxed) != cluster_id
             && let Some(error) = self.mismatch(from)
@@ -68,7 +69,7 @@ impl Cluster {
         Some(Error::new(kind, Effect::None))
     }
 
-    /// Records that the first question to a seed has been answered or has failed.
+    /// Records that the first request to a seed has been answered or has failed.
     pub(super) fn contacted(&self, seed: &Endpoint) {
         seed.contacted.store(true, Ordering::Release);
         self.contacts.send_replace(());
@@ -79,10 +80,10 @@ impl Cluster {
         while !holds(&self.endpoints()) && contacts.changed().await.is_ok() {}
     }
 
-    /// Gives the seeds that are listed before `from` the time to choose the cluster.
-    pub(super) async fn wait_for_earlier_seeds(&self, from: &Endpoint, sighting: &Sighting) {
+    /// Waits for the seeds that are listed before `from`, because they have priority in choosing the cluster.
+    pub(super) async fn wait_for_earlier_seeds(&self, from: &Endpoint, discovered: &Discovery) {
         let is_listed = |seed: &Endpoint| {
-            let mut urls = sighting.nodes.iter().flat_map(|node| &node.url);
+            let mut urls = discovered.nodes.iter().flat_map(|node| &node.url);
             urls.any(|url| *url == seed.url)
         };
         let chosen = self.wait_until(|endpoints| {

@@ -6,8 +6,8 @@
 //!    0                   1/3 TTL: next renewal        9/10 TTL        received + TTL
 //! ```
 //!
-//! The time counts from when a renewal was sent, so a slow answer cannot extend it. Each renewal is a call of its own.
-//! It fails over and is hedged like a read.
+//! The time counts from when a renewal was sent, so a slow response cannot extend it. Each renewal is a separate call,
+//! with the same failover and hedging as a read.
 
 use std::{
     sync::{
@@ -37,7 +37,7 @@ use crate::{
 
 /// The pause after a renewal whose attempts have all failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// How long a renewal waits for the end of its stream. A stream that is dropped earlier must be reset.
+/// How long a renewal waits for its gRPC stream to end. Dropping the stream earlier would need an HTTP/2 reset.
 const STREAM_END_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Keeps a lease alive. Clones share one task, which stops when the last clone is dropped. The lease then expires.
@@ -55,7 +55,7 @@ struct Shared {
     client: Client,
     id: i64,
     state: watch::Sender<State>,
-    /// Makes the keys of locks with this lease unique.
+    /// A counter that gives each lock with this lease a unique key.
     next_claim: AtomicU64,
     task: AbortHandle,
 }
@@ -70,9 +70,9 @@ impl Drop for Shared {
 struct State {
     /// The last renewal that was confirmed in time.
     renewal: Renewal,
-    /// The server has said that the lease is gone, or the user has revoked it.
+    /// Whether the server has reported that the lease is gone, or the user has revoked it.
     is_gone: bool,
-    /// How the renewals since then have failed.
+    /// The error of the last failed renewal, if one has failed since the last confirmed renewal.
     last_failure: Option<Error>,
 }
 
@@ -108,22 +108,22 @@ impl LeaseKeeper {
         })))
     }
 
-    /// The id of the lease.
+    /// Returns the id of the lease.
     pub fn id(&self) -> i64 {
         self.0.id
     }
 
-    /// The time to live that the server granted, in seconds.
+    /// Returns the time to live that the server granted, in seconds.
     pub fn ttl(&self) -> i64 {
         self.0.state.borrow().renewal.response.ttl
     }
 
-    /// The lease does not expire before this time. Each renewal moves it.
+    /// Returns the time before which the lease cannot expire. Each renewal extends it.
     pub fn valid_until(&self) -> std::time::Instant {
         self.0.state.borrow().renewal.valid_until().into_std()
     }
 
-    /// Whether the lease is lost. This reads the clock, so it is right even if the task is late.
+    /// Returns whether the lease is lost. This reads the clock, so it is correct even if the renewal task is delayed.
     pub fn is_lost(&self) -> bool {
         self.loss().is_some()
     }
@@ -153,7 +153,7 @@ impl LeaseKeeper {
             if latest.sent != known.sent {
                 return Ok(latest.response);
             }
-            // The loop finds out whether the state changed or the time ran out.
+            // Ignore the result: the next iteration checks both for a renewal and for expiry.
             let _ = timeout_at(known.valid_until(), state.changed()).await;
         }
     }
@@ -173,7 +173,8 @@ impl LeaseKeeper {
         }
     }
 
-    /// A name that no other lock with this lease has. The first is the one that etcd's clients use.
+    /// Returns a key suffix that no other lock with this lease has. The first is the lease id in hexadecimal, as in
+    /// etcd's clients.
     pub(crate) fn claim_name(&self) -> String {
         match self.0.next_claim.fetch_add(1, Ordering::Relaxed) {
             0 => format!("{:x}", self.id()),
@@ -195,7 +196,7 @@ async fn keep_renewing(client: Client, id: i64, state: watch::Sender<State>) {
             .with_hedge_after(last.ttl() / 6);
         match renew(&client, id).await {
             Ok(renewal) => state.send_modify(|state| {
-                // The holder may have seen the loss, so a late answer must not undo it.
+                // The holder may have seen the loss of the lease, so a late response must not undo it.
                 if state.loss().is_none() {
                     state.renewal = renewal;
                     state.last_failure = None;
@@ -225,18 +226,19 @@ pub(super) async fn renew(client: &Client, id: i64) -> Result<Renewal> {
 /// A confirmed renewal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Renewal {
-    /// When the attempt that was answered began.
+    /// When the successful attempt was sent.
     sent: Instant,
     pub(super) response: LeaseKeepAliveResponse,
 }
 
 impl Renewal {
     fn ttl(&self) -> Duration {
-        // The bound keeps the sum with an `Instant` from overflowing.
+        // Clamp the TTL, so that adding it to an `Instant` cannot overflow.
         Duration::from_secs(self.response.ttl.clamp(0, u32::MAX.into()) as u64)
     }
 
-    /// The last tenth is left for clocks that run at different rates, and for the holder to stop.
+    /// Returns the time at which 90% of the TTL has passed. The other 10% allow for clock drift, and for the holder to
+    /// stop.
     fn valid_until(&self) -> Instant {
         self.sent + self.ttl() / 10 * 9
     }

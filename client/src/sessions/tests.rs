@@ -10,7 +10,7 @@ fn id(name: &str) -> MetadataValue<Ascii> {
 }
 
 impl Sessions {
-    /// A ticket if there is one at once; opens no lane.
+    /// Returns a retry id if one is available without waiting or registering.
     fn try_ticket(self: &Arc<Self>) -> Option<Ticket<'_>> {
         match self.try_claim()? {
             Claim::Ticket(ticket) => Some(ticket),
@@ -29,12 +29,12 @@ impl Sessions {
         match self.try_claim() {
             Some(Claim::Open(opening)) => opening,
             Some(Claim::Ticket(ticket)) => panic!("a ticket: {:?}", ticket.session()),
-            None => panic!("to wait"),
+            None => panic!("the claim would wait"),
         }
     }
 }
 
-/// Lanes that the cluster knows already.
+/// Returns sessions in which every lane already has a client id.
 fn open() -> Arc<Sessions> {
     let sessions = Sessions::new();
     for (at, lane) in sessions.lanes.iter().enumerate() {
@@ -47,7 +47,10 @@ fn open() -> Arc<Sessions> {
 fn one_writer_registers_for_a_lane_while_the_others_wait() {
     let sessions = Sessions::new();
     let opening = sessions.must_open();
-    assert!(sessions.try_claim().is_none(), "somebody registers");
+    assert!(
+        sessions.try_claim().is_none(),
+        "a registration is in progress"
+    );
     opening.open(id("a"), WINDOW);
     let mut held = Vec::new();
     for seq in 1..=WINDOW {
@@ -55,14 +58,16 @@ fn one_writer_registers_for_a_lane_while_the_others_wait() {
         assert_eq!((ticket.client_id(), ticket.seq()), (id("a"), seq));
         held.push(ticket);
     }
-    // The first lane is full: the next is registered for, and nobody is kept from the first.
+    // The first lane is full, so the second is being registered. The first must stay usable meanwhile.
     let opening = sessions.must_open();
     held.remove(0);
-    let ticket = sessions.try_ticket().expect("room in the first lane");
+    let ticket = sessions
+        .try_ticket()
+        .expect("the first lane has a free number");
     assert_eq!(ticket.client_id(), id("a"));
     drop(opening);
     let opening = sessions.must_open();
-    assert_eq!(opening.lane, 1, "closed again by who gave it up");
+    assert_eq!(opening.lane, 1, "a dropped registration closes the lane");
 }
 
 #[test]
@@ -83,7 +88,7 @@ fn a_forgotten_id_is_not_used_again_and_its_writes_end_quietly() {
     );
     sessions.forget(first.session());
     sessions.must_open().open(id("b"), WINDOW);
-    // Told twice, by each of the writes under it.
+    // The second write with the old id reports it as forgotten too. This must not close the lane of the new id.
     sessions.forget(second.session());
     let third = sessions.try_ticket().expect("open");
     assert_eq!((third.client_id(), third.seq()), (id("b"), 1));
@@ -93,7 +98,7 @@ fn a_forgotten_id_is_not_used_again_and_its_writes_end_quietly() {
 }
 
 #[test]
-fn numbers_start_at_one_and_stay_in_the_first_lane_while_it_has_room() {
+fn numbers_start_at_one_and_stay_in_the_first_lane_until_it_is_full() {
     let sessions = open();
     for expected in 1..=1000 {
         let ticket = sessions.try_ticket().expect("one at a time");
@@ -104,13 +109,22 @@ fn numbers_start_at_one_and_stay_in_the_first_lane_while_it_has_room() {
 #[test]
 fn one_slow_write_closes_its_lane_only() {
     let sessions = open();
-    let slow = sessions.try_ticket().expect("room");
+    let slow = sessions.try_ticket().expect("a free number");
     for _ in 1..WINDOW {
-        assert_eq!(sessions.try_ticket().expect("room").session.lane, 0);
+        assert_eq!(
+            sessions.try_ticket().expect("a free number").session.lane,
+            0
+        );
     }
-    assert_eq!(sessions.try_ticket().expect("room").session.lane, 1);
+    assert_eq!(
+        sessions.try_ticket().expect("a free number").session.lane,
+        1
+    );
     drop(slow);
-    assert_eq!(sessions.try_ticket().expect("room").session.lane, 0);
+    assert_eq!(
+        sessions.try_ticket().expect("a free number").session.lane,
+        0
+    );
 }
 
 #[tokio::test]
@@ -121,21 +135,21 @@ async fn a_full_client_waits_until_the_oldest_write_of_a_lane_ends() {
         tickets.push(ticket);
     }
     assert_eq!(tickets.len() as u64, WINDOW * LANES as u64);
-    // Not the oldest of its lane: no room yet.
+    // This write is not the oldest of its lane, so ending it frees no sequence number yet.
     drop(tickets.remove(5));
     assert!(
         timeout(Duration::from_millis(20), sessions.ticket())
             .await
             .is_err()
     );
-    // Now the six oldest are done; six waiters get in, a seventh does not.
+    // Now the six oldest writes have ended, so six waiters get a retry id and a seventh does not.
     drop(tickets.drain(..5));
     let waiting = (0..6).map(|_| sessions.ticket());
     let mut seqs = Vec::new();
     for ticket in waiting {
         let ticket = timeout(Duration::from_secs(10), ticket)
             .await
-            .expect("room for six");
+            .expect("six free numbers");
         seqs.push(ticket.seq);
         tickets.push(ticket);
     }

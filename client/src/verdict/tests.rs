@@ -6,7 +6,7 @@ fn verdict(code: Code, message: &str) -> Verdict {
     judge(&Status::new(code, message))
 }
 
-/// What etcd says, and what it means for a write.
+/// Checks the error kind, the effect and the retry decision for each error message of etcd.
 #[test]
 fn statuses_of_etcd() {
     let cases = [
@@ -262,7 +262,7 @@ fn the_text_of_an_error_says_where_and_whether_the_effect_is_known() {
 }
 
 #[test]
-fn only_holdfast_itself_says_that_nothing_was_appended_or_that_all_is_settled() {
+fn only_the_outcome_metadata_proves_that_a_write_had_no_effect() {
     let judged = |code, message: &str, said: Option<&'static str>| {
         let mut status = Status::new(code, message);
         if let Some(said) = said {

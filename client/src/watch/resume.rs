@@ -1,6 +1,6 @@
 //! The task behind a watch. It keeps one gRPC stream open, and opens another when that one fails.
 //!
-//! Its position is the first revision that it has not passed on. A new stream starts there.
+//! The position of the watch is the first revision that it has not delivered. A new stream starts there.
 //!
 //! | response | new position |
 //! | --- | --- |
@@ -39,12 +39,12 @@ use crate::{
     verdict::{Fault, judge},
 };
 
-/// How often a watch asks Holdfast for progress. Without it, a compaction would overtake the position of an idle watch.
+/// How often a watch requests progress from Holdfast. Otherwise an idle watch could not resume after a compaction.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the first node may take to accept a watch. Each failure adds as much, up to the maximum.
+/// The timeout for the first attempt to create a watch. Each failure adds the same time, up to `OPEN_TIMEOUT_MAX`.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const OPEN_TIMEOUT_MAX: Duration = Duration::from_secs(5);
-/// After all endpoints have failed, the n-th pause is random below `min(BACKOFF_MS << n, BACKOFF_MS_MAX)`.
+/// After all endpoints have failed, the n-th pause is random below `min(BACKOFF_MS << n, BACKOFF_MS_MAX)` milliseconds.
 const BACKOFF_MS: u64 = 8;
 const BACKOFF_MS_MAX: u64 = 1_000;
 /// A stream that lasted this long resets the backoff.
@@ -52,29 +52,30 @@ const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// The watch id of the answer to a progress request.
 const PROGRESS_ID: i64 = -1;
 
-/// A response, and the position after it.
+/// A watch response, and the revision at which the watch would resume after it.
 #[derive(Debug)]
 pub(super) struct Delivery {
     pub(super) response: WatchResponse,
     pub(super) next_revision: i64,
 }
 
-/// A stream on which the watch is created.
+/// An open gRPC stream on which a node has accepted the watch.
 pub(super) struct Open {
     sent: Sent,
     requests: mpsc::Sender<WatchRequest>,
     responses: Streaming<WatchResponse>,
-    /// Counts this stream on its connection.
+    /// Held so that the reference count of the connection includes this watch.
     _connection: Arc<Channel>,
 }
 
 pub(super) struct Watcher {
     client: Client,
-    /// Its `start_revision` is the position.
+    /// The request that creates the watch. Its `start_revision` advances to the first revision that is not delivered
+    /// yet.
     request: WatchCreateRequest,
-    /// The user wants periodic progress notifications.
+    /// Whether the user wants periodic progress notifications.
     passes_progress: bool,
-    /// The user has requested progress and has no answer yet.
+    /// Whether the user has requested progress and not received it yet.
     owes_progress: bool,
     tried: Vec<Arc<Endpoint>>,
     failures: u32,
@@ -111,7 +112,8 @@ impl Watcher {
         })?
     }
 
-    /// Passes responses on until the watch fails for good.
+    /// Delivers responses to `out`, and reopens the stream after failures. Ends with the first error that cannot be
+    /// retried.
     pub(super) async fn run(
         mut self,
         mut open: Open,
@@ -138,7 +140,7 @@ impl Watcher {
                 Err(error) => break error,
             };
         };
-        // This fails only if the watch was dropped.
+        // Sending fails only if the user has dropped the watch.
         let _ = out.send(Err(error)).await;
     }
 
@@ -196,7 +198,8 @@ impl Watcher {
         Ok((open, created))
     }
 
-    /// Reads a stream until it breaks, and returns why it broke. An error ends the watch.
+    /// Reads a stream until it breaks, and returns `Ok` with the cause, so that the caller reconnects. An `Err` ends
+    /// the watch.
     async fn receive(
         &mut self,
         open: &mut Open,
@@ -238,7 +241,8 @@ impl Watcher {
             }
             self.check_canceled(&response)?;
             if !fragments.is_empty() && response.watch_id == PROGRESS_ID {
-                // It would pass the revision that is still incomplete.
+                // Ignore this progress response, because it would move the position past a revision whose fragments are
+                // incomplete.
                 continue;
             }
             fragments.append(&mut response.events);
@@ -247,13 +251,14 @@ impl Watcher {
             }
             response.events = std::mem::take(&mut fragments);
             if let Some(delivery) = self.advance(response) {
-                // This waits while the user does not read. It fails only if the watch was dropped.
+                // Sending waits while the user does not read. It fails only if the user has dropped the watch.
                 let _ = out.send(Ok(delivery)).await;
             }
         }
     }
 
-    /// Moves the position past a complete response. Returns the response if the user wants it.
+    /// Advances the resume position past a complete response. Returns `None` for a progress notification that the user
+    /// did not ask for.
     fn advance(&mut self, mut response: WatchResponse) -> Option<Delivery> {
         let position = &mut self.request.start_revision;
         if let Some(last) = response.events.last() {
@@ -275,7 +280,7 @@ impl Watcher {
         })
     }
 
-    /// Fails if the watch was canceled for its token. A new stream signs in again.
+    /// Fails if the server canceled the watch because of its auth token. The next stream signs in again.
     fn check_token(&self, response: &WatchResponse) -> Result<(), Status> {
         let login = self.client.cluster().transport().login.as_ref();
         if login.is_some_and(|login| login.forget_after(&response.cancel_reason)) {
@@ -304,13 +309,13 @@ impl Watcher {
         let verdict = judge(status);
         match verdict.fault {
             Fault::None => {}
-            Fault::Unclear => cluster.doubted(sent),
+            Fault::Unclear => cluster.maybe_failed(sent),
             Fault::Gone => cluster.failed(sent),
         }
         self.failures = self.failures.saturating_add(1);
         self.tried.push(sent.to.clone());
         let has_fresh = cluster.has_fresh(&self.tried);
-        // During an upgrade, only some nodes serve watches.
+        // `Unsupported` can be specific to one node, because during an upgrade only some nodes serve watches.
         let is_local =
             verdict.fault != Fault::None || matches!(verdict.kind, ErrorKind::Unsupported(_));
         let again = verdict.again || is_local && has_fresh;
@@ -330,7 +335,8 @@ impl Watcher {
     }
 }
 
-/// Queues a request. If the queue is full, it holds a progress request already. If it is closed, reading fails too.
+/// Queues a request on the watch stream, and ignores failures. A full queue already holds a progress request, and a
+/// closed one makes reading fail too.
 fn send(requests: &mpsc::Sender<WatchRequest>, request: RequestUnion) {
     let _ = requests.try_send(WatchRequest {
         request_union: Some(request),

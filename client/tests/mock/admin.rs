@@ -1,4 +1,4 @@
-//! What the cluster says of itself to operators.
+//! The mock's `Admin` service, which returns the node list.
 
 use holdfast_client::proto::v1::{WarningsRequest, WarningsResponse};
 

@@ -14,12 +14,12 @@ pub struct Leases {
     pub delay: Duration,
     /// The node and the time of arrival of each keep-alive.
     pub renewals: Vec<(u64, Instant)>,
-    /// The client id and the number of each attempt to grant or revoke.
+    /// The client id and the sequence number of each attempt to grant or revoke a lease.
     pub retry_ids: Vec<(Option<String>, Option<String>)>,
 }
 
 impl Service {
-    /// Loses the answer to the first attempt of each write.
+    /// Records the retry id of a lease write, and fails the first attempt as if its response were lost.
     fn lease_write(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let id = (text(metadata, CLIENT_ID), text(metadata, REQUEST_SEQ));
         self.world.leases.lock().retry_ids.push(id);

@@ -1,4 +1,4 @@
-//! Who leads.
+//! The mock's `Maintenance` service, which reports the leader and a hash.
 
 use super::*;
 

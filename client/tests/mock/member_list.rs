@@ -1,4 +1,4 @@
-//! The member list.
+//! The mock's `Cluster` service, which returns etcd's member list.
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! An in-process cluster to test the client against: nodes that share one state, and that can be
 //! killed, stalled, drained and brought back.
 //!
-//! Each node is a thread with a runtime of its own, so that
+//! Each node is a thread with its own runtime, so that:
 //!
 //! - `kill` drops the runtime: all its connections close at once, as with SIGKILL;
 //! - `stall` blocks the thread: connections stay open and nothing answers, as with SIGSTOP;
@@ -53,16 +53,19 @@ use tonic::{
     transport::Server,
 };
 
-/// Waits for a condition; panics with its name after a while.
+/// Waits until `holds` returns true. Panics with the description `what` after 20 s.
 pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let give_up = std::time::Instant::now() + Duration::from_secs(20);
     while !holds() {
-        assert!(std::time::Instant::now() < give_up, "not so: {what}");
+        assert!(
+            std::time::Instant::now() < give_up,
+            "timed out waiting until: {what}"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// A write as a node received it.
+/// The metadata of a write that a mock node received.
 #[derive(Clone, Debug)]
 pub struct Seen {
     pub node: u64,
@@ -73,20 +76,20 @@ pub struct Seen {
     pub timeout: Option<String>,
 }
 
-/// What a write meets.
+/// A function that decides how the mock handles each write.
 type Script = Box<dyn Fn(&Seen) -> Fate + Send + Sync>;
 
 pub enum Fate {
     Served,
-    /// Refused before anything is done.
+    /// The write is refused without any effect.
     Refused(Status),
-    /// Refused by the state machine of a Holdfast, which says so.
-    RefusedForGood(Status),
-    /// Carried out, but the answer is this.
+    /// The write is refused, with the metadata that marks a refusal by Holdfast's state machine.
+    RefusedByStateMachine(Status),
+    /// The write is applied, but the client gets this error.
     AnswerLost(Status),
-    /// Carried out, and never answered.
+    /// The write is applied, but never answered.
     Silence,
-    /// Carried out after the gate opens.
+    /// The write is applied after the test opens `World::gate`.
     Held,
 }
 
@@ -94,16 +97,16 @@ pub enum Fate {
 pub struct State {
     pub data: HashMap<Vec<u8>, (Vec<u8>, i64)>,
     pub revision: i64,
-    /// Answers by client id and number, as the retry table keeps them.
+    /// The stored responses by client id and sequence number, as in the server's retry table.
     answers: HashMap<(String, u64), pb::PutResponse>,
     /// Number of times each write took effect.
     pub applied: HashMap<(String, u64), u32>,
     pub seen: Vec<Seen>,
-    /// Reads served, by node.
+    /// The number of reads that each node has served.
     pub reads: HashMap<u64, u32>,
-    /// Clients that registered, in order.
+    /// The client ids that were registered, in order.
     pub registered: Vec<String>,
-    /// Those of them that are forgotten.
+    /// The registered client ids that the mock treats as forgotten.
     pub forgotten: HashSet<String>,
 }
 
@@ -112,24 +115,24 @@ pub struct World {
     pub nodes: Mutex<Vec<v1::Node>>,
     script: Mutex<Option<Script>>,
     pub gate: watch::Sender<bool>,
-    /// Id of the node that leads, and its term.
+    /// The node id of the leader, and its Raft term.
     pub leader: Mutex<(u64, u64)>,
-    /// How far away each node is: what an answer takes at least.
+    /// The simulated round-trip time of each node, which delays its responses.
     pub round_trips: Mutex<HashMap<u64, Duration>>,
-    /// What a read takes besides, by node.
+    /// An additional delay for reads, by node.
     pub read_delays: Mutex<HashMap<u64, Duration>>,
     pub damaged: Mutex<HashSet<u64>>,
-    /// Reads that were given up by the client.
+    /// The number of reads that the client cancelled.
     pub reads_cancelled: AtomicU32,
-    /// A client is forgotten as soon as a write of it has been carried out.
+    /// If set, a client id is forgotten as soon as one of its writes has been applied.
     pub forget_after_apply: AtomicBool,
     /// The watch streams that the test has not taken yet.
     watches: Mutex<Vec<watches::WatchCall>>,
     pub leases: Mutex<lease::Leases>,
-    /// Nodes that give their own cluster id and list of nodes, by id.
+    /// The discovery responses of nodes that report a different cluster id or node list, by node id.
     pub own_lists: Mutex<HashMap<u64, v1::NodesResponse>>,
     cluster_id: u64,
-    /// Serves `holdfast.v1.Admin`.
+    /// Whether the mock acts as Holdfast. Otherwise it acts as etcd, without `holdfast.v1.Admin` and retry ids.
     holdfast: bool,
 }
 
@@ -138,7 +141,7 @@ impl World {
         *self.script.lock() = Some(Box::new(script));
     }
 
-    /// Reads served since the last call, by node.
+    /// Returns the number of reads that each node has served since the last call.
     pub fn take_reads(&self) -> HashMap<u64, u32> {
         std::mem::take(&mut self.state.lock().reads)
     }
@@ -167,12 +170,12 @@ pub struct Mock {
 }
 
 impl Mock {
-    /// A Holdfast of one node in each of the zones.
+    /// Starts a mock Holdfast cluster with one node per entry of `zones`.
     pub fn holdfast(zones: &[&str]) -> Self {
         Self::start(zones, true, 7)
     }
 
-    /// A plain etcd of so many nodes.
+    /// Starts a mock etcd cluster with this number of nodes.
     pub fn etcd(nodes: usize) -> Self {
         Self::start(&vec![""; nodes], false, 7)
     }
@@ -229,7 +232,7 @@ impl Mock {
             .collect()
     }
 
-    /// The node at this place dies and comes back on another port, of which the others know.
+    /// Restarts the node at index `at` on another port, and updates the cluster's node list.
     pub fn relocate(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         node.kill();
@@ -322,32 +325,32 @@ impl Node {
         (self.thread, self.kill, self.drain) = (Some(thread), Some(kill), Some(drain));
     }
 
-    /// As SIGKILL. Returns when all its sockets are closed.
+    /// Stops the node as SIGKILL would. Returns when all its sockets are closed.
     pub fn kill(&mut self) {
         let _ = self.kill.take().expect("running").send(());
         self.thread.take().expect("running").join().expect("node");
     }
 
-    /// As SIGTERM. Returns when the last request has been answered and the sockets are closed.
+    /// Stops the node as SIGTERM would. Returns when the last request has been answered and the sockets are closed.
     pub fn drain(&mut self) {
         let _ = self.drain.take().expect("running").send(());
         self.thread.take().expect("running").join().expect("node");
         self.kill = None;
     }
 
-    /// As SIGSTOP.
+    /// Freezes the node as SIGSTOP would.
     pub fn stall(&self) {
         *self.stalled.0.lock() = true;
         self.stall_wanted.store(true, Ordering::Release);
     }
 
-    /// As SIGCONT.
+    /// Resumes a frozen node as SIGCONT would.
     pub fn resume(&self) {
         *self.stalled.0.lock() = false;
         self.stalled.1.notify_all();
     }
 
-    /// Comes back on the same port.
+    /// Restarts a stopped node on the same port.
     pub fn restart(&mut self) {
         self.serve(TcpListener::bind(self.address).expect("its port is still free"));
     }
@@ -371,7 +374,7 @@ struct Service {
     world: Arc<World>,
 }
 
-/// Counts requests whose client has gone before they were answered.
+/// A guard that increments a counter on drop. It counts requests that the client cancelled before they were answered.
 struct GivenUp<'a>(&'a AtomicU32);
 
 impl Drop for GivenUp<'_> {
@@ -398,7 +401,7 @@ impl Service {
         })
     }
 
-    /// A client that the cluster does not know is refused, as by Holdfast.
+    /// Refuses a write with an unknown client id, as Holdfast does.
     fn check_client(&self, write: &Seen) -> Result<(), Status> {
         let state = self.world.state.lock();
         let id = &write.client_id;
@@ -471,7 +474,7 @@ impl Kv for Service {
         match fate {
             Fate::Served => Ok(Response::new(self.apply(&write, put))),
             Fate::Refused(status) => Err(status),
-            Fate::RefusedForGood(mut status) => {
+            Fate::RefusedByStateMachine(mut status) => {
                 let value = MetadataValue::from_static(outcome::REFUSED);
                 status.metadata_mut().insert(OUTCOME, value);
                 Err(status)

@@ -1,4 +1,4 @@
-//! Clients that register for retry ids.
+//! The mock's `Sessions` service, which assigns client ids for retries.
 
 use super::*;
 

@@ -7,7 +7,7 @@ use tonic::{Streaming, codegen::BoxStream};
 
 use super::*;
 
-/// The server's side of a stream.
+/// The server's side of one watch stream.
 pub struct WatchCall {
     pub node: u64,
     pub create: pb::WatchCreateRequest,
@@ -24,7 +24,7 @@ impl WatchCall {
     }
 }
 
-/// A response at `revision`, with one event for each of `events`.
+/// Builds a watch response at `revision`, with one event for each revision in `events`.
 pub fn response(revision: i64, events: &[i64]) -> pb::WatchResponse {
     let event = |&mod_revision| Event {
         kv: Some(KeyValue {
@@ -44,7 +44,7 @@ pub fn response(revision: i64, events: &[i64]) -> pb::WatchResponse {
 }
 
 impl World {
-    /// Waits for the next watch that the client has not given up.
+    /// Waits for the next watch stream that the client has not closed.
     pub async fn next_watch(&self) -> WatchCall {
         until("a watch is created", || {
             let mut watches = self.watches.lock();

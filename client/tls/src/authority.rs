@@ -5,7 +5,7 @@
 //!   NAME.pem, NAME-key.pem    a node or a client
 //! ```
 //!
-//! Keys are ECDSA P-256, and only their owner can read them. Each file is replaced in one step.
+//! Keys are ECDSA P-256, and only the file's owner can read them. Each file is replaced atomically.
 
 use std::{
     ffi::OsString,
@@ -28,11 +28,11 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const CA_VALIDITY: Duration = DAY.saturating_mul(3650);
 /// How long a new certificate is valid by default.
 pub const VALIDITY: Duration = DAY.saturating_mul(365);
-/// A new certificate also works on a machine whose clock is this far behind.
+/// New certificates are backdated by this time, so that they also work on a machine whose clock is behind.
 const BACKDATED_BY: Duration = DAY;
 const CA: &str = "ca";
 
-/// The files of a node or a client in a directory.
+/// Returns the paths of the certificate, key and CA files for the node or client `name` in `dir`.
 pub fn files(dir: &Path, name: &str) -> Files {
     let (cert, key) = paths(dir, name);
     Files {
@@ -42,7 +42,7 @@ pub fn files(dir: &Path, name: &str) -> Files {
     }
 }
 
-/// The flags with which `holdfast start` and etcd use these files for both ports.
+/// Returns the flags that make `holdfast start` or etcd use these files on the client port and the peer port.
 pub fn node_flags(files: &Files) -> Vec<OsString> {
     let files = [
         ("cert", &files.cert),
@@ -65,29 +65,29 @@ fn paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
     (path(""), path("-key"))
 }
 
-/// Who gets a certificate.
+/// The kind of holder that a certificate is issued to.
 #[derive(Clone, Copy, Debug)]
 pub enum Holder<'a> {
-    /// A node, with the DNS names and IP addresses at which it is reached. Loopback is always among them.
+    /// A node, with the DNS names and IP addresses at which it is reached. Loopback is always added.
     Node(&'a [String]),
-    /// A client. It cannot pose as a node.
+    /// A client. Its certificate does not allow server authentication, so it cannot pose as a node.
     Client,
 }
 
-/// A CA with its key.
+/// A certificate authority with its private key, which can issue certificates.
 pub struct Authority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
-    /// Whether the directory has a CA, or a part of one.
+    /// Returns whether the directory has the certificate or the key of a CA.
     pub fn exists(dir: &Path) -> bool {
         let (cert, key) = paths(dir, CA);
         cert.exists() || key.exists()
     }
 
-    /// Opens the CA of a directory, and makes both if they are missing.
+    /// Opens the CA in a directory. Creates the directory and the CA if they are missing.
     pub fn open(dir: &Path) -> Result<Self, FileError> {
         if !Self::exists(dir) {
             create(dir)?;
@@ -99,7 +99,7 @@ impl Authority {
         let private = private.map_err(|why| FileError::new(&key, why))?;
         let pair = KeyPair::try_from(&private);
         let pair = pair.map_err(|_| FileError::new(&key, "the key must be in PKCS#8 format"))?;
-        // A bundle with an old and a new CA has only one that belongs to the key.
+        // `ca.pem` may hold an old and a new CA, so find the certificate that matches the key.
         let public = pair.public_key_raw();
         let mut certificates = certificates.iter();
         let own = certificates.find(|der| der.windows(public.len()).any(|part| part == public));
@@ -111,7 +111,7 @@ impl Authority {
         })
     }
 
-    /// Writes a new key and certificate, also over existing ones.
+    /// Issues a certificate with a new key, valid until `until`, and writes both files. Overwrites existing files.
     pub fn issue(
         &self,
         name: &str,
@@ -143,13 +143,13 @@ impl Authority {
     }
 }
 
-/// What is wrong with the name of a node or a client. It is also the name of its files.
+/// Returns why the name of a node or client is invalid, or `None`. The name must also be usable as a file name.
 pub fn name_problem(name: &str) -> Option<&'static str> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
     if !(1..=64).contains(&name.len()) || !name.chars().all(is_allowed) {
         Some("a name has 1 to 64 letters, digits, '-', '_', '.' or '@'")
     } else if name.eq_ignore_ascii_case(CA) || name.to_ascii_lowercase().ends_with("-key") {
-        Some("this name is needed for the file of a CA or a key")
+        Some("this name is reserved for the file of a CA or a key")
     } else {
         None
     }
@@ -160,7 +160,7 @@ fn create(dir: &Path) -> Result<(), FileError> {
     let (cert, key) = paths(dir, CA);
     let failed = |error| FileError::new(&cert, error);
     let pair = KeyPair::generate().map_err(failed)?;
-    // Two CAs in one bundle are easier to tell apart with different names.
+    // Put a part of the public key into the CA's name, so that two CAs in one bundle are easy to tell apart.
     let id = pair.public_key_raw().iter().rev().take(4);
     let id: String = id.map(|byte| format!("{byte:02x}")).collect();
     let until = SystemTime::now() + CA_VALIDITY;
@@ -187,7 +187,7 @@ fn params(
 
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), FileError> {
     let unfinished = path.with_extension("new");
-    // A file that is left over may have other permissions.
+    // Remove a leftover temporary file, because it may have other permissions.
     let _ = fs::remove_file(&unfinished);
     let mut options = fs::File::options();
     let created = options.write(true).create_new(true).mode(mode);

@@ -1,4 +1,4 @@
-//! What a certificate says about its holder.
+//! The names, dates and usages in an X.509 certificate.
 
 use std::{
     net::IpAddr,
@@ -12,28 +12,28 @@ use x509_parser::{
     prelude::{ASN1Time, FromDer, GeneralName, X509Certificate},
 };
 
-/// The facts of one certificate. They count only if a handshake has verified it.
+/// The parsed fields of an X.509 certificate. They can be trusted only if a handshake has verified it.
 #[derive(Clone, Debug)]
 pub struct Certificate {
-    /// The common name of its subject. Of several, it is the last, as in etcd. It may be empty.
+    /// The common name of the subject, which may be empty. If there are several, this is the last one, as in etcd.
     pub common_name: String,
-    /// The DNS names and IP addresses for which it is valid.
+    /// The DNS names and IP addresses for which the certificate is valid.
     pub hosts: Vec<String>,
-    /// When it ends.
+    /// The time at which the certificate expires.
     pub not_after: SystemTime,
-    /// Whether it may be that of a server. A certificate without an extended key usage may.
+    /// Whether the certificate allows server authentication. True if it has no extended key usage.
     pub may_serve: bool,
     lists_server_usage: bool,
     not_before: SystemTime,
     pub(crate) der: CertificateDer<'static>,
-    /// The certificates that came with it.
+    /// The intermediate certificates that came with this certificate.
     pub(crate) intermediates: Arc<[CertificateDer<'static>]>,
     pub(crate) subject: Vec<u8>,
     pub(crate) issuer: Vec<u8>,
 }
 
 impl Certificate {
-    /// The certificate that the other side of a connection has shown.
+    /// Returns the certificate that the other side of a connection has presented.
     pub fn of_peer(connection: &CommonState) -> Option<Self> {
         let (first, intermediates) = connection.peer_certificates()?.split_first()?;
         let mut certificate = Self::parse(first).ok()?;
@@ -62,23 +62,24 @@ impl Certificate {
         })
     }
 
-    /// Whether it was issued for a server: it lists server authentication as a usage, and has a host.
+    /// Returns whether the certificate was issued for a server: it lists server authentication as a usage, and has a
+    /// host.
     pub fn is_made_for_server(&self) -> bool {
         self.lists_server_usage && !self.hosts.is_empty()
     }
 
-    /// Whether a time is within its dates.
+    /// Returns whether `time` is within the certificate's validity period.
     pub fn is_valid_at(&self, time: SystemTime) -> bool {
         (self.not_before..=self.not_after).contains(&time)
     }
 
-    /// Whether this is its common name or one of its DNS names.
+    /// Returns whether `name` is the certificate's common name or one of its DNS names.
     pub fn has_name(&self, name: &str) -> bool {
         let mut names = self.hosts.iter().chain([&self.common_name]);
         !name.is_empty() && names.any(|known| known == name)
     }
 
-    /// Whether it is valid for a DNS name or an IP address. `*` stands for one label.
+    /// Returns whether the certificate is valid for a DNS name or an IP address. A wildcard `*` matches one label.
     pub fn is_for_host(&self, host: &str) -> bool {
         let host = host.trim_matches(['[', ']']);
         if let Ok(address) = host.parse::<IpAddr>() {

@@ -14,7 +14,7 @@ use self::preface::Prefaced;
 use crate::dialer::{Dialer, failed};
 
 impl Dialer {
-    /// A channel that connects when it is first used. Its small writes are gathered before they are encrypted.
+    /// Creates a gRPC channel that connects on first use. It batches small writes before they are encrypted.
     pub fn channel(&self, endpoint: &Endpoint) -> Channel {
         if !self.is_secure() {
             return connect_lazy(endpoint);
@@ -28,7 +28,8 @@ impl Dialer {
                 let stream = dialer.secure(host, socket).await?;
                 let stream = match dialer {
                     Self::ToHost(_) => Prefaced::now(stream).await.map_err(failed)?,
-                    // A node logs why it refuses a peer, so the round trip is saved.
+                    // Between nodes, skip the round trip that waits for a refusal, because the refusing node logs the
+                    // reason.
                     _ => Prefaced::later(stream),
                 };
                 Ok::<_, StdError>(TokioIo::new(Gathering::new(stream)))

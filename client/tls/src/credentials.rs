@@ -1,6 +1,6 @@
-//! A certificate, its key and the trusted CAs, which follow their files.
+//! A certificate, its key and the trusted CAs, which can be reloaded from their files.
 //!
-//! A reload takes all three files or none. So a new certificate is not used before its key has arrived.
+//! A reload replaces all three or none, so a new certificate is not used before its key has been written.
 
 use std::{
     fmt, io,
@@ -29,22 +29,22 @@ use crate::{
 
 /// The ALPN name of the protocol between failure detectors.
 pub const DETECTOR_PROTOCOL: &[u8] = b"holdfast-detector";
-/// How long a refused client has to read the reason.
+/// How long the server keeps a refused connection open, so that the client can read the TLS alert.
 const ALERT_DELIVERY_MAX: Duration = Duration::from_secs(1);
 const HAS_VERSIONS: &str = "ring supports the default versions of TLS";
 
-/// Paths of PEM files.
+/// The paths of the PEM files for a certificate, its key and the trusted CAs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// The own certificate, followed by its intermediate certificates.
+    /// The certificate of this process, followed by its intermediate certificates.
     pub cert: Option<PathBuf>,
-    /// Its private key.
+    /// The private key of the certificate.
     pub key: Option<PathBuf>,
-    /// The CAs to trust. Without it, a client trusts those of the system, and a server asks for no certificate.
+    /// The CAs to trust. If `None`, a client trusts the system's CAs, and a server requests no client certificate.
     pub ca: Option<PathBuf>,
 }
 
-/// What was last loaded from [`Files`].
+/// The TLS certificate, key and CAs that were last loaded from [`Files`].
 pub struct Credentials {
     files: Files,
     loaded: RwLock<Arc<Loaded>>,
@@ -66,7 +66,7 @@ impl Credentials {
         }))
     }
 
-    /// Reads the files again, and returns whether they have changed. After an error, the former ones stay in use.
+    /// Reads the files again, and returns whether they have changed. After an error, the previous contents stay in use.
     pub fn reload(&self) -> Result<bool, FileError> {
         self.reload_if(|_| Ok(()))
     }
@@ -89,17 +89,18 @@ impl Credentials {
         Ok(true)
     }
 
-    /// The files.
+    /// Returns the paths from which the credentials are loaded.
     pub fn files(&self) -> &Files {
         &self.files
     }
 
-    /// The own certificate.
+    /// Returns the certificate of this process, if it has one.
     pub fn certificate(&self) -> Option<Certificate> {
         self.loaded.read().chain.first().cloned()
     }
 
-    /// Whether a server with this CA file accepts a client's certificate. The CAs of `other` may complete its chain.
+    /// Returns whether a server with this CA file accepts a client's certificate. The CAs of `other` may serve as
+    /// intermediates.
     pub fn trusts_client(&self, certificate: &Certificate, other: &Self) -> bool {
         let mut chain = certificate.intermediates.to_vec();
         let others = other.authorities();
@@ -109,14 +110,15 @@ impl Credentials {
         self.files.ca.is_some() && verified.is_ok()
     }
 
-    /// Whether a client with these CAs accepts a server's certificate, apart from its names.
+    /// Returns whether a client with these CAs accepts a server's certificate. Host names are not checked.
     pub fn trusts_server(&self, certificate: &Certificate) -> bool {
         let (der, chain) = (&certificate.der, &certificate.intermediates);
         let cas = self.authorities();
         cas.verify_server_chain(der, chain, UnixTime::now()).is_ok()
     }
 
-    /// Checks that these CAs accept a certificate on both sides of a connection, as that of a node must be.
+    /// Checks that these CAs accept a certificate for both client and server authentication, as a node's certificate
+    /// requires.
     pub fn check_both_sides(&self, certificate: &Certificate) -> Result<(), String> {
         let (der, chain) = (&certificate.der, &certificate.intermediates);
         let (cas, now) = (self.authorities(), UnixTime::now());
@@ -129,9 +131,10 @@ impl Credentials {
         self.loaded.read().authorities.clone()
     }
 
-    /// When the certificate file and the CA file stop working.
+    /// Returns the expiry times of the certificate file and the CA file.
     ///
-    /// A CA file may hold many CAs. The one that has signed the own certificate counts, or else the one that ends last.
+    /// If the CA file holds several CAs, the time is that of the CA that signed this process's certificate, or else the
+    /// latest.
     pub fn expiries(&self) -> Vec<(&Path, SystemTime)> {
         let loaded = self.loaded.read();
         let issuer = loaded.chain.last().map(|last| &last.issuer);
@@ -143,7 +146,7 @@ impl Credentials {
         own.into_iter().chain(ca).collect()
     }
 
-    /// Does the server's side of a handshake. With a CA file, the client must show a certificate.
+    /// Performs the server's side of a TLS handshake. With a CA file, the client must present a certificate.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let config = self.loaded.read().server.clone();
         let config = config.ok_or_else(|| io::Error::other("a server needs a certificate"))?;
@@ -152,19 +155,19 @@ impl Credentials {
             Ok(stream) => return Ok(stream),
             Err(failure) => failure,
         };
-        // Closing a socket with unread bytes resets it, and the client would lose the alert that says why.
+        // Drain the socket first. Closing it with unread bytes would reset it, and the client would lose the TLS alert.
         let mut nowhere = tokio::io::sink();
         let drained = tokio::io::copy(&mut socket, &mut nowhere);
         let _ = tokio::time::timeout(ALERT_DELIVERY_MAX, drained).await;
         Err(error)
     }
 
-    /// For connections to a server whose certificate must be valid for its host.
+    /// Returns the client configuration that requires the server's certificate to be valid for its host name.
     pub(crate) fn to_host(&self) -> Arc<ClientConfig> {
         self.loaded.read().to_host.clone()
     }
 
-    /// For connections to a server whose names the caller checks.
+    /// Returns the client configuration that does not check the server's names. The caller must check them.
     pub(crate) fn to_any(&self) -> Arc<ClientConfig> {
         self.loaded.read().to_any.clone()
     }
@@ -306,7 +309,7 @@ fn client_config(verifier: ServerVerifier, identity: Option<Identity>) -> Client
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
-    // A resumed session would not check the certificates again.
+    // Disable session resumption, because a resumed session would not check the certificates again.
     config.resumption = Resumption::disabled();
     config
 }

@@ -8,18 +8,20 @@ use tokio_rustls::TlsConnector;
 
 use crate::{Either, Stream, certificate::Certificate, credentials::Credentials, error::explain};
 
-/// Accepts a certificate of a trusted CA, or says why it is not the wanted one.
+/// A further check of a server's certificate, after its CA was verified. It returns the reason if it refuses the
+/// certificate.
 pub type Check = Arc<dyn Fn(&Certificate) -> Result<(), String> + Send + Sync>;
 
-/// How connections are made. It uses TLS or not, whatever the scheme of a URL says.
+/// Decides whether outgoing connections use TLS, regardless of a URL's scheme, and how the server is verified.
 #[derive(Clone, Default)]
 pub enum Dialer {
-    /// Without TLS.
+    /// Plain TCP, without TLS.
     #[default]
     Plain,
-    /// The server's certificate must be valid for the host in the URL. The files are read again for each connection.
+    /// TLS. The server's certificate must be valid for the host in the URL. The files are read again for each
+    /// connection.
     ToHost(Arc<Credentials>),
-    /// The server's certificate must pass the check.
+    /// TLS. The server's certificate must pass the [`Check`], and its host names are not verified.
     ToNode(Arc<Credentials>, Check),
 }
 
@@ -33,12 +35,12 @@ impl fmt::Debug for Dialer {
 }
 
 impl Dialer {
-    /// Whether it uses TLS.
+    /// Returns whether the dialer uses TLS.
     pub fn is_secure(&self) -> bool {
         !matches!(self, Self::Plain)
     }
 
-    /// Does the handshake on a socket that is connected to `host`.
+    /// Performs the TLS handshake on a socket that is connected to `host`. A plain dialer returns the socket unchanged.
     pub async fn secure(&self, host: &str, socket: TcpStream) -> io::Result<Stream> {
         let Some(config) = self.config() else {
             return Ok(Either::Left(socket));
@@ -50,7 +52,8 @@ impl Dialer {
         Ok(Either::Right(Box::new(stream.into())))
     }
 
-    /// Begins a session for a caller that drives its socket itself. After the handshake, it must call [`Self::check`].
+    /// Begins a TLS session for a caller that does its own socket I/O. After the handshake, the caller must call
+    /// [`Self::check`].
     pub fn begin(&self, host: &str, protocol: &[u8]) -> io::Result<Option<ClientConnection>> {
         let Some(config) = self.config() else {
             return Ok(None);
@@ -60,7 +63,7 @@ impl Dialer {
         session.map(Some).map_err(io::Error::other)
     }
 
-    /// Checks the server of a finished handshake.
+    /// Runs the dialer's [`Check`], if it has one, on the server's certificate after a handshake.
     pub fn check(&self, session: &CommonState) -> io::Result<()> {
         let Self::ToNode(_, check) = self else {
             return Ok(());
@@ -74,7 +77,7 @@ impl Dialer {
         match self {
             Self::Plain => None,
             Self::ToHost(credentials) => {
-                // Files that are half replaced do not load, and the former ones still work.
+                // Ignore a failed reload: the files may be half replaced, and the previous contents still work.
                 let _ = credentials.reload();
                 Some(credentials.to_host())
             }

@@ -1,4 +1,4 @@
-//! Errors of files and of handshakes, in words that say what to change.
+//! Errors of TLS files and handshakes, with messages that tell the user what to change.
 
 use std::{
     io,
@@ -11,9 +11,9 @@ use rustls::{AlertDescription, CertificateError, Error};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {why}", path.display())]
 pub struct FileError {
-    /// The file.
+    /// The path of the unusable file.
     pub path: PathBuf,
-    /// What is wrong with it.
+    /// Why the file cannot be used.
     pub why: String,
 }
 
@@ -26,7 +26,8 @@ impl FileError {
     }
 }
 
-/// Says why the CAs in a file refuse a certificate. The text does not change with the time, so it is logged once.
+/// Explains why the CAs in a file refuse a certificate. The text contains no current time, so that a repeated error is
+/// logged only once.
 pub(crate) fn explain_refusal(error: &Error) -> String {
     let Error::InvalidCertificate(error) = error else {
         return error.to_string();
@@ -46,7 +47,7 @@ pub(crate) fn explain_refusal(error: &Error) -> String {
     why.to_owned()
 }
 
-/// Says why TLS failed. `None` if the error is not one of TLS.
+/// Explains why a TLS connection failed. Returns `None` if the error is not a TLS error.
 pub fn explain(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<Error>()?;
     let why = match error {
@@ -65,7 +66,7 @@ pub fn explain(error: &io::Error) -> Option<String> {
             "it does not trust the CA of our certificate"
         }
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
-            "by its clock, our certificate has expired or is not valid yet, or its CA"
+            "by its clock, our certificate has expired or is not valid yet, or the same is true of our CA"
         }
         other => return Some(other.to_string()),
     };

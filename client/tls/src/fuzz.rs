@@ -1,4 +1,4 @@
-//! No file and no certificate makes its reader panic.
+//! Fuzz test: the parsers of PEM files and certificates must not panic on any input.
 
 use crate::{Certificate, pem};
 

@@ -6,7 +6,8 @@
 //!   authority
 //! ```
 //!
-//! Certificates are checked once, in the handshake. So new files count for new connections, and end none.
+//! Certificates are checked only in the handshake. So reloaded files apply to new connections, and existing ones stay
+//! open.
 
 #[cfg(feature = "authority")]
 pub mod authority;

@@ -1,4 +1,4 @@
-//! Reads PEM files as people have them: with text around the blocks, CRLF, a byte order mark, or indented.
+//! Reads PEM files, and tolerates text around the blocks, CRLF line ends, a byte order mark and indentation.
 //!
 //! An error names the cause and never quotes the file, because it may hold a key.
 
@@ -9,12 +9,12 @@ use rustls::pki_types::{
     pem::{Error, PemObject},
 };
 
-/// The CA bundle of a system has about 220 KiB.
+/// The maximum size of a PEM file. A system's CA bundle has about 220 KiB.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 /// The tag with which every DER file starts.
 const DER_SEQUENCE: u8 = 0x30;
 
-/// Reads a file, and removes what an editor or a YAML file has added.
+/// Reads a PEM file, and removes indentation, blank lines, carriage returns and byte order marks.
 pub(crate) fn read(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(|error| error.to_string())?;
@@ -33,7 +33,7 @@ pub(crate) fn clean(bytes: &[u8]) -> Result<String, String> {
         }
         _ => {
             let text = String::from_utf8_lossy(bytes).replace('\u{feff}', "");
-            // `cat` joins two blocks if the first file lacks its last line break.
+            // `cat` puts two blocks on one line if the first file lacks its final line break, so split them.
             let text = text.replace("-----BEGIN", "\n-----BEGIN");
             let lines = text.split(['\r', '\n']).map(str::trim);
             let lines = lines.filter(|line| !line.is_empty());
@@ -42,7 +42,7 @@ pub(crate) fn clean(bytes: &[u8]) -> Result<String, String> {
     }
 }
 
-/// All certificates, in the order of the file.
+/// Parses all certificates in a PEM text, in order.
 pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     match found {
@@ -51,7 +51,7 @@ pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, S
     }
 }
 
-/// The first private key: PKCS#8, PKCS#1 or SEC1.
+/// Parses the first private key in a PEM text: PKCS#8, PKCS#1 or SEC1.
 pub(crate) fn key(text: &str) -> Result<PrivateKeyDer<'static>, String> {
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
         return Err("the key is encrypted; remove its password with `openssl pkey`".to_owned());

@@ -1,9 +1,10 @@
 //! Verifies that a certificate is from a trusted CA.
 //!
-//! rustls ignores the dates of a CA. Here, as in etcd, a CA counts only while its own certificate is valid.
+//! rustls ignores the validity period of a CA. Here, as in etcd, a CA is trusted only while its own certificate is
+//! valid.
 //!
-//! A node may reach a peer through a tunnel, so the host in the URL says little. For such a connection, the caller
-//! checks instead that the certificate is that of the member which it wants.
+//! A node may reach a peer through a tunnel, so the host in the URL does not identify the peer. For such a connection,
+//! the caller checks instead that the certificate belongs to the expected member.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -108,7 +109,7 @@ impl ClientCertVerifier for Authorities {
     ) -> Result<ClientCertVerified, Error> {
         self.with_valid_roots(now, |roots| {
             let verifier = WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone());
-            // It fails only without any CA.
+            // Building the verifier fails only if there is no CA.
             let verifier = verifier.build();
             let verifier = verifier.map_err(|_| CertificateError::UnknownIssuer)?;
             verifier.verify_client_cert(certificate, intermediates, now)

@@ -1,4 +1,4 @@
-//! PEM files as people have them are read, or refused with the cause.
+//! Tests that common variants of PEM files are read, and that unusable files are refused with the cause.
 //!
 //! The files in `testdata/` were made with OpenSSL for these tests alone. Their keys protect nothing.
 
@@ -13,7 +13,7 @@ fn sample(name: &str) -> String {
     fs::read_to_string(dir.join(format!("{name}.pem"))).unwrap()
 }
 
-/// The common name, or the error.
+/// Loads a certificate and a key. Returns the certificate's common name, or the error message.
 fn load(cert: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Result<String, String> {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, bytes: &[u8]| {

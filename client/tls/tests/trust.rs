@@ -1,4 +1,4 @@
-//! Whom a handshake accepts, and under which name.
+//! Tests which certificates a TLS handshake accepts, and which name the server sees.
 
 #![allow(clippy::unwrap_used, reason = "helpers of the tests")]
 
@@ -18,7 +18,7 @@ fn load(dir: &Path, name: &str, ca: &str) -> Arc<Credentials> {
     Credentials::load(files).unwrap()
 }
 
-/// The common name that the server sees, or why either side refuses.
+/// Runs a TLS handshake. Returns the client's common name as the server sees it, or the error of the side that refused.
 async fn handshake(server: &Credentials, client: Dialer, host: &str) -> Result<String, String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let socket = TcpStream::connect(listener.local_addr().unwrap()).await;

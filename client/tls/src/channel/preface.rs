@@ -1,8 +1,8 @@
 //! Waits until the server has accepted a connection, before any request is sent on it.
 //!
-//! With TLS 1.3, a client finishes its handshake before the server has seen its certificate. A refusal would arrive
-//! in the middle of the first request, where HTTP/2 reports only a closed connection. So the client sends the preface
-//! of HTTP/2 early, and waits for the first answer.
+//! With TLS 1.3, a client finishes its handshake before the server has seen its certificate. A refusal would arrive in
+//! the middle of the first request, where HTTP/2 reports only a closed connection. So the client sends the HTTP/2
+//! connection preface early, and waits for the first response.
 
 use std::{
     io::{self, IoSlice},
@@ -15,24 +15,26 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use crate::{Either, Stream};
 
-/// RFC 9113, 3.4.
+/// The HTTP/2 connection preface (RFC 9113, 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// A server may wait for more than the preface. After this time, the connection counts as accepted.
+/// The longest wait for a response to the preface, since a server may wait for more data. Then the connection counts as
+/// accepted.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 
-/// A connection that drops the preface which the HTTP/2 library writes, if that has been sent already.
+/// A connection that may have sent the HTTP/2 preface early. If so, it discards the copy that the HTTP/2 library
+/// writes.
 pub(crate) struct Prefaced {
     stream: Stream,
     to_drop: usize,
 }
 
 impl Prefaced {
-    /// Leaves the preface to the library.
+    /// Wraps a stream without sending the HTTP/2 preface. The HTTP/2 library sends it later.
     pub(crate) fn later(stream: Stream) -> Self {
         Self { stream, to_drop: 0 }
     }
 
-    /// Sends the preface. Fails if the server answers with an alert.
+    /// Sends the HTTP/2 preface at once. Fails if the server responds with a TLS alert.
     pub(crate) async fn now(mut stream: Stream) -> io::Result<Self> {
         stream.write_all(PREFACE).await?;
         stream.flush().await?;
