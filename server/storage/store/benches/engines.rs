@@ -28,12 +28,12 @@ use holdfast_store::{
 };
 
 const VALUE_BYTES: usize = 256;
-/// Records between two marks: what one batch of applied entries writes.
+/// Records that one batch of applied entries writes, between two calls of `mark_applied`.
 const RECORDS_PER_MARK: u64 = 64;
 const READS: u64 = 20_000;
 const SCANNED: usize = 200_000;
 const OVERWRITES: u64 = 5;
-/// One in so many records is written again while a process waits to be killed.
+/// A process that waits to be killed keeps overwriting the first `records / REWRITTEN` records.
 const REWRITTEN: u64 = 20;
 const CACHE_BYTES: u64 = 64 << 20;
 const OPEN_FILES_MAX: usize = 48;
@@ -43,19 +43,19 @@ struct Args {
     /// Records to load
     #[arg(long, default_value_t = 1_000_000)]
     records: u64,
-    /// Rounds, of which the table shows medians
+    /// Number of rounds. The table shows the median of each figure
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Engines to measure
     #[arg(long, value_delimiter = ',', default_values = ["sled", "lsm-tree"])]
     engines: Vec<String>,
-    /// Where the databases are made
+    /// Directory in which the databases are created
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// What a process that this program starts is to do
+    /// The phase that this child process measures
     #[arg(long, hide = true, requires = "dir")]
     phase: Option<String>,
-    /// Given by `cargo bench`
+    /// Ignored. `cargo bench` passes this flag
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -66,7 +66,7 @@ fn options(engine: &str) -> anyhow::Result<StateOptions> {
             cache_bytes: CACHE_BYTES,
         }),
         "lsm-tree" => Arc::new(Lsm::new(CACHE_BYTES, OPEN_FILES_MAX)),
-        other => bail!("no engine is called {other:?}: sled or lsm-tree"),
+        other => bail!("unknown engine {other:?}: use sled or lsm-tree"),
     };
     Ok(StateOptions {
         table_bytes_max: 32 << 20,
@@ -75,7 +75,7 @@ fn options(engine: &str) -> anyhow::Result<StateOptions> {
     })
 }
 
-/// 60 bytes: family, a user key in no order, and the revision, as versions of keys are stored.
+/// Returns a 60-byte key with the layout of a stored version: a family byte, a pseudo-random user key and the revision.
 fn key(n: u64, revision: u64) -> Bytes {
     let scattered = n.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     let mut key = format!("\x20user/{scattered:016x}/profile/settings/v1").into_bytes();
@@ -85,7 +85,7 @@ fn key(n: u64, revision: u64) -> Bytes {
     key.into()
 }
 
-/// Bytes that no compression makes smaller.
+/// Returns an incompressible value.
 fn value(seed: u64) -> Bytes {
     let mut random = Random(seed);
     let bytes = std::iter::repeat_with(|| random.next() as u8);
@@ -104,16 +104,16 @@ impl Random {
     }
 }
 
-/// One figure of the table, on a line of its own for the parent.
-fn tell(figure: &str, value: f64) {
+/// Prints one figure of the result table as a line that the parent process parses.
+fn report(figure: &str, value: f64) {
     println!("{figure}\t{value}");
 }
 
-fn tell_percentiles(what: &str, mut samples: Vec<Duration>) {
+fn report_percentiles(what: &str, mut samples: Vec<Duration>) {
     samples.sort();
     let at = |percent: usize| samples[(samples.len() - 1) * percent / 100].as_secs_f64() * 1e6;
-    tell(&format!("{what}, p50, us"), at(50));
-    tell(&format!("{what}, p99, us"), at(99));
+    report(&format!("{what}, p50, us"), at(50));
+    report(&format!("{what}, p99, us"), at(99));
 }
 
 fn cpu() -> Duration {
@@ -136,7 +136,7 @@ fn memory_peak_mib() -> anyhow::Result<f64> {
     Ok(kib.context("no VmHWM")?.parse::<f64>()? / 1024.0)
 }
 
-/// Writes records `0..records` in batches; `replaces` deletes the version before.
+/// Writes records `0..records` in batches. If `replaces` is set, it also deletes the previous version of each record.
 async fn write_all(
     store: &StateStore,
     records: u64,
@@ -174,16 +174,16 @@ async fn write_all(
     store.flush().await?;
     if !replaces {
         let elapsed = began.0.elapsed();
-        tell("load, records/s", records as f64 / elapsed.as_secs_f64());
+        report("load, records/s", records as f64 / elapsed.as_secs_f64());
         let used = cpu() - began.1;
-        tell(
+        report(
             "load, CPU us/record",
             used.as_secs_f64() * 1e6 / records as f64,
         );
-        tell("load, longest stall, ms", longest.as_secs_f64() * 1e3);
-        tell("load, waited in all, ms", waited.as_secs_f64() * 1e3);
-        tell("load, memory peak, MiB", memory_peak_mib()?);
-        tell(
+        report("load, longest stall, ms", longest.as_secs_f64() * 1e3);
+        report("load, waited in all, ms", waited.as_secs_f64() * 1e3);
+        report("load, memory peak, MiB", memory_peak_mib()?);
+        report(
             "load, disk, MiB",
             store.disk_bytes()? as f64 / f64::from(1 << 20),
         );
@@ -195,7 +195,7 @@ fn reads(store: &StateStore, records: u64) -> anyhow::Result<Vec<Duration>> {
     let mut random = Random(records);
     let mut samples = Vec::new();
     for _ in 0..READS {
-        // The first ones were written again until the process was killed.
+        // Skip the first records: the killed process was overwriting them.
         let rewritten = records / REWRITTEN;
         let key = key(rewritten + random.next() % (records - rewritten), 1);
         let began = Instant::now();
@@ -216,30 +216,30 @@ fn scan(store: &StateStore) -> anyhow::Result<f64> {
     Ok(f64::from(found) / began.elapsed().as_secs_f64())
 }
 
-/// Has the system forget what it holds of the files below `dir`.
-fn forget(dir: &Path) -> anyhow::Result<()> {
+/// Evicts the files under `dir` from the operating system's page cache.
+fn evict_page_cache(dir: &Path) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
-            forget(&path)?;
+            evict_page_cache(&path)?;
             continue;
         }
         let file = std::fs::File::open(&path)?;
         file.sync_all()?;
-        // SAFETY: a call with a descriptor that is open, and numbers.
+        // SAFETY: the descriptor is open, and the call takes no pointer.
         unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
     }
     Ok(())
 }
 
-/// What one process measures.
+/// Runs one phase of the benchmark in a child process and prints its figures.
 #[tokio::main]
 async fn measure(phase: &str, args: &Args) -> anyhow::Result<()> {
     let dir = args.dir.as_deref().context("no directory")?;
     let options = options(&args.engines[0])?;
     let records = args.records;
     if phase == "open" {
-        forget(dir)?;
+        evict_page_cache(dir)?;
     }
     let opening = Instant::now();
     let store = StateStore::open(dir, options)?.store;
@@ -248,7 +248,7 @@ async fn measure(phase: &str, args: &Args) -> anyhow::Result<()> {
         "load" => {
             write_all(&store, records, 1, false).await?;
             println!("done");
-            // Until it is killed.
+            // Keep writing until the parent kills this process.
             let mut revision = 2;
             loop {
                 write_all(&store, records / REWRITTEN, revision, true).await?;
@@ -256,16 +256,16 @@ async fn measure(phase: &str, args: &Args) -> anyhow::Result<()> {
             }
         }
         "open" => {
-            tell("open after SIGKILL, ms", opened.as_secs_f64() * 1e3);
+            report("open after SIGKILL, ms", opened.as_secs_f64() * 1e3);
             ensure!(store.applied_index() >= records / RECORDS_PER_MARK);
         }
         "read" => {
-            forget(dir)?;
-            tell_percentiles("get, cold", reads(&store, records)?);
-            tell_percentiles("get, warm", reads(&store, records)?);
-            forget(dir)?;
-            tell("scan, cold, records/s", scan(&store)?);
-            tell("scan, warm, records/s", scan(&store)?);
+            evict_page_cache(dir)?;
+            report_percentiles("get, cold", reads(&store, records)?);
+            report_percentiles("get, warm", reads(&store, records)?);
+            evict_page_cache(dir)?;
+            report("scan, cold, records/s", scan(&store)?);
+            report("scan, warm, records/s", scan(&store)?);
         }
         "overwrite" => {
             for revision in 2..2 + OVERWRITES {
@@ -273,12 +273,12 @@ async fn measure(phase: &str, args: &Args) -> anyhow::Result<()> {
             }
             let live = records as f64 * (60 + VALUE_BYTES) as f64;
             let disk = |store: &StateStore| anyhow::Ok(store.disk_bytes()? as f64 / live);
-            tell("overwritten 5 times, disk / live", disk(&store)?);
+            report("overwritten 5 times, disk / live", disk(&store)?);
             tokio::time::sleep(Duration::from_secs(10)).await;
-            tell("overwritten, 10 s later, disk / live", disk(&store)?);
-            tell("overwritten, memory peak, MiB", memory_peak_mib()?);
+            report("overwritten, 10 s later, disk / live", disk(&store)?);
+            report("overwritten, memory peak, MiB", memory_peak_mib()?);
         }
-        other => bail!("no phase is called {other:?}"),
+        other => bail!("unknown phase {other:?}"),
     }
     Ok(())
 }
@@ -328,7 +328,7 @@ fn main() -> anyhow::Result<()> {
                 None => tempfile::tempdir()?,
             };
             eprint!("round {round} of {}, {engine}:", args.rounds);
-            // The state that is read is not the one that was written when the process was killed.
+            // The phases "open" and "read" use separate directories, and each directory gets its own load.
             for (phase, dir) in [
                 ("load", "killed"),
                 ("open", "killed"),

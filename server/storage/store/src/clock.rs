@@ -1,5 +1,5 @@
-//! Both engines panic if the system clock is before 1970. This check names the clock instead, so that
-//! the failure is not taken for a damaged disk.
+//! Checks the system clock. Both engines panic if the clock is before 1970. This check returns an error that names the
+//! clock, so that the failure is not mistaken for a damaged disk.
 
 use std::io;
 use std::path::Path;
@@ -13,7 +13,7 @@ thread_local! {
     pub(super) static FAKE: std::cell::Cell<Option<SystemTime>> = const { std::cell::Cell::new(None) };
 }
 
-/// Fails if the engine in `dir` cannot work with the current time.
+/// Fails if the system clock is before 1970. The error names `dir`.
 pub(super) fn check(dir: &Path) -> Result<(), EngineError> {
     let now = SystemTime::now();
     #[cfg(test)]

@@ -28,15 +28,15 @@ pub type Change = (Bytes, Option<Bytes>);
 /// A sorted batch. Keys are unique, ascending, not empty.
 pub type Batch = Vec<Change>;
 
-/// A scan over an engine: ascending, ends after the first error.
+/// An iterator over an engine's records in ascending key order. It ends after the first error.
 pub type Scan<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), EngineError>> + Send + 'a>;
 
-/// Ordered records on disk.
+/// An ordered key-value database on disk.
 pub trait Engine: Send + Sync {
-    /// The value under `key`.
+    /// Returns the value of `key`, or `None` if the key does not exist.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// Records of `[start, end)`, ascending. Empty when `start >= end`.
+    /// Returns the records of `[start, end)` in ascending order. The scan is empty if `start >= end`.
     fn scan<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a>;
 
     /// Like [`Engine::scan`], for a range in which every key is `stem` followed by a revision.
@@ -60,8 +60,8 @@ pub trait Engine: Send + Sync {
         self.apply_batch(batch)
     }
 
-    /// Starts a load of any number of ascending records, which appear when the load is finished. Otherwise like
-    /// [`Engine::load`]. `None` if the engine takes only batches.
+    /// Starts a streaming load of ascending records, which become visible when the load is finished. The rules of
+    /// [`Engine::load`] apply. Returns `None` if the engine accepts only batches.
     fn begin_load(&self) -> Result<Option<Box<dyn Load + '_>>, EngineError> {
         Ok(None)
     }
@@ -77,12 +77,12 @@ pub trait Engine: Send + Sync {
     /// Makes everything applied so far durable.
     fn sync(&self) -> Result<(), EngineError>;
 
-    /// A file of the database that was deleted or replaced while the engine was open.
+    /// Returns the path of a database file that was deleted or replaced while the engine was open, if there is one.
     fn lost_file(&self) -> Option<PathBuf> {
         None
     }
 
-    /// Bytes the database takes on its medium.
+    /// Returns the size of the database on disk.
     fn disk_bytes(&self) -> Result<u64, EngineError>;
 
     /// Estimates the bytes on disk of the records in `[start, end)`. An engine that cannot tell returns its whole
@@ -103,19 +103,19 @@ pub trait Engine: Send + Sync {
     }
 }
 
-/// A load in progress. If it is dropped unfinished, none of its records appears. Its files may take space until the
-/// next opening.
+/// A streaming load of records into an engine. If it is dropped unfinished, none of its records becomes visible. Its
+/// files may take space until the database is next opened.
 pub trait Load {
     /// Adds a record. Its key must be greater than all earlier keys.
     fn write(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), EngineError>;
 
-    /// Makes all records appear. They are as durable as a batch.
+    /// Makes all records of the load visible. They are as durable as a batch.
     fn finish(self: Box<Self>) -> Result<(), EngineError>;
 }
 
 /// Opens or creates the database of one directory.
 pub trait OpenEngine: Send + Sync {
-    /// The name of the engine in the configuration and in the state directory.
+    /// Returns the engine's name, as written in the configuration and in the state directory.
     fn name(&self) -> &'static str;
 
     /// Opens the database in `dir`, which must exist. Creates the database if the directory holds none.
@@ -141,7 +141,7 @@ pub trait OpenEngine: Send + Sync {
             progress(done.min(total), total);
         })?;
         let read_all = |engine: Box<dyn Engine>| {
-            // Keys begin with the id of a group, which is far below this.
+            // Every key starts with a group id, whose first byte is far below 0xff, so this range covers all records.
             let read = engine.scan(&[], &[0xff]).try_for_each(|r| r.map(drop));
             read.map(|()| engine)
         };
@@ -156,7 +156,7 @@ pub trait OpenEngine: Send + Sync {
     }
 }
 
-/// Is told how much of some work is done, and how much there is in all.
+/// A progress callback. Its arguments are the amount of work done and the total amount.
 pub type Progress<'a> = &'a mut dyn FnMut(u64, u64);
 
 fn copy_dir(from: &Path, to: &Path, copied: &mut dyn FnMut(u64)) -> Result<(), EngineError> {
@@ -177,30 +177,30 @@ fn copy_dir(from: &Path, to: &Path, copied: &mut dyn FnMut(u64)) -> Result<(), E
 /// A failure of an engine. Each is fatal for the store, and a retry does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// The operating system refused.
+    /// A call to the operating system failed.
     #[error("{path}: {source}", path = path.display())]
     Io {
-        /// File or directory concerned.
+        /// The file or directory of the failed call.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The contents of the database are damaged.
     #[error("{path}: damaged: {reason}", path = path.display())]
     Corrupt {
-        /// File or directory concerned.
+        /// The damaged file or directory.
         path: PathBuf,
-        /// What was found.
+        /// A description of the damage.
         reason: String,
     },
     /// A newer version of the program wrote the database. That is not damage, so nothing is moved aside.
     #[error("{path}: the {what} has format {found}, this version reads format {supported}; use a newer version", path = path.display())]
     NewerFormat {
-        /// File or directory concerned.
+        /// The file or directory that has the newer format.
         path: PathBuf,
-        /// The part of the database that has the format.
+        /// The part of the database that has the newer format, such as "list of tables".
         what: &'static str,
-        /// The stored format.
+        /// The format version found on disk.
         found: u32,
         /// The newest format that this program reads.
         supported: u32,
@@ -219,7 +219,7 @@ pub enum EngineError {
 }
 
 impl EngineError {
-    /// An [`EngineError::Io`] about `path`.
+    /// Creates an [`EngineError::Io`] for `path`.
     pub fn io(path: impl Into<PathBuf>, source: io::Error) -> Self {
         EngineError::Io {
             path: path.into(),
@@ -227,7 +227,7 @@ impl EngineError {
         }
     }
 
-    /// True if the database itself is unusable, false if only this attempt failed.
+    /// Returns true if the database itself is unusable, and false if only this attempt failed.
     pub(crate) fn is_damage(&self) -> bool {
         matches!(
             self,
@@ -236,7 +236,7 @@ impl EngineError {
     }
 }
 
-/// Bytes that the files below `dir` take on disk; a file that vanishes meanwhile counts nothing.
+/// Returns the disk space of the files under `dir`. A file that is deleted during the walk counts as zero.
 pub(super) fn allocated_bytes(dir: &Path) -> io::Result<u64> {
     use std::os::unix::fs::MetadataExt;
 

@@ -1,4 +1,4 @@
-//! An engine that fails when told to, and that loses what was not synced, for tests of crashes.
+//! An engine for crash tests. It injects planned faults, and loses unsynced batches in a simulated crash.
 //!
 //! ```text
 //!   store ──▶ FaultEngine ──▶ live contents            what the running process sees
@@ -8,9 +8,8 @@
 //!               crash: a chosen prefix survives, the rest is lost, as on a real disk
 //! ```
 //!
-//! A crash makes every open handle useless, as the death of the process would: whatever threads of
-//! the old store still do, they can no longer reach the medium. [`FaultDisk::restart`] lets the
-//! directories be opened again.
+//! A crash invalidates every open handle, as the death of the process would. Threads of the old store can then no
+//! longer write to the simulated disk. After [`FaultDisk::restart`], the directories can be opened again.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -22,19 +21,17 @@ use parking_lot::Mutex;
 use super::engine::{Batch, Engine, EngineError, OpenEngine, Scan};
 use super::memory_engine::{MemoryEngine, is_new, merge};
 
-/// A point of the medium's life at which something goes wrong. Operations are counted from 0,
-/// batches and syncs of all directories together.
+/// A planned fault. An operation is a batch or a sync. Operations are counted from 0, across all directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The n-th operation from now fails without effect; the medium goes on.
+    /// The n-th operation from now fails without effect. Later operations succeed.
     FailAt(u64),
-    /// The power goes at the n-th operation from now. If that operation is a batch, it is lost; if
-    /// it is a sync, it has not taken place. Of the unsynced batches of each directory the first
-    /// `keep` survive.
+    /// The power fails at a given operation, which has no effect. In each directory, the first `keep` unsynced batches
+    /// survive.
     CrashAt {
-        /// Operations until the crash.
+        /// The number of operations before the crash.
         operations: u64,
-        /// Unsynced batches that reach the medium all the same.
+        /// The number of unsynced batches that survive the crash.
         keep: usize,
     },
 }
@@ -51,19 +48,19 @@ struct Medium {
     fault: Option<Fault>,
     refuse_open: Option<EngineErrorKind>,
     operations: u64,
-    /// Handles opened under an earlier life are dead.
-    life: u64,
+    /// The number of crashes so far. A handle that was opened before the last crash is invalid.
+    crashes: u64,
     crashed: bool,
 }
 
-/// How a directory refuses to be opened.
+/// The error that an injected failure of `open` returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EngineErrorKind {
-    /// As damaged.
+    /// The database is damaged.
     Corrupt,
-    /// By a panic within the engine.
+    /// The engine panicked.
     Panicked,
-    /// By a passing failure of the surroundings.
+    /// A temporary I/O error.
     Io,
 }
 
@@ -75,14 +72,14 @@ impl Medium {
             }
         }
         self.crashed = true;
-        self.life += 1;
+        self.crashes += 1;
         self.fault = None;
     }
 
-    /// Counts one operation of a handle of `life` and lets the planned fault happen.
-    fn operation(&mut self, life: u64) -> Result<(), EngineError> {
-        if self.life != life {
-            return Err(EngineError::Injected("the medium is gone"));
+    /// Counts one operation and triggers the planned fault if it is due. Fails if the handle predates a crash.
+    fn operation(&mut self, crashes: u64) -> Result<(), EngineError> {
+        if self.crashes != crashes {
+            return Err(EngineError::Injected("the disk has crashed"));
         }
         self.operations += 1;
         match &mut self.fault {
@@ -105,41 +102,41 @@ impl Medium {
     }
 }
 
-/// The medium: shared by all engines opened through it, and surviving them.
+/// A simulated disk. All engines opened through it share it, and its contents outlive them.
 #[derive(Clone, Default)]
 pub struct FaultDisk {
     medium: Arc<Mutex<Medium>>,
 }
 
 impl FaultDisk {
-    /// Plans one fault, in place of the one planned before.
+    /// Plans one fault, which replaces any earlier plan.
     pub fn plan(&self, fault: Fault) {
         self.medium.lock().fault = Some(fault);
     }
 
-    /// The power goes now; of each directory's unsynced batches the first `keep` survive.
+    /// Simulates a power cut now. In each directory, the first `keep` unsynced batches survive.
     pub fn crash(&self, keep: usize) {
         self.medium.lock().crash(keep);
     }
 
-    /// The power is back: directories can be opened again.
+    /// Ends the simulated power cut, so that directories can be opened again.
     pub fn restart(&self) {
         let mut medium = self.medium.lock();
         medium.crashed = false;
         medium.fault = None;
     }
 
-    /// The next opening fails in this way.
+    /// Makes the next `open` fail with this kind of error.
     pub fn refuse_next_open(&self, kind: EngineErrorKind) {
         self.medium.lock().refuse_open = Some(kind);
     }
 
-    /// True between a crash and [`FaultDisk::restart`].
+    /// Returns true between a crash and [`FaultDisk::restart`].
     pub fn is_crashed(&self) -> bool {
         self.medium.lock().crashed
     }
 
-    /// Batches and syncs done so far.
+    /// Returns the number of batches and syncs so far.
     pub fn operations(&self) -> u64 {
         self.medium.lock().operations
     }
@@ -153,7 +150,7 @@ impl OpenEngine for FaultDisk {
     fn open(&self, dir: &Path) -> Result<Box<dyn Engine>, EngineError> {
         let mut medium = self.medium.lock();
         if medium.crashed {
-            return Err(EngineError::Injected("the medium is gone"));
+            return Err(EngineError::Injected("the disk has crashed"));
         }
         let path = dir.to_path_buf();
         match medium.refuse_open.take() {
@@ -181,7 +178,7 @@ impl OpenEngine for FaultDisk {
         Ok(Box::new(FaultEngine {
             path,
             live,
-            life: medium.life,
+            crashes: medium.crashes,
             disk: self.clone(),
         }))
     }
@@ -191,7 +188,7 @@ impl OpenEngine for FaultDisk {
 pub struct FaultEngine {
     path: PathBuf,
     live: MemoryEngine,
-    life: u64,
+    crashes: u64,
     disk: FaultDisk,
 }
 
@@ -206,7 +203,7 @@ impl Engine for FaultEngine {
 
     fn apply_batch(&self, batch: Batch) -> Result<(), EngineError> {
         let mut medium = self.disk.medium.lock();
-        medium.operation(self.life)?;
+        medium.operation(self.crashes)?;
         medium
             .databases
             .entry(self.path.clone())
@@ -219,7 +216,7 @@ impl Engine for FaultEngine {
 
     fn sync(&self) -> Result<(), EngineError> {
         let mut medium = self.disk.medium.lock();
-        medium.operation(self.life)?;
+        medium.operation(self.crashes)?;
         let database = medium.databases.entry(self.path.clone()).or_default();
         for batch in std::mem::take(&mut database.unsynced) {
             merge(&mut database.durable, &batch);

@@ -10,7 +10,7 @@ use super::{
     memory_engine::MemoryEngine,
 };
 
-/// The engine and its controls. Clones share both.
+/// An in-memory engine with switches for temporary faults. Clones share the data and the switches.
 #[derive(Clone, Default)]
 pub struct Flaky {
     engine: Arc<MemoryEngine>,
@@ -22,7 +22,7 @@ pub struct Flaky {
 struct Faults {
     frozen: bool,
     disk_bytes: u64,
-    /// Records read since reads began to fail.
+    /// The number of record reads since `fail_reads` was called. `None` while reads do not fail.
     reads: Option<u64>,
 }
 
@@ -33,7 +33,7 @@ impl Flaky {
         self.thawed.notify_all();
     }
 
-    /// Increases the reported size.
+    /// Increases the result of `disk_bytes` by one.
     pub fn grow(&self) {
         self.faults.lock().disk_bytes += 1;
     }

@@ -34,15 +34,15 @@ pub const LOAD_RUNS_MAX: u32 = 8;
 /// batch goes to the engine.
 pub const LOAD_BYTES_MAX: u64 = 4 * MIB;
 /// Time between two progress messages while a state is copied into another database.
-pub const IMPORT_TOLD_EVERY: Duration = Duration::from_secs(5);
+pub const IMPORT_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 // ---- memory tables and garbage collection -------------------------------------------------------
 
-/// Records that a scan copies from a memory table the first time that it holds the table's lock.
+/// Records that a scan copies from a memory table the first time it takes the table's lock.
 pub const TABLE_SCAN_FIRST_RECORDS: usize = 2;
-/// Records that a long scan copies each time that it holds the lock. At the bound: it releases the lock.
+/// Records that a long scan copies from a memory table under one lock. At the bound: the scan releases the lock.
 pub const TABLE_SCAN_RECORDS_MAX: usize = 128;
-/// Non-empty memory tables that are not yet cut. At the bound: all are cut.
+/// Memory tables that hold writes and are not yet queued for a flush. At the bound: all of them are queued.
 pub const FILLING_TABLES_MAX: usize = 4096;
 /// Time between two checks that the state disk makes progress, while applying waits for it.
 pub const STATE_PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -51,89 +51,89 @@ pub const SWEPT_RECORDS_MAX: usize = 32_768;
 
 // ---- the cache of latest values -----------------------------------------------------------------
 
-/// The cache of latest values gets one part in so many of `storage.cache_bytes`. The engine gets the rest.
+/// The value cache gets `storage.cache_bytes` divided by this number. The engine's cache gets the rest.
 pub const VALUE_CACHE_FRACTION: u64 = 4;
-/// Bytes of a key and its value in the cache of latest values. A larger one is read from the store.
+/// Largest size of a key plus its value in the value cache. A larger entry is read from the store.
 pub const CACHED_VALUE_BYTES_MAX: usize = 32 * KIB as usize;
 
 // ---- LSM tables ---------------------------------------------------------------------------------
 
 /// Size of a table that a merge writes, and the smallest amount that is merged. At the bound: a new table starts.
 pub const LSM_TABLE_BYTES: u64 = 32 * MIB;
-/// Full tables that fit on a disk. On a smaller disk, tables are smaller.
+/// Number of full LSM tables that must fit on the disk. On a small disk, the table size is reduced to achieve this.
 pub const LSM_TABLES_PER_DISK_MIN: u64 = 64;
 /// Records that a block of an LSM table should hold. Large records compress well only in a large block.
 pub const LSM_BLOCK_RECORDS: u64 = 8;
 /// Smallest block of an LSM table, before compression. A point read decompresses one block.
 pub const LSM_BLOCK_BYTES_MIN: u64 = 4 * KIB;
-/// Bytes at which a block ends, however large its records are.
+/// Largest target size of a block of an LSM table, before compression.
 pub const LSM_BLOCK_BYTES_MAX: u64 = 64 * KIB;
-/// Files of tables that an LSM tree keeps open. At the bound: the least used is closed.
+/// Table files that an LSM tree keeps open. At the bound: the least used file is closed.
 pub const LSM_OPEN_TABLES_MAX: usize = 48;
 /// Smallest value that a read shares with its block in lsm-tree's cache. A smaller value is copied, so that it does
 /// not keep the whole block in memory.
 pub const LSM_SHARED_VALUE_BYTES_MIN: usize = 4 * KIB as usize;
 /// Records that are counted to estimate a range's share of a table. At the bound: the rest is divided equally.
 pub const SIZE_COUNTED_RECORDS_MAX: usize = 500;
-/// About so many keys are sampled to estimate what fills a range.
+/// Approximate number of keys that are sampled to estimate which keys use the space of a range.
 pub const SIZE_SAMPLES: u64 = 8192;
-/// Bytes of a sampled key beyond the length of the range's start. At the bound: the key is cut.
+/// Bytes of a sampled key beyond the length of the range's start key. At the bound: the key is truncated.
 pub const SAMPLE_KEY_BYTES_MAX: usize = 512;
 
 // ---- LSM merges ---------------------------------------------------------------------------------
 
 /// Unmerged runs in an LSM tree. Every read checks each of them. At the bound: a batch is delayed.
 pub const LSM_RUNS_MAX: usize = 12;
-/// What each run from that bound on adds to the delay.
+/// Delay of a batch for each unmerged run from [`LSM_RUNS_MAX`] on.
 pub const LSM_BATCH_DELAY_STEP: Duration = Duration::from_millis(250);
 /// Longest delay of a batch. Writes wait for it, so it is well below their timeout.
 pub const LSM_BATCH_DELAY_MAX: Duration = Duration::from_secs(3);
-/// Unmerged runs in spite of delays. At the bound: a batch waits until a merge ends.
+/// Unmerged runs that may accumulate although batches are delayed. At the bound: a batch waits until a merge ends.
 pub const LSM_DELAYED_RUNS_MAX: usize = 36;
 /// Unmerged runs while no merge fits on the disk. At the bound: a batch fails as on a full disk.
 pub const LSM_RUNS_CEILING: usize = 128;
-/// Unmerged runs at which they are merged into the next level. A lower value costs more merging, and a higher value
-/// slows reads.
+/// Number of unmerged runs that triggers a merge into the next level. A lower value costs more merging, and a higher
+/// value slows reads.
 pub const LSM_TABLES_MERGED_AT: u8 = 8;
 /// Size of a level of an LSM tree, as a multiple of the level above it.
 pub const LSM_LEVEL_RATIO: u64 = 10;
 /// Bytes of unmerged tables that one merge takes. At the bound: the rest waits for the next merge.
 pub const LSM_MERGE_INPUT_BYTES_MAX: u64 = 384 * MIB;
-/// Full tables that one step of a merge replaces. Beyond: the step is committed, which frees them.
+/// Full tables that one step of a merge replaces. Above the bound: the step is committed, which frees those tables.
 pub const LSM_MERGE_STEP_TABLES: u64 = 4;
-/// Tables of the next level that a merged table overlaps. At the bound: a new table starts.
+/// Tables of the next level that one output table of a merge may overlap. At the bound: a new table starts.
 pub const LSM_OVERLAPPED_TABLES_MAX: usize = 16;
-/// Space that a merge leaves free on the disk, in full tables. At the bound: the merge is given up.
-pub const LSM_MERGE_LEAVES_TABLES: u64 = 2;
+/// Space that a merge leaves free on the disk, in full tables. At the bound: the merge is abandoned.
+pub const LSM_MERGE_RESERVE_TABLES: u64 = 2;
 /// Time between two checks whether a postponed merge can run.
 pub const LSM_MERGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after which an abandoned merge is retried, even if no more space is free.
-pub const LSM_MERGED_AGAIN_AFTER: Duration = Duration::from_secs(10);
+pub const LSM_MERGE_RETRY_AFTER: Duration = Duration::from_secs(10);
 
 // ---- pacing of LSM merges -----------------------------------------------------------------------
 
-/// Records that a merge takes between two rests: some milliseconds of work.
-pub const LSM_MERGED_BETWEEN_RESTS: usize = 4096;
-/// Longest rest of a merge, as a multiple of the time that it has worked. It applies while batches arrive and no
-/// other runs wait. Rests shorten as runs accumulate, and stop before a batch would wait.
-pub const LSM_MERGING_REST_FACTOR_MAX: f64 = 4.0;
-/// A merge rests only within this time after the last batch. Later there are no writes that it could delay.
-pub const LSM_MERGING_RESTS_WITHIN: Duration = Duration::from_secs(10);
+/// Records that a merge processes between two pauses. They take a few milliseconds.
+pub const LSM_MERGE_RECORDS_BETWEEN_PAUSES: usize = 4096;
+/// Longest pause of a merge, as a multiple of the time that it has worked. It applies while batches arrive and no other
+/// runs wait. Pauses get shorter as runs accumulate, and stop before a batch would be delayed.
+pub const LSM_MERGE_PAUSE_FACTOR_MAX: f64 = 4.0;
+/// A merge pauses only within this time after the last batch. Later there are no writes that it could delay.
+pub const LSM_MERGE_PAUSE_WINDOW: Duration = Duration::from_secs(10);
 /// Niceness of the merge thread, as in nice(2). Requests have priority. [`LSM_DELAYED_RUNS_MAX`] bounds how far
 /// merging falls behind.
 pub const LSM_MERGING_NICENESS: i32 = 5;
 
 // ---- cleanup of tombstones ----------------------------------------------------------------------
 
-/// Records that a merge reads for each tombstone. Below: the merge runs at once.
+/// A merge that reads fewer than this many records per tombstone runs at once.
 pub const LSM_RECORDS_PER_TOMBSTONE_MAX: u64 = 5;
-/// Tombstones that are worth a cleanup merge although they are a small share of its records.
+/// Number of tombstones that justifies a cleanup merge, even if they are a small share of the records that it reads.
 pub const LSM_CLEANUP_TOMBSTONES_MIN: u64 = 4096;
 /// Bytes that cleanup merges write in a burst. At the bound: they wait.
 pub const LSM_CLEANUP_BURST_BYTES: u64 = GIB;
 /// Bytes that cleanup merges write each second on average.
 pub const LSM_CLEANUP_BYTES_PER_SECOND: u64 = MIB;
-/// Free space, and at most half of the disk, below which any tombstone is worth a cleanup merge.
+/// Below this much free space, a single tombstone justifies a cleanup merge. The threshold is at most half of the disk.
 pub const LSM_LOW_SPACE_BYTES: u64 = GIB;
 
 // ---- sled ---------------------------------------------------------------------------------------

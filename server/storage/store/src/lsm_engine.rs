@@ -18,8 +18,7 @@
 //! The table API is public but undocumented, so the version is pinned. Every call is guarded against panics.
 //! A table cannot hold keys over 64 KiB: see `long_keys`.
 //!
-//! Every block carries a checksum that is verified when it is read, so damage is an error of the read
-//! that meets it.
+//! Every block has a checksum. A read of a damaged block returns an error.
 
 mod blocks;
 mod compaction;
@@ -71,14 +70,14 @@ use crate::limits;
 pub struct Lsm {
     cache: Arc<Cache>,
     descriptors: Arc<DescriptorTable>,
-    /// Counts the trees that have used the caches.
+    /// The number of trees opened so far. It gives each tree its own id in the shared caches.
     trees: Arc<AtomicU64>,
     /// The size of a full table on a large disk.
     table_bytes: u64,
 }
 
 impl Lsm {
-    /// Trees that together keep `cache_bytes` of blocks in memory and `files_max` files open.
+    /// Creates an opener whose trees share a block cache of `cache_bytes` and keep at most `files_max` files open.
     pub fn new(cache_bytes: u64, files_max: usize) -> Self {
         Lsm {
             cache: Arc::new(Cache::with_capacity_bytes(cache_bytes)),
@@ -120,13 +119,13 @@ impl OpenEngine for Lsm {
 /// One open tree.
 ///
 /// - Merging starts with the first batch or sync, so a caller can check the contents first.
-/// - Dropped, it has stopped its compaction: nobody writes to the directory any more.
+/// - Dropping it stops the merge thread, so nothing writes to the directory afterwards.
 pub(crate) struct LsmEngine {
-    // Dropped first: it works on the tree.
+    // Dropped first, because the merge thread uses the tree.
     compactor: Compactor,
     dir: PathBuf,
     tree: Arc<Tree>,
-    /// One batch at a time.
+    /// Held while a batch is written, so that batches do not overlap.
     writer: Mutex<()>,
 }
 
@@ -171,7 +170,8 @@ impl LsmEngine {
         Ok(found.map(to_bytes))
     }
 
-    /// The tree's own records of `[start, end)`. Runs are skipped if no table in the range `may_hold` a record.
+    /// Scans the raw records of `[start, end)`, without decoding long keys. A run is skipped if `may_hold` is false for
+    /// all its tables in the range.
     fn scan_short(
         &self,
         levels: &Levels,
@@ -210,7 +210,7 @@ impl Engine for LsmEngine {
     }
 
     fn scan_stem<'a>(&'a self, stem: &[u8], start: &[u8], end: &[u8]) -> Scan<'a> {
-        // A long key is stored under another key.
+        // A long key is stored under a different key, so the stem filters do not cover it.
         if stem.len() + holdfast_mvcc::REVISION_BYTES >= long_keys::HEAD_BYTES {
             return self.scan(start, end);
         }
@@ -227,7 +227,7 @@ impl Engine for LsmEngine {
         self.ingest(changes)
     }
 
-    /// Batches go in beside it, whatever its length.
+    /// The load does not take the writer lock, so batches can be applied while it runs.
     fn begin_load(&self) -> Result<Option<Box<dyn Load + '_>>, EngineError> {
         Ok(Some(Box::new(TreeLoad::begin(self)?)))
     }
@@ -243,7 +243,7 @@ impl Engine for LsmEngine {
         self.tree.lost_file()
     }
 
-    /// Nothing is left to do: a batch is durable when it is applied. Tells what compaction met.
+    /// Writes nothing, because a batch is already durable when it is applied. Returns the merge thread's error, if any.
     fn sync(&self) -> Result<(), EngineError> {
         self.compactor.wake();
         self.compactor.check()
@@ -272,7 +272,7 @@ impl Engine for LsmEngine {
     }
 }
 
-/// The tree's errors in ours: what tells of the contents, and what only of the surroundings.
+/// Converts an error of lsm-tree into an [`EngineError`], separating damaged data from failures of the environment.
 fn failed(dir: &Path) -> impl Fn(lsm_tree::Error) -> EngineError + '_ {
     move |error| match error {
         lsm_tree::Error::Io(source) if reports_damage(&source) => EngineError::Corrupt {

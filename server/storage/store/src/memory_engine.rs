@@ -16,13 +16,13 @@ use parking_lot::{Mutex, RwLock};
 
 use super::engine::{Batch, Engine, EngineError, OpenEngine, Scan};
 
-/// Sorted contents of one database.
+/// The sorted contents of one in-memory database.
 type Records = BTreeMap<Bytes, Bytes>;
 
 /// How many records a scan copies under the lock at a time.
 const SCAN_RECORDS_MAX: usize = 256;
 
-/// A medium that lives as long as its last clone.
+/// A simulated disk in memory. Its contents exist until its last clone is dropped.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
     databases: Arc<Mutex<HashMap<PathBuf, MemoryEngine>>>,
@@ -44,7 +44,7 @@ impl OpenEngine for MemoryDisk {
     }
 }
 
-/// Marks `dir` as holding a database; true if it held none.
+/// Creates the marker file of a database in `dir`. Returns true if the marker did not exist.
 pub(super) fn is_new(dir: &Path) -> Result<bool, EngineError> {
     let path = dir.join("in-memory");
     match File::create_new(&path) {
@@ -68,7 +68,7 @@ impl MemoryEngine {
     }
 }
 
-/// Puts a batch into sorted contents.
+/// Applies the puts and deletes of a batch to `records`.
 pub(super) fn merge(records: &mut Records, batch: &Batch) {
     for (key, value) in batch {
         match value {
@@ -117,7 +117,7 @@ impl Engine for MemoryEngine {
     }
 }
 
-/// Copies a few records at a time, so that the lock is not held between items.
+/// A scan that copies a few records at a time, so that it does not hold the lock between items.
 struct MemoryScan<'a> {
     engine: &'a MemoryEngine,
     next: Bytes,
@@ -143,7 +143,7 @@ impl Iterator for MemoryScan<'_> {
             .collect();
         drop(records);
         match batch.last() {
-            // The least key above `last`.
+            // Continue at the smallest key after `last`.
             Some((last, _)) => self.next = [last.as_ref(), &[0]].concat().into(),
             None => self.next = self.end.clone(),
         }

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use super::engine::EngineError;
 
-/// Runs `call`; a panic within it becomes an error. What the engine's structures are like after a panic
-/// is unknown, which is sound because no error of an engine is followed by another try.
+/// Runs `call` and converts a panic into an error. After a panic, the engine's state is unknown. This is safe because
+/// an engine's error is fatal and the call is not retried.
 pub(super) fn guarded<T>(
     dir: &Path,
     call: impl FnOnce() -> Result<T, EngineError>,

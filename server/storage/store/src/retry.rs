@@ -1,4 +1,4 @@
-//! Repeats reads of an engine that fail because file descriptors or memory are short for a moment.
+//! Retries reads of an engine that fail because of a temporary shortage of file descriptors or memory.
 
 use bytes::Bytes;
 use holdfast_host::read_retry::ReadError;
@@ -12,7 +12,7 @@ impl ReadError for EngineError {
     }
 }
 
-/// A scan that continues behind its last record after a temporary error.
+/// Returns a scan that resumes after its last record when a temporary error occurs.
 pub(super) fn scan<'a>(
     open: impl Fn(&[u8], &[u8]) -> Scan<'a> + Send,
     start: Vec<u8>,

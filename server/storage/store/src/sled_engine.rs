@@ -1,4 +1,4 @@
-//! An engine on top of sled.
+//! An [`Engine`] that stores its records in sled.
 //!
 //! sled 0.34 is good at ordered records larger than memory, at large sorted batches, and at opening quickly. This
 //! module works around its weaknesses:
@@ -47,20 +47,20 @@ use super::{
 };
 use crate::limits;
 
-/// Pages are written inline up to a quarter of a segment, larger ones as a file each. A page holds up
-/// to 16 records, so at 2 MiB values of about 30 KiB still stay inline. sled cannot change the size of
-/// an existing database.
+/// sled stores a page inline up to a quarter of a segment, and a larger page in a separate file. A page holds up to 16
+/// records, so with 2 MiB segments, values of about 30 KiB stay inline. The segment size of an existing database cannot
+/// be changed.
 const SEGMENT_BYTES: usize = 2 * 1024 * 1024;
 
-/// Tree of the engine's own records, apart from the data.
+/// The name of the sled tree that holds the batch counters, separate from the data.
 const BATCHES: &str = "holdfast.batches";
 const BEGUN: &[u8] = b"begun";
 const DONE: &[u8] = b"done";
 
-/// How to open sled databases.
+/// Opens sled databases with these options.
 #[derive(Clone, Debug)]
 pub struct Sled {
-    /// Page cache of one database, in bytes. sled goes over it for the time of a batch.
+    /// Size of one database's page cache. sled exceeds it while a batch is applied.
     pub cache_bytes: u64,
 }
 
@@ -84,29 +84,29 @@ impl OpenEngine for Sled {
 
 /// One open sled database.
 ///
-/// - At most one batch is in the database without being durable, and the redo file holds it.
-/// - `done` in the database is the number of the last batch whose records are all in.
+/// - At most one applied batch is not durable in sled. The redo file holds that batch.
+/// - `done` in the database is the number of the last batch whose records were all inserted.
 pub(crate) struct SledEngine {
     dir: PathBuf,
     db: sled::Db,
     batches: sled::Tree,
-    /// sled's data file, opened again: sled lends its own handle to nobody.
+    /// A second handle of sled's data file, for syncing. sled does not expose its own handle.
     file: File,
-    /// Only `apply_batch`, `load` and `sync` take it; readers never do.
+    /// Locked by `apply_batch`, `load` and `sync`. Readers never lock it.
     writer: Mutex<Writer>,
 }
 
 struct Writer {
     redo: RedoFile,
     done: u64,
-    /// A batch is in that is not yet durable.
+    /// True if the database may hold records that are not durable yet.
     unsynced: bool,
-    /// Files of large pages known to be durable.
+    /// The names of sled's blob files (large pages) that have been synced.
     synced_blobs: HashSet<OsString>,
 }
 
 impl SledEngine {
-    /// Opens or creates the database in `dir` and completes the batch that a crash cut short.
+    /// Opens or creates the database in `dir`, and completes a batch that a crash interrupted.
     pub fn open(dir: &Path, options: &Sled) -> Result<Self, EngineError> {
         let db = open_database(dir, options)?;
         let engine = guarded(dir, || {
@@ -139,7 +139,7 @@ impl SledEngine {
         Ok(engine)
     }
 
-    /// Puts in the batch that a crash cut short, if there is one.
+    /// Replays the batch that a crash interrupted, if there is one, from the redo file.
     fn complete(&self, begun: u64) -> Result<(), EngineError> {
         let mut writer = self.writer.lock();
         let due = writer.done + 1;
@@ -149,13 +149,13 @@ impl SledEngine {
         };
         if begun != writer.done && begun != due {
             return Err(damaged(format!(
-                "batch {begun} was begun, {} was done",
+                "batch {begun} was started, but the last completed batch is {}",
                 writer.done
             )));
         }
         let written = writer.redo.number()?;
         if written > due {
-            // Batch `written` was not written down before the one before it was durable.
+            // A batch enters the redo file only after the previous batch is durable. So sled has lost durable data.
             let done = writer.done;
             return Err(damaged(format!(
                 "ends at batch {done}, but {} was durable",
@@ -164,11 +164,11 @@ impl SledEngine {
         }
         let batch = match writer.redo.read(due) {
             Ok(batch) => batch,
-            // None was written, or the crash came while it was.
+            // The next batch was never written to the redo file, or the crash interrupted that write.
             Err(error) if begun != due && error.is_damage() => return Ok(()),
             Err(error) => return Err(error),
         };
-        tracing::info!(path = %self.dir.display(), records = batch.len(), "completing a batch that was cut short");
+        tracing::info!(path = %self.dir.display(), records = batch.len(), "completing an interrupted batch");
         self.batches
             .insert(BEGUN, &due.to_be_bytes())
             .map_err(failed(&self.dir))?;
@@ -201,7 +201,7 @@ impl SledEngine {
         Ok(())
     }
 
-    /// sled writes pages too large for a segment as files of their own and never syncs them.
+    /// Syncs new blob files. sled stores large pages in these files, and never syncs them itself.
     fn sync_blobs(&self, writer: &mut Writer) -> Result<(), EngineError> {
         let dir = self.dir.join("blobs");
         let mut present = HashSet::new();
@@ -210,7 +210,7 @@ impl SledEngine {
             let name = entry.map_err(|e| EngineError::io(&dir, e))?.file_name();
             if !writer.synced_blobs.contains(&name) {
                 match fsync(&dir.join(&name)) {
-                    // Superseded and removed since the listing.
+                    // sled has deleted this obsolete file since the directory was listed.
                     Err(EngineError::Io { source, .. })
                         if source.kind() == io::ErrorKind::NotFound =>
                     {
@@ -266,7 +266,7 @@ impl Engine for SledEngine {
         let mut writer = self.writer.lock();
         guarded(&self.dir, || {
             if writer.unsynced {
-                // The redo file still holds the batch before, and there is only one.
+                // The redo file holds only one batch, so the previous batch must be durable before it is overwritten.
                 self.sync_locked(&mut writer)?;
             }
             let number = writer.done + 1;
@@ -339,16 +339,16 @@ fn read_counter(dir: &Path, tree: &sled::Tree, key: &[u8]) -> Result<u64, Engine
         .try_into()
         .map_err(|_| EngineError::Corrupt {
             path: dir.to_path_buf(),
-            reason: format!("a batch counter of {} bytes", value.len()),
+            reason: format!("a batch counter has {} bytes instead of 8", value.len()),
         })?;
     Ok(u64::from_be_bytes(value))
 }
 
-/// sled's errors in ours: what tells of the contents, and what only of the surroundings.
+/// Converts an error of sled into an [`EngineError`], separating damaged data from failures of the environment.
 fn failed(dir: &Path) -> impl Fn(sled::Error) -> EngineError + '_ {
     move |error| match error {
         sled::Error::Io(source) => match source.kind() {
-            // A file of the database that is missing or ends too early.
+            // A missing, truncated or invalid database file is damage.
             io::ErrorKind::NotFound
             | io::ErrorKind::UnexpectedEof
             | io::ErrorKind::InvalidData

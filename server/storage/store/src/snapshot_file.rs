@@ -29,50 +29,50 @@ const MAGIC: &[u8; 8] = b"HFSNAP01";
 const FILE_HEADER_LEN: usize = 16;
 const CHUNK_HEADER_LEN: usize = 16;
 
-/// A failure of the spool.
+/// An error of the file that buffers an incoming snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotFileError {
-    /// The operating system refused. A failed sync is final: start over.
+    /// A call to the operating system failed. After a failed sync, the snapshot must be received again from the start.
     #[error("{path}: {source}", path = path.display())]
     Io {
-        /// The spool.
+        /// The path of the snapshot file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The file differs from what was written. Remove it and fetch the snapshot again.
     #[error("{path}: damaged at offset {offset}: {reason}", path = path.display())]
     Corrupt {
-        /// The spool.
+        /// The path of the snapshot file.
         path: PathBuf,
-        /// Where the damaged chunk begins.
+        /// The byte offset at which the damaged chunk starts.
         offset: u64,
-        /// What is wrong with it.
+        /// A description of the damage.
         reason: String,
     },
     /// A chunk arrived out of order. Nothing was written. Send the expected chunk.
-    #[error("chunk {found} where chunk {expected} is due")]
-    OutOfTurn {
-        /// Number due.
+    #[error("expected chunk {expected}, but got chunk {found}")]
+    OutOfOrder {
+        /// The number of the next chunk that the file needs.
         expected: u64,
-        /// Number given.
+        /// The number of the chunk that arrived.
         found: u64,
     },
-    /// A chunk or id over its bound. Nothing was written.
+    /// A chunk or a snapshot id exceeds its size limit. Nothing was written.
     #[error("{what} of {bytes} bytes, at most {max} are allowed")]
     TooLarge {
-        /// `chunk` or `id`.
+        /// The name of the oversized item: `chunk` or `id`.
         what: &'static str,
-        /// Its size.
+        /// The size of the oversized item.
         bytes: usize,
-        /// The bound.
+        /// The size limit in bytes.
         max: usize,
     },
 }
 
-/// The spool of one incoming snapshot.
+/// The file that buffers the chunks of one incoming snapshot.
 ///
-/// - Chunks `0..next_seq` are in the file, whole and in order, and end at `len`.
+/// - The file holds the complete chunks `0..next_seq` in order. They end at the offset `len`.
 #[derive(Debug)]
 pub struct SnapshotFile {
     file: File,
@@ -83,7 +83,7 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Opens the spool at `path` for the snapshot `id`. It resumes a file with that id, and otherwise starts an empty
+    /// Opens the file at `path` for the snapshot `id`. It resumes a file with that id, and otherwise starts an empty
     /// one. [`SnapshotFile::next_seq`] returns the next expected chunk.
     pub fn open_or_resume(path: &Path, id: &str) -> Result<Self, SnapshotFileError> {
         if id.len() > limits::SNAPSHOT_ID_BYTES_MAX {
@@ -130,7 +130,7 @@ impl SnapshotFile {
         Ok(spool)
     }
 
-    /// Counts the whole chunks and cuts off the rest.
+    /// Counts the intact chunks, and truncates the file after them.
     fn resume(&mut self) -> Result<(), SnapshotFileError> {
         let mut chunks = self.chunks()?;
         let damage = loop {
@@ -150,19 +150,19 @@ impl SnapshotFile {
                 offset = len,
                 cut_bytes = file_len - len,
                 %reason,
-                "incomplete end of a snapshot cut off; it is fetched again"
+                "truncated the incomplete end of a snapshot file; that part will be fetched again"
             );
             self.file.set_len(len).map_err(|e| self.io(e))?;
         }
         Ok(())
     }
 
-    /// Bytes in the file.
+    /// Returns the size of the file, including its header.
     pub fn bytes(&self) -> u64 {
         self.len
     }
 
-    /// The number of the next expected chunk.
+    /// Returns the number of the next expected chunk.
     pub fn next_seq(&self) -> u64 {
         self.next_seq
     }
@@ -170,7 +170,7 @@ impl SnapshotFile {
     /// Appends chunk `seq`, which must be the expected one. It is not durable before [`SnapshotFile::sync`].
     pub fn append(&mut self, seq: u64, bytes: &[u8]) -> Result<(), SnapshotFileError> {
         if seq != self.next_seq {
-            return Err(SnapshotFileError::OutOfTurn {
+            return Err(SnapshotFileError::OutOfOrder {
                 expected: self.next_seq,
                 found: seq,
             });
@@ -187,7 +187,7 @@ impl SnapshotFile {
         chunk.put_u32_le(chunk_crc(seq, len, bytes));
         chunk.put_u64_le(seq);
         chunk.put_slice(bytes);
-        // From the known end, so that a chunk that failed half-way is written over.
+        // Write at the end of the last complete chunk, to overwrite the remains of a failed write.
         self.file
             .seek(SeekFrom::Start(self.len))
             .map_err(|e| self.io(e))?;
@@ -197,12 +197,12 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// Makes what was appended durable.
+    /// Makes all appended chunks durable.
     pub fn sync(&self) -> Result<(), SnapshotFileError> {
         self.file.sync_data().map_err(|e| self.io(e))
     }
 
-    /// The chunks from the first, each checked; ends after the first error.
+    /// Returns an iterator over all chunks that verifies their checksums. It ends after the first error.
     pub fn chunks(&self) -> Result<Chunks, SnapshotFileError> {
         let io = |source| self.io(source);
         let mut file = File::open(&self.path).map_err(io)?;
@@ -231,13 +231,13 @@ impl SnapshotFile {
     }
 }
 
-/// Reads a spool back.
+/// An iterator over the chunks of a [`SnapshotFile`].
 pub struct Chunks {
     file: BufReader<File>,
     path: PathBuf,
-    /// Where the next chunk begins.
+    /// The file offset of the next chunk.
     offset: u64,
-    /// Where the file ended when reading began.
+    /// The length of the file when the iterator was created.
     len: u64,
     seq: u64,
     failed: bool,
@@ -257,7 +257,7 @@ impl Chunks {
         let seq = u64::from_le_bytes(number);
         let len_bytes = len as usize;
         if len_bytes > limits::SNAPSHOT_CHUNK_BYTES_MAX {
-            return Err(self.corrupt(format!("a chunk of {len} bytes")));
+            return Err(self.corrupt(format!("a chunk of {len} bytes exceeds the size limit")));
         }
         if u64::from(len) > left - CHUNK_HEADER_LEN as u64 {
             return Err(self.corrupt(format!("the file ends within a chunk of {len} bytes")));
@@ -268,7 +268,10 @@ impl Chunks {
             return Err(self.corrupt("the checksum does not match".into()));
         }
         if seq != self.seq {
-            return Err(self.corrupt(format!("chunk {seq} where chunk {} is due", self.seq)));
+            return Err(self.corrupt(format!(
+                "expected chunk {}, but found chunk {seq}",
+                self.seq
+            )));
         }
         self.seq += 1;
         self.offset += (CHUNK_HEADER_LEN + len_bytes) as u64;
@@ -309,7 +312,7 @@ impl Iterator for Chunks {
 fn file_header(id: &str) -> Vec<u8> {
     let mut header = Vec::with_capacity(FILE_HEADER_LEN + id.len());
     header.extend_from_slice(MAGIC);
-    // Checked by the caller to be small.
+    // The caller has checked that the id's length fits.
     header.extend_from_slice(&(id.len() as u32).to_le_bytes());
     let crc = crc32c::crc32c_append(crc32c::crc32c(&header), id.as_bytes());
     header.extend_from_slice(&crc.to_le_bytes());
@@ -372,14 +375,14 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_out_of_turn_or_too_large() {
+    fn refuses_chunks_that_are_out_of_order_or_too_large() {
         let dir = tempfile::tempdir().unwrap();
         let mut spool = filled(&dir.path().join("incoming"), 2);
         let len = spool.len;
         for seq in [0, 1, 3] {
             let error = spool.append(seq, b"x").unwrap_err();
             assert!(
-                matches!(error, SnapshotFileError::OutOfTurn { expected: 2, found } if found == seq)
+                matches!(error, SnapshotFileError::OutOfOrder { expected: 2, found } if found == seq)
             );
         }
         let error = spool
@@ -456,7 +459,7 @@ mod tests {
             let whole = results.iter().filter(|result| result.is_ok()).count();
             assert_eq!(whole, results.len() - 1, "byte {at}");
 
-            // Resuming keeps what is before it.
+            // Resuming keeps the chunks before the damage.
             let resumed = SnapshotFile::open_or_resume(&path, "one").unwrap();
             assert_eq!(resumed.next_seq(), whole as u64);
             assert_eq!(resumed.len, *offset);

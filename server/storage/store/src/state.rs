@@ -1,12 +1,12 @@
 //! The state of a node: a memory table for each group, in front of one engine for all groups.
 //!
 //! The Raft log already holds every committed write durably, so applying never waits for a database. Writes go into a
-//! memory table and are readable at once. From time to time the table is cut (frozen), always at a mark: an applied
-//! index. A thread then flushes the table and its mark to the engine in one sorted, atomic batch. After a crash, the
-//! writes that were only in memory are applied again from the log.
+//! memory table and are readable at once. From time to time the table is frozen, and a new table starts. This
+//! happens only at a mark, which is an applied index. A thread then flushes the table and its mark to the engine in one
+//! sorted, atomic batch. After a crash, the writes that were only in memory are applied again from the log.
 //!
 //! ```text
-//!   write ──▶ active table ──cut at a mark──▶ frozen table ──one batch + mark, sync──▶ engine
+//!   write ──▶ active table ────at a mark────▶ frozen table ──one batch + mark, sync──▶ engine
 //!                  ▲                               ▲          of all groups that are ready    ▲
 //!   view ──────────┴───────────────────────────────┴──────────────────────────────────────────┘
 //!                                              then: durable_applied = mark, frozen table dropped
@@ -84,23 +84,24 @@ pub use self::inspect::{StoredState, engine_of, inspect};
 pub use self::loader::{Replacement, Staged};
 pub use self::view::View;
 
-/// Key of the applied mark: index as u64 be, then the caller's record. Nobody else may write it.
+/// The key under which a group's applied position is stored: the index as big-endian `u64`, then the caller's record.
+/// Callers must not write this key.
 const MARK_KEY: &[u8] = &[0x00];
 
-/// The options of a database.
+/// The settings of a node's state [`Database`].
 #[derive(Clone)]
 pub struct StateOptions {
-    /// The total size of all groups' tables at which they are cut. A database holds up to twice this in memory.
+    /// The total size of all groups' memory tables that triggers a flush. A database holds up to twice this in memory.
     pub table_bytes_max: u64,
-    /// The age at which even a small table is cut. It bounds how much of the log a restart applies again.
+    /// The age at which even a small memory table is flushed. It bounds how much of the log a restart applies again.
     pub flush_interval: Duration,
     /// Bytes that [`StateStore::load`] collects before it passes them to the engine.
     pub load_bytes_max: u64,
     /// Bytes of the cache of latest values, for all groups together.
     pub value_cache_bytes: u64,
-    /// Opens the engine.
+    /// The storage engine that holds the state on disk.
     pub engine: Arc<dyn OpenEngine>,
-    /// Where the database reports that applying waits for a stalled disk.
+    /// Receives a report when applying waits for a stalled disk.
     pub stall_monitor: Arc<StallMonitor>,
 }
 
@@ -121,23 +122,23 @@ impl Default for StateOptions {
 /// away when the environment changes.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    /// The engine failed just now.
+    /// The engine failed during this call.
     #[error(transparent)]
     Engine(#[from] EngineError),
     /// The engine failed earlier, and the store has stopped.
     #[error("state store stopped by an earlier failure: {reason}")]
     Poisoned {
-        /// The first failure.
+        /// The message of the first failure.
         reason: Arc<str>,
-        /// What kind of trouble it was.
+        /// The class of the first failure, such as a full disk.
         cause: Cause,
     },
     /// A file of the store itself could not be read or written.
     #[error("{path}: {source}", path = path.display())]
     Io {
-        /// File or directory concerned.
+        /// The file or directory of the failed call.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The database was made by an engine that this program does not have.
@@ -147,35 +148,35 @@ pub enum StateError {
     UnknownEngine {
         /// The file that names the engine.
         path: PathBuf,
-        /// Name of the engine.
+        /// The engine's name, as found in that file.
         engine: String,
     },
     /// This store was closed. The state may have been opened again as another store.
     #[error("the state store is closed")]
     Closed,
-    /// There are writes after the last mark that will never be marked. Their entry was not applied completely.
-    #[error("the last entry was not applied to its end")]
+    /// The last log entry was applied only in part: some writes have no later call of `mark_applied`.
+    #[error("the last entry was not applied completely")]
     Unfinished,
-    /// A replacement was loaded without an applied index.
+    /// A snapshot was loaded without an applied index.
     #[error("the loaded state carries no applied index")]
     Unmarked,
 }
 
 #[cfg(any(test, feature = "testing"))]
-/// An opened store, and what opening it found.
+/// The result of [`StateStore::open`].
 pub struct Opened {
-    /// The store.
+    /// The store of the database's only group.
     pub store: StateStore,
     /// Set if the database was unusable and was moved aside. The store is then empty.
     pub moved_aside: Option<MovedAside>,
 }
 
-/// An applied position.
+/// An applied position: a log index, and the record that the caller stored with it.
 #[derive(Clone)]
 struct Mark {
     index: u64,
     record: Bytes,
-    /// Counts marks, so that two marks of one index are told apart.
+    /// A counter that distinguishes two marks with the same index.
     sequence: u64,
 }
 
@@ -205,7 +206,7 @@ impl Mark {
 #[derive(Clone)]
 pub struct StateStore {
     group: Arc<group::Shared>,
-    /// Keeps the flusher at work.
+    /// Keeps the database and its flusher thread alive.
     database: Arc<database::Inner>,
 }
 
@@ -235,7 +236,7 @@ impl StateStore {
         &self.group
     }
 
-    /// A view of the current state.
+    /// Returns a view for reading the current state.
     pub fn view(&self) -> View {
         View(self.group.layers.read().clone())
     }
@@ -245,42 +246,44 @@ impl StateStore {
         self.group.write(writes)
     }
 
-    /// Marks everything written so far as the state at `index`. No I/O. A table that is due is cut here.
+    /// Records that everything written so far is the state at log index `index`. Does no I/O. If the memory table is
+    /// full or old, this queues it for a flush.
     ///
     /// `record` is the caller's description of that position. [`StateStore::applied_record`] returns it.
     pub fn mark_applied(&self, index: u64, record: Bytes) -> Result<(), StateError> {
         self.group.mark_applied(index, record)
     }
 
-    /// The last mark's record; `None` if nothing was ever applied.
+    /// Returns the record of the last [`Self::mark_applied`], or `None` if nothing was ever applied.
     pub fn applied_record(&self) -> Option<Bytes> {
         let writer = self.group.writer.lock();
         writer.mark.as_ref().map(|mark| mark.record.clone())
     }
 
-    /// The last mark's index; 0 if nothing was ever applied.
+    /// Returns the index of the last [`Self::mark_applied`], or 0 if nothing was ever applied.
     pub fn applied_index(&self) -> u64 {
         let writer = self.group.writer.lock();
         writer.mark.as_ref().map_or(0, |mark| mark.index)
     }
 
-    /// Waits while the active tables are full and frozen tables are still being flushed.
+    /// Waits while the active memory tables are full and earlier tables are still being flushed.
     pub async fn wait_for_room(&self) -> Result<(), StateError> {
         let database = &*self.group.database;
         tokio::select! {
             biased;
-            room = self.wait_until(|| !database.is_full()) => room,
+            result = self.wait_until(|| !database.is_full()) => result,
             never = stall::watch(database) => match never {},
         }
     }
 
-    /// The index up to which (inclusive) the log is no longer needed.
+    /// Subscribes to the last applied index that is durable. The log is no longer needed up to and including this
+    /// index.
     pub fn durable_applied(&self) -> watch::Receiver<u64> {
         self.group.durable.subscribe()
     }
 
-    /// Makes everything marked so far durable. Returns the durable index, which is that of the last mark or a later
-    /// one. If there are writes after the last mark, this waits for their mark.
+    /// Makes the state at the last [`Self::mark_applied`] durable, and returns the durable index, which may be later.
+    /// If writes followed that call, the flush first waits for the next `mark_applied`.
     pub async fn flush(&self) -> Result<u64, StateError> {
         let wanted = self.group.want_flushed();
         self.wait_until(|| self.group.writer.lock().flushed >= wanted)
@@ -288,8 +291,8 @@ impl StateStore {
         Ok(*self.group.durable.borrow())
     }
 
-    /// [`StateStore::flush`] for a store that is no longer written. It never waits for a mark: if there are writes
-    /// after the last one, it fails at once with [`StateError::Unfinished`].
+    /// Like [`StateStore::flush`], for a store that is no longer written. If writes followed the last
+    /// [`Self::mark_applied`], it fails at once with [`StateError::Unfinished`] instead of waiting.
     pub async fn flush_at_rest(&self) -> Result<u64, StateError> {
         if !self.group.writer.lock().clean {
             return Err(StateError::Unfinished);
@@ -299,14 +302,14 @@ impl StateStore {
 
     /// Closes the store cleanly, so that the state can be opened again. Waits for the disk.
     ///
-    /// Marked writes are flushed. Writes after the last mark are discarded, and so is a replacement that is being
-    /// loaded. If the future is dropped, the store accepts no more writes, and closing can be tried again.
+    /// Writes up to the last [`Self::mark_applied`] are flushed. Later writes are discarded, and so is a snapshot that
+    /// is being loaded. If the future is dropped, the store accepts no more writes, and closing can be tried again.
     ///
     /// After this returns, even with an error, every call and view fails with [`StateError::Closed`]. Only the last
-    /// mark can still be read.
+    /// applied position can still be read.
     pub async fn close(&self) -> Result<(), StateError> {
         self.group.begin_close();
-        // One that has failed by itself may have a table on its way down still.
+        // Wait unless the whole database has failed: a store that failed alone may still have a flush in progress.
         let rested = self.wait_unless(&self.group.database.health, || self.group.is_at_rest());
         let rested = rested.await.and(self.group.health.check_failure());
         self.group.close();
@@ -314,24 +317,24 @@ impl StateStore {
         rested
     }
 
-    /// Whether the store was closed.
+    /// Returns true after the store was closed or its group was dropped.
     pub fn is_closed(&self) -> bool {
         self.group.health.is_closed()
     }
 
-    /// Stops the store, because the disk failed during another write for its group.
+    /// Stops the store because another disk write for its group failed with `error`.
     pub fn give_up(&self, error: &StateError) {
         self.group.health.poison(error);
         self.group.database.tick();
     }
 
-    /// Resolves when the engine has failed, which ends the store.
+    /// Waits until this store or the whole database fails, and returns the failure.
     pub async fn failed(&self) -> StoreFailure {
         self.group.health.failed().await
     }
 
     #[cfg(any(test, feature = "testing"))]
-    /// Bytes of memory in the tables of this group.
+    /// Returns the memory used by this group's active and frozen memory tables.
     pub fn table_bytes(&self) -> u64 {
         let layers = self.view().0;
         layers.active.bytes() + layers.frozen.as_ref().map_or(0, |table| table.bytes())
@@ -349,38 +352,38 @@ impl StateStore {
         Ok(on_disk + layers.active.record_bytes() + frozen.map_or(0, |table| table.record_bytes()))
     }
 
-    /// How long the flushes of the whole database took.
+    /// Returns the recorded durations of the flushes of the whole database.
     pub fn flush_durations(&self) -> &Durations {
         &self.database.shared.flush_durations
     }
 
-    /// Bytes on disk of the whole database. Blocks on I/O.
+    /// Returns the size on disk of the whole database. Blocks on I/O.
     pub fn disk_bytes(&self) -> Result<u64, StateError> {
         Ok(self.database.shared.engine.disk_bytes()?)
     }
 
-    /// Waits for the flusher to bring `condition` about; fails if the store has failed.
+    /// Waits until the flusher's progress makes `condition` true. Fails if the store has failed or is closed.
     async fn wait_until(&self, condition: impl Fn() -> bool) -> Result<(), StateError> {
         self.wait_unless(&self.group.health, condition).await
     }
 
-    /// The same, as long as what `health` is of has not failed.
+    /// Waits until the flusher's progress makes `condition` true. Fails if `health` reports a failure or is closed.
     async fn wait_unless(
         &self,
         health: &Health,
         condition: impl Fn() -> bool,
     ) -> Result<(), StateError> {
-        // Subscribed before the first look, so no progress is missed.
+        // Subscribe before the first check, so that no progress is missed.
         let mut progress = self.group.database.progress.subscribe();
         loop {
             health.check_failure()?;
             if condition() {
                 return Ok(());
             }
-            // Nothing brings it about any more.
+            // A closed store makes no more progress, so the wait would never end.
             health.check_open()?;
             if progress.changed().await.is_err() {
-                // The sender lives in `self`.
+                // `self` owns the sender, so the channel cannot close.
                 unreachable!("the store is borrowed");
             }
         }

@@ -1,5 +1,5 @@
-//! Lists the data blocks of a key range from the indexes of the tables. It reads past the block cache, which is for the
-//! reads of clients.
+//! Lists the data blocks of a key range from the indexes of the tables. It bypasses the block cache, which is reserved
+//! for the reads of clients.
 
 use std::fs::File;
 
@@ -38,7 +38,7 @@ fn visit_in(
     };
     for entry in read_index(table.regions.tli)? {
         let is_last = &entry.end_key()[..] >= end;
-        // The top index lists partitions of the index. In the tables of older versions it lists the blocks.
+        // The top-level index lists the partitions of the index. In tables of older versions, it lists the data blocks.
         let blocks = match table.regions.index {
             Some(_) => read_index(entry.into_inner())?,
             None => vec![entry],

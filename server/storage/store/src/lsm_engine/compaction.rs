@@ -1,8 +1,8 @@
-//! The thread that merges tables, and how it is stopped.
+//! The background thread that merges LSM tables.
 //!
-//! It wakes after each batch and works until [`plan`] finds nothing more to do. A batch is delayed while too
-//! many runs are unmerged, because every read looks at each of them. A merge that runs out of disk space is
-//! not a failure: its finished steps stay, and it is tried again later.
+//! The thread wakes after each batch and works until [`plan`] finds nothing more to do. A batch is delayed while too
+//! many runs are unmerged, because every read checks each of them. A merge that runs out of disk space is not a
+//! failure: its finished steps are kept, and it is retried later.
 
 use std::{io, sync::Arc, thread::JoinHandle, time::Instant};
 
@@ -17,12 +17,12 @@ use super::{
 };
 use crate::{engine::EngineError, limits, panic_guard::guarded};
 
-/// What is told of a failure again and again.
+/// A stored error of the merge thread. Every later batch and sync returns it.
 struct Failure {
     reason: Arc<str>,
-    /// The system's code, if it was the system: a full disk and a broken one are told apart by it.
+    /// The operating system's error code, if any. It distinguishes a full disk from a broken one.
     os_error: Option<i32>,
-    /// What tells them apart where the code was lost on the way.
+    /// Distinguishes a full disk from a broken one if the error has no operating system code.
     kind: io::ErrorKind,
     damage: bool,
 }
@@ -44,11 +44,11 @@ impl From<EngineError> for Failure {
 
 #[derive(Default)]
 struct State {
-    /// A batch came in since the strategy was asked last.
+    /// Set when the merge thread should check for work again, such as after a batch.
     wanted: bool,
-    /// The strategy is being asked, or what it chose is done.
+    /// True while the merge thread plans or runs a merge.
     working: bool,
-    /// The first failure; nothing is compacted after it.
+    /// The first error of the merge thread. No merge runs after it.
     failure: Option<Failure>,
     closing: bool,
 }
@@ -57,13 +57,13 @@ struct Shared {
     tree: Arc<Tree>,
     pace: Pace,
     state: Mutex<State>,
-    /// Wakes the thread; goes with `state`.
+    /// Wakes the merge thread. Used with the mutex `state`.
     work: Condvar,
-    /// Wakes who waits for room; goes with `state`.
+    /// Wakes the batches that wait for merges. Used with the mutex `state`.
     progress: Condvar,
 }
 
-/// The compaction of one tree. Dropped, the thread has ended.
+/// The handle of one tree's merge thread. Dropping it stops and joins the thread.
 pub(super) struct Compactor {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -89,26 +89,26 @@ impl Compactor {
         })
     }
 
-    /// A batch came in.
+    /// Records that a batch was applied, and wakes the merge thread.
     pub(super) fn batch(&self) {
         self.shared.pace.batch(self.shared.tree.unmerged_runs());
         self.wake();
     }
 
-    /// There may be something to do.
+    /// Wakes the merge thread to check for work.
     pub(super) fn wake(&self) {
         self.shared.state.lock().wanted = true;
         self.shared.work.notify_one();
     }
 
-    /// The failure of the compaction, if it met one.
+    /// Returns the merge thread's error, if it has failed.
     pub(super) fn check(&self) -> Result<(), EngineError> {
         self.shared.check(&self.shared.state.lock())
     }
 
     /// Waits until there is nothing more to merge.
     #[cfg(test)]
-    pub(super) fn wait_for_rest(&self) {
+    pub(super) fn wait_until_idle(&self) {
         let mut state = self.shared.state.lock();
         while (state.wanted || state.working) && state.failure.is_none() {
             self.shared.progress.wait(&mut state);
@@ -116,7 +116,7 @@ impl Compactor {
     }
 
     /// Delays a batch while too many runs are unmerged.
-    pub(super) fn wait_for_room(&self) -> Result<(), EngineError> {
+    pub(super) fn delay_batch(&self) -> Result<(), EngineError> {
         let shared = &*self.shared;
         if shared.tree.unmerged_runs() >= limits::LSM_RUNS_MAX {
             self.wake();
@@ -124,9 +124,9 @@ impl Compactor {
         let (mut state, began) = (shared.state.lock(), Instant::now());
         loop {
             shared.check(&state)?;
-            let rests = !state.wanted && !state.working;
-            // The thread rests if no merge fits on the disk. `Output::add_as_run` then bounds the runs.
-            if rests {
+            let is_idle = !state.wanted && !state.working;
+            // The merge thread is idle if no merge fits on the disk. `Output::add_as_run` then bounds the runs.
+            if is_idle {
                 return Ok(());
             }
             match pace::batch_delay(shared.tree.unmerged_runs()) {
@@ -143,7 +143,7 @@ impl Drop for Compactor {
         self.shared.pace.stop();
         self.shared.state.lock().closing = true;
         self.shared.work.notify_one();
-        // All it does of the tree is guarded, so it does not panic.
+        // The thread catches panics of the tree, so the join does not fail.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -162,17 +162,18 @@ impl Shared {
             Some(failure) => {
                 let reason = format!("compaction failed: {}", failure.reason);
                 let path = self.tree.dir.clone();
-                Err(match failure.damage {
-                    true => EngineError::Corrupt { path, reason },
-                    false => EngineError::io(path, io::Error::new(failure.kind, reason)),
+                Err(if failure.damage {
+                    EngineError::Corrupt { path, reason }
+                } else {
+                    EngineError::io(path, io::Error::new(failure.kind, reason))
                 })
             }
         }
     }
 
-    /// Waits until there may be something to do; false when the tree closes.
+    /// Waits until the merge thread may have work. Returns false when the tree closes.
     ///
-    /// With `poll`, time alone may make a merge possible, so the wait has a limit.
+    /// With `poll`, the wait has a timeout, because a postponed merge can become possible without a new batch.
     fn next(&self, poll: bool) -> bool {
         let mut state = self.state.lock();
         loop {
@@ -196,17 +197,17 @@ impl Shared {
     }
 }
 
-/// Merging is work of many seconds that nobody waits for, beside threads that have clients waiting.
-fn give_way() {
-    // With Linux alone it is of the thread that calls it. Without it merging competes with what serves, which
-    // costs time and nothing else, so that it fails is no error.
+/// Lowers the CPU priority of the merge thread. Merges take many seconds, and clients wait for the other threads.
+fn lower_priority() {
+    // Only on Linux does `nice` affect just the calling thread. A failure is ignored: merges then compete with requests
+    // for the CPU, which only costs time.
     #[cfg(target_os = "linux")]
-    // SAFETY: it takes a number and touches no memory of ours.
+    // SAFETY: the call takes an integer and accesses no memory of this process.
     let _ = unsafe { libc::nice(limits::LSM_MERGING_NICENESS) };
 }
 
 fn run(shared: &Shared) {
-    give_way();
+    lower_priority();
     let Shared { tree, pace, .. } = shared;
     let mut schedule = Schedule {
         out_of_space: None,
@@ -240,7 +241,7 @@ fn run(shared: &Shared) {
 
 /// Decides which kinds of merge may run now.
 struct Schedule {
-    /// When a merge last ran out of space, and the room for merges after it.
+    /// When a merge last ran out of disk space, and the bytes that were available to merges at that time.
     out_of_space: Option<(Instant, u64)>,
     /// A token bucket for [`plan::by_tombstone_count`]. It bounds the extra writes of those merges.
     cleanup_bytes: f64,
@@ -250,10 +251,10 @@ struct Schedule {
 impl Schedule {
     /// Runs the next merge, or else builds a missing filter. Returns false if nothing more can be done now.
     fn merge_once(&mut self, tree: &Tree, pace: &Pace) -> Result<bool, EngineError> {
-        let room = &tree.room;
+        let space = &tree.space;
         self.out_of_space.take_if(|(at, bytes)| {
-            at.elapsed() >= limits::LSM_MERGED_AGAIN_AFTER
-                || room.bytes() > bytes.saturating_add(room.table_bytes)
+            at.elapsed() >= limits::LSM_MERGE_RETRY_AFTER
+                || space.bytes() > bytes.saturating_add(space.table_bytes)
         });
         let elapsed = std::mem::replace(&mut self.refilled, Instant::now()).elapsed();
         self.cleanup_bytes += elapsed.as_secs_f64() * limits::LSM_CLEANUP_BYTES_PER_SECOND as f64;
@@ -264,17 +265,17 @@ impl Schedule {
         let levels = tree.levels();
         let only_gather = self.out_of_space.is_some() || levels.unmerged.len() > u8::MAX.into();
         let mut job = if only_gather {
-            plan::gather(&levels, room)
+            plan::gather(&levels, space)
         } else {
-            plan::by_size(&levels, room)
+            plan::by_size(&levels, space)
                 .map_err(failed(&tree.dir))?
-                .or_else(|| plan::by_tombstone_share(&levels, room))
+                .or_else(|| plan::by_tombstone_share(&levels, space))
         };
         let is_cleanup = job.is_none() && !only_gather && self.cleanup_bytes > 0.0;
         if is_cleanup {
-            job = plan::by_tombstone_count(&levels, room);
+            job = plan::by_tombstone_count(&levels, space);
         }
-        // It would keep the files that the steps of the merge free.
+        // Holding `levels` would keep the files that each step of the merge should delete.
         drop(levels);
         let Some(job) = job else {
             return Ok(tree.stem_filters.build_one(&tree.levels()));
@@ -287,9 +288,9 @@ impl Schedule {
             Err(_) => {
                 tracing::warn!(
                     path = %tree.dir.display(),
-                    "no room on the disk to merge the tables of the state; it is tried again later"
+                    "not enough disk space to merge the tables of the state; the merge will be retried"
                 );
-                self.out_of_space = Some((Instant::now(), room.bytes()));
+                self.out_of_space = Some((Instant::now(), space.bytes()));
             }
         }
         Ok(true)

@@ -1,4 +1,4 @@
-//! The files of a tree: damage, newer formats, and compatibility with lsm-tree's own `Tree`.
+//! Tests of an LSM tree's files: damage, newer formats, and compatibility with lsm-tree's own `Tree`.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use super::{
     *,
 };
 
-/// A closed tree with one table, and the path of its list.
+/// Creates and closes a tree with one table. Returns its directory and the path of its list of tables.
 fn small_tree() -> (tempfile::TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     open(dir.path())

@@ -17,7 +17,7 @@ use lsm_tree::{InternalValue, SeqNo, Slice, Table};
 
 use super::list::{Entry, LEVELS, List};
 
-/// The deepest level.
+/// The number of the deepest LSM level.
 pub(super) const BOTTOM: usize = LEVELS - 1;
 
 /// Tables in key order whose key ranges do not overlap.
@@ -39,7 +39,7 @@ pub(super) struct Levels {
 }
 
 impl Levels {
-    /// All runs, newest first.
+    /// Returns all runs, newest first.
     pub(super) fn runs(&self) -> impl Iterator<Item = &Run> {
         self.unmerged
             .iter()
@@ -93,7 +93,7 @@ impl Levels {
             .collect()
     }
 
-    /// The keys and values of `[start, end)`, ascending.
+    /// Returns the keys and values of `[start, end)` in ascending order.
     pub(super) fn range(
         &self,
         start: &[u8],
@@ -133,13 +133,13 @@ pub(super) fn bytes(tables: &[Table]) -> u64 {
     tables.iter().map(|table| table.metadata.file_size).sum()
 }
 
-/// The table of a run whose key range contains `key`.
+/// Returns the table of a run whose key range contains `key`.
 pub(super) fn covering<'a>(run: &'a [Table], key: &[u8]) -> Option<&'a Table> {
     let table = run.get(run.partition_point(|table| last_key(table) < key));
     table.filter(|table| first_key(table) <= key)
 }
 
-/// The tables of a run whose key ranges overlap `first..=last`.
+/// Returns the tables of a run whose key ranges overlap `first..=last`.
 pub(super) fn overlapping<'a>(run: &'a [Table], first: &[u8], last: &[u8]) -> &'a [Table] {
     let rest = &run[run.partition_point(|table| last_key(table) < first)..];
     &rest[..rest.partition_point(|table| first_key(table) <= last)]
@@ -164,14 +164,14 @@ pub(super) fn read_range(
     };
     let (run, bounds) = (run.clone(), bounds.clone());
     (start..end).flat_map(move |at| {
-        // The reader keeps its table, so a merge cannot delete the file under it.
+        // The iterator holds a reference to its table, so a merge cannot delete the file during the read.
         let table = run[at].clone();
         let records = Box::new(table.range(bounds.clone()));
         records.map(move |record| record.map_err(|error| in_file(&table.path, error)))
     })
 }
 
-/// Reads a whole table past the block cache. It opens a file of its own.
+/// Reads a whole table through a separate file handle, bypassing the block cache.
 pub(super) fn read_table(table: &Table) -> impl Iterator<Item = Record> + use<> {
     let (records, failure) = match table.scan() {
         Ok(records) => (Some(records), None),
@@ -182,7 +182,7 @@ pub(super) fn read_table(table: &Table) -> impl Iterator<Item = Record> + use<> 
     records.map(move |record| record.map_err(|error| in_file(&path, error)))
 }
 
-/// The newest record of each key of the sources, in key order. Ends after the first error.
+/// Merges the sources in key order, and keeps only the newest record of each key. Ends after the first error.
 pub(super) fn newest<I: Iterator<Item = Record>>(sources: Vec<I>) -> impl Iterator<Item = Record> {
     let mut merged = Some(Merger::new(sources));
     let mut previous: Option<Slice> = None;

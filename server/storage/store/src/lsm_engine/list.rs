@@ -31,7 +31,7 @@ const LAYOUT_OF: &str = "3.1.10";
 /// The end of an archive: magic 4, versions 2, then checksum 16, offset 8 and length 8 of its table of contents.
 const TRAILER_BYTES: usize = 38;
 
-/// A table as the list names it.
+/// One table's entry in the list of tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) id: u64,
@@ -51,7 +51,7 @@ pub(super) fn table_path(dir: &Path, id: u64) -> PathBuf {
     dir.join(TABLES).join(id.to_string())
 }
 
-/// The numbers of the files in `dir` whose name is `prefix` and a number.
+/// Returns the numbers of the files in `dir` whose name is `prefix` followed by a number.
 pub(super) fn numbered(dir: &Path, prefix: &str) -> Result<Vec<u64>, EngineError> {
     let files = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -126,7 +126,8 @@ pub(super) fn read(dir: &Path) -> Result<Option<(u64, List)>, EngineError> {
 
 /// Verifies the table of contents of an archive.
 ///
-/// sfa allocates memory by a count in it before it verifies the checksum. A flipped bit could abort the process.
+/// The `sfa` crate allocates memory from a count in the table of contents before it verifies the checksum. Without this
+/// check, a flipped bit could abort the process.
 pub(super) fn check_archive(path: &Path) -> Result<(), EngineError> {
     let is_valid = || -> io::Result<bool> {
         let file = File::open(path)?;
@@ -212,7 +213,8 @@ fn encode(list: &List) -> io::Result<Vec<u8>> {
     Ok(archive.into_inner().map_err(io::Error::other)?.into_inner())
 }
 
-/// lsm-tree stores the number of runs modulo 256. The right number is the one that uses up the section.
+/// Decodes the list of tables. lsm-tree stores the number of runs modulo 256, so this tries each candidate until one
+/// consumes the whole section.
 fn decode(bytes: &[u8]) -> Option<List> {
     (0..bytes.len())
         .step_by(256)

@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use lsm_tree::{InternalValue, Slice, ValueType};
 
-use super::{LsmEngine, long_keys::Gathering, output::Output};
+use super::{LsmEngine, long_keys::LongKeyEncoder, output::Output};
 use crate::{
     engine::{EngineError, Load},
     panic_guard::guarded,
@@ -20,25 +20,25 @@ use crate::{
 pub(super) struct TreeLoad<'a> {
     engine: &'a LsmEngine,
     output: Output<'a>,
-    long_keys: Gathering,
-    /// Only looked at where assertions are on.
+    long_keys: LongKeyEncoder,
+    /// The previous key. Only debug builds use it, to check the order of keys.
     last: Bytes,
 }
 
 impl<'a> TreeLoad<'a> {
-    /// Is delayed while too many runs are unmerged.
+    /// Starts a load. Waits first if too many runs are unmerged.
     pub(super) fn begin(engine: &'a LsmEngine) -> Result<Self, EngineError> {
-        engine.compactor.wait_for_room()?;
+        engine.compactor.delay_batch()?;
         Ok(TreeLoad {
             engine,
             output: Output::new(&engine.tree),
-            long_keys: Gathering::default(),
+            long_keys: LongKeyEncoder::default(),
             last: Bytes::new(),
         })
     }
 }
 
-/// Writes what [`Gathering`] gives.
+/// Returns a callback that writes the records from [`LongKeyEncoder`] to `output`.
 fn put(output: &mut Output<'_>) -> impl FnMut(Bytes, Option<Bytes>) -> Result<(), EngineError> {
     move |key, value| {
         let key = Slice::from(key);

@@ -1,4 +1,4 @@
-//! Keys of any length in a tree whose keys end at 64 KiB.
+//! Stores keys of any length in an LSM tree, whose own keys are limited to 64 KiB.
 //!
 //! A key of [`HEAD_BYTES`] or more is long. Its middle, which may be empty, moves into the value:
 //!
@@ -36,17 +36,17 @@ use crate::engine::{Change, EngineError};
 
 pub(super) const HEAD_BYTES: usize = 32 * 1024;
 const TAIL_BYTES: usize = 16 * 1024;
-/// Bytes at the start of a tree key that name its family.
+/// Length of the prefix of a tree key that long keys with the same head and middle share: the head and the hash.
 const FAMILY_BYTES: usize = HEAD_BYTES + 32;
 
 type Found = Result<Option<Bytes>, EngineError>;
 
-/// The head of a long key; `None` for a short key.
+/// Returns the first [`HEAD_BYTES`] of a long key, or `None` for a short key.
 fn head_of(key: &[u8]) -> Option<&[u8]> {
     key.get(..HEAD_BYTES)
 }
 
-/// The tree's record for a long key.
+/// Encodes a long key and its value as a record of the tree.
 fn encode(key: &[u8], value: Option<&[u8]>) -> Change {
     let (head, rest) = key.split_at(HEAD_BYTES);
     let (middle, tail) = rest.split_at(rest.len().saturating_sub(TAIL_BYTES));
@@ -57,7 +57,7 @@ fn encode(key: &[u8], value: Option<&[u8]>) -> Change {
     )
 }
 
-/// The long key and the value in a record of the tree.
+/// Decodes a record of the tree into the long key and its value.
 fn decode(tree_key: &[u8], mut value: Bytes, dir: &Path) -> Result<(Bytes, Bytes), EngineError> {
     let tail = tree_key.get(FAMILY_BYTES..).ok_or_else(|| damaged(dir))?;
     let middle = take_part(&mut value, dir)?;
@@ -67,7 +67,7 @@ fn decode(tree_key: &[u8], mut value: Bytes, dir: &Path) -> Result<(Bytes, Bytes
     ))
 }
 
-/// The values in a bucket, by the part of their keys after the head.
+/// Decodes a bucket, the older format of long keys, into a map from key suffix to value.
 fn decode_bucket(mut bucket: Bytes, dir: &Path) -> Result<BTreeMap<Bytes, Bytes>, EngineError> {
     let mut values = BTreeMap::new();
     while !bucket.is_empty() {
@@ -77,7 +77,7 @@ fn decode_bucket(mut bucket: Bytes, dir: &Path) -> Result<BTreeMap<Bytes, Bytes>
     Ok(values)
 }
 
-/// Splits off a length and as many bytes.
+/// Removes a length-prefixed field from the front of `bytes` and returns it.
 fn take_part(bytes: &mut Bytes, dir: &Path) -> Result<Bytes, EngineError> {
     match bytes.try_get_u32() {
         Ok(length) if length as usize <= bytes.len() => Ok(bytes.split_to(length as usize)),
@@ -92,12 +92,12 @@ fn damaged(dir: &Path) -> EngineError {
     }
 }
 
-/// The value of a key of any length. `read` reads one record of the tree.
+/// Returns the value of a key of any length. `read` reads one record of the tree.
 pub(super) fn get(key: &[u8], dir: &Path, read: impl Fn(&[u8]) -> Found) -> Found {
     let Some(head) = head_of(key) else {
         return read(key);
     };
-    // The bucket comes first: a write between the two reads can only move the key out of it.
+    // Read the old-format bucket first. A write between the two reads can only move the key out of the bucket.
     if let Some(bucket) = read(head)? {
         return Ok(decode_bucket(bucket, dir)?.remove(&key[HEAD_BYTES..]));
     }
@@ -108,14 +108,15 @@ pub(super) fn get(key: &[u8], dir: &Path, read: impl Fn(&[u8]) -> Found) -> Foun
 
 /// Turns sorted changes into sorted records of the tree.
 #[derive(Default)]
-pub(super) struct Gathering {
-    /// The head of the last change, if its key was long.
+pub(super) struct LongKeyEncoder {
+    /// The first [`HEAD_BYTES`] of the last change's key, if that key was long.
     head: Option<Bytes>,
-    /// The records of that head. They are collected because the tree orders families by hash.
+    /// The pending records whose keys start with `head`. They must be sorted again, because their tree keys contain a
+    /// hash.
     records: BTreeMap<Bytes, Option<Bytes>>,
 }
 
-impl Gathering {
+impl LongKeyEncoder {
     /// Takes the next change. `read` reads one record of the tree, and `put` takes the new records.
     pub(super) fn push(
         &mut self,
@@ -143,7 +144,7 @@ impl Gathering {
         Ok(())
     }
 
-    /// Passes on the records that are still held.
+    /// Passes all pending records to `put`.
     pub(super) fn end(
         &mut self,
         mut put: impl FnMut(Bytes, Option<Bytes>) -> Result<(), EngineError>,

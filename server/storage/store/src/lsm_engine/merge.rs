@@ -57,7 +57,7 @@ fn gather(tree: &Tree, runs: &[Run]) -> Result<u64, EngineError> {
     Ok(written)
 }
 
-/// A merge into one level.
+/// The state of one merge into one level of the LSM tree.
 struct Merge<'a> {
     tree: &'a Tree,
     pace: &'a Pace,
@@ -65,12 +65,12 @@ struct Merge<'a> {
     output: Output<'a>,
     /// The tables of the level that the current step replaces.
     replaced: Vec<Table>,
-    /// The levels below. A tombstone is needed only if one of their tables may hold its key.
+    /// The levels below the target level. A tombstone is needed only if one of their tables may hold its key.
     deeper: Vec<Run>,
-    /// Keys at which a new table starts, descending.
+    /// Keys at which a new output table starts, in descending order.
     cuts: Vec<Slice>,
     written_bytes: u64,
-    /// The work since the last pause: records, their bytes, and its start.
+    /// The work since the last pause: the number of records, their bytes, and the start time.
     unpaused: (usize, u64, Instant),
 }
 
@@ -78,7 +78,8 @@ impl<'a> Merge<'a> {
     fn new(tree: &'a Tree, pace: &'a Pace, level: usize) -> Self {
         let levels = tree.levels();
         let deeper = levels.merged[level + 1..].to_vec();
-        // A new table overlaps few tables of the next level. That bounds the merge that will take it there.
+        // Each new table overlaps few tables of the next level. This bounds the size of its later merge into that
+        // level.
         let next = deeper.first().map_or(&[][..], |run| run);
         let cuts = next
             .iter()
@@ -104,22 +105,22 @@ impl<'a> Merge<'a> {
         lower.retain(|table| upper_tables.iter().all(|upper| upper.id() != table.id()));
         let sources = upper.iter().map(|run| run.iter().flat_map(read_table));
         let mut upper = levels::newest(sources.collect()).peekable();
-        let room = &self.tree.room;
-        let step_bytes = (room.bytes() / 8).min(limits::LSM_MERGE_STEP_TABLES * room.table_bytes);
+        let space = &self.tree.space;
+        let step_bytes = (space.bytes() / 8).min(limits::LSM_MERGE_STEP_TABLES * space.table_bytes);
         let mut follows_change = false;
         for table in lower {
             follows_change |= self.copy_while(&mut upper, |key| key < first_key(&table))?;
             let is_changed = upper
                 .peek()
                 .is_some_and(|next| has_key(next, |key| key <= last_key(&table)));
-            // A small table joins its changed neighbour, so the level does not fall into fragments.
-            let joins = follows_change && table.metadata.file_size < room.table_bytes / 4;
+            // A small table is merged with its changed neighbour, so that the level does not fragment.
+            let joins = follows_change && table.metadata.file_size < space.table_bytes / 4;
             follows_change = is_changed;
             if !is_changed && !joins {
                 self.output.end_table()?;
                 continue;
             }
-            let full = step_bytes + if joins { room.table_bytes } else { 0 };
+            let full = step_bytes + if joins { space.table_bytes } else { 0 };
             if is_changed && levels::bytes(&self.replaced) > full {
                 self.commit(&[], &[])?;
             }
@@ -130,7 +131,7 @@ impl<'a> Merge<'a> {
         Ok(self.written_bytes)
     }
 
-    /// Puts a run into the level as it is. A table that spans the run's key range is split around it.
+    /// Moves a run into the level without rewriting it. A table that spans the run's key range is split around it.
     fn move_in(mut self, run: &[Table]) -> Result<u64, EngineError> {
         let start = first_key(&run[0]);
         let spanning = covering(&self.tree.levels().merged[self.level], start).cloned();
@@ -160,7 +161,7 @@ impl<'a> Merge<'a> {
         Ok(())
     }
 
-    /// Writes upper records while their keys are `wanted`. Returns whether there was one.
+    /// Writes records of the upper level while `wanted` accepts their keys. Returns true if it took at least one.
     fn copy_while(
         &mut self,
         upper: &mut Peekable<impl Iterator<Item = Record>>,
@@ -193,26 +194,27 @@ impl<'a> Merge<'a> {
         self.pause_if_due()
     }
 
-    /// Leaves time to the threads that serve. Fails if the tree is closing or the disk is full.
+    /// Pauses the merge at intervals, to leave CPU time for requests. Fails if the tree is closing or the disk is full.
     fn pause_if_due(&mut self) -> Result<(), EngineError> {
         let (records, bytes, since) = self.unpaused;
-        let room = &self.tree.room;
-        if records < limits::LSM_MERGED_BETWEEN_RESTS && bytes < room.table_bytes / 4 {
+        let space = &self.tree.space;
+        if records < limits::LSM_MERGE_RECORDS_BETWEEN_PAUSES && bytes < space.table_bytes / 4 {
             return Ok(());
         }
         let stop = |kind: io::ErrorKind| Err(EngineError::io(&self.tree.dir, kind.into()));
         if self.pace.is_stopped() {
             return stop(io::ErrorKind::Interrupted);
         }
-        if bytes > 0 && room.bytes() == 0 {
+        if bytes > 0 && space.bytes() == 0 {
             return stop(io::ErrorKind::StorageFull);
         }
-        std::thread::sleep(self.pace.rest_after(since.elapsed()));
+        std::thread::sleep(self.pace.pause_after(since.elapsed()));
         self.unpaused = (0, 0, Instant::now());
         Ok(())
     }
 
-    /// Ends a step. In the same change, `removed` leave their levels and `added` join this one.
+    /// Commits one step of the merge. The same atomic change removes the tables `removed` and adds `added` to this
+    /// level.
     fn commit(&mut self, removed: &[Table], added: &[Table]) -> Result<(), EngineError> {
         let mut tables = self.output.take_tables(0)?;
         tables.extend_from_slice(added);
@@ -221,13 +223,13 @@ impl<'a> Merge<'a> {
             levels.remove(replaced.iter().chain(removed));
             levels.insert(self.level, &tables);
         })?;
-        // Waiting for the disk is not work to rest from.
+        // The time spent waiting for the disk does not count as work when the next pause is computed.
         self.unpaused.2 = Instant::now();
         Ok(())
     }
 }
 
-/// An error counts as wanted, so that it is taken and reported.
+/// Returns true if `wanted` accepts the record's key. Also returns true for an error, so that the caller reports it.
 fn has_key(record: &Record, wanted: impl Fn(&[u8]) -> bool) -> bool {
     record
         .as_ref()

@@ -9,13 +9,13 @@ use holdfast_host::disk_space::Space;
 
 use crate::limits;
 
-/// The disk of one tree.
+/// Computes the disk space that the merges of one tree may use.
 pub(super) struct MergeSpace {
     dir: PathBuf,
     total_bytes: u64,
     /// The size at which a table is full.
     pub(super) table_bytes: u64,
-    /// Simulates a disk on which merges find only so many bytes for the whole tree.
+    /// Simulates a small disk: merges see this capacity in bytes for the whole tree.
     #[cfg(test)]
     pub(super) capacity: parking_lot::Mutex<Option<u64>>,
 }
@@ -33,7 +33,7 @@ impl MergeSpace {
         }
     }
 
-    /// Free bytes on the disk. Unlimited if the system does not report them.
+    /// Returns the free bytes on the disk, or `u64::MAX` if the system does not report them.
     pub(super) fn free_bytes(&self) -> u64 {
         #[cfg(test)]
         if let Some(capacity) = *self.capacity.lock() {
@@ -43,13 +43,13 @@ impl MergeSpace {
         Space::of(&self.dir).map_or(u64::MAX, |space| space.free)
     }
 
-    /// Bytes that a merge may take now.
+    /// Returns the bytes of disk space that a merge may use now.
     pub(super) fn bytes(&self) -> u64 {
         self.free_bytes()
-            .saturating_sub(limits::LSM_MERGE_LEAVES_TABLES * self.table_bytes)
+            .saturating_sub(limits::LSM_MERGE_RESERVE_TABLES * self.table_bytes)
     }
 
-    /// Whether space is so low that even a few deleted records are worth a merge.
+    /// Returns true if space is so low that even a few deleted records justify a merge.
     pub(super) fn is_low(&self) -> bool {
         self.free_bytes() < limits::LSM_LOW_SPACE_BYTES.min(self.total_bytes / 2)
     }

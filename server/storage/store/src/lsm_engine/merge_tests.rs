@@ -1,4 +1,4 @@
-//! Merges in trees with tiny tables, so that a few megabytes fill several levels.
+//! Tests of merges. The tables are tiny, so that a few megabytes fill several levels.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::{
 
 const KIB: u64 = 1024;
 
-/// Thousands of tiny tables mean thousands of syncs, so the files stay in memory where that is possible.
+/// Returns a temporary directory in RAM if possible, because thousands of tiny tables need thousands of syncs.
 fn memory_dir() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
@@ -30,14 +30,14 @@ fn open(dir: &Path, table_bytes: u64) -> LsmEngine {
     .unwrap()
 }
 
-/// Applies a batch and waits for its merges. Like a batch of a node, it has the first and the last key.
+/// Applies a batch and waits for its merges. Like a real node's batch, it spans the whole key range.
 fn apply(engine: &LsmEngine, changes: impl Iterator<Item = Change>) {
     let batch = [put([0], "")]
         .into_iter()
         .chain(changes)
         .chain([put([0xff], "")]);
     engine.apply_batch(batch.collect()).unwrap();
-    engine.compactor.wait_for_rest();
+    engine.compactor.wait_until_idle();
     engine.compactor.check().unwrap();
 }
 
@@ -63,7 +63,7 @@ fn table_ids(engine: &LsmEngine) -> BTreeSet<u64> {
 }
 
 fn leave_free(engine: &LsmEngine, bytes: u64) {
-    *engine.tree.room.capacity.lock() = Some(engine.disk_bytes().unwrap() + bytes);
+    *engine.tree.space.capacity.lock() = Some(engine.disk_bytes().unwrap() + bytes);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn batches_are_delayed_but_do_not_wait_for_the_end_of_a_long_merge() {
         assert!(took.unwrap() >= 3 * limits::LSM_BATCH_DELAY_STEP);
         assert_eq!(engine.tree.unmerged_runs(), batches);
     });
-    engine.compactor.wait_for_rest();
+    engine.compactor.wait_until_idle();
     assert!(engine.tree.unmerged_runs() < limits::LSM_RUNS_MAX);
     assert_eq!(count(&engine), batches);
 }
@@ -162,7 +162,7 @@ fn without_any_merge_batches_are_refused_before_the_list_overflows() {
     }
     let refused = engine.apply_batch(vec![put("a", "")]).unwrap_err();
     assert_eq!(Cause::from(&refused), Cause::NoSpace, "{refused}");
-    engine.compactor.wait_for_rest();
+    engine.compactor.wait_until_idle();
     let files = list::numbered(&dir.path().join("tables"), "").unwrap();
     assert_eq!(
         BTreeSet::from_iter(files),

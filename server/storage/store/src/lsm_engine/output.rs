@@ -18,19 +18,19 @@ use crate::{clock, engine::EngineError, limits};
 /// The size of the write buffer of lsm-tree. A file lags behind its table by up to this much.
 const BUFFER_BYTES: u64 = 64 * 1024;
 
-/// Tables that are in no list yet. Dropping this deletes their files.
+/// A writer of new tables that are not in the list of tables yet. Dropping it deletes their files.
 pub(super) struct Output<'a> {
     tree: &'a Tree,
     /// The id of each file and, once it is finished, its checksum and its filter.
     files: Vec<(u64, u128, Filter)>,
     /// Writes the last of `files`.
     writer: Option<Writer>,
-    /// An upper estimate of the size of that file.
+    /// An upper estimate of the size of the file that is being written.
     table_bytes: u64,
     stems: Stems,
     /// A moving average of the size of the records.
     record_bytes: u64,
-    /// The size of blocks that `writer` was told.
+    /// The block size that `writer` currently uses.
     block_bytes: u64,
 }
 
@@ -67,7 +67,7 @@ impl<'a> Output<'a> {
             }
         };
         writer.write(record).map_err(failed(dir))?;
-        let full = self.tree.room.table_bytes;
+        let full = self.tree.space.table_bytes;
         if self.table_bytes >= full {
             // The file is compressed, so it may be much smaller than the estimate.
             let path = list::table_path(dir, self.last_file().0);

@@ -1,7 +1,7 @@
 //! Paces merges and batches, so that merges neither delay requests nor fall too far behind.
 //!
 //! A merge reads and writes some hundred MiB, which occupies a core and a disk for a second or more. With three nodes
-//! on two cores, whose tables fill at the same time, unpaced merges halve the throughput. So a merge rests every few
+//! on two cores, whose tables fill at the same time, unpaced merges halve the throughput. So a merge pauses every few
 //! thousand records, for a multiple of the time that it has worked. The multiple falls as unmerged runs accumulate.
 //! It is zero before a batch would have to wait, and when no batches arrive.
 //!
@@ -14,17 +14,17 @@ use std::{
 };
 
 use crate::limits::{
-    LSM_BATCH_DELAY_MAX, LSM_BATCH_DELAY_STEP, LSM_DELAYED_RUNS_MAX, LSM_MERGING_REST_FACTOR_MAX,
-    LSM_MERGING_RESTS_WITHIN, LSM_RUNS_MAX, LSM_TABLES_MERGED_AT,
+    LSM_BATCH_DELAY_MAX, LSM_BATCH_DELAY_STEP, LSM_DELAYED_RUNS_MAX, LSM_MERGE_PAUSE_FACTOR_MAX,
+    LSM_MERGE_PAUSE_WINDOW, LSM_RUNS_MAX, LSM_TABLES_MERGED_AT,
 };
 
-/// What a merge checks when it pauses. Shared with the threads that write batches and close the tree.
+/// The state that decides how long a merge pauses. It is shared with the threads that write batches and close the tree.
 pub(super) struct Pace {
     /// Set when the tree is closed: ends a merge at its next pause.
     stopped: AtomicBool,
-    /// Runs that lay unmerged after the last batch.
+    /// The number of unmerged runs after the last batch.
     runs: AtomicUsize,
-    /// When it came, in milliseconds after `begun`.
+    /// The time of the last batch, in milliseconds since `begun`.
     last_batch_ms: AtomicU64,
     begun: Instant,
 }
@@ -39,7 +39,7 @@ impl Pace {
         }
     }
 
-    /// Ends the merge that runs, and every other.
+    /// Ends the running merge at its next pause, and all later merges too.
     pub(super) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
@@ -48,34 +48,34 @@ impl Pace {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    /// A batch came in, with which so many runs lie unmerged.
+    /// Records the time of a batch and the number of unmerged runs after it.
     pub(super) fn batch(&self, runs: usize) {
         let now = self.begun.elapsed().as_millis() as u64;
         self.runs.store(runs, Ordering::Relaxed);
         self.last_batch_ms.store(now, Ordering::Relaxed);
     }
 
-    pub(super) fn rest_after(&self, worked: Duration) -> Duration {
+    pub(super) fn pause_after(&self, worked: Duration) -> Duration {
         let last_batch = Duration::from_millis(self.last_batch_ms.load(Ordering::Relaxed));
         let quiet = self.begun.elapsed().saturating_sub(last_batch);
-        rest(worked, self.runs.load(Ordering::Relaxed), quiet)
+        pause_duration(worked, self.runs.load(Ordering::Relaxed), quiet)
     }
 }
 
-/// How long a merge rests that has `worked` so long since its last rest, while `runs` lie unmerged and the last
-/// batch came `quiet` ago.
-fn rest(worked: Duration, runs: usize, quiet: Duration) -> Duration {
+/// Returns how long a merge pauses. `worked` is the time since its last pause, `runs` is the number of unmerged runs,
+/// and `quiet` is the time since the last batch.
+fn pause_duration(worked: Duration, runs: usize, quiet: Duration) -> Duration {
     let merged_at = usize::from(LSM_TABLES_MERGED_AT);
-    // One more, and the next batch waits.
+    // With one more run than this, the next batch is delayed.
     let last = LSM_RUNS_MAX - 1;
-    if quiet > LSM_MERGING_RESTS_WITHIN || runs >= last {
+    if quiet > LSM_MERGE_PAUSE_WINDOW || runs >= last {
         return Duration::ZERO;
     }
     let left = (last - runs.max(merged_at)) as f64 / (last - merged_at) as f64;
-    worked.mul_f64(LSM_MERGING_REST_FACTOR_MAX * left)
+    worked.mul_f64(LSM_MERGE_PAUSE_FACTOR_MAX * left)
 }
 
-/// How long a batch waits while so many runs are unmerged. `None`: until they are fewer.
+/// Returns the delay of a batch while `runs` runs are unmerged. `None` means: wait until a merge reduces the runs.
 pub(super) fn batch_delay(runs: usize) -> Option<Duration> {
     let steps = (runs + 1).saturating_sub(LSM_RUNS_MAX) as u32;
     (runs < LSM_DELAYED_RUNS_MAX).then(|| LSM_BATCH_DELAY_MAX.min(steps * LSM_BATCH_DELAY_STEP))
@@ -88,10 +88,10 @@ mod tests {
     const WORKED: Duration = Duration::from_millis(4);
 
     #[test]
-    fn a_merge_rests_less_the_more_lies_unmerged_and_not_when_a_batch_would_wait() {
-        let at = |runs| rest(WORKED, runs, Duration::ZERO);
+    fn merge_pauses_shrink_as_runs_accumulate_and_stop_before_batches_wait() {
+        let at = |runs| pause_duration(WORKED, runs, Duration::ZERO);
         let merged_at = usize::from(LSM_TABLES_MERGED_AT);
-        assert_eq!(at(0), WORKED.mul_f64(LSM_MERGING_REST_FACTOR_MAX));
+        assert_eq!(at(0), WORKED.mul_f64(LSM_MERGE_PAUSE_FACTOR_MAX));
         assert_eq!(at(merged_at), at(0));
         for runs in merged_at..LSM_RUNS_MAX - 1 {
             assert!(at(runs + 1) < at(runs), "{runs}");
@@ -110,11 +110,11 @@ mod tests {
     }
 
     #[test]
-    fn a_merge_does_not_rest_when_nobody_writes() {
-        let quiet = LSM_MERGING_RESTS_WITHIN + Duration::from_millis(1);
-        assert_eq!(rest(WORKED, 0, quiet), Duration::ZERO);
+    fn a_merge_does_not_pause_without_writes() {
+        let quiet = LSM_MERGE_PAUSE_WINDOW + Duration::from_millis(1);
+        assert_eq!(pause_duration(WORKED, 0, quiet), Duration::ZERO);
         let pace = Pace::new();
         pace.batch(1);
-        assert!(!pace.rest_after(WORKED).is_zero());
+        assert!(!pace.pause_after(WORKED).is_zero());
     }
 }

@@ -27,26 +27,26 @@ pub(super) enum Job {
     Gather { runs: Vec<Run> },
 }
 
-/// The level into which level 0 is merged. It rises as the bottom level grows.
-pub(super) fn base_level(levels: &Levels, room: &MergeSpace) -> usize {
+/// Returns the level into which level 0 is merged. It moves up as the bottom level grows.
+pub(super) fn base_level(levels: &Levels, space: &MergeSpace) -> usize {
     let bottom_bytes = bytes(&levels.merged[BOTTOM]);
     let is_base = |&level: &usize| {
-        !levels.merged[level].is_empty() || bottom_bytes > level_bytes(BOTTOM - 1 - level, room)
+        !levels.merged[level].is_empty() || bottom_bytes > level_bytes(BOTTOM - 1 - level, space)
     };
     (1..BOTTOM).find(is_base).unwrap_or(BOTTOM)
 }
 
-/// The intended size of the level that lies `depth` levels below the base level.
-fn level_bytes(depth: usize, room: &MergeSpace) -> u64 {
-    room.table_bytes
+/// Returns the target size of the level that is `depth` levels below the first level in use.
+fn level_bytes(depth: usize, space: &MergeSpace) -> u64 {
+    space.table_bytes
         * u64::from(limits::LSM_TABLES_MERGED_AT)
         * limits::LSM_LEVEL_RATIO.pow(depth as u32)
 }
 
-/// Rules 1 and 2.
-pub(super) fn by_size(levels: &Levels, room: &MergeSpace) -> lsm_tree::Result<Option<Job>> {
+/// Plans a job by size: moves a large run in an unused key range to the bottom level, or merges the fullest level.
+pub(super) fn by_size(levels: &Levels, space: &MergeSpace) -> lsm_tree::Result<Option<Job>> {
     for (at, run) in levels.unmerged.iter().enumerate().rev() {
-        if bytes(run) < room.table_bytes {
+        if bytes(run) < space.table_bytes {
             continue;
         }
         let keys = (
@@ -64,12 +64,12 @@ pub(super) fn by_size(levels: &Levels, room: &MergeSpace) -> lsm_tree::Result<Op
             }));
         }
     }
-    let base = base_level(levels, room);
+    let base = base_level(levels, space);
     let fill = |level: usize| {
         if level == 0 {
             levels.unmerged.len() as f64 / f64::from(limits::LSM_TABLES_MERGED_AT)
         } else {
-            bytes(&levels.merged[level]) as f64 / level_bytes(level - base, room) as f64
+            bytes(&levels.merged[level]) as f64 / level_bytes(level - base, space) as f64
         }
     };
     let full = (base..BOTTOM)
@@ -77,7 +77,7 @@ pub(super) fn by_size(levels: &Levels, room: &MergeSpace) -> lsm_tree::Result<Op
         .filter(|&level| fill(level) >= 1.0);
     Ok(match full.max_by(|&a, &b| fill(a).total_cmp(&fill(b))) {
         None => None,
-        Some(0) => Some(merge_oldest(levels, room)),
+        Some(0) => Some(merge_oldest(levels, space)),
         Some(level) => {
             let cost = |table: &Table| {
                 bytes(below(levels, level, table)) as f64 / table.metadata.file_size as f64
@@ -90,27 +90,28 @@ pub(super) fn by_size(levels: &Levels, room: &MergeSpace) -> lsm_tree::Result<Op
     })
 }
 
-/// Rule 3, for merges that pay for themselves: a large share of the records that they read are tombstones.
-pub(super) fn by_tombstone_share(levels: &Levels, room: &MergeSpace) -> Option<Job> {
-    by_tombstones(levels, room, |tombstones, records| {
+/// Plans a merge in which a large share of the input records are tombstones. Such a merge is always worth its cost.
+pub(super) fn by_tombstone_share(levels: &Levels, space: &MergeSpace) -> Option<Job> {
+    by_tombstones(levels, space, |tombstones, records| {
         tombstones * limits::LSM_RECORDS_PER_TOMBSTONE_MAX > records
     })
 }
 
-/// Rule 3, for merges that may rewrite much for little. The caller limits their rate.
-pub(super) fn by_tombstone_count(levels: &Levels, room: &MergeSpace) -> Option<Job> {
-    let enough = if room.is_low() {
+/// Plans a merge that removes many tombstones, but may rewrite many more records. The caller limits the rate of these
+/// merges.
+pub(super) fn by_tombstone_count(levels: &Levels, space: &MergeSpace) -> Option<Job> {
+    let enough = if space.is_low() {
         1
     } else {
         limits::LSM_CLEANUP_TOMBSTONES_MIN
     };
-    by_tombstones(levels, room, |tombstones, _| tombstones >= enough)
+    by_tombstones(levels, space, |tombstones, _| tombstones >= enough)
 }
 
-/// The merge with the largest share of tombstones among those that are due by their tombstones and records.
+/// Returns the merge with the largest share of tombstones, among those that `is_due(tombstones, records)` accepts.
 fn by_tombstones(
     levels: &Levels,
-    room: &MergeSpace,
+    space: &MergeSpace,
     is_due: impl Fn(u64, u64) -> bool,
 ) -> Option<Job> {
     let records = |tables: &[Table]| {
@@ -120,7 +121,7 @@ fn by_tombstones(
             .sum::<u64>()
     };
     let unmerged = levels.unmerged.concat();
-    let base = &levels.merged[base_level(levels, room)];
+    let base = &levels.merged[base_level(levels, space)];
     let level_0 = (
         unmerged.iter().map(Table::tombstone_count).sum::<u64>(),
         records(&unmerged) + records(base),
@@ -140,24 +141,25 @@ fn by_tombstones(
         .filter(|&(tombstones, read, _)| tombstones > 0 && is_due(tombstones, read));
     let (_, _, source) = due.min_by_key(|&(tombstones, read, _)| read / tombstones)?;
     Some(match source {
-        None => merge_oldest(levels, room),
+        None => merge_oldest(levels, space),
         Some((level, table)) => push_down(levels, level, table),
     })
 }
 
-/// Merges the newest runs, as many as fit into one table and into half of the free space.
-pub(super) fn gather(levels: &Levels, room: &MergeSpace) -> Option<Job> {
+/// Plans a merge of the newest runs into one run. It takes as many as fit into one table and into half of the free
+/// space.
+pub(super) fn gather(levels: &Levels, space: &MergeSpace) -> Option<Job> {
     let runs = &levels.unmerged;
     if runs.len() < limits::LSM_TABLES_MERGED_AT.into() {
         return None;
     }
-    let budget = room.table_bytes.min(room.free_bytes() / 2);
+    let budget = space.table_bytes.min(space.free_bytes() / 2);
     let mut taken = 0;
     let fitting = runs.iter().take_while(|run| {
         taken += bytes(run);
         taken <= budget
     });
-    // A list written by lsm-tree may have more runs than can be written again.
+    // A list written by lsm-tree may have more than the 255 runs that this engine can write back.
     let count = fitting
         .count()
         .max((runs.len() + 1).saturating_sub(u8::MAX.into()));
@@ -166,9 +168,9 @@ pub(super) fn gather(levels: &Levels, room: &MergeSpace) -> Option<Job> {
     })
 }
 
-/// Merges the oldest tables of level 0. They exist twice until the merge ends, so the free space limits them.
-fn merge_oldest(levels: &Levels, room: &MergeSpace) -> Job {
-    let budget = (room.bytes() / 2).min(limits::LSM_MERGE_INPUT_BYTES_MAX);
+/// Plans a merge of the oldest tables of level 0. They exist twice until the merge ends, so the free space limits them.
+fn merge_oldest(levels: &Levels, space: &MergeSpace) -> Job {
+    let budget = (space.bytes() / 2).min(limits::LSM_MERGE_INPUT_BYTES_MAX);
     let mut taken = 0;
     let mut upper = Vec::new();
     for run in levels.unmerged.iter().rev().take(limits::LSM_RUNS_MAX) {
@@ -181,7 +183,7 @@ fn merge_oldest(levels: &Levels, room: &MergeSpace) -> Job {
     }
     Job::Merge {
         upper,
-        level: base_level(levels, room),
+        level: base_level(levels, space),
     }
 }
 
@@ -200,7 +202,7 @@ fn push_down(levels: &Levels, level: usize, table: &Table) -> Job {
     }
 }
 
-/// The tables of the next level that overlap a table of `level`.
+/// Returns the tables of the next level that overlap a table of `level`.
 fn below<'a>(levels: &'a Levels, level: usize, table: &Table) -> &'a [Table] {
     levels.merged.get(level + 1).map_or(&[], |next| {
         overlapping(next, first_key(table), last_key(table))

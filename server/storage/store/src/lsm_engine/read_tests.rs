@@ -1,4 +1,4 @@
-//! What a point read costs, counted in reads from files, and what compression saves.
+//! Tests how many file reads a point read needs, and how much space compression saves.
 
 use std::fs;
 
@@ -35,7 +35,7 @@ fn reads_of_this_thread() -> u64 {
     reads.unwrap().parse().unwrap()
 }
 
-/// With two cores, this cache has shards of the size that the default cache has with 32 cores.
+/// On two cores, the shards of this test's cache are as large as those of the default cache on 32 cores.
 #[test]
 fn a_point_read_of_a_store_ten_times_the_cache_reads_at_most_two_blocks() {
     let mut rng = StdRng::seed_from_u64(1);
@@ -57,7 +57,7 @@ fn a_point_read_of_a_store_ten_times_the_cache_reads_at_most_two_blocks() {
     assert!(engine.disk_bytes().unwrap() >= 10 * CACHE_BYTES);
     for state in ["written", "opened again"] {
         engine.sync().unwrap();
-        engine.compactor.wait_for_rest();
+        engine.compactor.wait_until_idle();
         assert!(engine.tree.levels().runs().count() > 4);
         let mut reads_per_get = || {
             let before = reads_of_this_thread();

@@ -36,11 +36,11 @@ fn of_range_in(table: &Table, start: &[u8], end: &[u8]) -> lsm_tree::Result<u64>
     }
     let (start, end) = (Slice::from(start), Slice::from(end));
     let within = table.range((Included(start.clone()), Excluded(end.clone())));
-    if let Some(bytes) = few(within)? {
+    if let Some(bytes) = bytes_if_few(within)? {
         return Ok(bytes.min(file));
     }
-    let before = few(table.range((Unbounded, Excluded(start))))?;
-    let after = few(table.range((Included(end), Unbounded)))?;
+    let before = bytes_if_few(table.range((Unbounded, Excluded(start))))?;
+    let after = bytes_if_few(table.range((Included(end), Unbounded)))?;
     // Records are counted before compression, so a few of them can seem larger than the file.
     let others = before.unwrap_or(0) + after.unwrap_or(0);
     let rest = file.checked_sub(others).unwrap_or(file / 2);
@@ -48,8 +48,8 @@ fn of_range_in(table: &Table, start: &[u8], end: &[u8]) -> lsm_tree::Result<u64>
     Ok(rest / shares)
 }
 
-/// Bytes of a few records; `None` if they are many.
-fn few(
+/// Returns the total bytes of the records, or `None` if there are more than [`limits::SIZE_COUNTED_RECORDS_MAX`].
+fn bytes_if_few(
     records: impl Iterator<Item = lsm_tree::Result<InternalValue>>,
 ) -> lsm_tree::Result<Option<u64>> {
     let mut bytes = 0;

@@ -18,19 +18,19 @@ use parking_lot::RwLock;
 
 use super::levels::{BOTTOM, Levels, read_table};
 
-/// About one table in a hundred is read in vain.
+/// Gives a false-positive rate of about 1%.
 const BITS_PER_STEM: f32 = 10.0;
 
 pub(super) fn hash(stem: &[u8]) -> u64 {
     Builder::get_hash(stem)
 }
 
-/// Collects the stems of one table.
+/// Collects the hashes of one table's keys without their revisions, for a Bloom filter.
 #[derive(Default)]
 pub(super) struct Stems(Vec<u64>);
 
 impl Stems {
-    /// Keys must come in order.
+    /// Adds a key. Keys must be added in sorted order.
     pub(super) fn add(&mut self, key: &[u8]) {
         let hash = hash(&key[..key.len().saturating_sub(REVISION_BYTES)]);
         if self.0.last() != Some(&hash) {
@@ -47,7 +47,7 @@ impl Stems {
     }
 }
 
-/// The filter of one table. An empty one lets everything pass.
+/// The Bloom filter of one table. An empty filter matches every key.
 #[derive(Default)]
 pub(super) struct Filter(Vec<u8>);
 
@@ -56,7 +56,8 @@ pub(super) struct Filter(Vec<u8>);
 pub(super) struct StemFilters(RwLock<HashMap<u64, Filter>>);
 
 impl StemFilters {
-    /// False if the table has no record with the stem that has this hash, not even a tombstone.
+    /// Returns false if the table certainly has no record, not even a tombstone, whose key without revision has this
+    /// hash.
     pub(super) fn may_hold(&self, table: &Table, hash: u64) -> bool {
         let filters = self.0.read();
         let filter = filters.get(&table.id());
@@ -68,7 +69,7 @@ impl StemFilters {
         self.0.write().insert(table, filter);
     }
 
-    /// Drops the filters of the tables that a change has removed, or put into the bottom level.
+    /// Drops the filters of the tables that were removed or that are now in the bottom level.
     pub(super) fn forget(&self, removed: impl Iterator<Item = u64>, after: &Levels) {
         let mut filters = self.0.write();
         for table in removed.chain(after.merged[BOTTOM].iter().map(Table::id)) {
@@ -86,7 +87,7 @@ impl StemFilters {
         let mut stems = Stems::default();
         let read =
             read_table(table).try_for_each(|record| record.map(|it| stems.add(&it.key.user_key)));
-        // An error is reported by the read or the merge that needs the record.
+        // A read error is ignored here. The read or merge that needs the record will report it.
         let filter = read.map_or_else(|_| Filter::default(), |()| stems.into_filter());
         self.insert(table.id(), filter);
         true

@@ -17,7 +17,7 @@ pub(super) fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> (Bytes,
     (Bytes::from(key.into()), Some(Bytes::from(value.into())))
 }
 
-/// A value that does not compress.
+/// Returns an incompressible value.
 pub(super) fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     let mut state = seed;
     let next = || {
@@ -33,7 +33,7 @@ pub(super) fn delete(key: impl Into<Vec<u8>>) -> (Bytes, Option<Bytes>) {
     (Bytes::from(key.into()), None)
 }
 
-/// Keys around the length at which they count as long, several with the same head.
+/// Generates short keys and keys near the length threshold for long keys. Several long keys share their first 32 KiB.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let long = long_keys::HEAD_BYTES;
     prop_oneof![
@@ -55,7 +55,7 @@ fn batches() -> impl Strategy<Value = Vec<BTreeMap<Vec<u8>, Option<Vec<u8>>>>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Gets and scans say what a plain map says, before and after the tree is opened again.
+    /// Gets and scans agree with a `BTreeMap`, before and after the tree is reopened.
     #[test]
     fn an_engine_is_an_ordered_map(
         batches in batches(),
@@ -100,9 +100,9 @@ proptest! {
     }
 }
 
-/// Overwritten and deleted records go, and so do the files that held them.
+/// Merges remove overwritten records and delete the files that held them.
 #[test]
-fn what_was_overwritten_gives_its_space_back() {
+fn overwritten_records_free_their_space() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     let value = |n: u32| {
@@ -122,7 +122,7 @@ fn what_was_overwritten_gives_its_space_back() {
     }
     let live = 2_000 * 1_004;
     let deadline = Instant::now() + Duration::from_secs(30);
-    // Runs that are not merged yet are as large as what is live, and there may be some.
+    // Several unmerged runs may remain, each as large as the live data.
     while engine.disk_bytes().unwrap() > 6 * live {
         assert!(
             Instant::now() < deadline,
@@ -138,19 +138,19 @@ fn what_was_overwritten_gives_its_space_back() {
 }
 
 #[test]
-fn a_full_disk_is_no_damage_whoever_reports_it() {
-    let told = |kind| {
+fn a_full_disk_error_is_not_damage() {
+    let convert = |kind| {
         let error = io::Error::new(kind, "a temporary file");
         failed(Path::new("state"))(lsm_tree::Error::Io(error))
     };
-    let full = told(io::ErrorKind::StorageFull);
+    let full = convert(io::ErrorKind::StorageFull);
     assert_eq!(Cause::from(&full), Cause::NoSpace, "{full}");
-    assert!(!full.is_damage() && told(io::ErrorKind::UnexpectedEof).is_damage());
+    assert!(!full.is_damage() && convert(io::ErrorKind::UnexpectedEof).is_damage());
 }
 
-/// Nothing more is written, so nothing but the deletions themselves asks for it.
+/// No write follows the deletions, so the tombstones alone must trigger the merge.
 #[test]
-fn what_was_deleted_gives_its_space_back() {
+fn deleted_records_free_their_space() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     let all = 0u32..4_000;
@@ -158,13 +158,13 @@ fn what_was_deleted_gives_its_space_back() {
         .clone()
         .map(|n| put(n.to_be_bytes(), noise(n.into(), 1_000)));
     engine.apply_batch(batch.collect()).unwrap();
-    engine.compactor.wait_for_rest();
+    engine.compactor.wait_until_idle();
     let before = engine.disk_bytes().unwrap();
     let is_kept = |n: &u32| n.is_multiple_of(5);
     let gone = all.clone().filter(|n| !is_kept(n));
     let batch = gone.map(|n| delete(n.to_be_bytes()));
     engine.apply_batch(batch.collect()).unwrap();
-    engine.compactor.wait_for_rest();
+    engine.compactor.wait_until_idle();
     assert_eq!(engine.tree.levels().tombstones(), 0);
     let after = engine.disk_bytes().unwrap();
     assert!(after < before / 2, "{before} bytes before, {after} after");
@@ -174,9 +174,9 @@ fn what_was_deleted_gives_its_space_back() {
     }
 }
 
-/// A scan goes on over what was there when it began, while batches and compactions pass.
+/// A scan returns the data from the time of its start, although batches and merges run meanwhile.
 #[test]
-fn a_scan_keeps_what_it_began_with() {
+fn a_scan_does_not_see_later_batches() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     let batch = |value: &'static str| (0u32..500).map(move |n| put(n.to_be_bytes(), value));
@@ -194,9 +194,9 @@ fn a_scan_keeps_what_it_began_with() {
     );
 }
 
-/// Damage is an error of the read that meets it, or of the opening; never another value.
+/// A damaged table makes the open or the read fail. A read never returns a wrong value.
 #[test]
-fn damage_is_told() {
+fn a_damaged_table_gives_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     let value = |n: u32| noise(n.into(), 300);
@@ -224,7 +224,7 @@ fn damage_is_told() {
                 continue;
             }
         };
-        let mut told = false;
+        let mut detected = false;
         for n in 0u32..500 {
             match engine.get(&n.to_be_bytes()) {
                 Ok(found) => assert_eq!(
@@ -234,11 +234,11 @@ fn damage_is_told() {
                 ),
                 Err(error) => {
                     assert!(error.is_damage(), "{error}");
-                    told = true;
+                    detected = true;
                 }
             }
         }
-        noticed += u32::from(told);
+        noticed += u32::from(detected);
     }
     assert!(noticed > 32, "{noticed} of {steps}");
 }
@@ -283,7 +283,7 @@ fn a_list_of_tables_that_is_cut_or_changed_is_damage() {
     }
 }
 
-/// A tree that is closed while it compacts is opened again at once, whole.
+/// A tree that is closed during a merge can be reopened at once with all its data.
 #[test]
 fn closing_ends_a_compaction() {
     let dir = tempfile::tempdir().unwrap();
@@ -302,7 +302,7 @@ fn closing_ends_a_compaction() {
     }
 }
 
-/// A disk that stalls while the list of tables is exchanged stalls nobody who reads.
+/// Readers are not blocked if the disk stalls while the list of tables is replaced.
 #[test]
 fn readers_wait_for_no_writer() {
     let dir = tempfile::tempdir().unwrap();
@@ -328,7 +328,7 @@ fn readers_wait_for_no_writer() {
     });
 }
 
-/// The files of a range that nobody uses any more go, though nothing is written after it.
+/// The files of a released range are deleted, even if no write follows.
 #[test]
 fn a_released_range_gives_its_files_back() {
     let dir = tempfile::tempdir().unwrap();
@@ -344,7 +344,7 @@ fn a_released_range_gives_its_files_back() {
     };
     engine.apply_batch(large(1)).unwrap();
     engine.apply_batch(large(2)).unwrap();
-    engine.compactor.wait_for_rest();
+    engine.compactor.wait_until_idle();
     let before = engine.disk_bytes().unwrap();
     engine.release(&[1], &[2]).unwrap();
     assert_eq!(engine.scan(&[1], &[2]).count(), 0);
@@ -362,7 +362,7 @@ fn record(group: u8, n: u32, bytes: usize) -> (Bytes, Option<Bytes>) {
 }
 
 #[test]
-fn a_load_is_there_when_it_is_finished_and_batches_go_in_beside_it() {
+fn a_load_is_visible_when_finished_and_does_not_block_batches() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     let tables = || {
@@ -388,26 +388,29 @@ fn a_load_is_there_when_it_is_finished_and_batches_go_in_beside_it() {
     };
     assert_eq!([1, 2, 3].map(|group| count(&engine, group)), [6, 0, 0]);
     load.finish().unwrap();
-    // As in a crash, its files stay behind.
+    // Leak the unfinished load, so that its files stay on disk as after a crash.
     std::mem::forget(given_up);
     assert_eq!([1, 2, 3].map(|group| count(&engine, group)), [6, 30_000, 0]);
-    engine.compactor.wait_for_rest();
+    engine.compactor.wait_until_idle();
     drop(engine);
     let before = tables();
     let engine = open(dir.path()).unwrap();
-    assert!(tables() < before, "what was given up is removed");
+    assert!(
+        tables() < before,
+        "the files of the abandoned load are removed"
+    );
     assert_eq!([1, 2, 3].map(|group| count(&engine, group)), [6, 30_000, 0]);
     let (key, value) = record(2, 29_999, 300);
     assert_eq!(engine.get(&key).unwrap(), value);
 }
 
 #[test]
-fn a_range_is_told_its_part_of_the_files() {
+fn range_bytes_estimates_the_share_of_each_range() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     let of = |group: u8| engine.range_bytes(&[group], &[group + 1]).unwrap();
     assert_eq!(of(1), 0);
-    // Two that hold many records, one that holds few, and one without any; together in each batch.
+    // Every batch has many records of groups 1 and 5 and a few of group 3. The other groups have none.
     for batch in 0..6 {
         let large = |group| (0..4_000).map(move |n| record(group, batch * 4_000 + n, 100));
         let few = (0..10).map(|n| record(3, batch * 10 + n, 100));
@@ -417,8 +420,8 @@ fn a_range_is_told_its_part_of_the_files() {
     let of_few = of(3);
     assert!((60 * 100..=60 * 110).contains(&of_few), "{of_few}");
     assert_eq!((of(0), of(4), of(6)), (0, 0, 0));
-    // While tables are merged, those of before and those of after are there.
-    engine.compactor.wait_for_rest();
+    // Wait for the merges: during a merge, both its input and its output are on disk.
+    engine.compactor.wait_until_idle();
     let [first, few, second] = [1, 3, 5].map(of);
     assert!((60 * 100..=60 * 110).contains(&few), "{few}");
     for large in [first, second] {

@@ -30,8 +30,8 @@ use crate::engine::EngineError;
 /// An open tree. Locks are taken in the order of the fields.
 pub(super) struct Tree {
     pub(super) dir: PathBuf,
-    pub(super) room: MergeSpace,
-    /// Held by a merge from its plan to its end, and by anything else that removes tables.
+    pub(super) space: MergeSpace,
+    /// Held by a merge from planning to completion, and by any other operation that removes tables.
     pub(super) removing: Mutex<()>,
     /// The next sequence number. Held while a run is added, so runs are in the order of their numbers.
     pub(super) sequence: Mutex<u64>,
@@ -54,7 +54,7 @@ impl Tree {
         Ok(tree)
     }
 
-    /// Like [`Self::open`], but an existing tree stays as it is, with the files that a crash has left.
+    /// Like [`Self::open`], but does not delete the unlisted files that a crash has left.
     pub(super) fn read(dir: &Path, options: &Lsm) -> Result<Self, EngineError> {
         let (number, list) = match list::read(dir)? {
             Some(found) => found,
@@ -66,7 +66,7 @@ impl Tree {
         };
         let tree = Tree {
             dir: dir.to_path_buf(),
-            room: MergeSpace::on(dir, options.table_bytes),
+            space: MergeSpace::on(dir, options.table_bytes),
             removing: Mutex::new(()),
             sequence: Mutex::new(0),
             lists: Mutex::new(vec![number]),
@@ -77,7 +77,7 @@ impl Tree {
             options: options.clone(),
         };
         let mut levels = Levels::default();
-        // The format allows several runs in any level. Such a level counts as unmerged, with all above it.
+        // The format allows several runs in any level. Such a level and all levels above it are treated as level 0.
         let last_unmerged = list.iter().rposition(|runs| runs.len() > 1).unwrap_or(0);
         for (level, runs) in list.iter().enumerate() {
             for run in runs {
@@ -100,7 +100,7 @@ impl Tree {
         Ok(tree)
     }
 
-    /// The current tables. Their files stay on disk while the result lives.
+    /// Returns the current tables. Their files stay on disk until the result is dropped.
     pub(super) fn levels(&self) -> Arc<Levels> {
         self.levels.read().clone()
     }
@@ -117,7 +117,7 @@ impl Tree {
         self.next_table.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// With `pin_index`, an index that is not partitioned stays in memory. Only older versions wrote such indexes.
+    /// Opens a table. With `pin_index`, an unpartitioned index stays in memory. Only older versions wrote such indexes.
     pub(super) fn open_table(&self, entry: Entry, pin_index: bool) -> Result<Table, EngineError> {
         let path = list::table_path(&self.dir, entry.id);
         let pin_filter = false;
@@ -185,11 +185,11 @@ impl Tree {
         Ok(())
     }
 
-    /// A file that the next start would need and not find.
+    /// Returns the path of a missing file that the next start would need, if there is one.
     pub(super) fn lost_file(&self) -> Option<PathBuf> {
         let levels = self.levels();
         let is_lost = |path: &PathBuf| path.try_exists().is_ok_and(|exists| !exists);
-        // A commit that is under way writes a new list.
+        // Skip the list file while a commit holds the lock, because the commit writes a new one.
         let list = self.lists.try_lock().map(|lists| lists[0]);
         let list = list.filter(|&number| {
             is_lost(&list::path(&self.dir, number))

@@ -30,7 +30,7 @@ use crate::engine::{Batch, EngineError};
 const MAGIC: &[u8; 8] = b"HFREDO01";
 const HEADER_LEN: usize = 32;
 const DELETED: u32 = u32::MAX;
-/// Buffer of one write.
+/// Size of the buffer for writes to the redo file.
 const WRITE_BYTES: usize = 256 * 1024;
 
 pub(super) struct RedoFile {
@@ -51,7 +51,7 @@ impl RedoFile {
         Ok(RedoFile { file, path })
     }
 
-    /// Replaces the contents by batch `number`; durable on return.
+    /// Overwrites the redo file with batch `number`, and syncs it.
     pub(super) fn write(&mut self, number: u64, batch: &Batch) -> Result<(), EngineError> {
         self.try_write(number, batch)
             .map_err(|e| EngineError::io(&self.path, e))
@@ -86,7 +86,7 @@ impl RedoFile {
         self.file.sync_data()
     }
 
-    /// Number of the batch that was last written, whole or not; 0 if there is none to be found.
+    /// Returns the batch number in the header without checking the body, or 0 if there is no valid header.
     pub(super) fn number(&self) -> Result<u64, EngineError> {
         let mut header = [0; HEADER_LEN];
         match self.file.read_exact_at(&mut header, 0) {
@@ -96,7 +96,7 @@ impl RedoFile {
         Ok(Header::decode(&header).map_or(0, |header| header.number))
     }
 
-    /// Batch `number`, which must be there and whole.
+    /// Reads batch `number`. Reports damage if the file holds another batch or an incomplete one.
     pub(super) fn read(&self, number: u64) -> Result<Batch, EngineError> {
         let damaged = |reason: String| EngineError::Corrupt {
             path: self.path.clone(),
@@ -124,14 +124,14 @@ impl RedoFile {
             .map(|end| contents.slice(HEADER_LEN..end))
             .filter(|body| crc32c::crc32c(body) == header.crc);
         body.and_then(decode)
-            .ok_or_else(|| damaged(format!("batch {number} is not whole")))
+            .ok_or_else(|| damaged(format!("batch {number} is incomplete or damaged")))
     }
 }
 
-/// The checked header.
+/// The header of the redo file, after its checksum was verified.
 struct Header {
     number: u64,
-    /// Bytes of the body, and their checksum.
+    /// The length of the body in bytes.
     len: u64,
     crc: u32,
 }
@@ -147,7 +147,7 @@ impl Header {
     }
 }
 
-/// Counts and sums what passes through.
+/// A writer of the redo file's body that computes its length and checksum.
 struct Body<'a> {
     out: BufWriter<&'a File>,
     len: u64,

@@ -21,8 +21,8 @@ fn contents(engine: &SledEngine) -> Vec<(Bytes, Bytes)> {
     engine.scan(&[], &[0xff; 8]).map(Result::unwrap).collect()
 }
 
-/// What a crash leaves that comes after `inserted` records of a batch: the redo file, the number of
-/// the begun batch, and some of its records.
+/// Simulates a crash after `inserted` records of a batch. It leaves the redo file, the `begun` counter and those
+/// records.
 fn cut_short(engine: &SledEngine, batch: &Batch, inserted: usize) {
     let mut writer = engine.writer.lock();
     let number = writer.done + 1;
@@ -87,7 +87,7 @@ fn a_batch_cut_short_anywhere_is_completed_on_opening() {
             .map(|(k, v)| (k, Some(v)))
             .collect();
         assert_eq!(found, expected, "cut after {inserted}");
-        // And the numbering goes on.
+        // The batch numbers continue after the recovery.
         engine.apply_batch(vec![put("f", "next")]).unwrap();
         drop(engine);
         let engine = open(dir.path()).unwrap();
@@ -97,7 +97,7 @@ fn a_batch_cut_short_anywhere_is_completed_on_opening() {
 }
 
 #[test]
-fn a_batch_not_begun_counts_only_if_it_was_written_down_whole() {
+fn an_unstarted_batch_is_replayed_only_if_its_redo_file_is_complete() {
     for (cut, expected) in [(0, "new"), (1, "old")] {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path()).unwrap();
@@ -125,7 +125,7 @@ fn a_batch_not_begun_counts_only_if_it_was_written_down_whole() {
 }
 
 #[test]
-fn a_database_that_fell_back_is_damaged() {
+fn a_database_that_lost_durable_batches_is_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     for n in 0..5 {
@@ -183,7 +183,10 @@ fn large_values_survive_in_files_that_are_synced() {
         .unwrap()
         .map(|entry| entry.unwrap().file_name())
         .collect();
-    assert!(!blobs.is_empty(), "values of this size leave the log");
+    assert!(
+        !blobs.is_empty(),
+        "values of this size are stored in blob files"
+    );
     assert!(blobs.is_subset(&engine.writer.lock().synced_blobs));
     drop(engine);
     let engine = open(dir.path()).unwrap();

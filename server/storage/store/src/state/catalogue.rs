@@ -32,7 +32,7 @@ fn key(kind: u8, group: u64, rest: &[u8]) -> Bytes {
     Prefix::new(0, 0).key(&tail).into()
 }
 
-/// The record that states the format of the database.
+/// Returns the record that stores the format version of the database.
 pub(super) fn format(number: u32) -> Record {
     (
         key(FORMAT_KIND, 0, &[]),
@@ -40,7 +40,7 @@ pub(super) fn format(number: u32) -> Record {
     )
 }
 
-/// The format of the database in `dir`. Fails if it is newer than this program.
+/// Returns the format version of the database in `dir`. Fails if it is newer than this program supports.
 pub(super) fn read_format(dir: &Path, engine: &dyn Engine) -> Result<u32, EngineError> {
     let Some(mut value) = engine.get(&key(FORMAT_KIND, 0, &[]))? else {
         return Ok(1);
@@ -61,39 +61,39 @@ pub(super) fn read_format(dir: &Path, engine: &dyn Engine) -> Result<u32, Engine
     }
 }
 
-/// The record that says which generation of a group is in use.
+/// Returns the record that names the current generation of a group.
 pub(super) fn current(group: u64, generation: u32) -> Record {
     let value = Bytes::copy_from_slice(&generation.to_be_bytes());
     (key(CURRENT, group, &[]), Some(value))
 }
 
-/// The deletion of the record that says which generation of a group is in use.
+/// Returns the deletion of the record that names the current generation of a group.
 pub(super) fn no_current(group: u64) -> Record {
     (key(CURRENT, group, &[]), None)
 }
 
-/// The record that a generation is garbage.
+/// Returns the record that marks a generation as garbage.
 pub(super) fn garbage(group: u64, generation: u32) -> Record {
     let key = key(GARBAGE, group, &generation.to_be_bytes());
     (key, Some(Bytes::new()))
 }
 
-/// The deletion of the record that a generation is garbage.
+/// Returns the deletion of the record that marks a generation as garbage.
 pub(super) fn no_garbage(group: u64, generation: u32) -> Record {
     (key(GARBAGE, group, &generation.to_be_bytes()), None)
 }
 
-/// What the database says of its groups.
+/// The in-memory copy of the catalogue: the current generation of each group, and the generations that are garbage.
 #[derive(Debug, Default)]
 pub(super) struct Catalogue {
     current: BTreeMap<u64, u32>,
-    /// Groups whose record is not in the database yet: it goes down with their first table.
+    /// Groups that have no catalogue record on disk yet. The record is written with the group's first flush.
     unwritten: BTreeSet<u64>,
     garbage: BTreeSet<(u64, u32)>,
 }
 
 impl Catalogue {
-    /// Reads it; `Err` with the reason if it makes no sense.
+    /// Reads the catalogue from the engine. The inner error describes an invalid record.
     pub(super) fn read(engine: &dyn Engine) -> Result<Result<Self, String>, EngineError> {
         let mut catalogue = Catalogue::default();
         let (start, end) = Prefix::new(0, 0).range();
@@ -102,7 +102,7 @@ impl Catalogue {
             if catalogue.take(key.slice(start.len()..), value).is_none() {
                 let key = key.escape_ascii();
                 return Ok(Err(format!(
-                    "the catalogue holds {key}, which makes no sense"
+                    "the catalogue has an invalid record with the key {key}"
                 )));
             }
         }
@@ -125,7 +125,7 @@ impl Catalogue {
         Some(())
     }
 
-    /// The groups and the generation that each uses.
+    /// Returns each group with its current generation.
     pub(super) fn groups(&self) -> impl Iterator<Item = (u64, u32)> {
         self.current.iter().map(|(&group, &number)| (group, number))
     }
@@ -138,7 +138,7 @@ impl Catalogue {
         self.current.get(&group).copied()
     }
 
-    /// A number that no generation of the group has or had that is not removed yet.
+    /// Returns a generation number above the group's current generation and all its uncollected garbage.
     pub(super) fn unused(&self, group: u64) -> u32 {
         let garbage = self
             .garbage
@@ -150,7 +150,7 @@ impl Catalogue {
         newest.map_or(FIRST, |newest| newest + 1)
     }
 
-    /// The generation of a group, a first one for a group that it does not know.
+    /// Returns the current generation of a group. An unknown group is assigned one.
     pub(super) fn generation_or_first(&mut self, group: u64) -> u32 {
         if let Some(number) = self.generation(group) {
             return number;
@@ -173,7 +173,7 @@ impl Catalogue {
         self.unwritten.remove(&group);
     }
 
-    /// The database says so by now.
+    /// Updates the in-memory catalogue after the group's new generation was recorded on disk.
     pub(super) fn set_current(&mut self, group: u64, generation: u32) {
         self.current.insert(group, generation);
         self.unwritten.remove(&group);

@@ -1,5 +1,5 @@
-//! Crashes at chosen points of an engine that loses what was not synced, over many seeds: after each,
-//! the state is exactly that of one mark, and none older than was published as durable.
+//! Crash tests with many seeds, on an engine that loses unsynced batches. After each crash, the state must equal the
+//! state at one applied index. That index must not be older than the last one reported as durable.
 
 use std::collections::HashMap;
 
@@ -14,7 +14,7 @@ const CRASHES: u64 = 3;
 
 struct Run {
     random: Seeded,
-    /// What is in the store, and every state that was marked.
+    /// The expected contents of the store. `marked` has the expected contents at each applied index.
     model: Model,
     marked: HashMap<u64, Model>,
     index: u64,
@@ -54,11 +54,11 @@ impl Run {
         (self.index, Bytes::from(format!("record {}", self.index)))
     }
 
-    /// One thing a state machine does; an error means that the crash has come.
+    /// Performs one random action of a state machine. An error means that the planned crash has happened.
     async fn step(&mut self, store: &StateStore) -> Result<(), StateError> {
         match self.random.below(40) {
             0 => {
-                // A snapshot of a later state.
+                // Install a snapshot of a later state.
                 self.model.retain(|_, value| value[0] % 2 == 0);
                 let writes = self.some_writes();
                 let mut records: Vec<Write> = Vec::new();
@@ -89,7 +89,7 @@ impl Run {
     }
 }
 
-/// Groups in one database: each must come back by itself.
+/// The number of groups in the database. Each must recover independently.
 const GROUPS: u64 = 3;
 
 #[tokio::test]
@@ -157,7 +157,7 @@ async fn after_a_crash_each_state_is_that_of_a_mark_not_older_than_the_published
                 let context = format!("{context} group {}", n + 1);
                 let store = database.group(n as u64 + 1).unwrap();
                 let index = store.applied_index();
-                // One whose dropping failed with the crash may be there or not.
+                // If the crash interrupted `drop_group`, the group may or may not exist.
                 if dropped == Some(n) && index == 0 {
                     assert!(contents(&store.view()).is_empty(), "{context}");
                     continue;
@@ -185,7 +185,7 @@ async fn after_a_crash_each_state_is_that_of_a_mark_not_older_than_the_published
             }
         }
     }
-    // The runs are of use only if they flush, and lose something, often enough.
+    // The test is only meaningful if enough runs flush data and enough runs lose unsynced data.
     let all = SEEDS * CRASHES * GROUPS;
     assert!(
         flushed_groups > all / 3,

@@ -1,7 +1,7 @@
 //! The database of a node: one engine for the states of all its groups.
 //!
 //! ```text
-//!   group 1: active table ─┐ cut                        ┌─ sorted by group, one batch, one sync
+//!   group 1: active table ─┐ freeze                     ┌─ sorted by group, one batch, one sync
 //!   group 2: active table ─┼──────▶ frozen tables ──────┤
 //!   group 3: active table ─┘        flusher             └─▶ engine: group, generation, key
 //! ```
@@ -57,7 +57,7 @@ pub(super) struct Inner {
     gc: Option<JoinHandle<()>>,
     /// The file that names the database. It stays open so that a replaced directory is noticed.
     current: File,
-    /// Groups that are open.
+    /// The open groups, by id.
     groups: Mutex<HashMap<u64, Weak<group::Shared>>>,
 }
 
@@ -68,10 +68,10 @@ impl Drop for Inner {
         shared.work.notify_all();
         shared.garbage.close();
         for thread in [self.flusher.take(), self.gc.take()] {
-            // A panic was told when it came.
+            // The thread itself has already reported any panic.
             let _ = thread.map(JoinHandle::join);
         }
-        // What never went down holds its group, which holds this.
+        // Break a reference cycle: an unflushed table in the queue holds its group, which holds the shared state.
         shared.queue.lock().frozen.clear();
     }
 }
@@ -105,7 +105,7 @@ impl Database {
         if catalogue::read_format(dir, &*engine)? < catalogue::FORMAT {
             engine.apply_batch(vec![catalogue::format(catalogue::FORMAT)])?;
         }
-        // What a killed process left in the system's cache is read back as if it were durable.
+        // A killed process may have left unsynced data in the page cache. Sync it before it is treated as durable.
         engine.sync()?;
 
         let garbage = Arc::new(Garbage::default());
@@ -134,7 +134,7 @@ impl Database {
                 source,
             })
         };
-        // Built before the second thread, so that the first ends when that fails.
+        // Create `Inner` before the second thread starts. If that start fails, dropping `Inner` stops the first thread.
         let mut inner = Inner {
             current: File::open(dir.join(CURRENT)).map_err(at(dir))?,
             flusher: Some(thread(spawn("state-flush", shared.clone(), flusher::run))?),
@@ -162,7 +162,7 @@ impl Database {
         let earlier = groups.get(&group).and_then(Weak::upgrade);
         let open = earlier.is_some_and(|earlier| !earlier.health.is_closed());
         assert!(!open, "group {group} is open already");
-        // Whoever closed an earlier store after a failure may have left something behind.
+        // A failed flush of an earlier store may have left the engine in an unknown state.
         shared.health.check()?;
         let number = shared.catalogue.lock().generation_or_first(group);
         let generation = shared.generation(group, number);
@@ -172,7 +172,7 @@ impl Database {
         Ok(store)
     }
 
-    /// The groups that have a state in the database.
+    /// Returns the ids of the groups that have a state in the database.
     pub fn groups(&self) -> Vec<u64> {
         let catalogue = self.inner.shared.catalogue.lock();
         catalogue.groups().map(|(group, _)| group).collect()
@@ -182,15 +182,15 @@ impl Database {
     pub fn drop_group(&self, store: StateStore) -> Result<(), StateError> {
         let shared = &self.inner.shared;
         store.shared().close();
-        // Whoever loads a replacement notices, and does not commit it. One that is being committed takes over, and is
-        // what goes.
+        // Wait for a snapshot that is being loaded. Its loader sees the closed store and does not commit. If the commit
+        // has already begun, the new generation becomes current, and is the one that is deleted below.
         drop(store.shared().replacing.lock());
         let base = store.shared().base();
         let (group, number) = (base.group(), base.number());
         shared.tick();
-        // Of a state that lived in memory alone the engine knows nothing, and nothing is on its way down.
+        // A group that was never flushed, and has no flush in progress, has no records in the engine.
         let is_in_engine =
-            store.shared().is_going_down() || !shared.catalogue.lock().is_unwritten(group);
+            store.shared().is_flushing() || !shared.catalogue.lock().is_unwritten(group);
         if is_in_engine {
             let records = vec![
                 catalogue::no_current(group),
@@ -208,19 +208,19 @@ impl Database {
         Ok(())
     }
 
-    /// Bytes of memory in the tables of all groups.
+    /// Returns the memory used by the memory tables of all groups.
     pub fn table_bytes(&self) -> u64 {
         let budget = &self.inner.shared.budget;
         budget.active.load(Ordering::Relaxed) + budget.frozen.load(Ordering::Relaxed)
     }
 
-    /// Requests that all tables are cut as soon as possible, even if they are neither full nor old. Does not wait.
+    /// Requests a flush of all memory tables, even if they are neither full nor old. Does not wait.
     pub fn flush_soon(&self) {
-        self.inner.shared.queue.lock().pressed = true;
+        self.inner.shared.queue.lock().flush_all = true;
         self.inner.shared.work.notify_one();
     }
 
-    /// A file of the database that was deleted or replaced since it was opened. Blocks on I/O.
+    /// Returns the path of a database file that was deleted or replaced since it was opened, if any. Blocks on I/O.
     pub fn lost_file(&self) -> Option<PathBuf> {
         let Inner {
             shared, current, ..
@@ -235,7 +235,7 @@ impl Database {
     }
 }
 
-/// Starts a thread of the database. If it panics, that ends the database: somebody waits for it.
+/// Starts a background thread of the database. A panic in it fails the database, so that callers do not wait forever.
 fn spawn(
     name: &'static str,
     shared: Arc<Shared>,
@@ -255,7 +255,7 @@ fn spawn(
     std::thread::Builder::new().name(name.into()).spawn(run)
 }
 
-/// Reads the catalogue and looks at the mark of every group.
+/// Reads the catalogue, and checks that the applied position of every group can be decoded.
 pub(super) fn read(dir: &Path, engine: &dyn Engine) -> Result<Catalogue, StateError> {
     let damaged = |reason| {
         StateError::Engine(EngineError::Corrupt {
@@ -285,4 +285,4 @@ fn read_mark(dir: &Path, generation: &Generation) -> Result<Option<Mark>, StateE
     Ok(Some(mark))
 }
 
-const _: () = assert!(FIRST > 0, "the catalogue's prefix is no generation's");
+const _: () = assert!(FIRST > 0, "generation 0 is reserved for the catalogue");

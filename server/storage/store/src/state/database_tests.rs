@@ -1,4 +1,4 @@
-//! Several groups in one database: what they share, and what they must not.
+//! Tests of several groups in one database: they share batches and memory, but not data.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,7 +17,7 @@ use crate::{
     sled_engine::Sled,
 };
 
-/// Writes one record and marks it.
+/// Writes one record and marks `index` as applied.
 fn write(store: &StateStore, index: u64, value: &str) {
     store.write(vec![put("key", value)]).unwrap();
     store
@@ -30,7 +30,7 @@ fn value(store: &StateStore) -> Option<Bytes> {
 }
 
 #[tokio::test]
-async fn groups_keep_to_themselves() {
+async fn groups_do_not_share_data() {
     let dir = tempfile::tempdir().unwrap();
     let disk = MemoryDisk::default();
     let database = open_database(dir.path(), &options(disk.clone()));
@@ -53,7 +53,7 @@ async fn groups_keep_to_themselves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_ready_together_goes_down_together() {
+async fn tables_that_are_ready_together_share_one_batch() {
     let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
     gated.set_open(true);
@@ -77,7 +77,7 @@ async fn what_is_ready_together_goes_down_together() {
             tokio::spawn(async move { store.flush().await })
         })
         .collect();
-    wait_until("all tables are cut", || {
+    wait_until("all tables are frozen", || {
         stores.iter().all(|store| store.view().0.frozen.is_some())
     });
     gated.set_open(true);
@@ -102,7 +102,7 @@ async fn tables_share_one_budget() {
     write(&silent, 1, &"x".repeat(9_000));
     assert_eq!(*silent.durable_applied().borrow(), 0);
     write(&busy, 1, &"x".repeat(2_000));
-    // The busy one is over the budget of both, and the silent one holds the most of it.
+    // The write to `busy` exceeds the shared budget. Both are flushed, because `silent` holds most of the memory.
     for store in [&silent, &busy] {
         let mut durable = store.durable_applied();
         let wait = durable.wait_for(|&index| index == 1);
@@ -115,7 +115,7 @@ async fn tables_share_one_budget() {
 }
 
 #[tokio::test]
-async fn what_a_table_holds_is_counted_once_whatever_becomes_of_it() {
+async fn the_memory_budget_is_exact_after_a_replacement_and_a_drop() {
     let dir = tempfile::tempdir().unwrap();
     let database = open_database(dir.path(), &options(MemoryDisk::default()));
     let store = database.group(1).unwrap();
@@ -167,7 +167,7 @@ async fn a_dropped_group_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_group_that_never_went_down_is_dropped_without_the_engine() {
+async fn an_unflushed_group_is_dropped_without_the_engine() {
     let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
     gated.set_open(true);
@@ -212,7 +212,7 @@ async fn the_first_table_of_a_dropped_group_does_not_bring_it_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_table_on_its_way_down_does_not_bring_a_dropped_group_back() {
+async fn a_pending_flush_does_not_bring_a_dropped_group_back() {
     let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
     gated.set_open(true);
@@ -232,7 +232,7 @@ async fn a_table_on_its_way_down_does_not_bring_a_dropped_group_back() {
         let dropped = dropped.clone();
         async move { dropped.flush().await }
     });
-    wait_until("the table is cut", || dropped.view().0.frozen.is_some());
+    wait_until("the table is frozen", || dropped.view().0.frozen.is_some());
     second.abort();
     let dropping = tokio::task::spawn_blocking({
         let (database, dropped) = (database.clone(), dropped.clone());
@@ -251,7 +251,7 @@ async fn a_table_on_its_way_down_does_not_bring_a_dropped_group_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_state_that_takes_over_while_its_group_is_dropped_goes_with_it() {
+async fn a_replacement_committed_during_a_drop_is_deleted_too() {
     let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
     gated.set_open(true);
@@ -288,7 +288,7 @@ async fn a_state_that_takes_over_while_its_group_is_dropped_goes_with_it() {
 }
 
 #[tokio::test]
-async fn what_a_crash_left_half_loaded_is_removed() {
+async fn a_partly_loaded_state_is_removed_after_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let disk = FaultDisk::default();
     let options = StateOptions {
@@ -299,7 +299,7 @@ async fn what_a_crash_left_half_loaded_is_removed() {
     let store = database.group(1).unwrap();
     write(&store, 1, "old");
     store.flush().await.unwrap();
-    // That it is garbage is durable; two of its records are, the third is lost.
+    // At the crash, the garbage marker and two records of the new generation survive. The third record is lost.
     disk.plan(Fault::CrashAt {
         operations: 4,
         keep: 2,
@@ -314,7 +314,7 @@ async fn what_a_crash_left_half_loaded_is_removed() {
     let database = open_database(dir.path(), &options);
     let store = database.group(1).unwrap();
     assert_eq!(value(&store).unwrap(), "old");
-    wait_until("the half is removed", || {
+    wait_until("the partly loaded state is removed", || {
         records_of(&store, 1, generation::FIRST + 1) == 0
     });
     store
@@ -369,7 +369,7 @@ async fn a_damaged_database_is_moved_aside_at_the_next_start() {
     open_database(dir.path(), &options(disk));
 }
 
-/// An engine whose writes panic, as one in which a lock is broken.
+/// An engine whose writes panic, as they would with a poisoned lock.
 struct Panics;
 
 impl OpenEngine for Panics {
@@ -413,10 +413,10 @@ async fn a_panic_of_the_flusher_ends_the_database_and_is_no_damage() {
     assert!(!failure.damaged, "{failure:?}");
 }
 
-/// What an engine holds after it has failed is not known, whatever it was doing.
+/// After any failed operation, the engine's contents are unknown, so the whole database must stop.
 #[tokio::test]
 async fn a_failed_load_ends_the_database() {
-    // That the new state is garbage is written by the first two.
+    // The first two operations write and sync the garbage marker of the new generation.
     for operation in 0..4 {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultDisk::default();
@@ -442,7 +442,7 @@ async fn a_failed_load_ends_the_database() {
     }
 }
 
-/// Counts what is put into it.
+/// The expected contents of one group's state.
 #[derive(Default)]
 struct Model(std::collections::BTreeMap<Bytes, Bytes>);
 
@@ -463,7 +463,7 @@ impl Model {
 }
 
 #[tokio::test]
-async fn a_state_goes_over_to_another_engine_and_back() {
+async fn a_state_is_converted_to_another_engine_and_back() {
     let dir = tempfile::tempdir().unwrap();
     let engines: [Arc<dyn OpenEngine>; 2] = [
         Arc::new(Sled {
@@ -490,7 +490,7 @@ async fn a_state_goes_over_to_another_engine_and_back() {
     let names = databases.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<_> = names.collect();
     names.sort();
-    assert_eq!(names, ["CURRENT", "db-4"], "what was copied is gone");
+    assert_eq!(names, ["CURRENT", "db-4"], "the old databases are deleted");
 }
 
 #[tokio::test]
@@ -512,9 +512,9 @@ async fn a_state_of_an_unknown_engine_is_refused_and_left_alone() {
     assert_eq!(std::fs::read_to_string(current).unwrap(), "db-1 tomorrow\n");
 }
 
-/// One directory with a database for each group, as it was before.
+/// The older layout has a separate directory and database for each group.
 #[tokio::test]
-async fn a_state_of_the_older_layout_is_taken_over() {
+async fn a_state_of_the_older_layout_is_imported() {
     let dir = tempfile::tempdir().unwrap();
     let sled = Sled {
         cache_bytes: 8 << 20,
@@ -536,13 +536,13 @@ async fn a_state_of_the_older_layout_is_taken_over() {
                 Some(format!("of {group}").into()),
             ),
         ];
-        // So many that the last alone does not bring all back.
+        // Write several batches, so that the redo file, which holds only the last one, cannot repair the damage.
         for _ in 0..3 {
             engine.apply_batch(records.clone()).unwrap();
             engine.sync().unwrap();
         }
     }
-    // The first cannot be read: it stays where it is.
+    // Damage the database of group 1. It must be kept, not deleted.
     let damaged = dir.path().join("group-1/gen-3/db");
     let mut random = Seeded(1);
     let len = std::fs::metadata(&damaged).unwrap().len();
@@ -554,7 +554,7 @@ async fn a_state_of_the_older_layout_is_taken_over() {
     };
     for crashed in [false, true] {
         if crashed {
-            // The copy counts, and what was copied is still there.
+            // Simulate a crash after the copy became current, but before the source was deleted.
             let home = dir.path().join("group-2");
             std::fs::create_dir_all(home.join("gen-3")).unwrap();
             std::fs::write(home.join("CURRENT"), "gen-3\n").unwrap();

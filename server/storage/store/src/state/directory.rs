@@ -3,10 +3,10 @@
 //! ```text
 //!   <dir>/CURRENT         "db-3 lsm-tree\n", replaced atomically: the only thing that makes a database valid
 //!   <dir>/db-3/           the engine's files
-//!   <dir>/db-4/           being built (the same state for another engine) ...
-//!   <dir>/db-4.building   ... as this marker says; both are removed at the next opening
-//!   <dir>/DAMAGED         a read met damage, and what it was: the next opening moves the database aside
-//!   <dir>/broken-1/       what could not be used, moved here whole; never deleted by a node
+//!   <dir>/db-4/           a database that is being built (a copy of the state for another engine)
+//!   <dir>/db-4.building   marks db-4 as unfinished; the next opening removes both
+//!   <dir>/DAMAGED         describes damage that a read found; the next opening moves the database aside
+//!   <dir>/broken-1/       an unusable database that was moved aside; never deleted by a node
 //!   <dir>/group-7/        the older layout, see [`import`]
 //! ```
 //!
@@ -32,29 +32,29 @@ const CURRENT_NEW: &str = "CURRENT.new";
 const DAMAGED: &str = "DAMAGED";
 const BUILDING: &str = "building";
 
-/// What was found in place of a usable database, and where it is now.
+/// An unusable database that was moved to another directory and replaced by an empty one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MovedAside {
-    /// Directory that holds it now.
+    /// The directory that now holds the unusable database.
     pub path: PathBuf,
-    /// Why it could not be used.
+    /// Why the database could not be used.
     pub reason: String,
 }
 
-/// The databases of one directory.
+/// The state directory, which holds numbered databases (`db-N`).
 pub(super) struct Directory {
     dir: PathBuf,
     next: u64,
 }
 
-/// A database that nobody finds before [`Directory::commit`].
+/// A new database that a restart ignores until [`Directory::commit`] is called.
 pub(super) struct Unfinished {
     pub(super) engine: Box<dyn Engine>,
     number: u64,
     engine_name: &'static str,
 }
 
-/// What [`Directory::open`] gives.
+/// The result of [`Directory::open`].
 pub(super) struct Found {
     pub(super) directory: Directory,
     pub(super) engine: Box<dyn Engine>,
@@ -78,8 +78,8 @@ impl Found {
 }
 
 impl Directory {
-    /// Opens the database that counts, creating it if there is none. One of another engine, or of the
-    /// older layout, is copied first; an unusable one is moved aside and an empty one begun.
+    /// Opens the current database, or creates one. A database of another engine or of the older layout is converted
+    /// first. An unusable database is moved aside and replaced by an empty one.
     pub(super) fn open(dir: &Path, opener: &dyn OpenEngine) -> Result<Found, StateError> {
         fs::create_dir_all(dir).map_err(at(dir))?;
         let existing = Self::clean(dir)?;
@@ -98,7 +98,7 @@ impl Directory {
                 return Ok(Found::whole(directory, engine));
             }
             Present::Current { number, engine } => {
-                // What a killed process renamed may not be durable yet.
+                // A killed process may have renamed `CURRENT` without syncing the directory.
                 sync_dir(dir)?;
                 match directory.open_current(number, &engine, opener) {
                     Ok(engine) => {
@@ -151,14 +151,14 @@ impl Directory {
         Ok(engine)
     }
 
-    /// Moves every database aside and begins an empty one.
+    /// Moves every database aside and creates an empty one.
     pub(super) fn start_over(
         &mut self,
         reason: String,
         opener: &dyn OpenEngine,
     ) -> Result<(Box<dyn Engine>, MovedAside), StateError> {
-        // Until CURRENT is replaced it names a database that is no longer there, so a crash on the
-        // way leads here again and the loss is still reported.
+        // Until `CURRENT` is replaced, it names a database that no longer exists. So after a crash here, the next start
+        // repeats this step and still reports the loss.
         let path = self.move_aside()?;
         tracing::error!(path = %path.display(), %reason, "database unusable: moved aside, starting empty");
         let new = self.begin(opener)?;
@@ -166,7 +166,7 @@ impl Directory {
         Ok((engine, MovedAside { path, reason }))
     }
 
-    /// Begins a database that counts from [`Directory::commit`] on; until then a crash makes it vanish.
+    /// Creates a database that becomes current with [`Directory::commit`]. After a crash before that, it is removed.
     fn begin(&mut self, opener: &dyn OpenEngine) -> Result<Unfinished, StateError> {
         let number = self.next;
         self.next += 1;
@@ -184,7 +184,7 @@ impl Directory {
         })
     }
 
-    /// Makes `new` the database that counts, durably.
+    /// Makes `new` the current database, durably.
     fn commit(&self, new: Unfinished) -> Result<Box<dyn Engine>, StateError> {
         new.engine.sync()?;
         let unnamed = self.dir.join(CURRENT_NEW);
@@ -202,7 +202,7 @@ impl Directory {
         Ok(new.engine)
     }
 
-    /// Removes what a crash left unfinished; returns the databases that remain.
+    /// Removes the databases that a crash left unfinished. Returns the numbers of the remaining ones.
     fn clean(dir: &Path) -> Result<BTreeSet<u64>, StateError> {
         let current = match read(&dir.join(CURRENT))? {
             Some(text) => parse_current(&text).map(|(number, _)| number),
@@ -224,7 +224,7 @@ impl Directory {
                 remove_dir(&dir.join(format!("db-{number}")))?;
                 existing.remove(&number);
             }
-            // Only now: a crash in between must find the marker again.
+            // Remove the marker last, so that the cleanup is repeated after a crash.
             let marker = dir.join(format!("db-{number}.{BUILDING}"));
             fs::remove_file(&marker).map_err(at(&marker))?;
         }
@@ -277,7 +277,7 @@ impl Directory {
             }
         }
         sync_dir(&broken)?;
-        // After the database: a crash in between must find the mark again.
+        // Move the `DAMAGED` file last, so that the next start still finds it after a crash.
         let mark = self.dir.join(DAMAGED);
         match fs::rename(&mark, broken.join(DAMAGED)) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(at(&mark)(e)),
@@ -296,7 +296,8 @@ impl Directory {
     }
 }
 
-/// The directory of the current database and the name of its engine; `None` if there is none. Changes nothing.
+/// Returns the directory of the current database and the name of its engine, or `None` if there is none. Changes
+/// nothing.
 pub(super) fn current(dir: &Path) -> Result<Option<(PathBuf, String)>, StateError> {
     if !dir.try_exists().map_err(at(dir))? {
         return Ok(None);
@@ -317,7 +318,7 @@ pub(super) fn current(dir: &Path) -> Result<Option<(PathBuf, String)>, StateErro
     }
 }
 
-/// Has the next opening move the database in `dir` aside.
+/// Writes the `DAMAGED` file, which makes the next start move the database in `dir` aside.
 pub(super) fn mark_damaged(dir: &Path, reason: &str) -> io::Result<()> {
     let path = dir.join(DAMAGED);
     let mut file = File::create(&path)?;
@@ -326,7 +327,7 @@ pub(super) fn mark_damaged(dir: &Path, reason: &str) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// A small file as text, `None` if there is none.
+/// Reads a small file as text. Returns `None` if it does not exist.
 fn read(path: &Path) -> Result<Option<String>, StateError> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
@@ -335,13 +336,13 @@ fn read(path: &Path) -> Result<Option<String>, StateError> {
     }
 }
 
-/// Number and engine of `db-<n> <engine>\n`.
+/// Parses `db-<n> <engine>\n` into the database's number and the engine's name.
 fn parse_current(text: &str) -> Option<(u64, &str)> {
     let (name, engine) = text.strip_suffix('\n')?.split_once(' ')?;
     Some((parse_database(name)?, engine))
 }
 
-/// The number of `db-<n>`.
+/// Parses the directory name `db-<n>` into its number.
 fn parse_database(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("db-")?;
     if digits.is_empty() || digits.len() > 18 || !digits.bytes().all(|b| b.is_ascii_digit()) {

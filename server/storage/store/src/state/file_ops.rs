@@ -8,7 +8,7 @@ use std::{
 
 use super::StateError;
 
-/// Removes a directory with its contents; one that is gone already, or goes meanwhile, is fine.
+/// Removes a directory with its contents. A missing directory is not an error.
 pub(super) fn remove_dir(dir: &Path) -> Result<(), StateError> {
     match fs::remove_dir_all(dir) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -16,7 +16,7 @@ pub(super) fn remove_dir(dir: &Path) -> Result<(), StateError> {
     }
 }
 
-/// Makes the names within `dir` durable.
+/// Makes the directory entries of `dir` durable.
 pub(super) fn sync_dir(dir: &Path) -> Result<(), StateError> {
     File::open(dir)
         .and_then(|dir| dir.sync_all())

@@ -1,8 +1,7 @@
 //! The thread that flushes frozen tables to the engine. All tables that are ready go into one batch.
 //!
-//! It also cuts tables that get no more marks, so an idle group still becomes durable after the flush interval. When
-//! one table is due, all tables of at least half that age are cut too. So groups that are written rarely share their
-//! batches.
+//! It also freezes the tables of idle groups, so that they become durable after the flush interval. When one table is
+//! due, all tables of at least half that age are frozen too. So groups that are written rarely share their batches.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -22,24 +21,24 @@ use super::{
 };
 use crate::engine::Change;
 
-/// Keys of a batch are put together in pieces of memory of this size.
+/// Size of the buffers in which the prefixed keys of a batch are built.
 const KEYS_BYTES: usize = 64 * 1024;
 
-/// The life of the thread.
+/// Runs the flusher thread until the database closes or fails.
 pub(super) fn run(shared: &Shared) {
     while let Some(tables) = next(shared) {
         let began = Instant::now();
-        let Ok(counted) = flush(shared, &tables) else {
-            // The database has ended, and everybody knows.
+        let Ok(written) = flush(shared, &tables) else {
+            // The database has failed, and the error was already reported.
             return;
         };
         shared.flush_durations.record(began.elapsed());
         let (mut records, mut bytes) = (0, 0);
-        for ((group, frozen), counted) in tables.iter().zip(counted) {
+        for ((group, frozen), written) in tables.iter().zip(written) {
             records += frozen.table.len();
             bytes += frozen.table.bytes();
-            // Readers may look at a state that is being replaced until the new one is shown, so its table stays.
-            if counted {
+            // Keep the table of a replaced generation: readers use it until the new generation becomes visible.
+            if written {
                 group.flushed(frozen);
             }
         }
@@ -55,7 +54,7 @@ pub(super) fn run(shared: &Shared) {
     }
 }
 
-/// Waits for frozen tables; `None` when the database closes.
+/// Waits for frozen tables to flush. Returns `None` when the database closes.
 fn next(shared: &Shared) -> Option<Vec<(Arc<group::Shared>, Frozen)>> {
     let mut queue = shared.queue.lock();
     loop {
@@ -66,11 +65,11 @@ fn next(shared: &Shared) -> Option<Vec<(Arc<group::Shared>, Frozen)>> {
         let interval = shared.options.flush_interval;
         let due = due(&mut queue, now, interval);
         if !due.is_empty() {
-            // A group's writer is taken before the queue.
+            // Release the queue first: a group's writer lock comes before it in the lock order.
             drop(queue);
             for (since, group) in due {
                 if let Some(group) = group.upgrade() {
-                    group.cut_since(since);
+                    group.freeze_since(since);
                 }
             }
             queue = shared.queue.lock();
@@ -78,7 +77,7 @@ fn next(shared: &Shared) -> Option<Vec<(Arc<group::Shared>, Frozen)>> {
         if !queue.frozen.is_empty() {
             return Some(std::mem::take(&mut queue.frozen));
         }
-        if queue.closing || queue.pressed {
+        if queue.closing || queue.flush_all {
             continue;
         }
         match queue.filling.front() {
@@ -94,9 +93,9 @@ fn next(shared: &Shared) -> Option<Vec<(Arc<group::Shared>, Frozen)>> {
 
 type Due = Vec<(Instant, std::sync::Weak<group::Shared>)>;
 
-/// Takes the tables out of the queue that are to be cut now.
+/// Removes and returns the queue entries of the memory tables that must be frozen now.
 fn due(queue: &mut Queue, now: Instant, interval: Duration) -> Due {
-    if std::mem::take(&mut queue.pressed) {
+    if std::mem::take(&mut queue.flush_all) {
         return queue.filling.drain(..).collect();
     }
     let oldest = queue.filling.front();
@@ -112,31 +111,34 @@ fn due(queue: &mut Queue, now: Instant, interval: Duration) -> Due {
     queue.filling.drain(..count).collect()
 }
 
-/// Takes down what still counts, and says which tables did: a state that was replaced or dropped meanwhile is nobody's
-/// concern.
+/// Writes the tables to the engine in one batch and syncs it. Tables of a replaced or dropped generation are skipped.
+/// Returns, for each table, whether it was written.
 fn flush(
     shared: &Shared,
     tables: &[(Arc<group::Shared>, Frozen)],
 ) -> Result<Vec<bool>, StateError> {
     let writing = shared.writing.lock();
-    let counts: Vec<bool> = {
+    let is_current: Vec<bool> = {
         let catalogue = shared.catalogue.lock();
-        let counts = |(group, frozen): &(Arc<group::Shared>, Frozen)| {
+        let is_current = |(group, frozen): &(Arc<group::Shared>, Frozen)| {
             catalogue.generation(group.id()) == Some(frozen.base.number())
         };
-        tables.iter().map(counts).collect()
+        tables.iter().map(is_current).collect()
     };
-    let counting = tables.iter().zip(&counts).filter(|(_, counts)| **counts);
-    let mut counting: Vec<&Frozen> = counting.map(|((_, frozen), _)| frozen).collect();
-    counting.sort_by_key(|frozen| frozen.base.prefix());
-    planted!(TornBatch => shared.call(|engine| engine.apply_batch(counting.iter().map(|frozen| mark(frozen)).collect()))?);
+    let to_write = tables
+        .iter()
+        .zip(&is_current)
+        .filter(|(_, is_current)| **is_current);
+    let mut to_write: Vec<&Frozen> = to_write.map(|((_, frozen), _)| frozen).collect();
+    to_write.sort_by_key(|frozen| frozen.base.prefix());
+    planted!(TornBatch => shared.call(|engine| engine.apply_batch(to_write.iter().map(|frozen| mark(frozen)).collect()))?);
     let new = shared.catalogue.lock().unwritten();
     let is_new = |frozen: &&&Frozen| new.contains(&frozen.base.group());
-    let current = counting
+    let current = to_write
         .iter()
         .filter(is_new)
         .map(|frozen| catalogue::current(frozen.base.group(), frozen.base.number()));
-    let tables: Vec<_> = counting
+    let tables: Vec<_> = to_write
         .iter()
         .map(|frozen| (*frozen, frozen.table.frozen()))
         .collect();
@@ -149,18 +151,18 @@ fn flush(
         engine.sync()
     })?;
     let mut catalogue = shared.catalogue.lock();
-    for frozen in counting {
+    for frozen in to_write {
         catalogue.set_written(frozen.base.group());
     }
     drop(catalogue);
     drop(writing);
-    Ok(counts)
+    Ok(is_current)
 }
 
-/// The mark of a table and its records, under the keys of the database.
+/// Returns the applied position and the records of a frozen table, with the generation's prefix added to each key.
 fn changes(frozen: &Frozen, records: &table::Frozen<'_>) -> impl Iterator<Item = Change> {
     let prefix = frozen.base.prefix();
-    // One piece of memory for many keys, and the same one again once the engine is done with them.
+    // Many keys share one buffer, which is reused after the engine has dropped them.
     let mut keys = BytesMut::new();
     let records = records.iter().map(move |(key, value)| {
         let bytes = prefix.as_bytes().len() + key.len();

@@ -1,4 +1,4 @@
-//! A database of another format that cannot be read is never deleted.
+//! Tests that a database in an unreadable format is never deleted.
 
 use super::{tests::options, *};
 use crate::sled_engine::Sled;

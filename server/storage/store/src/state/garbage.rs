@@ -4,11 +4,11 @@
 
 use parking_lot::{Condvar, Mutex};
 
-/// Generations to remove.
+/// The queue of generations that the garbage collection thread must remove.
 #[derive(Default)]
 pub(super) struct Garbage {
     state: Mutex<State>,
-    /// Wakes the garbage collection thread; goes with `state`.
+    /// Wakes the garbage collection thread. Used with the mutex `state`.
     work: Condvar,
 }
 

@@ -7,12 +7,12 @@
 use super::{StateError, catalogue, generation::Prefix, shared::Shared};
 use crate::{engine::Batch, limits, retry};
 
-/// The life of the thread.
+/// Runs the garbage collection thread until the database closes or fails.
 pub(super) fn run(shared: &Shared) {
     while let Some((group, generation)) = shared.garbage.next() {
         match remove(shared, group, generation) {
             Ok(()) => tracing::debug!(group, generation, "old state removed"),
-            // The database has ended, and everybody knows.
+            // The database has failed, and the error was already reported.
             Err(_) => return,
         }
     }
@@ -32,7 +32,8 @@ fn remove(shared: &Shared, group: u64, generation: u32) -> Result<(), StateError
             shared.call(|engine| engine.load(std::mem::take(&mut batch)))?;
         }
     }
-    // The last ones go with the record that they are garbage: a batch costs more than what is in it.
+    // The last deletions share a batch with the removal of the garbage marker, because each batch has a high fixed
+    // cost.
     batch.push(catalogue::no_garbage(group, generation));
     shared.change(batch, |catalogue| {
         catalogue.remove_garbage(group, generation);

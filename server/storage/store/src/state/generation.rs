@@ -27,17 +27,17 @@ use crate::{
 /// Number of the first generation of a group.
 pub(super) const FIRST: u32 = 1;
 
-/// Above every key of the database.
+/// A key that sorts after every key of the database.
 pub(super) const END_OF_ALL: &[u8] = &[0xff; 9];
 
 const PREFIX_BYTES: usize = 12;
 
-/// What the keys of one generation begin with.
+/// The key prefix of one generation: the group id and the generation number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Prefix([u8; PREFIX_BYTES]);
 
 impl Prefix {
-    /// Of a generation of a group, or with 0 for both, of the catalogue.
+    /// Returns the prefix of a group's generation. Group 0 with generation 0 is the prefix of the catalogue.
     pub(super) fn new(group: u64, generation: u32) -> Self {
         let mut prefix = [0; PREFIX_BYTES];
         prefix[..8].copy_from_slice(&group.to_be_bytes());
@@ -49,12 +49,12 @@ impl Prefix {
         &self.0
     }
 
-    /// The database's key for `key`.
+    /// Returns `key` with this prefix in front.
     pub(super) fn key(&self, key: &[u8]) -> Vec<u8> {
         [&self.0, key].concat()
     }
 
-    /// First key, and the one after the last.
+    /// Returns the inclusive start and the exclusive end of the key range with this prefix.
     pub(super) fn range(&self) -> (Vec<u8>, Vec<u8>) {
         let after = u128::from_be_bytes({
             let mut number = [0; 16];
@@ -74,9 +74,9 @@ pub(super) struct Generation {
     number: u32,
     garbage: Arc<Garbage>,
     retired: AtomicBool,
-    /// Runs of deleted keys that reads of this state have found.
+    /// A cache of the ranges of deleted keys that reads have found.
     pub(super) gaps: Gaps,
-    /// Ranges that reads of this state have counted.
+    /// A cache of the key counts of ranges that reads have counted.
     pub(super) counts: KeyCounts,
     pub(super) latest: LatestValues,
 }
@@ -119,7 +119,7 @@ impl Generation {
         retry::read(|| self.engine.get(&key))
     }
 
-    /// Records of `[start, end)`, ascending.
+    /// Returns the records of `[start, end)` in ascending order.
     pub(super) fn scan(&self, start: &[u8], end: &[u8]) -> Scan<'_> {
         self.scan_with(start, end, |start, end| self.engine.scan(start, end))
     }
@@ -132,13 +132,13 @@ impl Generation {
         })
     }
 
-    /// See [`Engine::range_bytes`].
+    /// Estimates the bytes on disk of this generation's records in `[start, end)`. See [`Engine::range_bytes`].
     pub(super) fn range_bytes(&self, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
         let (start, end) = (self.prefix.key(start), self.prefix.key(end));
         self.engine.range_bytes(&start, &end)
     }
 
-    /// See [`Engine::visit_blocks`].
+    /// Visits the last key and size of this generation's blocks in `[start, end)`. See [`Engine::visit_blocks`].
     pub(super) fn visit_blocks(
         &self,
         start: &[u8],
@@ -166,8 +166,8 @@ impl Generation {
         }))
     }
 
-    /// Has the records removed as soon as nobody reads them any more. That they are garbage is in the
-    /// database already.
+    /// Schedules this generation for garbage collection after its last reader is gone. The catalogue on disk must
+    /// already mark it as garbage.
     pub(super) fn retire(&self) {
         self.retired.store(true, Ordering::Relaxed);
     }

@@ -14,20 +14,20 @@ use crate::engine::EngineError;
 /// Why a store has stopped.
 #[derive(Clone, Debug)]
 pub struct StoreFailure {
-    /// The first failure.
+    /// The message of the first failure.
     pub reason: Arc<str>,
     /// The class of the error.
     pub cause: Cause,
-    /// The contents of the database are damaged: they can only be rebuilt.
+    /// True if the database's contents are damaged and must be rebuilt.
     pub damaged: bool,
     /// Whether the whole database has failed, and with it the stores of all groups.
     pub of_all: bool,
 }
 
-/// The first failure, kept for everyone who asks later. That of a group includes the database's.
+/// Records the first failure of a database or of one group's store. A group also reports its database's failure.
 pub(super) struct Health {
     failure: watch::Sender<Option<StoreFailure>>,
-    /// Set once, before the state can be opened again.
+    /// Set when the store is closed, before the group's state can be opened again.
     closed: AtomicBool,
     parent: Option<Arc<Health>>,
 }
@@ -43,7 +43,7 @@ impl Default for Health {
 }
 
 impl Health {
-    /// Of a group, in a database with the health `parent`.
+    /// Creates the health record of a group. `parent` is the health of its database.
     pub(super) fn within(parent: Arc<Health>) -> Self {
         Health {
             parent: Some(parent),
@@ -51,14 +51,14 @@ impl Health {
         }
     }
 
-    /// Ends the use of the store; the first reason is the one that stays.
+    /// Marks the store as failed. Only the first error is kept.
     pub(super) fn poison(&self, error: &StateError) {
         let first = self.failure.send_if_modified(|failure| {
             let first = failure.is_none();
             failure.get_or_insert_with(|| StoreFailure {
                 reason: error.to_string().into(),
                 cause: error.into(),
-                // A panic says nothing of the contents, and may come on every node alike.
+                // A panic does not prove damage, and the same panic may occur on every node.
                 damaged: matches!(error, StateError::Engine(EngineError::Corrupt { .. })),
                 of_all: self.parent.is_none(),
             });
@@ -76,7 +76,7 @@ impl Health {
         }
     }
 
-    /// Resolves with the first failure.
+    /// Waits until the store or its database fails, and returns the first failure.
     pub(super) async fn failed(&self) -> StoreFailure {
         match &self.parent {
             None => self.failed_itself().await,
@@ -90,14 +90,14 @@ impl Health {
 
     async fn failed_itself(&self) -> StoreFailure {
         let mut failure = self.failure.subscribe();
-        // The sender lives in `self`, and what is waited for is there when the wait is over.
+        // `self` owns the sender, so the channel cannot close. The wait ends only when a failure is set.
         match failure.wait_for(Option::is_some).await {
-            Ok(failure) => failure.clone().expect("waited for"),
+            Ok(failure) => failure.clone().expect("the wait ends only with a failure"),
             Err(_) => unreachable!("the health is borrowed"),
         }
     }
 
-    /// Ends the use of the store, which has not failed: another takes its place.
+    /// Marks the store as closed, so that another store can open the same state.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Release);
     }
@@ -106,21 +106,22 @@ impl Health {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// `Err` once the store is closed.
+    /// Returns an error if the store is closed.
     pub(super) fn check_open(&self) -> Result<(), StateError> {
-        match self.is_closed() {
-            true => Err(StateError::Closed),
-            false => Ok(()),
+        if self.is_closed() {
+            Err(StateError::Closed)
+        } else {
+            Ok(())
         }
     }
 
-    /// `Err` once the store has failed or is closed.
+    /// Returns an error if the store has failed or is closed.
     pub(super) fn check(&self) -> Result<(), StateError> {
         self.check_failure()?;
         self.check_open()
     }
 
-    /// `Err` once the store has failed.
+    /// Returns an error if the store or its database has failed.
     pub(super) fn check_failure(&self) -> Result<(), StateError> {
         if let Some(StoreFailure { reason, cause, .. }) = &*self.failure.borrow() {
             return Err(StateError::Poisoned {

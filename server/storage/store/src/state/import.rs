@@ -27,20 +27,20 @@ use crate::{
     sled_engine::Sled,
 };
 
-/// What opens a database of the engine of that name; `None` for a name that no engine has.
+/// Returns the opener of the engine with this name, or `None` if the name is unknown.
 pub(super) fn opener(engine: &str) -> Option<Arc<dyn OpenEngine>> {
     let openers: [Arc<dyn OpenEngine>; 2] = [Arc::new(Sled::default()), Arc::new(Lsm::default())];
     openers.into_iter().find(|opener| opener.name() == engine)
 }
 
-/// Copies every record of `source`, each with `prefix` before its key.
+/// Copies every record of `source` to `target`, and adds `prefix` to each key.
 pub(super) fn copy(
     source: &dyn Engine,
     target: &dyn Engine,
     prefix: &[u8],
 ) -> Result<(), StateError> {
     let began = Instant::now();
-    let mut told = began;
+    let mut last_report = began;
     let (mut records, mut bytes) = (0u64, 0u64);
     let mut pending = Batch::new();
     let mut pending_bytes = 0;
@@ -52,8 +52,8 @@ pub(super) fn copy(
         if pending_bytes >= limits::LOAD_BYTES_MAX {
             bytes += std::mem::take(&mut pending_bytes);
             target.load(std::mem::take(&mut pending))?;
-            if told.elapsed() >= limits::IMPORT_TOLD_EVERY {
-                told = Instant::now();
+            if last_report.elapsed() >= limits::IMPORT_PROGRESS_INTERVAL {
+                last_report = Instant::now();
                 tracing::info!(records, bytes, elapsed = ?began.elapsed(), "copying the state");
             }
         }
@@ -64,7 +64,7 @@ pub(super) fn copy(
     Ok(())
 }
 
-/// The groups of the older layout in `dir`: number, directory, and the name of the generation in use.
+/// Lists the groups in `dir` that have their own database (the older layout): id, directory and current generation.
 fn groups_of_older_layout(dir: &Path) -> Result<Vec<(u64, PathBuf, String)>, StateError> {
     let mut groups = Vec::new();
     for entry in fs::read_dir(dir).map_err(at(dir))? {
@@ -81,7 +81,7 @@ fn groups_of_older_layout(dir: &Path) -> Result<Vec<(u64, PathBuf, String)>, Sta
     Ok(groups)
 }
 
-/// Copies what the older layout holds in `dir` into `target`. What cannot be read is moved aside.
+/// Copies the per-group databases of the older layout in `dir` into `target`. A damaged database is moved aside.
 pub(super) fn older_layout(dir: &Path, target: &dyn Engine) -> Result<(), StateError> {
     for (group, path, current) in groups_of_older_layout(dir)? {
         tracing::info!(path = %path.display(), "copying a state of the older layout");
@@ -98,7 +98,7 @@ pub(super) fn older_layout(dir: &Path, target: &dyn Engine) -> Result<(), StateE
                     path = %aside.display(), %error,
                     "database of a group unusable: moved aside, the group starts empty"
                 );
-                // What was read of it before.
+                // Mark the records that were copied before the error as garbage.
                 target.apply_batch(vec![catalogue::garbage(group, generation::FIRST)])?;
             }
             Err(error) => return Err(error),
@@ -122,8 +122,8 @@ fn open_existing(dir: &Path) -> Result<Box<dyn Engine>, EngineError> {
     Sled::default().open(dir)
 }
 
-/// Removes what [`older_layout`] has copied, or what a crash has left of that, now that the copy counts.
-/// What lies aside in it stays.
+/// Removes the per-group databases after the copy made by [`older_layout`] has become current. It also finishes a
+/// removal that a crash interrupted. Databases that were moved aside are kept.
 pub(super) fn remove_older_layout(dir: &Path) -> Result<(), StateError> {
     for (_, path, _) in groups_of_older_layout(dir)? {
         for entry in fs::read_dir(&path).map_err(at(&path))? {
@@ -132,7 +132,7 @@ pub(super) fn remove_older_layout(dir: &Path) -> Result<(), StateError> {
                 remove_dir(&entry.path())?;
             }
         }
-        // Last: a crash in between must find the directory again.
+        // Remove `CURRENT` last, so that the cleanup finds this directory again after a crash.
         let current = path.join("CURRENT");
         fs::remove_file(&current).map_err(at(&current))?;
         sync_dir(&path)?;

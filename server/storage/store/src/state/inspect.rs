@@ -16,11 +16,11 @@ pub struct StoredState {
     prefix: Prefix,
     /// The index of the last entry whose effect is on disk. Later entries are in the log.
     pub applied_index: u64,
-    /// What consensus stored with that entry.
+    /// The record that the consensus layer stored with the applied index.
     pub applied_record: Option<Bytes>,
 }
 
-/// The engine that made the database in `dir`; `None` if there is no database.
+/// Returns the engine that created the database in `dir`, or `None` if there is no database.
 pub fn engine_of(dir: &Path) -> Result<Option<Arc<dyn OpenEngine>>, StateError> {
     let current = directory::current(dir)?;
     current.map(|(_, name)| opener(dir, name)).transpose()

@@ -1,9 +1,8 @@
-//! The real engines under SIGKILL: a child process writes at full speed and is killed in the middle;
-//! what it leaves is exactly the state at a mark, not older than the last it saw published.
+//! Tests the real engines with SIGKILL. A child process writes at full speed and is killed. The state on disk must
+//! equal the state at one applied index, not older than the last index reported as durable.
 //!
-//! The child is this test binary, started again with the one test below and a directory in its
-//! environment. What it writes at an index is a function of the index, so that the parent needs no
-//! more than the applied index to know what must be there.
+//! The child is this test binary, started again with the test `child` and a directory in its environment. Its writes
+//! are a function of the index, so the parent can compute the expected state from the applied index.
 
 use std::{
     collections::BTreeMap,
@@ -21,15 +20,15 @@ const ENGINE: &str = "HOLDFAST_STATE_KILL_ENGINE";
 const ROUNDS: u64 = 6;
 const KEYS: u64 = 400;
 
-/// What index `index` writes: key, and length and seed of the value.
+/// Returns the writes of entry `index`: each key, with the length and seed of its value or `None` for a delete.
 fn effects(index: u64) -> Vec<(u64, Option<(usize, u64)>)> {
     let mut random = Seeded(index);
     (0..1 + random.below(12))
         .map(|_| {
             let key = random.below(KEYS);
             let len = match random.below(400) {
-                // So large that sled writes files and segments in the middle of a batch: what a
-                // batch leaves in sled's memory alone cannot be torn by a kill.
+                // Large values make sled write to disk in the middle of a batch. A kill cannot tear a batch that is
+                // only in sled's memory.
                 0..=2 => 1_572_864,
                 3..=30 => 150_000,
                 _ => random.below(1_500) as usize,
@@ -39,7 +38,7 @@ fn effects(index: u64) -> Vec<(u64, Option<(usize, u64)>)> {
         .collect()
 }
 
-/// What changes with every batch: the header of sled's redo file, or the tables of an LSM tree.
+/// Returns a fingerprint that changes with every batch: the header of sled's redo file, or the LSM table names.
 fn batch_mark(dir: &Path) -> Option<Vec<u8>> {
     let current = std::fs::read_to_string(dir.join("CURRENT")).ok()?;
     let database = dir.join(current.split_once(' ')?.0);
@@ -81,7 +80,7 @@ fn options(engine: &str) -> StateOptions {
     }
 }
 
-/// Not a test of its own: what the parent starts and kills.
+/// The body of the child process that the SIGKILL tests start and kill.
 #[test]
 #[ignore = "the child process of the tests that kill it"]
 fn child() {
@@ -110,7 +109,7 @@ fn child() {
                 .unwrap();
             store.wait_for_room().await.unwrap();
             if index % 150 == 0 {
-                // The same state once more, as a snapshot.
+                // Install the current state as a snapshot.
                 let view = store.view();
                 store
                     .replace::<StateError>(|loader| {
@@ -164,15 +163,15 @@ fn a_killed_process_leaves_the_state_of_a_mark(engine: &str) {
             .spawn()
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        // The harness puts text of its own before the first.
+        // The test harness prints its own text on the same line before the child's first output.
         let mut next_published = || -> Option<u64> {
             lines.find_map(|line| Some(line.unwrap().rsplit_once("durable ")?.1.parse().unwrap()))
         };
         let mut published = 0;
         for _ in 0..1 + random.below(2) {
-            published = next_published().expect("the child goes on");
+            published = next_published().expect("the child is still running");
         }
-        // The next batch is written down, so it is going in now or in a moment.
+        // Wait until the next batch starts to reach the disk, so that the kill is likely to interrupt it.
         let before = batch_mark(dir.path());
         while batch_mark(dir.path()) == before {
             assert!(

@@ -1,4 +1,4 @@
-//! How a state that is loaded reaches the engine.
+//! Tests how the records of a snapshot are passed to the engine.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -18,7 +18,7 @@ use crate::{
     lsm_engine::Lsm,
 };
 
-/// Counts what a tree is given.
+/// An LSM engine that counts its streaming loads and load batches.
 #[derive(Clone)]
 struct Counted {
     engine: Lsm,
@@ -48,7 +48,8 @@ impl Counted {
         }
     }
 
-    /// Runs that were begun, and batches of a load, since this was asked last. All runs were finished.
+    /// Returns and resets the counts of streaming loads and of load batches. Asserts that every streaming load
+    /// finished.
     fn runs_and_batches(&self) -> (u32, u32) {
         let taken = |counter: &AtomicU32| counter.swap(0, Ordering::SeqCst);
         let counts = &self.counts;
@@ -80,7 +81,7 @@ impl Engine for CountedEngine {
         self.0.apply_batch(batch)
     }
     fn load(&self, batch: Batch) -> Result<(), EngineError> {
-        // Those of garbage collection are deletions.
+        // Do not count the batches of garbage collection, which hold only deletions.
         if batch.iter().any(|(_, value)| value.is_some()) {
             count(&self.1.batches);
         }
@@ -115,7 +116,7 @@ impl Load for CountedLoad<'_> {
     }
 }
 
-/// Replaces a state by these records, in this order.
+/// Replaces the store's state with these records, in this order.
 fn replace(store: &StateStore, records: &[Write]) {
     let replaced = store.replace::<StateError>(|loader| {
         loader.mark_applied(store.applied_index() + 1, Bytes::new());
@@ -135,7 +136,7 @@ fn model(records: &[Write]) -> Model {
 }
 
 #[tokio::test]
-async fn a_state_in_the_order_of_its_keys_is_one_run_and_any_other_is_right() {
+async fn a_sorted_snapshot_loads_as_one_run_and_an_unsorted_one_loads_correctly() {
     let dir = tempfile::tempdir().unwrap();
     let engine = Counted::new();
     let options = StateOptions {
@@ -151,14 +152,14 @@ async fn a_state_in_the_order_of_its_keys_is_one_run_and_any_other_is_right() {
     assert_eq!(engine.runs_and_batches(), (1, 0));
     assert_eq!(contents(&store.view()), model(&sorted));
 
-    // As older programs send it: what stands at the end comes before the rest.
+    // Older versions send the last part of the key range first.
     let mut moved = sorted.clone();
     moved.rotate_right(300);
     replace(&store, &moved);
     assert_eq!(engine.runs_and_batches(), (2, 0));
     assert_eq!(contents(&store.view()), model(&sorted));
 
-    // In no order, and with keys that come again: the later one counts.
+    // Unsorted records with duplicate keys: the later write wins.
     let mut random = Seeded(3);
     let any: Vec<_> = (0..3_000)
         .map(|n| put(&format!("key {:05}", random.below(900)), &n.to_string()))
@@ -169,7 +170,7 @@ async fn a_state_in_the_order_of_its_keys_is_one_run_and_any_other_is_right() {
     assert!(batches > 10, "{batches}");
     assert_eq!(contents(&store.view()), model(&any));
 
-    // Nothing but the mark.
+    // An empty snapshot, with only an applied index.
     replace(&store, &[]);
     assert_eq!(engine.runs_and_batches(), (0, 0));
     assert!(contents(&store.view()).is_empty());
@@ -182,7 +183,7 @@ async fn a_state_in_the_order_of_its_keys_is_one_run_and_any_other_is_right() {
 }
 
 #[tokio::test]
-async fn a_load_that_is_given_up_leaves_nothing() {
+async fn an_abandoned_load_leaves_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let engine = Counted::new();
     let database = open_database(dir.path(), &options(engine.clone()));
@@ -197,7 +198,7 @@ async fn a_load_that_is_given_up_leaves_nothing() {
     assert_eq!(
         engine.runs_and_batches(),
         (1, 0),
-        "so that it can be removed"
+        "an abandoned load is finished, so that its records can be removed"
     );
     assert_eq!(contents(&store.view()).len(), 1);
     for number in [generation::FIRST, generation::FIRST + 2] {
@@ -206,12 +207,12 @@ async fn a_load_that_is_given_up_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn each_group_is_told_its_own_size() {
+async fn each_group_reports_its_own_size() {
     let dir = tempfile::tempdir().unwrap();
     let database = open_database(dir.path(), &options(Lsm::new(8 << 20, 32)));
     let [small, large, empty] = [1, 2, 3].map(|group| database.group(group).unwrap());
     let write = |store: &StateStore, records: u32| {
-        // Values that do not compress.
+        // Random values, so that compression does not change the sizes.
         let mut rng = StdRng::seed_from_u64(records.into());
         let mut value = || Alphanumeric.sample_string(&mut rng, 200);
         let writes = (0..records).map(|n| put(&format!("key {n:05}"), &value()));

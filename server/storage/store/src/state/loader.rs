@@ -1,12 +1,11 @@
 //! Replaces the whole state of a group. A snapshot is loaded into a new generation, which then becomes current.
 //!
 //! ```text
-//!   new generation, marked garbage                           after a crash it is removed
-//!                  ◀─ records, in order ─ build()            readers still see the old one
-//!                  ◀─ sync, mark, sync
-//!   Replacement: the caller looks at it
-//!   commit(): the catalogue names it, and the old one is garbage: from here on a restart finds it
-//!   show(): layers: empty table + new generation             from here on readers see it
+//!   load()     new generation, marked as garbage              after a crash it is removed
+//!              ◀─ records, in order ─ build()                 readers still see the old generation
+//!              ◀─ sync, applied position, sync                the caller can inspect the Replacement
+//!   commit()   new generation is current, old one garbage     from here on a restart finds it
+//!   show()     layers: empty table + new generation           from here on readers see it
 //!   the old generation's records are removed after its last reader
 //! ```
 
@@ -28,7 +27,7 @@ use crate::{
     limits,
 };
 
-/// The right to replace the state of a group, which one has at a time.
+/// A lock guard that allows only one replacement of a group's state at a time.
 struct Replacing<'a> {
     shared: &'a Shared,
     lock: Option<MutexGuard<'a, ()>>,
@@ -38,7 +37,7 @@ impl<'a> Replacing<'a> {
     fn begin(shared: &'a Shared) -> Result<Self, StateError> {
         let lock = Some(shared.replacing.lock());
         let replacing = Replacing { shared, lock };
-        // Whoever closes the store waits for those who began before.
+        // Check after locking, because `close` waits only for a replacement that already holds the lock.
         shared.check_not_closing()?;
         Ok(replacing)
     }
@@ -51,7 +50,7 @@ impl Drop for Replacing<'_> {
     }
 }
 
-/// Fills a new generation.
+/// Writes the records of a snapshot into a new generation of a group's state.
 ///
 /// - Ascending records are streamed to the engine as one run, if the engine supports that. A smaller key starts
 ///   another run, up to `LOAD_RUNS_MAX` runs. After that, or if the engine takes only batches, records are collected
@@ -65,12 +64,12 @@ pub struct Loader<'a> {
     run: Option<Run<'a>>,
     runs: u32,
     pending: Batch,
-    /// Of `pending`, or of what went to the run since it was looked whether the store is being closed.
+    /// Bytes added since the last `write_pending`, which writes the batch and checks whether the store is closing.
     pending_bytes: u64,
     mark: Option<(u64, Bytes)>,
 }
 
-/// Records on their way into the engine, the last of them with the key `last`.
+/// A streaming load of ascending records into the engine. `last` is the last key written.
 struct Run<'a> {
     load: Box<dyn Load + 'a>,
     last: Bytes,
@@ -101,7 +100,7 @@ impl<'a> Loader<'a> {
             );
             let key = Bytes::from(self.generation.prefix().key(&key));
             self.pending_bytes += (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64;
-            self.turn_to(&key)?;
+            self.prepare_run_for(&key)?;
             match &mut self.run {
                 Some(run) => {
                     run.last = key.clone();
@@ -111,19 +110,19 @@ impl<'a> Loader<'a> {
                 None => self.pending.push((key, value)),
             }
             if self.pending_bytes >= self.bytes_max {
-                self.pass_on()?;
+                self.write_pending()?;
             }
         }
         Ok(())
     }
 
-    /// Sets the applied position of the loaded state. It must be called once. The mark is written last.
+    /// Sets the applied position of the loaded state. It must be called once. The position is stored after all records.
     pub fn mark_applied(&mut self, index: u64, record: Bytes) {
         self.mark = Some((index, record));
     }
 
-    /// Makes ready for a record with this key.
-    fn turn_to(&mut self, key: &Bytes) -> Result<(), StateError> {
+    /// Starts a new streaming load if the current one cannot take `key` and the limit of runs is not reached.
+    fn prepare_run_for(&mut self, key: &Bytes) -> Result<(), StateError> {
         if self.run.as_ref().is_some_and(|run| run.last < *key) {
             return Ok(());
         }
@@ -146,7 +145,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    fn pass_on(&mut self) -> Result<(), StateError> {
+    fn write_pending(&mut self) -> Result<(), StateError> {
         self.shared.check_not_closing()?;
         self.pending_bytes = 0;
         let mut batch = std::mem::take(&mut self.pending);
@@ -154,7 +153,7 @@ impl<'a> Loader<'a> {
             return Ok(());
         }
         if !batch.is_sorted_by(|a, b| a.0 < b.0) {
-            // Stable, so the latest of equal keys is the last, and the one kept.
+            // The sort is stable, so the latest write of a key comes last. The deduplication keeps that one.
             batch.sort_by(|a, b| a.0.cmp(&b.0));
             batch.dedup_by(|later, earlier| {
                 let same = later.0 == earlier.0;
@@ -170,8 +169,8 @@ impl<'a> Loader<'a> {
     fn finish(mut self) -> Result<Mark, StateError> {
         let (index, record) = self.mark.take().ok_or(StateError::Unmarked)?;
         self.end_run()?;
-        self.pass_on()?;
-        // Before the mark, which says that all is there.
+        self.write_pending()?;
+        // Sync the records first, because the stored applied position means that the state is complete.
         self.database.call(|engine| engine.sync())?;
         let mark = Mark {
             index,
@@ -187,7 +186,7 @@ impl<'a> Loader<'a> {
 
 impl Drop for Loader<'_> {
     fn drop(&mut self) {
-        // Given up: the generation is garbage, and what is in the engine can be removed.
+        // Finish an abandoned load, so that garbage collection can find and remove its records.
         let _ = self.end_run();
     }
 }
@@ -198,26 +197,26 @@ impl Drop for Loader<'_> {
 /// - While it exists, no other replacement of the group starts.
 pub struct Replacement<'a> {
     shared: &'a Shared,
-    /// Taken by commit.
+    /// The replacement lock. `commit` moves it to the result.
     one_at_a_time: Option<Replacing<'a>>,
-    /// What readers get in place of the layers in use.
+    /// The loaded state, which will replace the layers that readers use.
     layers: Option<Arc<Layers>>,
     mark: Mark,
 }
 
 impl<'a> Replacement<'a> {
-    /// A view of the loaded state.
+    /// Returns a view of the loaded state.
     pub fn view(&self) -> View {
         let layers = self.layers.as_ref();
         View(layers.expect("taken by commit only").clone())
     }
 
-    /// The record of the applied position that was loaded.
+    /// Returns the record of the loaded state's applied position.
     pub fn applied_record(&self) -> Bytes {
         self.mark.record.clone()
     }
 
-    /// Sets the loaded state aside, so that another thread can commit it later.
+    /// Releases the replacement lock and keeps the loaded state, so that another thread can commit it later.
     pub fn stage(mut self) -> Staged {
         Staged {
             layers: self.layers.take(),
@@ -260,9 +259,10 @@ impl Drop for Replacement<'_> {
     }
 }
 
-/// A [`Replacement`] that holds no lock. The store can be written or closed meanwhile. Dropped, it is removed.
+/// A [`Replacement`] that holds no lock, so the store can be written or closed meanwhile. Dropping it removes the
+/// loaded state.
 pub struct Staged {
-    /// Taken by [`Self::resume`].
+    /// The loaded state. [`Self::resume`] takes it.
     layers: Option<Arc<Layers>>,
     mark: Mark,
 }
@@ -290,18 +290,18 @@ impl Drop for Staged {
     }
 }
 
-/// A state that a restart finds, but that readers do not see yet. Dropping this shows it to them.
+/// A loaded state that is durable and current on disk, but not yet visible to readers. Dropping it makes it visible.
 pub struct Committed<'a> {
     shared: &'a Shared,
     next: Option<(Arc<Layers>, Mark)>,
-    /// The layers before; closing their files is left to the drop of this.
+    /// The replaced layers. They are freed when this value is dropped, so that `show` stays fast.
     previous: Option<Arc<Layers>>,
     _one_at_a_time: Option<Replacing<'a>>,
 }
 
 impl Committed<'_> {
-    /// Shows the new state to all later views. It is fast, does no I/O and does not wait for readers. So the caller
-    /// may hold a lock that keeps its own data consistent with the state.
+    /// Makes the new state visible to all later views. It is fast, does no I/O and does not wait for readers. So the
+    /// caller may hold a lock that keeps its own data consistent with the state.
     pub fn show(&mut self) {
         let Some((layers, mark)) = self.next.take() else {
             return;
@@ -333,7 +333,7 @@ impl StateStore {
         let database = &shared.database;
         let group = shared.id();
         let number = database.catalogue.lock().unused(group);
-        // Until it is committed; a crash must not leave it unknown.
+        // Mark the new generation as garbage until it is committed, so that a crash leaves no untracked data.
         database.change(vec![catalogue::garbage(group, number)], |catalogue| {
             catalogue.add_garbage(group, number);
         })?;
@@ -364,7 +364,7 @@ impl StateStore {
     }
 
     #[cfg(any(test, feature = "testing"))]
-    /// Replaces the state by what `build` loads. Blocks on I/O throughout.
+    /// Replaces the state with the records that `build` loads. Blocks on I/O throughout.
     ///
     /// The store must not be written meanwhile. Earlier writes are discarded with the old state. If `build` fails,
     /// the store is unchanged. Earlier views keep showing the old state.

@@ -1,4 +1,4 @@
-//! A state that is closed and opened again in one process, whatever is on its way down at that moment.
+//! Tests closing and reopening a group's state in one process, also during a flush or a snapshot load.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -20,7 +20,7 @@ use crate::{
     memory_engine::MemoryDisk,
 };
 
-/// Writes one record and marks it.
+/// Writes one record and marks `index` as applied.
 fn write(store: &StateStore, index: u64, key: &str) {
     store.write(vec![put(key, &index.to_string())]).unwrap();
     store
@@ -45,7 +45,7 @@ fn until_closing(store: &StateStore) {
     });
 }
 
-/// A store with a table at the gate, which holds `b`, and one above it, which holds `c`.
+/// Returns a store with `a` in the engine, `b` in a frozen table whose flush is blocked, and `c` in the active table.
 async fn with_three_layers(gated: &Gated, database: &Database) -> StateStore {
     gated.set_open(true);
     let store = database.group(1).unwrap();
@@ -62,7 +62,7 @@ async fn with_three_layers(gated: &Gated, database: &Database) -> StateStore {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_state_that_has_failed_is_not_closed_before_its_tables_are_down() {
+async fn closing_a_failed_store_waits_for_its_flushes() {
     let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
     let database = open_database(dir.path(), &options(gated.clone()));
@@ -71,7 +71,7 @@ async fn a_state_that_has_failed_is_not_closed_before_its_tables_are_down() {
     let mut closing = closing(&store);
     until_closing(&store);
     let early = tokio::time::timeout(Duration::from_millis(50), &mut closing).await;
-    assert!(early.is_err(), "a table is on its way down");
+    assert!(early.is_err(), "a flush is in progress");
     gated.set_open(true);
     let closed = closing.await.unwrap();
     assert!(
@@ -86,7 +86,7 @@ async fn a_state_that_has_failed_is_not_closed_before_its_tables_are_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_state_closed_while_its_table_goes_down_is_opened_with_all_that_was_marked() {
+async fn a_store_closed_during_a_flush_reopens_with_all_applied_writes() {
     let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
     let database = open_database(dir.path(), &options(gated.clone()));
@@ -102,13 +102,13 @@ async fn a_state_closed_while_its_table_goes_down_is_opened_with_all_that_was_ma
         store.mark_applied(4, Bytes::new()),
         Err(StateError::Closed)
     ));
-    // Its readers go on for as long as it is on its way down.
+    // Reads still succeed while the store is closing.
     assert_eq!(keys(&store), ["a", "b", "c"]);
     assert!(!closing.is_finished() && !store.is_closed());
     gated.set_open(true);
     closing.await.unwrap().unwrap();
     assert_eq!(*store.durable_applied().borrow(), 3);
-    assert_eq!(store.applied_index(), 3, "what it was stays known");
+    assert_eq!(store.applied_index(), 3, "the applied index stays readable");
     assert!(matches!(view.get(b"a"), Err(StateError::Closed)));
     assert!(matches!(view.first(b"a", b"z"), Err(StateError::Closed)));
     let scanned: Vec<_> = view.scan(b"a", b"z").collect();
@@ -128,7 +128,7 @@ async fn a_state_closed_while_its_table_goes_down_is_opened_with_all_that_was_ma
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_follows_the_last_mark_is_given_up_and_who_waits_for_it_is_told() {
+async fn closing_discards_unmarked_writes_and_fails_a_waiting_flush() {
     let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
     let database = open_database(dir.path(), &options(gated.clone()));
@@ -139,16 +139,16 @@ async fn what_follows_the_last_mark_is_given_up_and_who_waits_for_it_is_told() {
     let closing = closing(&store);
     gated.set_open(true);
     closing.await.unwrap().unwrap();
-    let told = tokio::time::timeout(Duration::from_secs(10), waiting).await;
-    assert!(matches!(told.unwrap().unwrap(), Err(StateError::Closed)));
-    // The log has the rest: the entry of `c` lies in one table with that which was not finished.
+    let result = tokio::time::timeout(Duration::from_secs(10), waiting).await;
+    assert!(matches!(result.unwrap().unwrap(), Err(StateError::Closed)));
+    // The write of `c` is discarded too, because it shares a table with the unfinished entry. The log still has it.
     let again = database.group(1).unwrap();
     assert_eq!((again.applied_index(), keys(&again).len()), (2, 2));
     assert_eq!(database.table_bytes(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn closing_can_be_broken_off_and_tried_again() {
+async fn closing_can_be_cancelled_and_retried() {
     let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
     let database = open_database(dir.path(), &options(gated.clone()));
@@ -191,7 +191,7 @@ async fn a_replacement_under_way_ends_before_the_state_is_closed_and_is_not_seen
     let store = database.group(1).unwrap();
     write(&store, 1, "old");
     store.close().await.unwrap();
-    // One that is being loaded, and one that is loaded.
+    // Close the store once during the load, and once between the load and its commit.
     for loaded in [false, true] {
         let store = database.group(1).unwrap();
         let stopped = Arc::new(AtomicBool::new(false));
@@ -222,7 +222,7 @@ async fn a_replacement_under_way_ends_before_the_state_is_closed_and_is_not_seen
         is_loading.recv().unwrap();
         let closing = closing(&store);
         until_closing(&store);
-        assert!(!closing.is_finished(), "somebody is still loading");
+        assert!(!closing.is_finished(), "the load is still running");
         stopped.store(true, Ordering::SeqCst);
         closing.await.unwrap().unwrap();
         assert!(matches!(loading.join().unwrap(), Err(StateError::Closed)));
@@ -233,7 +233,7 @@ async fn a_replacement_under_way_ends_before_the_state_is_closed_and_is_not_seen
             (again.applied_index(), keys(&again)),
             (1, vec!["old".into()])
         );
-        wait_until("the half is removed", || {
+        wait_until("the abandoned state is removed", || {
             records_of(&again, 1, generation::FIRST + 1) == 0
         });
         again.close().await.unwrap();
@@ -279,7 +279,7 @@ async fn a_dropped_group_is_not_brought_back_by_a_replacement_under_way() {
     }
 }
 
-/// An engine whose batches take a little while, each its own.
+/// An engine that delays each batch by a short, varying time.
 #[derive(Clone)]
 struct Sluggish(Arc<dyn OpenEngine>);
 
@@ -320,13 +320,13 @@ impl Engine for SluggishEngine {
     }
 }
 
-/// One group that is written to, closed and opened again, and what it is to hold.
+/// A group that the test writes, closes and reopens, together with its expected contents.
 struct Played {
     id: u64,
     store: StateStore,
     model: Model,
     index: u64,
-    /// What was written since the last mark.
+    /// The writes since the last `mark_applied`.
     unmarked: Model,
 }
 
@@ -349,7 +349,7 @@ impl Played {
         self.model.append(&mut self.unmarked);
     }
 
-    /// Back to what is durable, as the log would bring it forward again.
+    /// Asserts that the store's applied index and contents match the model.
     fn check(&self, seed: u64) {
         assert_eq!(self.store.applied_index(), self.index, "seed {seed}");
         assert_eq!(contents(&self.store.view()), self.model, "seed {seed}");
@@ -359,7 +359,7 @@ impl Played {
 async fn play(seed: u64, engine: Arc<dyn OpenEngine>) {
     let dir = tempfile::tempdir().unwrap();
     let options = StateOptions {
-        // Some tables are cut because they are full, some because they are wanted.
+        // With this budget, some tables are flushed because they are full, and others on request.
         table_bytes_max: 8_000,
         ..options(Sluggish(engine))
     };
@@ -379,8 +379,8 @@ async fn play(seed: u64, engine: Arc<dyn OpenEngine>) {
         let group = &mut groups[played];
         match random.below(10) {
             0 | 1 => {
-                // What was written since the last mark goes with its table: finished, so that the model is
-                // what is marked.
+                // Closing would discard a table with unmarked writes. Mark them first, so that the store matches the
+                // model.
                 if !group.unmarked.is_empty() {
                     group.index += 1;
                     let mark = group.index.to_string().into();
@@ -388,7 +388,7 @@ async fn play(seed: u64, engine: Arc<dyn OpenEngine>) {
                     let unmarked = std::mem::take(&mut group.unmarked);
                     group.model.extend(unmarked);
                 }
-                // Others go on beside it.
+                // The other groups keep writing while this one closes.
                 let closing = closing(&group.store);
                 for other in (0..3).filter(|other| *other != played) {
                     groups[other].store.wait_for_room().await.unwrap();

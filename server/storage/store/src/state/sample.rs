@@ -1,7 +1,7 @@
-//! Samples the keys of a range by the space that they take. It reads the indexes on disk, and few records.
+//! Samples the keys of a range, weighted by the space that they take. It reads the indexes on disk, and few records.
 //!
-//! The blocks on disk and the records in memory are put in one row. A key is taken from that row at equal steps of bytes.
-//! So a prefix gets its share of the samples.
+//! The blocks on disk and the records in memory are treated as one sequence. A key is taken from it at equal intervals
+//! of bytes. So each prefix gets samples in proportion to its size.
 
 use holdfast_mvcc::Sample;
 
@@ -9,7 +9,8 @@ use super::{StateError, View};
 use crate::limits;
 
 impl View {
-    /// Samples of `[start, end)`, in any order. `None` if the engine cannot give them. Blocks on I/O.
+    /// Samples the keys of `[start, end)` by size, in any order. Returns `None` if the engine cannot list its blocks.
+    /// Blocks on I/O.
     pub fn sample(&self, start: &[u8], end: &[u8]) -> Result<Option<Vec<Sample>>, StateError> {
         let base = &self.0.base;
         let in_memory: u64 = self.tables().map(|table| table.record_bytes()).sum();

@@ -28,20 +28,21 @@ use super::{
 };
 use crate::engine::{Batch, Engine, EngineError};
 
-/// Tables that wait for the flusher, or will.
+/// The flusher's work queue: memory tables that are ready to flush, and those that are still being written.
 #[derive(Default)]
 pub(super) struct Queue {
-    /// Tables that were cut, and the groups they are of.
+    /// The tables that are ready to flush, each with its group.
     pub(super) frozen: Vec<(Arc<group::Shared>, Frozen)>,
-    /// Tables that hold something, oldest first, with the time of their first record. One that was cut
-    /// meanwhile has another time. At [`crate::limits::FILLING_TABLES_MAX`] all are cut.
+    /// The non-empty active tables, oldest first, each with the time of its first record. An entry is stale if the
+    /// group's active table has a different time. At [`crate::limits::FILLING_TABLES_MAX`] entries, all tables are
+    /// frozen.
     pub(super) filling: VecDeque<(Instant, Weak<group::Shared>)>,
-    /// The tables together are over the budget: cut all that can be cut.
-    pub(super) pressed: bool,
+    /// Asks the flusher to freeze all active tables now, for example because they exceed the memory budget.
+    pub(super) flush_all: bool,
     pub(super) closing: bool,
 }
 
-/// Bytes of memory in tables, of all groups together.
+/// The bytes in the active and in the frozen memory tables of all groups.
 #[derive(Default)]
 pub(super) struct Budget {
     pub(super) active: AtomicU64,
@@ -53,19 +54,19 @@ pub(super) struct Shared {
     pub(super) dir: PathBuf,
     pub(super) options: StateOptions,
     pub(super) engine: Arc<dyn Engine>,
-    /// Batches go in one at a time.
+    /// Held while a batch is written to the engine, so that batches do not overlap.
     pub(super) writing: Mutex<()>,
-    /// Changes with the database, while a batch is written.
+    /// The in-memory catalogue. It is updated together with the batch that changes it on disk.
     pub(super) catalogue: Mutex<Catalogue>,
     pub(super) garbage: Arc<Garbage>,
     pub(super) queue: Mutex<Queue>,
-    /// Wakes the flusher; goes with `queue`.
+    /// Wakes the flusher. Used with the mutex `queue`.
     pub(super) work: Condvar,
     pub(super) budget: Budget,
     pub(super) health: Arc<Health>,
-    /// Ticks when the flusher got on, or something failed.
+    /// A counter that wakes waiting callers after a flush, a failure or a close.
     pub(super) progress: watch::Sender<u64>,
-    /// Held by the one waiting caller that watches the disk for all groups.
+    /// Held by the one waiting caller that checks the disk for stalls on behalf of all groups.
     pub(super) stall_watch: tokio::sync::Mutex<()>,
     pub(super) flush_durations: Durations,
     pub(super) value_cache: Arc<ValueCache>,
@@ -78,8 +79,8 @@ impl Shared {
         Generation::new(engine, garbage, self.value_cache.clone(), group, number)
     }
 
-    /// Has the engine do something for all. A failure ends the database: what the engine holds after it is
-    /// not known, so nobody may write to it again.
+    /// Runs a call on the engine. An error fails the whole database: the engine's contents are then unknown, so no
+    /// group may write again.
     pub(super) fn call<'a, T>(
         &'a self,
         call: impl FnOnce(&'a dyn Engine) -> Result<T, EngineError>,
@@ -93,7 +94,7 @@ impl Shared {
         })
     }
 
-    /// Puts a few records in, durably, and changes the catalogue with them.
+    /// Writes and syncs a few records, then applies `change` to the in-memory catalogue.
     pub(super) fn change(
         &self,
         mut records: Batch,
@@ -113,13 +114,13 @@ impl Shared {
         self.progress.send_modify(|ticks| *ticks += 1);
     }
 
-    /// Whether writers must wait until the flusher has caught up.
+    /// Returns true if writers must wait until the flusher has caught up.
     pub(super) fn is_full(&self) -> bool {
-        self.budget.frozen.load(Ordering::Relaxed) > 0 && self.is_pressed()
+        self.budget.frozen.load(Ordering::Relaxed) > 0 && self.is_over_budget()
     }
 
-    /// The tables that are written to hold what they may.
-    pub(super) fn is_pressed(&self) -> bool {
+    /// Returns true if the active memory tables of all groups together have reached their budget.
+    pub(super) fn is_over_budget(&self) -> bool {
         self.budget.active.load(Ordering::Relaxed) >= self.options.table_bytes_max
     }
 }

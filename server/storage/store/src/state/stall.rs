@@ -8,7 +8,8 @@ use std::convert::Infallible;
 use super::shared::Shared;
 use crate::limits;
 
-/// Reports stalls for as long as it is polled. Every caller that waits for room polls one.
+/// Reports a stall while the size of the database does not change. Every caller that waits for a flush to free memory
+/// polls this future.
 pub(super) async fn watch(database: &Shared) -> Infallible {
     let _one_for_all_groups = database.stall_watch.lock().await;
     let mut known = None;
@@ -17,7 +18,7 @@ pub(super) async fn watch(database: &Shared) -> Infallible {
         loop {
             tokio::time::sleep(limits::STATE_PROGRESS_POLL_INTERVAL).await;
             let engine = database.engine.clone();
-            // This may hang with the disk. A measurement that hangs or fails shows no progress.
+            // This call may hang if the disk hangs. A measurement that hangs or fails counts as no progress.
             let size = tokio::task::spawn_blocking(move || engine.disk_bytes()).await;
             if let Ok(Ok(size)) = size
                 && known.replace(size).is_some_and(|before| before != size)
@@ -45,7 +46,7 @@ mod tests {
     use crate::flaky_engine::Flaky;
 
     #[tokio::test]
-    async fn waiting_for_room_is_a_stall_since_the_last_progress_of_the_disk() {
+    async fn waiting_for_a_flush_is_a_stall_only_without_disk_progress() {
         let dir = tempfile::tempdir().unwrap();
         let disk = Flaky::default();
         disk.freeze(true);

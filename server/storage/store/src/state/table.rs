@@ -19,14 +19,14 @@ use parking_lot::{RwLock, RwLockReadGuard};
 
 use crate::limits;
 
-/// What an entry costs beside its key and value: its share of a node, two reference counts.
+/// Memory used by an entry in addition to its key and value: its share of a B-tree node, and two reference counts.
 const ENTRY_OVERHEAD_BYTES: u64 = 176;
 
-/// Bytes of a key that are compared first.
+/// Length of the key prefix that is stored inline and compared first.
 const HEAD_BYTES: usize = 24;
 
-/// The beginning of a key as big-endian numbers, zeros after its end: in the order of keys, but equal for
-/// some that differ.
+/// The first bytes of a key as big-endian integers, padded with zeros. Heads sort like their keys, but different keys
+/// can have equal heads.
 type Head = [u64; HEAD_BYTES / 8];
 
 fn head(key: &[u8]) -> Head {
@@ -37,7 +37,7 @@ fn head(key: &[u8]) -> Head {
     [number(0), number(8), number(16)]
 }
 
-/// A key, as entries hold it and as searches ask for it.
+/// A key with its inline prefix. Stored keys and search keys implement it, so that they can be compared.
 trait Headed {
     fn head(&self) -> Head;
     fn key(&self) -> &[u8];
@@ -67,7 +67,7 @@ impl Headed for Key {
     }
 }
 
-/// What is searched for, without a key of its own.
+/// A search key that borrows its bytes, so that a lookup does not allocate.
 struct Probe<'a> {
     head: Head,
     key: &'a [u8],
@@ -100,7 +100,7 @@ impl<'a> Borrow<dyn Headed + 'a> for Key {
     }
 }
 
-/// The order of keys, which the heads decide unless they are equal.
+/// Compares two keys by their inline prefixes, and by all their bytes only if the prefixes are equal.
 fn order<K: Headed + ?Sized>(a: &K, b: &K) -> std::cmp::Ordering {
     match a.head().cmp(&b.head()) {
         Equal => a.key().cmp(b.key()),
@@ -150,11 +150,12 @@ impl Eq for Key {}
 
 type Map = BTreeMap<Key, Option<Bytes>>;
 
-/// Records not yet in the engine; `None` marks a deletion, which hides the key in older layers.
+/// A memory table: records that are not in the engine yet. `None` marks a deletion, which hides the key in older
+/// layers.
 ///
-/// - One writer at a time (the store's writer lock); any number of readers beside it.
-/// - A key that is in the table stays in it: overwriting replaces its value in one step.
-/// - Writes that come together are seen together by whoever looks at one record.
+/// - It has one writer at a time (the store's writer lock), and any number of concurrent readers.
+/// - A key is never removed from the table. Overwriting replaces its value in one step.
+/// - The writes of one `put` call become visible together to point reads.
 #[derive(Default)]
 pub(super) struct Table {
     records: RwLock<Map>,
@@ -162,11 +163,11 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Writes records; readable on return.
+    /// Writes records. They are readable when the call returns.
     pub(super) fn put(&self, writes: Vec<Write>) {
         // Only the writer changes `bytes`, so load and store need not be one operation.
         let mut bytes = self.bytes.load(Ordering::Relaxed);
-        // What is replaced is freed when nobody waits any more.
+        // Free the replaced values after the lock is released, so that readers do not wait for that.
         let mut replaced = Vec::new();
         let mut records = self.records.write();
         for Write { key, value } in writes {
@@ -184,12 +185,12 @@ impl Table {
         self.bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// `None` if the table knows nothing of the key, `Some(None)` if it deletes it.
+    /// Returns `None` if the table has no entry for the key, and `Some(None)` if it has a deletion.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.records.read().get(&Probe::new(key) as Sought).cloned()
     }
 
-    /// Records and deletions of `[start, end)`, ascending. What is written meanwhile may be among them.
+    /// Returns the records and deletions of `[start, end)` in ascending order. Concurrent writes may be included.
     pub(super) fn range(&self, start: Bytes, end: Bytes) -> Range<'_> {
         let ended = start >= end;
         Range {
@@ -202,24 +203,24 @@ impl Table {
         }
     }
 
-    /// Everything in a table that nobody writes to any more: a writer would wait.
+    /// Read-locks the whole table for iteration. Use it only on a frozen table, because it blocks writers.
     pub(super) fn frozen(&self) -> Frozen<'_> {
         Frozen(self.records.read())
     }
 
-    /// Memory held, in bytes, with a flat estimate of what an entry costs.
+    /// Returns the table's memory use, with a fixed estimate of the overhead of each entry.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes of keys and values.
+    /// Returns the total size of the keys and values, without overhead.
     pub(super) fn record_bytes(&self) -> u64 {
         let records = self.records.read();
         self.bytes()
             .saturating_sub(records.len() as u64 * ENTRY_OVERHEAD_BYTES)
     }
 
-    /// Number of records and deletions.
+    /// Returns the number of records and deletions.
     pub(super) fn len(&self) -> usize {
         self.records.read().len()
     }
@@ -229,13 +230,13 @@ impl Table {
 pub(super) struct Frozen<'a>(RwLockReadGuard<'a, Map>);
 
 impl Frozen<'_> {
-    /// All of them, ascending.
+    /// Returns all records and deletions in ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Bytes, &Option<Bytes>)> {
         self.0.iter().map(|(key, value)| (&key.key, value))
     }
 }
 
-/// A scan. It copies a piece at a time, and longer ones the longer it goes on.
+/// A scan of a memory table. It copies records in growing chunks, and releases the lock between them.
 pub(super) struct Range<'a> {
     table: &'a Table,
     start: Bound<Bytes>,
@@ -262,7 +263,7 @@ impl Range<'_> {
             .map(|(key, value)| (key.key.clone(), value.clone()))
             .collect();
         drop(records);
-        // A key stays in the table, so what comes after the last one is what was not seen.
+        // Keys are never removed, so the scan can resume after the last key that it returned.
         self.ended = piece.len() < self.piece_records;
         if let Some((last, _)) = piece.last() {
             self.start = Excluded(last.clone());
@@ -297,7 +298,7 @@ mod tests {
 
     use super::*;
 
-    /// Keys that begin alike for longer than a head, end within it, and hold zeros.
+    /// Generates keys with common prefixes shorter and longer than `HEAD_BYTES`, and with zero bytes.
     fn key() -> impl Strategy<Value = Bytes> {
         let start = prop::sample::select(vec![0, 7, 15, 16, 17, 23, 24, 25, 32]);
         let end = prop::collection::vec(prop::sample::select(vec![0, 1, 255]), 0..5);

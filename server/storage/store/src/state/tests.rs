@@ -17,7 +17,7 @@ use crate::{
     sled_engine::Sled,
 };
 
-/// splitmix64: a test prints its seed and can be run again.
+/// A splitmix64 random number generator. A failed test can be reproduced from its seed.
 pub(super) struct Seeded(pub(super) u64);
 
 impl Seeded {
@@ -74,7 +74,7 @@ fn open(dir: &Path, options: &StateOptions) -> StateStore {
     opened.store
 }
 
-/// Records that the database holds of a generation of a group, its mark among them.
+/// Counts the engine's records of one generation of a group, including the record of the applied position.
 pub(super) fn records_of(store: &StateStore, group: u64, number: u32) -> usize {
     let (start, end) = generation::Prefix::new(group, number).range();
     let engine = &store.database.shared.engine;
@@ -100,8 +100,8 @@ fn text(bytes: Option<Bytes>) -> String {
 pub(super) struct Gated {
     disk: MemoryDisk,
     gate: Arc<(Mutex<bool>, Condvar)>,
-    /// Batches that came, and those of them that went through.
-    came: Arc<AtomicU64>,
+    /// The number of batches that reached the gate. `passed` counts those that went through it.
+    arrived: Arc<AtomicU64>,
     passed: Arc<AtomicU64>,
 }
 
@@ -111,7 +111,7 @@ impl Gated {
     }
 
     pub(super) fn waiting(&self) -> u64 {
-        self.came.load(Ordering::SeqCst) - self.batches()
+        self.arrived.load(Ordering::SeqCst) - self.batches()
     }
 
     pub(super) fn set_open(&self, open: bool) {
@@ -140,7 +140,7 @@ impl Engine for GatedEngine {
         self.0.scan(start, end)
     }
     fn apply_batch(&self, batch: Batch) -> Result<(), EngineError> {
-        self.1.came.fetch_add(1, Ordering::SeqCst);
+        self.1.arrived.fetch_add(1, Ordering::SeqCst);
         let mut open = self.1.gate.0.lock();
         while !*open {
             self.1.gate.1.wait(&mut open);
@@ -211,10 +211,10 @@ async fn the_newest_layer_decides_and_deletions_hide() {
                 .map(|(key, _)| key),
         )
     };
-    // Of a range, the first record of the newest layer that has one...
+    // `first` returns the first record of the newest layer that has one in the range.
     assert_eq!(first("a", "z"), "a");
     assert_eq!(first("b", "z"), "f");
-    // ... and below it the first that is not hidden.
+    // Otherwise it returns the first record of an older layer that no deletion hides.
     assert_eq!(first("b", "f"), "c");
     assert_eq!(first("b", "c"), "-");
     assert_eq!(first("e", "f"), "-");
@@ -266,7 +266,7 @@ async fn reads_agree_with_a_map_whatever_is_flushed() {
                 view.get(start.as_bytes()).unwrap(),
                 model.get(start.as_bytes()).cloned()
             );
-            // Any layer may answer; what it answers is there, and nothing only if there is nothing.
+            // `first` may answer from any layer. The record must exist, and `None` means that the range is empty.
             let first = view.first(start.as_bytes(), end.as_bytes()).unwrap();
             assert_eq!(
                 first.is_some(),
@@ -332,8 +332,8 @@ fn readers_never_miss_a_record_that_is_overwritten_or_flushed() {
                 }
             });
         }
-        // As long as it takes until every reader has read, which a busy machine may put off; a reader
-        // that fails reads no more.
+        // Keep writing until every reader has read once, which can take long on a busy machine. The loop is bounded,
+        // because a failed reader stops reading.
         let all_read = || reads.iter().all(|reads| reads.load(Ordering::Relaxed) > 0);
         for index in 1..2_000_000 {
             store
@@ -402,7 +402,7 @@ async fn full_tables_hold_the_writer_back_until_the_engine_has_caught_up() {
 }
 
 #[tokio::test]
-async fn a_table_is_cut_only_at_a_mark() {
+async fn a_table_is_frozen_only_at_a_mark() {
     let dir = tempfile::tempdir().unwrap();
     let disk = MemoryDisk::default();
     let store = open(
@@ -416,7 +416,7 @@ async fn a_table_is_cut_only_at_a_mark() {
     store.mark_applied(1, "one".into()).unwrap();
     assert_eq!(store.flush().await.unwrap(), 1);
     store.write(vec![put("a", "2")]).unwrap();
-    // Wanted durable is mark 1, which is; the write after it stays where it is.
+    // Index 1 is already durable, so the flush returns at once. The later write stays in memory.
     assert_eq!(store.flush().await.unwrap(), 1);
     drop(store);
     let store = open(dir.path(), &options(disk));
@@ -492,7 +492,7 @@ async fn the_first_failure_ends_the_store() {
             operations,
             "nothing more reaches the disk"
         );
-        // What was there can still be looked at.
+        // The data in memory is still readable after the failure.
         assert_eq!(text(store.view().get(b"a").unwrap()), "2");
     }
 }

@@ -21,9 +21,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::limits;
 
-/// More stripes let more reads fill the cache beside writes. Each takes 16 bytes in every group.
+/// The number of locks per group. With more, concurrent writes stop fewer reads from filling the cache. Each takes 16
+/// bytes.
 const STRIPES: usize = 32;
-/// What an entry takes beside its bytes.
+/// Memory used by a cache entry in addition to its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 192;
 /// The expected size of an entry, for the cache's bookkeeping.
 const TYPICAL_ENTRY_BYTES: u64 = 512;
@@ -31,7 +32,7 @@ const TYPICAL_ENTRY_BYTES: u64 = 512;
 /// Key and record of a version. `None` if the key has no version.
 pub(super) type Version = Option<(Bytes, Bytes)>;
 
-/// The revision that wrote a version, or 0.
+/// Returns the revision that wrote a version, or 0 if there is no version.
 pub(super) fn revision(version: &Version) -> i64 {
     let key = version.as_ref().and_then(|(key, _)| split_version_key(key));
     key.map_or(0, |(_, revision)| revision.main)
@@ -43,7 +44,7 @@ fn bytes(version: &Version) -> usize {
         .map_or(0, |(key, record)| key.len() + record.len())
 }
 
-/// An owner, and the prefix of one of its keys.
+/// A cache key: the id of the generation that owns the entry, and the stored key without its revision.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key(u64, Box<[u8]>);
 
@@ -67,7 +68,7 @@ impl Weighter<Key, Version> for ByBytes {
     }
 }
 
-/// The cache of a node. All its groups share the memory.
+/// The cache of latest values of a node. All its groups share the memory.
 pub(super) struct ValueCache {
     entries: Cache<Key, Version, ByBytes>,
     owners: AtomicU64,
@@ -83,7 +84,7 @@ impl ValueCache {
     }
 }
 
-/// The part of the cache that belongs to one generation of one group. Entries that it leaves behind age out.
+/// One generation's access to the shared value cache. After it is dropped, its entries are evicted over time.
 pub(super) struct LatestValues {
     cache: Arc<ValueCache>,
     owner: u64,
@@ -99,17 +100,18 @@ impl LatestValues {
         }
     }
 
-    /// The newest version of a key, if it is cached. It may not be published yet.
+    /// Returns the newest version of a key if it is cached. Its revision may not be published yet.
     pub(super) fn get(&self, prefix: &[u8]) -> Option<Version> {
         self.cache.entries.get(&Probe(self.owner, prefix))
     }
 
-    /// Offers the newest version in a view that holds all writes up to the revision `seen`.
+    /// Caches the newest version that a read found. The reader's view must hold all writes up to the revision `seen`.
+    /// Nothing is cached if the version is too large, or if a later write may have replaced it.
     pub(super) fn offer(&self, prefix: &[u8], newest: &Version, seen: i64) {
         if prefix.len() + bytes(newest) > limits::CACHED_VALUE_BYTES_MAX {
             return;
         }
-        // A slice would keep its whole block of the engine in memory.
+        // Copy the bytes, because a slice would keep the engine's whole block in memory.
         let copy = newest.as_ref().map(|(key, record)| {
             let mut record = Bytes::from([&key[..], record].concat());
             (record.split_to(key.len()), record)
@@ -122,14 +124,16 @@ impl LatestValues {
         }
     }
 
-    /// Keeps the cache current. Every write must pass here before its revision is published.
+    /// Replaces the cached versions of the written keys. It must be called for every write before its revision is
+    /// published.
     pub(super) fn update(&self, writes: &[Write]) {
         for Write { key, value } in writes {
-            // Garbage collection removes only versions that no read can see.
+            // Skip deletions of records: they come from garbage collection, which removes only versions that no read
+            // can see.
             let (Some((prefix, revision)), Some(record)) = (split_version_key(key), value) else {
                 continue;
             };
-            // The record of a deletion has one byte.
+            // An MVCC tombstone is a record of one byte.
             planted!(StaleCachedValue => if record.len() == 1 { continue });
             let mut last_written = self.stripe(prefix).lock();
             *last_written = revision.main.max(*last_written);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   active table ─┐
-//!   frozen table ─┼─ merged by key; the newest layer that knows a key decides, deletions hide
+//!   frozen table ─┼─ merged by key; the newest layer that has a key wins; a deletion hides older values
 //!   engine ───────┘
 //! ```
 
@@ -20,11 +20,10 @@ use super::{
 };
 use crate::engine::{EngineError, Scan};
 
-/// The layers of one moment.
+/// The memory tables and the engine's generation that hold a group's state at one moment.
 ///
-/// - A record that was in a layer when these were put together is found through them for as long as
-///   they live: tables never lose a key, and the engine receives what a table held before any new
-///   `Layers` goes without that table.
+/// - A record that was present when this value was created stays readable through it. Tables never lose a key, and a
+///   new `Layers` omits a table only after the engine has its records.
 pub(super) struct Layers {
     pub(super) active: Arc<Table>,
     pub(super) frozen: Option<Arc<Table>>,
@@ -34,8 +33,8 @@ pub(super) struct Layers {
 
 /// A view of the store. It is cheap to take and to clone.
 ///
-/// A view keeps the layers that it was made of, but it is not a snapshot. It shows later writes until the next table
-/// is cut, and may miss some. Versioned records that it showed once stay visible. A writer that must read its own
+/// A view keeps the layers that it was made of, but it is not a snapshot. It shows later writes until the active table
+/// is frozen, and may miss some. Versioned records that it showed once stay visible. A writer that must read its own
 /// writes takes a new view.
 ///
 /// Do not keep a view for long. It holds up to two tables in memory and, after a replacement, the
@@ -47,17 +46,17 @@ pub(super) struct Layers {
 pub struct View(pub(super) Arc<Layers>);
 
 impl View {
-    /// The cache of deleted ranges. Only reads of clients use it, so replicated state never depends on it.
+    /// Returns the cache of deleted ranges. Only reads of clients use it, so replicated state never depends on it.
     pub fn known_gaps(&self) -> &Gaps {
         &self.0.base.gaps
     }
 
-    /// The cache of key counts. Only reads of clients use it.
+    /// Returns the cache of key counts. Only reads of clients use it.
     pub fn known_counts(&self) -> &KeyCounts {
         &self.0.base.counts
     }
 
-    /// [`Reader::version_at`] through the cache of latest values.
+    /// Like [`Reader::version_at`], but uses the cache of latest values.
     ///
     /// The revision `at` must have been published before this view was taken.
     pub fn cached_version_at(&self, prefix: &[u8], at: i64) -> Result<Version, StateError> {
@@ -96,7 +95,7 @@ impl View {
     }
 
     fn find_first(&self, start: &[u8], end: &[u8]) -> Result<Option<(Bytes, Bytes)>, StateError> {
-        // Layers above the one looked at that hold anything of the range: only they can hide.
+        // The newer tables that have entries in the range. Only they can hide a record of an older layer.
         let mut above: Vec<&Table> = Vec::new();
         let hidden = |above: &[&Table], key: &[u8]| above.iter().any(|t| t.get(key).is_some());
         for table in self.tables() {
@@ -169,7 +168,7 @@ impl Reader for View {
 
 type TableRange<'a> = Box<dyn Iterator<Item = (Bytes, Option<Bytes>)> + 'a>;
 
-/// Merges the layers; `tables` are newest first.
+/// A scan that merges the memory tables and the engine. `tables` is ordered newest first.
 struct Merge<'a> {
     view: &'a View,
     tables: Vec<Peekable<TableRange<'a>>>,
@@ -210,7 +209,7 @@ impl Merge<'_> {
             let Some(key) = least else {
                 return Ok(None);
             };
-            // Every layer moves past the key; the newest that has it decides.
+            // Advance every layer past the key. The newest layer that has the key provides the value.
             let mut decided: Option<Option<Bytes>> = None;
             for table in &mut self.tables {
                 if let Some((_, value)) = table.next_if(|(k, _)| *k == key) {

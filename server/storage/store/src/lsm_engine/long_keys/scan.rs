@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{FAMILY_BYTES, HEAD_BYTES, TAIL_BYTES, decode, decode_bucket, head_of};
 use crate::engine::{EngineError, Scan};
 
-/// The records of `[start, end)`, ascending, up to the first error.
+/// Returns the records of `[start, end)` in ascending order, up to the first error.
 ///
 /// `open` scans a range of tree keys. All its scans must show the same state.
 pub(in super::super) fn scan<'a>(
@@ -37,21 +37,22 @@ pub(in super::super) fn scan<'a>(
     }))
 }
 
-/// A tree key above all records of a head, and below everything after them.
+/// Returns a tree key that sorts directly after all records whose keys start with `head`.
 fn after_head(head: &[u8]) -> Vec<u8> {
     [head, &[0xff; FAMILY_BYTES - HEAD_BYTES + 1]].concat()
 }
 
-/// The same for a family.
+/// Returns a tree key that sorts directly after all records whose keys start with `family`.
 fn after_family(family: &[u8]) -> Vec<u8> {
     [family, &vec![0xff; TAIL_BYTES + 1]].concat()
 }
 
 struct Merge<'a, Open> {
     open: Open,
-    /// The tree's records after the current head.
+    /// The remaining records of the tree, after the long keys in `families`.
     tree: Scan<'a>,
-    /// For each family of the current head: its next key, that key's value, and the rest of the family.
+    /// One open scan for each family (long keys that differ only in their tail). Maps the family's next key to its
+    /// value and the rest of the scan.
     families: BTreeMap<Bytes, (Bytes, Scan<'a>)>,
     start: Vec<u8>,
     end: Vec<u8>,
@@ -84,7 +85,7 @@ impl<'a, Open: Fn(&[u8], &[u8]) -> Scan<'a>> Merge<'a, Open> {
         })))
     }
 
-    /// Opens all families of a head, given its first record.
+    /// Opens a scan for each family of long keys with the same head. The arguments are the first record with that head.
     fn open_families(&mut self, tree_key: Bytes, value: Bytes) -> Result<(), EngineError> {
         let (head_end, dir) = (after_head(&tree_key[..HEAD_BYTES]), self.dir);
         let mut first_of_family = Some((tree_key, value));
@@ -109,7 +110,7 @@ impl<'a, Open: Fn(&[u8], &[u8]) -> Scan<'a>> Merge<'a, Open> {
         Ok(())
     }
 
-    /// Queues a family under its next key in the range, if it has one.
+    /// Adds a scan to `families` under its next key in `[start, end)`. A scan without such a key is dropped.
     fn enqueue(&mut self, mut family: Scan<'a>) -> Result<(), EngineError> {
         while let Some((key, value)) = family.next().transpose()? {
             if key >= self.start {

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::engine::Scan;
 
-/// A record in the older format.
+/// Encodes long keys in the older format, which keeps all keys with the same head in one record.
 pub(super) fn bucket<T: AsRef<[u8]>>(values: impl IntoIterator<Item = (T, T)>) -> Bytes {
     let mut bucket = Vec::new();
     for part in values.into_iter().flat_map(<[T; 2]>::from) {
@@ -16,7 +16,7 @@ pub(super) fn bucket<T: AsRef<[u8]>>(values: impl IntoIterator<Item = (T, T)>) -
     bucket.into()
 }
 
-/// Stands in for the tree, and counts the records that scans read.
+/// An in-memory substitute for the LSM tree. It counts the records that scans read.
 #[derive(Default)]
 struct Tree {
     records: BTreeMap<Bytes, Bytes>,
@@ -24,20 +24,20 @@ struct Tree {
 }
 
 impl Tree {
-    /// Returns the bytes written.
+    /// Applies the changes and returns the number of bytes written.
     fn write(&mut self, changes: impl IntoIterator<Item = Change>) -> usize {
-        let (mut gathering, mut written) = (Gathering::default(), Vec::new());
+        let (mut encoder, mut written) = (LongKeyEncoder::default(), Vec::new());
         let mut put = |key, value| {
             written.push((key, value));
             Ok(())
         };
         for change in changes {
             let read = |key: &[u8]| Ok(self.records.get(key).cloned());
-            gathering
+            encoder
                 .push(change, Path::new("db"), read, &mut put)
                 .unwrap();
         }
-        gathering.end(put).unwrap();
+        encoder.end(put).unwrap();
         assert!(written.is_sorted_by(|a, b| a.0 < b.0));
         let mut bytes = 0;
         for (key, value) in written {
@@ -70,7 +70,7 @@ impl Tree {
     }
 }
 
-/// Keys that end around the borders of head and tail, and differ in head, middle or tail.
+/// Generates keys with lengths near the boundaries of the long-key encoding. They differ in head, middle or tail.
 fn key() -> impl Strategy<Value = Bytes> {
     let borders = vec![HEAD_BYTES, HEAD_BYTES + TAIL_BYTES, 2 * HEAD_BYTES];
     let byte = || prop::sample::select(vec![0, 7, 0xff]);

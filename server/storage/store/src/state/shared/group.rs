@@ -1,4 +1,4 @@
-//! The write side of one group's state: its tables, its mark, and when a table is cut.
+//! The write side of one group's state: its memory tables, its applied position, and the decision to flush.
 //!
 //! This is a part of the parent's shared state. A group puts its tables into the database's queue, and the queue
 //! refers back to the group.
@@ -21,42 +21,44 @@ use crate::{
     },
 };
 
-/// What the writer and the flusher share.
+/// The mutable state of one group, shared by its writer and the flusher.
 ///
-/// - Writes since the last mark are in `active` only: `clean` is false, and no table is cut.
+/// - Writes since the last mark (applied position) are only in `active`. Then `clean` is false, and the table is not
+///   frozen.
 /// - `frozen` is set exactly while the layers have a frozen table.
-/// - `flushed <= mark.sequence`; equal means that the engine holds the last mark durably.
-/// - `active_since` is set exactly while the database's queue has this table, or has just asked for it.
+/// - `flushed <= mark.sequence`. They are equal when the last mark is durable in the engine.
+/// - `active_since` is set exactly while the flusher's queue lists the active table, or has just asked to freeze it.
 pub(in crate::state) struct Writer {
     pub(in crate::state) active: Arc<Table>,
-    /// When `active` got its first write or mark.
+    /// When the active table received its first write or applied position.
     pub(in crate::state) active_since: Option<Instant>,
     pub(in crate::state) mark: Option<Mark>,
-    /// Nothing was written since `mark`.
+    /// True if nothing was written since the last `mark_applied`.
     pub(in crate::state) clean: bool,
     pub(in crate::state) frozen: Option<Frozen>,
-    /// Sequence of the newest mark that is durable in the engine.
+    /// The sequence number of the newest applied position (`Mark`) that is durable in the engine.
     pub(in crate::state) flushed: u64,
-    /// Marks up to this sequence are wanted durable now.
+    /// A caller has requested a flush of all applied positions (`Mark`) up to this sequence number.
     pub(in crate::state) flush_wanted: u64,
-    /// `active` is to be cut at the next mark.
-    cut_wanted: bool,
-    /// The store is being closed: nothing is written to it any more.
+    /// True if the active table must be frozen at the next `mark_applied`.
+    freeze_wanted: bool,
+    /// True once closing has begun. The store then refuses writes.
     closing: bool,
-    /// Nothing of the group goes down any more.
+    /// True once no more tables of this group may be frozen for a flush.
     closed: bool,
 }
 
 impl Writer {
     fn check_open(&self) -> Result<(), StateError> {
-        match self.closing {
-            true => Err(StateError::Closed),
-            false => Ok(()),
+        if self.closing {
+            Err(StateError::Closed)
+        } else {
+            Ok(())
         }
     }
 }
 
-/// A table on its way to the engine.
+/// A read-only memory table that waits for its flush, with its applied position and its generation.
 #[derive(Clone)]
 pub(in crate::state) struct Frozen {
     pub(in crate::state) table: Arc<Table>,
@@ -72,7 +74,7 @@ pub(in crate::state) struct Shared {
     pub(in crate::state) layers: RwLock<Arc<Layers>>,
     pub(in crate::state) health: Arc<Health>,
     pub(in crate::state) durable: watch::Sender<u64>,
-    /// Held while a replacement is loaded.
+    /// Held while a snapshot is loaded to replace this group's state.
     pub(in crate::state) replacing: Mutex<()>,
 }
 
@@ -103,7 +105,7 @@ impl Shared {
                 frozen: None,
                 flushed: 0,
                 flush_wanted: 0,
-                cut_wanted: false,
+                freeze_wanted: false,
                 closing: false,
                 closed: false,
             }),
@@ -137,7 +139,7 @@ impl Shared {
         );
         self.layers.read().base.latest.update(&writes);
         writer.active.put(writes);
-        // Less than before when a value was replaced by a smaller one.
+        // The difference is negative if a value was replaced by a smaller one. Wrapping arithmetic handles that.
         let more = writer.active.bytes().wrapping_sub(before);
         self.database
             .budget
@@ -165,11 +167,11 @@ impl Shared {
         });
         writer.clean = true;
         self.fill(&mut writer);
-        self.cut_if_due(&mut writer);
+        self.freeze_if_due(&mut writer);
         Ok(())
     }
 
-    /// From the first record or mark of a table on, the flusher knows of it.
+    /// Registers the active table in the flusher's queue when it gets its first record or applied position.
     fn fill(self: &Arc<Self>, writer: &mut Writer) {
         if writer.active_since.is_some() {
             return;
@@ -178,33 +180,34 @@ impl Shared {
         writer.active_since = Some(now);
         let mut queue = self.database.queue.lock();
         queue.filling.push_back((now, Arc::downgrade(self)));
-        queue.pressed |= queue.filling.len() >= limits::FILLING_TABLES_MAX;
-        if queue.filling.len() == 1 || queue.pressed {
-            // The flusher may sleep without an end.
+        queue.flush_all |= queue.filling.len() >= limits::FILLING_TABLES_MAX;
+        if queue.filling.len() == 1 || queue.flush_all {
+            // Wake the flusher: with an empty queue, it sleeps without a timeout.
             self.database.work.notify_one();
         }
     }
 
-    /// Cuts the active table off if it stands at a mark that is not durable and is full, old, or
-    /// wanted. Whoever holds the writer may call it at any time.
-    fn cut_if_due(self: &Arc<Self>, writer: &mut Writer) {
+    /// Freezes the active table for a flush if it is full or old, or if a flush was requested. The holder of the writer
+    /// lock may call this at any time.
+    fn freeze_if_due(self: &Arc<Self>, writer: &mut Writer) {
         let database = &*self.database;
-        let pressed = database.is_pressed();
-        let due = pressed
-            || writer.cut_wanted
+        let over_budget = database.is_over_budget();
+        let due = over_budget
+            || writer.freeze_wanted
             || writer.flush_wanted > writer.flushed
             || writer
                 .active_since
                 .is_some_and(|at| at.elapsed() >= database.options.flush_interval);
-        if due && self.cut(writer) && pressed {
-            // Others may hold more of the budget.
-            database.queue.lock().pressed = true;
+        if due && self.freeze(writer) && over_budget {
+            // Other groups may hold more of the memory budget, so freeze their tables too.
+            database.queue.lock().flush_all = true;
             database.work.notify_one();
         }
     }
 
-    /// Cuts the active table off if it can be.
-    fn cut(self: &Arc<Self>, writer: &mut Writer) -> bool {
+    /// Freezes the active table and queues it for a flush. Returns false if there is nothing to flush, an entry is only
+    /// partly applied, another flush is pending, or the store is closed.
+    fn freeze(self: &Arc<Self>, writer: &mut Writer) -> bool {
         let flushed = writer.flushed;
         let mark = writer.mark.clone();
         let Some(mark) = mark.filter(|mark| mark.sequence > flushed) else {
@@ -215,7 +218,7 @@ impl Shared {
         }
         let table = std::mem::take(&mut writer.active);
         writer.active_since = None;
-        writer.cut_wanted = false;
+        writer.freeze_wanted = false;
         let budget = &self.database.budget;
         budget.frozen.fetch_add(table.bytes(), Ordering::Relaxed);
         budget.active.fetch_sub(table.bytes(), Ordering::Relaxed);
@@ -239,28 +242,27 @@ impl Shared {
         true
     }
 
-    /// Cuts the table that began to fill at `since`, now or at its next mark; one that began later is
-    /// another.
-    pub(in crate::state) fn cut_since(self: &Arc<Self>, since: Instant) {
+    /// Freezes the active table now or at the next `mark_applied`. Does nothing unless its first write was at `since`.
+    pub(in crate::state) fn freeze_since(self: &Arc<Self>, since: Instant) {
         let mut writer = self.writer.lock();
-        if writer.active_since == Some(since) && !self.cut(&mut writer) {
-            writer.cut_wanted = true;
+        if writer.active_since == Some(since) && !self.freeze(&mut writer) {
+            writer.freeze_wanted = true;
         }
     }
 
-    /// Has what is marked so far cut as soon as it can be; gives the sequence of its mark.
+    /// Requests a flush up to the last applied position. Returns the sequence number of that position.
     pub(in crate::state) fn want_flushed(self: &Arc<Self>) -> u64 {
         let mut writer = self.writer.lock();
         let wanted = writer.mark.as_ref().map_or(0, |mark| mark.sequence);
         writer.flush_wanted = writer.flush_wanted.max(wanted);
-        self.cut_if_due(&mut writer);
+        self.freeze_if_due(&mut writer);
         wanted
     }
 
-    /// The engine has `frozen`.
+    /// Records that `frozen` is durable in the engine: drops the table and publishes the durable index.
     pub(in crate::state) fn flushed(self: &Arc<Self>, frozen: &Frozen) {
         let mut writer = self.writer.lock();
-        // A replaced generation is nobody's concern any more.
+        // Ignore the table if a snapshot has replaced its generation meanwhile.
         let current = writer
             .frozen
             .as_ref()
@@ -270,7 +272,7 @@ impl Shared {
         }
         writer.frozen = None;
         writer.flushed = frozen.mark.sequence;
-        // The engine has it all: views from now on do without the table.
+        // The engine now has all records of the frozen table, so new views do not need it.
         *self.layers.write() = Arc::new(Layers {
             active: writer.active.clone(),
             frozen: None,
@@ -278,19 +280,19 @@ impl Shared {
             health: self.health.clone(),
         });
         self.durable.send_replace(frozen.mark.index);
-        // What became due meanwhile could not be cut beside the one that went down.
-        self.cut_if_due(&mut writer);
+        // The active table may have become due during the flush. A group has only one frozen table at a time.
+        self.freeze_if_due(&mut writer);
     }
 
-    /// The layers of a new generation take the place of those in use.
+    /// Switches the group to the layers of a new generation. Returns the old layers.
     pub(in crate::state) fn replace(&self, layers: Arc<Layers>, mark: Mark) -> Arc<Layers> {
         let mut writer = self.writer.lock();
         let sequence = writer.mark.as_ref().map_or(0, |mark| mark.sequence) + 1;
         let index = mark.index;
-        self.give_up_active(&mut writer);
+        self.discard_active(&mut writer);
         writer.active = layers.active.clone();
         writer.clean = true;
-        // The flusher has it still, and finds that it counts no more.
+        // The flusher may still hold the frozen table. It will skip it, because its generation is no longer current.
         writer.frozen = None;
         writer.flushed = sequence;
         writer.mark = Some(Mark { sequence, ..mark });
@@ -299,65 +301,65 @@ impl Shared {
         old
     }
 
-    /// Takes no more writes, and has what is marked go down. What follows the last mark cannot: it is of
-    /// an entry that was not applied to its end, and is given up with all that is in its table.
+    /// Refuses further writes and requests a flush of the applied state. If an entry was only partly applied, the whole
+    /// active table is discarded instead.
     pub(in crate::state) fn begin_close(self: &Arc<Self>) {
         let mut writer = self.writer.lock();
         writer.closing = true;
         if writer.clean {
             let last = writer.mark.as_ref().map_or(0, |mark| mark.sequence);
             writer.flush_wanted = writer.flush_wanted.max(last);
-            self.cut_if_due(&mut writer);
+            self.freeze_if_due(&mut writer);
         } else {
-            self.give_up(&mut writer);
+            self.abandon(&mut writer);
         }
     }
 
-    /// A store that takes no more writes has nothing on its way down, and nobody replaces its state.
+    /// Returns true if a closing store has nothing left to flush, and no snapshot is being loaded into it.
     pub(in crate::state) fn is_at_rest(&self) -> bool {
         let writer = self.writer.lock();
         let last = writer.mark.as_ref().map_or(0, |mark| mark.sequence);
-        let is_down = writer.closed || writer.flushed >= last;
-        is_down && writer.frozen.is_none() && !self.replacing.is_locked()
+        let is_flushed = writer.closed || writer.flushed >= last;
+        is_flushed && writer.frozen.is_none() && !self.replacing.is_locked()
     }
 
-    /// Whether a table is on its way to the engine.
-    pub(in crate::state) fn is_going_down(&self) -> bool {
+    /// Returns true if a frozen table of this group is waiting for its flush or being flushed.
+    pub(in crate::state) fn is_flushing(&self) -> bool {
         self.writer.lock().frozen.is_some()
     }
 
-    /// `Err` from the beginning of closing on.
+    /// Returns an error once closing has begun.
     pub(in crate::state) fn check_not_closing(&self) -> Result<(), StateError> {
         self.writer.lock().check_open()
     }
 
-    /// Nothing of the group goes down any more, and nobody may use this any more.
+    /// Discards the active table and marks the store as closed. No further table is frozen, and later calls fail.
     pub(in crate::state) fn close(&self) {
-        self.give_up(&mut self.writer.lock());
+        self.abandon(&mut self.writer.lock());
         self.health.close();
     }
 
-    fn give_up(&self, writer: &mut Writer) {
+    fn abandon(&self, writer: &mut Writer) {
         writer.closing = true;
         writer.closed = true;
-        self.give_up_active(writer);
+        self.discard_active(writer);
         writer.active = Arc::default();
     }
 
-    fn give_up_active(&self, writer: &mut Writer) {
+    fn discard_active(&self, writer: &mut Writer) {
         let bytes = writer.active.bytes();
         self.database
             .budget
             .active
             .fetch_sub(bytes, Ordering::Relaxed);
         writer.active_since = None;
-        writer.cut_wanted = false;
+        writer.freeze_wanted = false;
     }
 }
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        // What its tables held is not in memory any more.
+        // Return the active table's memory to the shared budget.
         let bytes = self.writer.get_mut().active.bytes();
         self.database
             .budget

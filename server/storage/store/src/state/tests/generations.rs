@@ -1,9 +1,9 @@
-//! Replacing a state, and opening a database after a crash or damage.
+//! Tests of replacing a state, and of opening a database after a crash or damage.
 
 use super::*;
 
 #[tokio::test]
-async fn a_replacement_takes_over_whole() {
+async fn a_replacement_replaces_the_whole_state() {
     let dir = tempfile::tempdir().unwrap();
     let disk = MemoryDisk::default();
     let options = StateOptions {
@@ -32,7 +32,7 @@ async fn a_replacement_takes_over_whole() {
         .map(|write| (write.key, write.value.unwrap()))
         .collect();
     assert_eq!(contents(&store.view()), expected);
-    assert_eq!(contents(&old), before, "views of before are as they were");
+    assert_eq!(contents(&old), before, "earlier views are unchanged");
     assert_eq!(
         (store.applied_index(), text(store.applied_record())),
         (9, "nine".into())
@@ -111,7 +111,7 @@ async fn a_replacement_overtakes_a_flush_of_the_old_state() {
 }
 
 #[tokio::test]
-async fn what_a_crash_left_unfinished_is_removed() {
+async fn unfinished_databases_are_removed_after_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let disk = MemoryDisk::default();
     let store = open(dir.path(), &options(disk.clone()));
@@ -119,7 +119,7 @@ async fn what_a_crash_left_unfinished_is_removed() {
     store.mark_applied(1, Bytes::new()).unwrap();
     store.flush().await.unwrap();
     drop(store);
-    // A replacement under way, one not even begun, one that was superseded and not yet removed.
+    // Simulate leftovers: a half-built database, a marker without a database, and an old database not yet removed.
     for name in ["db-2.building", "db-3.building", "CURRENT.new"] {
         std::fs::write(dir.path().join(name), "").unwrap();
     }
@@ -133,7 +133,7 @@ async fn what_a_crash_left_unfinished_is_removed() {
         assert!(!dir.path().join(name).exists(), "{name}");
     }
     drop(store);
-    // A crash in the very first opening, before CURRENT.
+    // Simulate a crash during the very first start, before `CURRENT` was written.
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("db-1")).unwrap();
     std::fs::write(dir.path().join("db-1.building"), "").unwrap();
@@ -178,7 +178,7 @@ async fn an_unusable_database_is_moved_aside_and_reported() {
 }
 
 #[tokio::test]
-async fn a_passing_failure_to_open_moves_nothing() {
+async fn a_temporary_failure_to_open_moves_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let disk = FaultDisk::default();
     let options = options(disk.clone());
@@ -244,7 +244,7 @@ async fn a_damaged_sled_database_is_moved_aside_or_read_right() {
             moved += 1;
             continue;
         }
-        // Nothing that counts was hit; or it shows only when it is read.
+        // The database opened. Either the damage missed the live data, or a read reports it.
         let found: Result<Model, _> = opened.store.view().scan(&[1], &[0xff]).collect();
         let Ok(found) = found else { continue };
         assert_eq!(found, whole, "seed {seed}");

@@ -1,4 +1,4 @@
-//! Cached reads must give what the store gives.
+//! Tests that cached reads return the same results as reads from the store.
 
 use holdfast_mvcc::{Reader, versions_at};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
