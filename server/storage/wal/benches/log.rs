@@ -22,11 +22,11 @@ use holdfast_wal::{Entry, GroupLog, Log, LogOptions, LogPos, files::DiskFiles};
 use tokio::runtime::Runtime;
 
 const PAYLOAD_BYTES: usize = 256;
-/// What an entry takes beside its payload.
+/// Bytes that a log entry takes on disk in addition to its payload.
 const OVERHEAD_BYTES: usize = 34;
 const BATCHES: [usize; 3] = [1, 16, 128];
 const GROUPS: [usize; 2] = [16, 128];
-/// Entries of a group that stay in the log.
+/// Entries of a group that a purge keeps in the log.
 const KEPT_ENTRIES: u64 = 50_000;
 
 fn open(path: &Path) -> Log {
@@ -36,7 +36,7 @@ fn open(path: &Path) -> Log {
         .0
 }
 
-/// A group that is appended to, and purged now and then.
+/// A group's log that the benchmark appends to and periodically purges.
 struct Appended {
     log: GroupLog,
     next: u64,
@@ -52,7 +52,7 @@ impl Appended {
         }
     }
 
-    /// Appends so many entries and does not wait for the disk.
+    /// Appends `entries` entries without waiting for the disk.
     fn append(&mut self, runtime: &Runtime, payload: &Bytes, entries: usize) -> Durable {
         let new = self.next..self.next + entries as u64;
         self.next = new.end;
@@ -62,8 +62,8 @@ impl Appended {
             kind: 0,
             payload: payload.clone(),
         });
-        let (tell, told) = mpsc::channel();
-        let done = Box::new(move |result| tell.send(result).expect("the caller waits"));
+        let (sender, receiver) = mpsc::channel();
+        let done = Box::new(move |result| sender.send(result).expect("the caller waits"));
         let appended = runtime.block_on(self.log.append(new.collect(), done));
         appended.expect("append");
         if self.next - self.purged > 2 * KEPT_ENTRIES {
@@ -72,7 +72,7 @@ impl Appended {
             let purge = self.log.purge(LogPos { term, index }, Box::new(drop));
             runtime.block_on(purge).expect("purge");
         }
-        Durable(told)
+        Durable(receiver)
     }
 
     fn check(&self) {
@@ -81,7 +81,7 @@ impl Appended {
     }
 }
 
-/// An append that is under way.
+/// A handle for waiting until an append is durable.
 struct Durable(mpsc::Receiver<std::io::Result<()>>);
 
 impl Durable {
@@ -137,7 +137,7 @@ fn groups(criterion: &mut Criterion, runtime: &Runtime, dir: &Path) {
 }
 
 fn main() {
-    // Eight measurements of five seconds and what surrounds them: a minute or so.
+    // Eight measurements of five seconds each take about a minute with their warm-up.
     let mut criterion = Criterion::default()
         .sample_size(30)
         .warm_up_time(Duration::from_secs(1))

@@ -10,41 +10,44 @@ use std::collections::BTreeMap;
 /// A set of group ids, stored as ranges that neither touch nor overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DroppedGroups {
-    /// First id of a range, and its last.
+    /// Maps the first group id of each range to its last id (inclusive).
     ranges: BTreeMap<u64, u64>,
 }
 
 impl DroppedGroups {
-    /// Whether a group was dropped.
+    /// Returns true if the group was dropped.
     pub fn contains(&self, group: u64) -> bool {
         let range = self.ranges.range(..=group).next_back();
         range.is_some_and(|(_, &last)| group <= last)
     }
 
-    /// Whether no group was ever dropped.
+    /// Returns true if no group was ever dropped.
     pub fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
-    /// The largest id of a dropped group.
+    /// Returns the largest id of a dropped group.
     pub fn last(&self) -> Option<u64> {
         self.ranges.last_key_value().map(|(_, &last)| last)
     }
 
-    /// First and last id of each range, ascending.
+    /// Returns the first and last id of each range, in ascending order.
     pub fn ranges(&self) -> impl ExactSizeIterator<Item = (u64, u64)> {
         self.ranges.iter().map(|(&first, &last)| (first, last))
     }
 
-    /// Adds one group.
+    /// Adds one group id to the set.
     pub fn insert(&mut self, group: u64) {
         self.insert_range(group, group);
     }
 
-    /// Adds the groups from `first` to `last`.
+    /// Adds the group ids `first..=last` to the set.
     pub fn insert_range(&mut self, mut first: u64, mut last: u64) {
-        assert!(first <= last, "a range of groups from {first} to {last}");
-        // Joins every range that overlaps or is next to it.
+        assert!(
+            first <= last,
+            "the range of groups {first}..={last} is empty"
+        );
+        // Merge the new range with every range that overlaps it or is adjacent to it.
         let reach = last.saturating_add(1);
         while let Some((&start, &end)) = self.ranges.range(..=reach).next_back()
             && end.saturating_add(1) >= first
@@ -76,7 +79,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_the_set_of_what_was_added(
+        fn dropped_groups_behave_like_a_set(
             added in proptest::collection::vec((0_u64..40, 0_u64..6), 0..30)
         ) {
             let mut groups = DroppedGroups::default();
@@ -98,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_the_ids_are_groups_like_any_other() {
+    fn the_smallest_and_largest_ids_can_be_dropped() {
         let mut groups = DroppedGroups::default();
         groups.insert(u64::MAX);
         groups.insert(u64::MAX - 1);

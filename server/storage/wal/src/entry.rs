@@ -8,12 +8,12 @@ use bytes::Bytes;
 /// A callback that the writer's thread calls once, when the change is durable or has failed. It must be quick.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// A position in a group's log.
+/// A position in a group's Raft log: the term and index of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogPos {
-    /// Term of the entry.
+    /// The Raft term of the entry.
     pub term: u64,
-    /// Index of the entry.
+    /// The Raft log index of the entry.
     pub index: u64,
 }
 
@@ -26,18 +26,18 @@ impl fmt::Display for LogPos {
 /// One log entry. The log does not interpret `kind` and `payload`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Term of the leader that proposed it.
+    /// The term of the leader that proposed the entry.
     pub term: u64,
-    /// Position in the log of its group.
+    /// The entry's index in the log of its group.
     pub index: u64,
-    /// Kind, opaque to the log.
+    /// The caller's tag for the type of the payload.
     pub kind: u8,
-    /// Content, opaque to the log, below 256 MiB.
+    /// The entry's content, which must be smaller than 256 MiB.
     pub payload: Bytes,
 }
 
 impl Entry {
-    /// Term and index.
+    /// Returns the entry's term and index.
     pub fn pos(&self) -> LogPos {
         LogPos {
             term: self.term,
@@ -49,12 +49,12 @@ impl Entry {
 /// The state of a group, apart from its entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
-    /// The last entry dropped from the front.
+    /// The purge mark: the position of the last entry that was removed from the front of the log.
     pub purged: Option<LogPos>,
-    /// The last entry; the purge mark when there is none.
+    /// The position of the last entry. If the log is empty, it equals `purged`.
     pub last: Option<LogPos>,
     /// The last vote given to `save_vote`.
     pub vote: Option<Bytes>,
-    /// The last mark given to `save_committed`. After a crash it may be an earlier one.
+    /// The last commit position given to `save_committed`. After a crash, it may be an earlier one.
     pub committed: Option<Bytes>,
 }

@@ -5,19 +5,19 @@ use std::{fmt, io, path::PathBuf, sync::Arc};
 use holdfast_host::Cause;
 use thiserror::Error;
 
-/// What an operator can do about a damaged log.
+/// Advice for the operator, appended to every error about a corrupt log.
 const REMEDY: &str = "nothing was changed; do not edit or delete single files. Check the disk, and keep this data \
-     directory: a new one or an older copy is not let in. Other voters go on without this node";
+     directory: the cluster does not accept a new one or an older copy. Other voters continue without this node";
 
-/// Why a log does not open.
+/// An error from opening or verifying a log.
 #[derive(Debug, Error)]
 pub enum OpenError {
     /// An operation on a file failed.
     #[error("log {}: cannot {operation}: {source}", path.display())]
     Io {
-        /// The file or directory.
+        /// The file or directory of the failed operation.
         path: PathBuf,
-        /// What was being done.
+        /// The failed operation, as a verb phrase such as "list the directory".
         operation: &'static str,
         /// The error of the operating system.
         source: io::Error,
@@ -25,12 +25,12 @@ pub enum OpenError {
     /// Synced bytes differ from what was written.
     #[error(transparent)]
     Corrupt(#[from] Corruption),
-    /// A value of the options is out of its range.
+    /// A value in `LogOptions` is out of range.
     #[error("log option {field}: {reason}")]
     Options {
-        /// The field of `LogOptions`.
+        /// The name of the invalid field of `LogOptions`.
         field: &'static str,
-        /// What is wrong with it.
+        /// The rule that the value violates.
         reason: String,
     },
 }
@@ -53,7 +53,7 @@ impl OpenError {
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[error("group {group} was dropped on this node; its id is never used again")]
 pub struct GroupDropped {
-    /// The id.
+    /// The id of the dropped group.
     pub group: u64,
 }
 
@@ -66,13 +66,13 @@ impl From<GroupDropped> for io::Error {
 /// Damage in the log: its location, and the expected and actual content.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub struct Corruption {
-    /// The damaged file.
+    /// The path of the damaged segment file.
     pub file: PathBuf,
     /// Offset of the damage in the file, in bytes.
     pub offset: u64,
-    /// What should be there.
+    /// A description of the content that was expected at the offset.
     pub expected: String,
-    /// What is there.
+    /// A description of the content that was found at the offset.
     pub found: String,
 }
 
@@ -116,7 +116,8 @@ impl Failure {
         }
     }
 
-    /// Of a sync: whatever the system calls it, what was written may be gone.
+    /// Creates the failure for a failed sync. Any error except a full disk counts as a disk failure, because written
+    /// data may be lost.
     pub(super) fn of_sync(operation: &str, error: &io::Error) -> Self {
         let failure = Self::new(operation, error);
         match failure.cause {
@@ -136,12 +137,12 @@ impl Failure {
         }
     }
 
-    /// The class of the error.
+    /// Returns the class of the failure, such as a full disk or a broken disk.
     pub fn cause(&self) -> Cause {
         self.cause
     }
 
-    /// The failure as an error of one operation.
+    /// Converts the failure into the `io::Error` that a single call returns.
     pub(crate) fn to_io(&self) -> io::Error {
         io::Error::new(self.kind, self.clone())
     }

@@ -29,15 +29,12 @@ use std::{
 use holdfast_host::file_id;
 
 /// An open file, read and written at offsets. Shared between threads.
-#[allow(
-    clippy::len_without_is_empty,
-    reason = "nobody asks whether a file is empty"
-)]
+#[allow(clippy::len_without_is_empty, reason = "no caller needs `is_empty`")]
 pub trait File: Send + Sync {
-    /// Length in bytes.
+    /// Returns the length of the file in bytes.
     fn len(&self) -> io::Result<u64>;
 
-    /// Reads up to `buffer.len()` bytes at `offset`; 0 means the end of the file.
+    /// Reads up to `buffer.len()` bytes at `offset`, and returns how many. 0 means the end of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
     /// Writes up to `bytes.len()` bytes at `offset`, and returns how many. The file grows if needed.
@@ -52,7 +49,7 @@ pub trait File: Send + Sync {
     /// succeeds.
     fn sync(&self) -> io::Result<()>;
 
-    /// Whether `path` no longer leads to this file.
+    /// Returns true if this open file was deleted or replaced at `path`.
     fn is_lost(&self, _path: &Path) -> bool {
         false
     }
@@ -72,7 +69,7 @@ pub trait File: Send + Sync {
         Ok(())
     }
 
-    /// Writes all of `bytes` at `offset`; a short write is continued, an error is returned.
+    /// Writes all of `bytes` at `offset`, and continues after short writes.
     fn write_all_at(&self, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
         while !bytes.is_empty() {
             match self.write_at(bytes, offset) {
@@ -91,13 +88,13 @@ pub trait File: Send + Sync {
 
 /// The directory operations the log needs.
 pub trait Files: Send + Sync {
-    /// Creates a directory and its parents; it may exist.
+    /// Creates a directory and its parents. An existing directory is not an error.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Names of the regular files in `dir`, sorted.
+    /// Returns the sorted names of the regular files in `dir`.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// Creates a file that must not exist.
+    /// Creates a file. Fails if it already exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
     /// Opens a file for reading and writing.
@@ -106,14 +103,14 @@ pub trait Files: Send + Sync {
     /// Renames a file, and replaces any file that has the new name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file.
+    /// Removes a file. The removal is durable after [`Files::sync_dir`].
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Returns when every create, rename and remove done before in `dir` would survive a power cut.
+    /// Makes all earlier creates, renames and removes in `dir` survive a power cut.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 }
 
-/// The files of the operating system.
+/// The [`Files`] implementation that uses the real file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskFiles;
 
@@ -144,7 +141,8 @@ impl File for DiskFile {
             let error = io::Error::last_os_error();
             match error.raw_os_error() {
                 Some(libc::EINTR) => {}
-                // The file system cannot reserve; writing zeros, which the log does next, will.
+                // The file system does not support `fallocate`. The log writes zeros next, which also reserves the
+                // space.
                 Some(libc::EOPNOTSUPP) | Some(libc::ENOSYS) => return Ok(()),
                 _ => return Err(error),
             }
@@ -218,7 +216,7 @@ impl Files for DiskFiles {
     }
 }
 
-/// The files of the operating system, for reading only.
+/// A [`Files`] implementation that reads the real file system and refuses every change.
 pub(crate) struct ReadOnlyFiles;
 
 impl Files for ReadOnlyFiles {

@@ -43,17 +43,16 @@
 //!                      vote: length 4, bytes · committed: length 4, bytes
 //!   kind 7 segments    count 4, then of every older segment that is still live:
 //!                      sequence 8, end of its last batch 4, number of its last batch 8
-//!   kind 8 moved       as kind 1: a live entry once more, so that the segment it lay in may go
-//!   kind 9 drop        empty: the group is no more. All of it is dead, and its id is never used again
-//!   kind 10 dropped    of the log itself, behind the segments at the head of a segment, if any group was
-//!                      dropped before: count 4, then of every range of such groups, ascending and
-//!                      apart: first id 8, last id 8
+//!   kind 8 moved       as kind 1: a copy of a live entry, so that its old segment can be freed
+//!   kind 9 drop        empty: the group is deleted. Its records are dead, and its id is never used again
+//!   kind 10 dropped    for group 0, after the segments record at the head of a segment, if any group was
+//!                      dropped earlier: count 4, then of every range of such groups, ascending and
+//!                      not adjacent: first id 8, last id 8
 //! ```
 //!
-//! *Seeded* means that the checksum starts from the crc32c of (log id, segment sequence, offset in
-//! the file). So bytes are valid only where they were written: a record left over from an earlier use
-//! of a recycled file, a record copied elsewhere, and a log segment stored as somebody's value are all
-//! invalid without any further field.
+//! *Seeded* means that the checksum starts from the crc32c of (log id, segment sequence, offset in the file). So bytes
+//! are valid only where they were written. Without any further field, this rejects a leftover record in a reused file,
+//! a record copied elsewhere, and a log segment stored as a user's value.
 
 mod decode;
 mod layout;
@@ -77,7 +76,7 @@ use super::{
     entry::{Entry, LogPos},
 };
 
-/// The header of a segment file.
+/// Encodes the header of a segment file.
 pub(super) fn segment_header(
     place: Place,
     file_bytes: u64,
@@ -95,7 +94,7 @@ pub(super) fn segment_header(
     header
 }
 
-/// Builds one batch in a buffer that is used again and again.
+/// Encodes the records of one batch in a reusable buffer.
 ///
 /// - The first `BATCH_HEADER_BYTES` of the buffer are the header, filled in by [`BatchBuffer::seal`].
 /// - `place` and `offset` do not change while the batch holds records: checksums depend on them.
@@ -108,7 +107,7 @@ pub(super) struct BatchBuffer {
 }
 
 impl BatchBuffer {
-    /// An empty batch that will be written at `offset` of the segment.
+    /// Creates an empty batch that will be written at `offset` of the segment.
     pub fn new(place: Place, offset: u64) -> Self {
         BatchBuffer {
             bytes: vec![0; BATCH_HEADER_BYTES],
@@ -118,7 +117,7 @@ impl BatchBuffer {
         }
     }
 
-    /// Empties the batch and gives it another place.
+    /// Empties the buffer for a new batch at `offset` of the given segment.
     pub fn restart(&mut self, place: Place, offset: u64) {
         self.bytes.clear();
         self.bytes.resize(BATCH_HEADER_BYTES, 0);
@@ -134,12 +133,13 @@ impl BatchBuffer {
         self.records
     }
 
-    /// Length on disk, without the terminator.
+    /// Returns the batch's length on disk, without the zero bytes that follow it.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Completes the header and appends the terminator; returns what to write at the batch's offset.
+    /// Completes the header and appends the zero bytes that end the log. Returns the bytes to write at the batch's
+    /// offset.
     pub fn seal(&mut self, number: u64, synced_through: u64) -> &[u8] {
         let seed = self.place.seed(self.offset);
         let (header, body) = self.bytes.split_at_mut(BATCH_HEADER_BYTES);
@@ -155,7 +155,7 @@ impl BatchBuffer {
         &self.bytes
     }
 
-    /// Adds a record; returns its offset in the segment and its length.
+    /// Adds a record, and returns its offset in the segment and its length.
     fn record(&mut self, group: u64, kind: u8, body: impl FnOnce(&mut Vec<u8>)) -> (u32, u32) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 8]);
@@ -176,7 +176,7 @@ impl BatchBuffer {
         self.entry_of(KIND_ENTRY, group, entry)
     }
 
-    /// A live entry once more; as long as the record that it takes the place of.
+    /// Adds a relocated copy of a live entry. The record has the same length as the original.
     pub fn moved(&mut self, group: u64, entry: &Entry) -> (u32, u32) {
         self.entry_of(KIND_MOVED, group, entry)
     }

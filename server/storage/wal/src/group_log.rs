@@ -35,22 +35,24 @@ pub struct GroupLog {
 }
 
 impl GroupLog {
-    /// The group's id.
+    /// Returns the id that was passed to [`Log::group`].
     pub fn id(&self) -> u64 {
         self.group.id
     }
 
-    /// Purge mark, last entry, vote and committed mark, as of the last accepted change.
+    /// Returns the group's last purged position, last entry, vote and commit position, including changes not yet
+    /// durable.
     pub fn state(&self) -> GroupState {
         self.group.view.lock().state()
     }
 
-    /// Term of the entry at `index`, or of the purge mark there. Costs O(log of the number of terms).
+    /// Returns the term of the entry at `index`, which may be the last purged entry. Costs O(log of the number of
+    /// terms).
     pub fn term_of(&self, index: u64) -> Option<u64> {
         self.group.view.lock().term_of(index)
     }
 
-    /// The purge mark, then the first live entry of each term, ascending.
+    /// Returns the last purged position, followed by the first stored entry of each term, in ascending order.
     pub fn term_starts(&self) -> Vec<LogPos> {
         self.group.view.lock().term_starts()
     }
@@ -88,12 +90,12 @@ impl GroupLog {
         .await
     }
 
-    /// Replaces the vote.
+    /// Replaces the group's stored Raft vote. `done` is called when the vote is durable.
     pub async fn save_vote(&self, vote: Bytes, done: Done) -> io::Result<()> {
         if vote.len() + ENTRY_OVERHEAD_BYTES > RECORD_BYTES_MAX {
             return refuse(
                 Completion::new(done),
-                invalid_input(format!("a vote of {} bytes", vote.len())),
+                invalid_input(format!("a vote of {} bytes is too large", vote.len())),
             );
         }
         self.submit(vote.len(), done, move |_, view| {
@@ -103,18 +105,18 @@ impl GroupLog {
         .await
     }
 
-    /// Replaces the committed mark, without waiting. The mark is written with the next batch, or alone after
+    /// Replaces the stored commit position, without waiting. It is written with the next batch, or alone after
     /// [`LogOptions::lazy_delay`](super::LogOptions::lazy_delay). It never causes a sync.
     pub fn save_committed(&self, committed: Bytes) -> io::Result<()> {
         if committed.len() + ENTRY_OVERHEAD_BYTES > RECORD_BYTES_MAX {
             return Err(invalid_input(format!(
-                "a committed mark of {} bytes",
+                "a committed mark of {} bytes is too large",
                 committed.len()
             )));
         }
         let mut view = self.group.view.lock();
         self.log.shared.queue.check_open()?;
-        self.check_there(&view)?;
+        self.check_not_dropped(&view)?;
         view.set_committed(committed);
         if !view.committed_dirty {
             view.committed_dirty = true;
@@ -123,7 +125,8 @@ impl GroupLog {
         Ok(())
     }
 
-    /// Drops every entry after `keep`; `None` drops all. `InvalidInput` below the purge mark.
+    /// Removes every entry after the index `keep`, or all entries for `None`. Fails with `InvalidInput` if that would
+    /// cut into the purged part of the log.
     pub async fn truncate_after(&self, keep: Option<u64>, done: Done) -> io::Result<()> {
         self.submit(0, done, move |shared, view| {
             view.check_truncate(keep)?;
@@ -155,15 +158,15 @@ impl GroupLog {
     /// durable.
     pub async fn settle(&self) -> io::Result<()> {
         let (tx, settled) = oneshot::channel();
-        // Whoever waits may be gone.
+        // Ignore a send error: the caller may have stopped waiting.
         let done = Box::new(move |result| drop(tx.send(result)));
-        // A command that does nothing goes down behind all that came before.
+        // Queue an empty command. Its callback runs after all earlier commands are durable.
         let nothing = |_: &Shared, _: &mut GroupView| Ok(Op::Move(Vec::new()));
         self.submit(0, done, nothing).await?;
         settled.await.unwrap_or_else(|_| Err(queue::closed()))
     }
 
-    /// Ends the group; see [`Log::drop_group`].
+    /// Drops the group and all its entries. See [`Log::drop_group`].
     pub(super) async fn drop_group(&self, done: Done) -> io::Result<()> {
         let accepted = self
             .submit(0, done, |shared, view| {
@@ -180,38 +183,39 @@ impl GroupLog {
         accepted
     }
 
-    /// Bytes on disk of the live entries.
+    /// Returns the bytes on disk of the group's entries that are neither purged nor truncated.
     pub fn live_bytes(&self) -> u64 {
         self.group.view.lock().live_bytes()
     }
 
-    /// Syncs of the whole log since it was opened.
+    /// Returns the number of syncs of the whole log since it was opened.
     pub fn log_syncs(&self) -> u64 {
         self.log.shared.counters.syncs.load(Ordering::Relaxed)
     }
 
-    /// How long those syncs took.
+    /// Returns the recorded durations of the syncs of the whole log.
     pub fn sync_durations(&self) -> &Durations {
         &self.log.shared.counters.sync_durations
     }
 
-    /// Bytes written to the whole log since it was opened.
+    /// Returns the bytes written to the whole log since it was opened.
     pub fn written_bytes(&self) -> u64 {
         let counters = &self.log.shared.counters;
         counters.written_bytes.load(Ordering::Relaxed)
     }
 
-    fn check_there(&self, view: &GroupView) -> io::Result<()> {
-        match view.is_dropped() {
-            true => Err(GroupDropped {
+    fn check_not_dropped(&self, view: &GroupView) -> io::Result<()> {
+        if view.is_dropped() {
+            Err(GroupDropped {
                 group: self.group.id,
             }
-            .into()),
-            false => Ok(()),
+            .into())
+        } else {
+            Ok(())
         }
     }
 
-    /// Reads the live entries of `range`, from its first live index and without a gap.
+    /// Reads the stored entries in `range`, consecutively from the first one that is not purged.
     ///
     /// Their payloads total at most `max_bytes`, but one entry is returned if there is any. Entries that are no
     /// longer cached are read from disk, which blocks. `InvalidData` means that the disk lost synced data.
@@ -219,7 +223,8 @@ impl GroupLog {
         read::read(&self.log.shared, &self.group, range, max_bytes)
     }
 
-    /// Waits for room, changes the view and enqueues, as one step under the lock of the group.
+    /// Waits for queue capacity. Then applies `change` to the readers' view and queues the command, as one step under
+    /// the group's lock.
     pub(super) async fn submit(
         &self,
         bytes: usize,
@@ -237,7 +242,7 @@ impl GroupLog {
             match shared
                 .queue
                 .check_open()
-                .and_then(|()| self.check_there(&view))
+                .and_then(|()| self.check_not_dropped(&view))
                 .and_then(|()| change(shared, &mut view))
             {
                 Ok(op) => match shared.queue.push(Command {
@@ -252,7 +257,7 @@ impl GroupLog {
                 Err(error) => (done, error),
             }
         };
-        // Outside the lock: the callback may use the group.
+        // Run the callback outside the lock, because it may use the group.
         shared.queue.release(permits);
         refuse(done, error)
     }
@@ -266,7 +271,7 @@ impl fmt::Debug for GroupLog {
     }
 }
 
-/// Gives an error to both who asked and who waits.
+/// Passes the error to the completion callback, and also returns it.
 fn refuse(done: Completion, error: io::Error) -> io::Result<()> {
     done.finish(Err(io::Error::new(error.kind(), error.to_string())));
     Err(error)

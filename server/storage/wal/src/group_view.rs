@@ -22,10 +22,10 @@ use parking_lot::Mutex;
 use super::entry::{Entry, GroupState, LogPos};
 use super::format::ENTRY_OVERHEAD_BYTES;
 
-/// What an entry in memory is charged beyond its payload.
+/// Bytes that a cached entry counts against the cache limit in addition to its payload.
 const RECENT_OVERHEAD_BYTES: usize = 80;
 
-/// Where an entry's record lies. Segment 0 does not exist: it stands for "not written yet".
+/// The location of an entry's record on disk. Segment 0 does not exist, and means "not written yet".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Slot {
     pub segment: u64,
@@ -33,49 +33,49 @@ pub(super) struct Slot {
     pub len: u32,
 }
 
-/// An entry in memory, with the ticket of the append that brought it.
+/// A cached entry, with the sequence number (`ticket`) of the append call that added it.
 struct Recent {
     ticket: u64,
     entry: Entry,
 }
 
-/// One group, shared between its handles and the writer.
+/// The in-memory state of one group, shared by its handles and the writer thread.
 pub(super) struct Group {
     pub id: u64,
-    /// Held for moments only, never across I/O. Taken before the lock of the queue.
+    /// Held only briefly, and never during I/O. It is locked before the queue.
     pub view: Mutex<GroupView>,
 }
 
 /// The state of a group, as of the last accepted command.
 ///
-/// - `slots[i]` is the entry of index `first + i`; nothing is missing between `first` and the last.
-/// - `recent` covers the end of `slots` and every slot that is not written yet.
-/// - With a purge mark, `first` is `purged.index + 1`.
-/// - `terms` holds the first live index of each term, ascending in both.
+/// - `slots[i]` locates the entry with the index `first + i`. The entries have no gaps.
+/// - `recent` caches a suffix of the entries, which includes every entry that is not written yet.
+/// - After a purge, `first` is `purged.index + 1`.
+/// - `terms` holds the first live index of each term, ascending in both term and index.
 #[derive(Default)]
 pub(super) struct GroupView {
     purged: Option<LogPos>,
     vote: Option<Bytes>,
     committed: Option<Bytes>,
-    /// `committed` waits to be written.
+    /// True if `committed` has changed and is queued for writing.
     pub committed_dirty: bool,
     first: u64,
     slots: VecDeque<Slot>,
     recent: VecDeque<Recent>,
     terms: VecDeque<LogPos>,
     live_bytes: u64,
-    /// The group is no more: it holds nothing and takes nothing.
+    /// True after the group was dropped. It then has no entries and refuses all changes.
     dropped: bool,
 }
 
-/// How to get one entry of a read.
+/// The source of one entry of a read: the cache, or a location on disk.
 pub(super) enum Source {
     Memory(Entry),
     Disk { index: u64, slot: Slot },
 }
 
 impl GroupView {
-    /// Where in `slots` a live entry is.
+    /// Returns the position in `slots` of the entry at `index`, or `None` if the log does not hold it.
     fn live(&self, index: u64) -> Option<usize> {
         let live = self.range().contains(&index);
         live.then(|| (index - self.first) as usize)
@@ -87,7 +87,7 @@ impl GroupView {
         self.slots[at] = slot;
     }
 
-    /// Index and place of every live entry.
+    /// Returns the index and disk location of every entry in the group's log.
     pub fn located(&self) -> impl Iterator<Item = (u64, Slot)> {
         (self.first..).zip(self.slots.iter().copied())
     }
@@ -96,7 +96,7 @@ impl GroupView {
         self.dropped
     }
 
-    /// Ends the group. Returns the bytes freed in memory.
+    /// Clears the view and marks the group as dropped. Returns the bytes freed in the cache.
     pub fn drop_all(&mut self) -> u64 {
         let freed = self.recent.iter().map(|recent| charge(&recent.entry)).sum();
         *self = GroupView {
@@ -116,17 +116,17 @@ impl GroupView {
         }
     }
 
-    /// Bytes on disk of the live entries.
+    /// Returns the bytes on disk of the entries that are neither purged nor truncated.
     pub fn live_bytes(&self) -> u64 {
         self.live_bytes
     }
 
-    /// Indexes of the live entries.
+    /// Returns the index range of the entries that are neither purged nor truncated.
     pub fn range(&self) -> Range<u64> {
         self.first..self.first + self.slots.len() as u64
     }
 
-    /// The last entry, or the purge mark when there is none.
+    /// Returns the position of the last entry, or the last purged position if the log is empty.
     fn last(&self) -> Option<LogPos> {
         match (self.slots.len() as u64, self.terms.back()) {
             (0, _) | (_, None) => self.purged,
@@ -149,7 +149,7 @@ impl GroupView {
         self.committed.clone()
     }
 
-    /// Terms of the live entries, with the first live index of each; the purge mark comes first.
+    /// Returns the last purged position, followed by the first stored entry of each term.
     pub fn term_starts(&self) -> Vec<LogPos> {
         self.purged
             .into_iter()
@@ -170,7 +170,7 @@ impl GroupView {
         Some(self.terms[after.checked_sub(1)?].term)
     }
 
-    /// Refuses entries that do not follow the last one.
+    /// Fails unless the entries continue the log without a gap and without a decreasing term.
     pub fn check_append(&self, entries: &[Entry]) -> io::Result<()> {
         let mut last = self.last();
         for entry in entries {
@@ -193,7 +193,7 @@ impl GroupView {
         Ok(())
     }
 
-    /// Appends entries that were checked. Returns the bytes they occupy in memory.
+    /// Appends entries that passed `check_append`. Returns the bytes that they add to the cache.
     pub fn append(&mut self, ticket: u64, entries: &[Entry]) -> u64 {
         let mut charged = 0;
         for entry in entries {
@@ -227,7 +227,7 @@ impl GroupView {
         self.live_bytes += u64::from(slot.len);
     }
 
-    /// Drops the first entry. Returns the bytes freed in memory.
+    /// Removes the first entry. Returns the bytes freed in the cache.
     fn pop_front(&mut self) -> u64 {
         let cached = self.recent.len() == self.slots.len();
         let recent = if cached {
@@ -242,7 +242,8 @@ impl GroupView {
         recent.map_or(0, |recent| charge(&recent.entry))
     }
 
-    /// Lets the terms begin at the first entry: the one that was cut in two goes on from there.
+    /// Updates the term index after entries were removed from the front, so that its first term starts at the first
+    /// entry.
     fn cut_terms(&mut self) {
         let mut cut = None;
         while self
@@ -266,7 +267,7 @@ impl GroupView {
         }
     }
 
-    /// Refuses to truncate what was purged.
+    /// Fails if the truncation would cut into the purged part of the log.
     pub fn check_truncate(&self, keep: Option<u64>) -> io::Result<()> {
         match self.purged {
             Some(purged) if keep.is_none_or(|keep| keep < purged.index) => Err(refused(format!(
@@ -276,7 +277,7 @@ impl GroupView {
         }
     }
 
-    /// The last live entry.
+    /// Returns the position of the last entry, or `None` if the log is empty.
     pub fn last_entry(&self) -> Option<LogPos> {
         if self.slots.is_empty() {
             None
@@ -285,7 +286,7 @@ impl GroupView {
         }
     }
 
-    /// Drops what comes after `keep`. Returns the bytes freed in memory.
+    /// Removes the entries after the index `keep`. Returns the bytes freed in the cache.
     pub fn truncate_after(&mut self, keep: Option<u64>) -> u64 {
         let end = keep.map_or(self.first, |keep| {
             keep.saturating_add(1).clamp(self.first, self.range().end)
@@ -306,7 +307,7 @@ impl GroupView {
         freed
     }
 
-    /// Drops everything up to `pos`; a mark that moves back is ignored. Returns the bytes freed in memory.
+    /// Removes the entries up to `pos`, unless they are already purged. Returns the bytes freed in the cache.
     pub fn purge(&mut self, pos: LogPos) -> u64 {
         if self.purged.is_some_and(|purged| purged.index >= pos.index) {
             return 0;
@@ -321,7 +322,7 @@ impl GroupView {
         freed
     }
 
-    /// Notes where an entry was written, unless another one has taken its index.
+    /// Records where an entry was written, unless it has been removed or replaced meanwhile.
     pub fn locate(&mut self, ticket: u64, index: u64, slot: Slot) {
         if !self.range().contains(&index) {
             return;
@@ -337,7 +338,7 @@ impl GroupView {
         }
     }
 
-    /// Notes that an entry was written again, unless it is dead or has moved on.
+    /// Records the new location of a relocated entry, unless the entry was removed or is no longer at `from`.
     pub fn relocate(&mut self, index: u64, from: Slot, to: Slot) {
         if let Some(at) = self.live(index)
             && self.slots[at] == from
@@ -346,20 +347,20 @@ impl GroupView {
         }
     }
 
-    /// The live entries that lie in `segment`: index and place.
-    pub fn lying_in(&self, segment: u64) -> Vec<(u64, Slot)> {
+    /// Returns the index and location of the group's entries that are stored in `segment`.
+    pub fn entries_in(&self, segment: u64) -> Vec<(u64, Slot)> {
         let located = self.located();
         located
             .filter(|(_, slot)| slot.segment == segment)
             .collect()
     }
 
-    /// The entry at `index` is live, and lies there.
-    pub fn lies_at(&self, index: u64, slot: Slot) -> bool {
+    /// Returns true if the entry at `index` is still in the log and is stored at `slot`.
+    pub fn is_stored_at(&self, index: u64, slot: Slot) -> bool {
         self.live(index).is_some_and(|at| self.slots[at] == slot)
     }
 
-    /// Drops from memory what `ticket` and earlier appends brought; it is all written.
+    /// Evicts from the cache the entries of the append `ticket` and of earlier appends. They must all be written.
     /// Returns the bytes freed.
     pub fn evict(&mut self, ticket: u64) -> u64 {
         let mut freed = 0;
@@ -382,7 +383,7 @@ impl GroupView {
         freed
     }
 
-    /// Where the live entries of `range` are, as many as fit into `max_bytes` of payload, at least one.
+    /// Returns the sources of the entries in `range`, up to `max_bytes` of payload. The first entry is always included.
     pub fn sources(&self, range: Range<u64>, max_bytes: usize) -> Vec<Source> {
         let live = self.range();
         let wanted = range.start.max(live.start)..range.end.min(live.end);

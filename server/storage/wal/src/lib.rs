@@ -119,19 +119,19 @@ use queue::Queue;
 use shared::{Counters, Groups, Shared};
 use writer::Writer;
 
-/// The threads of a log. The last handle that goes closes the log and waits for them.
+/// The background threads of a log. Dropping the last handle closes the log and joins them.
 struct Threads {
     shared: Arc<Shared>,
     handles: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Threads {
-    /// Finishes what is queued and waits for the threads. Shutdown order: the writer first, because it
-    /// may wait for a segment; then the thread that prepares them.
+    /// Finishes the queued commands and joins the threads. The writer stops first, because it may wait for a segment.
+    /// The thread that prepares segments stops after it.
     fn close(&self) {
         self.shared.queue.close();
         for handle in self.handles.lock().drain(..) {
-            // A callback may own the last handle; a thread cannot wait for itself.
+            // A callback on the writer thread may drop the last handle, and a thread cannot join itself.
             if handle.thread().id() != thread::current().id() && handle.join().is_err() {
                 tracing::error!("a thread of the log panicked");
             }
@@ -204,7 +204,7 @@ impl Log {
         Ok((Log { shared, threads }, recovered.report))
     }
 
-    /// The id of the log in `dir`, if there is one. It is chosen at random when the log is created. Changes nothing.
+    /// Returns the id of the log in `dir`, if there is one. The id is random and set at creation. Changes nothing.
     pub fn stored_id(dir: &Path, files: &dyn files::Files) -> Result<Option<u64>, OpenError> {
         recovery::stored_id(dir, files)
     }
@@ -214,7 +214,7 @@ impl Log {
         recovery::verify(dir)
     }
 
-    /// The log of one group. The first call with an id creates the group. The id must not be 0.
+    /// Returns the log of one group. The first call with an id creates the group. The id must not be 0.
     pub fn group(&self, id: u64) -> Result<GroupLog, GroupDropped> {
         assert_ne!(id, 0, "group 0 stands for the log itself");
         let known = self.shared.groups.read().known.get(&id).cloned();
@@ -240,7 +240,7 @@ impl Log {
         })
     }
 
-    /// The ids of the groups in the log, ascending, without dropped groups.
+    /// Returns the ids of the groups in the log in ascending order, without dropped groups.
     pub fn groups(&self) -> Vec<u64> {
         let groups = self.shared.groups.read();
         let mut ids: Vec<u64> = groups.known.keys().copied().collect();
@@ -248,7 +248,7 @@ impl Log {
         ids
     }
 
-    /// All groups that were ever dropped.
+    /// Returns the ids of all groups that were ever dropped.
     pub fn dropped(&self) -> DroppedGroups {
         self.shared.groups.read().dropped.clone()
     }
@@ -260,20 +260,20 @@ impl Log {
     pub async fn drop_group(&self, id: u64) -> io::Result<()> {
         let group = self.group(id)?;
         let (tx, dropped) = oneshot::channel();
-        // Whoever waits may be gone; the group is dropped all the same.
+        // Ignore a send error: the group is dropped even if the caller has stopped waiting.
         let done = Box::new(move |result| drop(tx.send(result)));
         group.drop_group(done).await?;
         dropped.await.unwrap_or_else(|_| Err(queue::closed()))
     }
 
-    /// Bytes of all files of the log, prepared and free ones included. Does not look at the groups.
+    /// Returns the size of all files of the log, including prepared and free ones. Takes no lock of a group.
     pub fn disk_bytes(&self) -> u64 {
         let segments = self.shared.segments.read();
         let used = segments.values().map(|s| s.bytes.load(Ordering::Relaxed));
         used.sum::<u64>() + self.shared.segment_pool.bytes()
     }
 
-    /// A segment in use that was deleted, replaced or truncated. Blocks on I/O.
+    /// Returns the path of a segment in use that was deleted, replaced or truncated, if there is one. Blocks on I/O.
     pub fn lost_file(&self) -> Option<PathBuf> {
         let in_use = |sequence| self.shared.segments.read().get(&sequence).cloned();
         let sequences: Vec<u64> = self.shared.segments.read().keys().copied().collect();
@@ -292,7 +292,7 @@ impl Log {
         self.shared.segment_pool.keep_free(free_max);
     }
 
-    /// Resolves when a write or sync has failed. The node must then stop. Otherwise it never resolves, even after a
+    /// Waits until a write or sync fails. The node must then stop. Without a failure it never returns, even after a
     /// close.
     pub async fn failed(&self) -> Failure {
         let mut failure = self.shared.failure.subscribe();
@@ -306,19 +306,20 @@ impl Log {
         }
     }
 
-    /// The failure that stopped the log, if one has.
+    /// Returns the failure that stopped the log, if there was one.
     pub fn failure(&self) -> Option<Failure> {
         self.shared.failure.borrow().clone()
     }
 
-    /// Writes what is queued, attests the last sync so that later damage is detected, and stops the threads. Blocks.
+    /// Writes the queued commands, records that the last batch was synced so that later damage is detected, and stops
+    /// the threads. Blocks.
     ///
     /// Later calls of any handle fail. Dropping the last handle also closes the log.
     pub fn close(&self) {
         self.threads.close();
     }
 
-    /// Sizes and counts.
+    /// Returns the sizes and counters of the log and of each group.
     #[cfg(any(test, feature = "testing"))]
     pub fn stats(&self) -> LogStats {
         let shared = &self.shared;
@@ -352,7 +353,7 @@ impl fmt::Debug for Log {
     }
 }
 
-/// The body of the writer's thread: whatever ends it, every callback is answered.
+/// Runs the writer thread. However the writer ends, even by a panic, every pending callback is called.
 fn run_writer(shared: &Arc<Shared>, tail: writer::Tail) {
     let mut writer = Writer::new(shared.clone(), tail);
     let outcome = catch_unwind(AssertUnwindSafe(|| writer.run())).unwrap_or_else(|_| {
@@ -369,8 +370,8 @@ fn run_writer(shared: &Arc<Shared>, tail: writer::Tail) {
             failure
         }
     };
-    // Whoever learns of the failure finds it everywhere: refuse first, then answer. In order: what is in
-    // the batch, what was taken from the queue, what is still queued.
+    // Close the queue before calling the callbacks, so that a caller who sees the failure cannot submit more. The order
+    // is: commands in the batch, commands taken from the queue, commands still queued.
     shared.queue.refuse(&failure);
     for done in writer.unanswered() {
         done.finish(Err(failure.to_io()));

@@ -24,7 +24,7 @@ pub const LOG_QUEUE_BYTES_MAX: u32 = 32 * MIB as u32;
 pub const LOG_QUEUE_COMMANDS_MAX: usize = 16 * 1024;
 /// Bytes of one write and its sync, unless one command is larger. At the bound: a new batch starts.
 pub const LOG_BATCH_BYTES_MAX: u32 = 4 * MIB as u32;
-/// Longest time that a committed mark waits to share another write.
+/// Longest time that a saved commit position waits to share another write.
 pub const LOG_MARK_DELAY_MAX: Duration = Duration::from_millis(100);
 
 // ---- reading ------------------------------------------------------------------------------------

@@ -23,10 +23,10 @@ pub struct LogOptions {
     pub cache_bytes: u64,
     /// Files of purged segments that are kept for reuse. Further files are deleted.
     pub free_segments: usize,
-    /// How long a committed mark may wait to share another write. Also the time after which an idle log attests its
-    /// last sync.
+    /// How long a saved commit position may wait to share another write. Also the idle time after which the log writes
+    /// an empty batch to record that its last batch was synced.
     pub lazy_delay: Duration,
-    /// Where the writer reports its writes and syncs, so that stalls are detected.
+    /// Receives the start and end of the writer's writes and syncs, to detect stalls.
     pub stall_monitor: Arc<StallMonitor>,
 }
 
@@ -70,11 +70,11 @@ impl LogOptions {
 #[cfg(any(test, feature = "testing"))]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogStats {
-    /// Segments in use, the active one included.
+    /// The number of segments in use, including the active one.
     pub segments: usize,
     /// Bytes of all files of the log, prepared and free ones included.
     pub disk_bytes: u64,
-    /// Bytes of entries in memory.
+    /// Bytes of the entries that are cached in memory.
     pub cached_bytes: u64,
     /// Batches written since the log was opened.
     pub batches: u64,
@@ -86,14 +86,14 @@ pub struct LogStats {
     pub groups: Vec<GroupStats>,
 }
 
-/// Sizes of one group.
+/// The index range and size of one group's log.
 #[cfg(any(test, feature = "testing"))]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupStats {
-    /// Group id.
+    /// The id of the Raft group.
     pub group: u64,
-    /// First and last live index.
+    /// The first and last index in the group's log. `None` if the log is empty.
     pub range: Option<(u64, u64)>,
-    /// Bytes on disk of the live entries.
+    /// Bytes on disk of the entries that are neither purged nor truncated.
     pub live_bytes: u64,
 }

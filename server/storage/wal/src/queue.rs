@@ -18,35 +18,35 @@ use super::entry::{Done, Entry, LogPos};
 use super::error::Failure;
 use super::group_view::{Group, Slot};
 
-/// What a command does to its group.
+/// The change that a queued command makes to a group's log.
 pub(super) enum Op {
     Append {
         ticket: u64,
         entries: Vec<Entry>,
     },
     Vote(Bytes),
-    /// `last` is the last entry that the truncation leaves.
+    /// Removes the entries after the index `keep`. `last` is the last entry that remains.
     Truncate {
         keep: Option<u64>,
         last: Option<LogPos>,
     },
     Purge(LogPos),
-    /// Entries that are live, each with the place that it is to leave.
+    /// Relocates entries to the end of the log. Each entry comes with its old location.
     Move(Vec<(Entry, Slot)>),
-    /// The last command of the group.
+    /// Deletes the group. No command of the group follows it.
     Drop,
 }
 
-/// One change on its way to the disk.
+/// A queued change to one group's log, with its completion callback.
 pub(super) struct Command {
     pub group: Arc<Group>,
     pub op: Op,
     pub done: Completion,
-    /// Bytes taken from the bound of the queue.
+    /// The bytes of queue capacity that this command has reserved.
     pub permits: u32,
 }
 
-/// A [`Done`] that is called exactly once: dropped unanswered, it reports that the log is gone.
+/// A [`Done`] callback that is called exactly once. If this is dropped unfinished, it reports that the log is closed.
 pub(super) struct Completion(Option<Done>);
 
 impl Completion {
@@ -69,11 +69,11 @@ impl Drop for Completion {
     }
 }
 
-/// What the writer takes in one go.
+/// All the work that the writer takes from the queue at once.
 #[derive(Default)]
 pub(super) struct Work {
     pub commands: VecDeque<Command>,
-    /// Groups whose committed mark waits to be written.
+    /// Groups whose commit position has changed and is not written yet.
     pub lazy: Vec<Arc<Group>>,
     pub closing: bool,
 }
@@ -85,7 +85,7 @@ struct State {
 }
 
 pub(super) struct Queue {
-    /// Taken after the lock of a group. Held for moments.
+    /// Locked after a group's lock, and held only briefly.
     state: Mutex<State>,
     ready: Condvar,
     items: Semaphore,
@@ -104,8 +104,8 @@ impl Queue {
         }
     }
 
-    /// Waits for room for one command of `bytes`. A command larger than the whole bound waits for an
-    /// empty queue. Nothing is taken when the future is dropped.
+    /// Waits for queue capacity for one command of `bytes`. A command larger than the whole queue waits until the queue
+    /// is empty. If the future is dropped, nothing stays reserved.
     pub async fn reserve(&self, bytes: usize) -> io::Result<u32> {
         let permits = u32::try_from(bytes)
             .unwrap_or(u32::MAX)
@@ -121,13 +121,13 @@ impl Queue {
         Ok(permits)
     }
 
-    /// Gives back what [`Queue::reserve`] took.
+    /// Releases the capacity that [`Queue::reserve`] reserved.
     pub fn release(&self, permits: u32) {
         self.items.add_permits(1);
         self.bytes.add_permits(permits as usize);
     }
 
-    /// Why nothing is accepted any more.
+    /// Returns the error for a refused command: the log's failure, or "closed".
     fn refusal(&self) -> io::Error {
         self.state
             .lock()
@@ -136,7 +136,7 @@ impl Queue {
             .map_or_else(closed, Failure::to_io)
     }
 
-    /// Whether commands are accepted.
+    /// Returns an error if the log has failed or is closing.
     pub fn check_open(&self) -> io::Result<()> {
         let state = self.state.lock();
         match &state.failure {
@@ -146,8 +146,8 @@ impl Queue {
         }
     }
 
-    /// Enqueues a command whose room is reserved. The caller holds the lock of the group. Gives the
-    /// command back when the log has failed since it was checked.
+    /// Queues a command whose capacity is reserved. The caller holds the group's lock. If the log has failed meanwhile,
+    /// the command is returned with the error.
     pub fn push(&self, command: Command) -> Result<(), (Command, io::Error)> {
         let mut state = self.state.lock();
         if let Some(failure) = &state.failure {
@@ -159,7 +159,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Notes that a group's committed mark waits. The caller holds the lock of the group.
+    /// Queues a group whose commit position must be written. The caller holds the group's lock.
     pub fn push_lazy(&self, group: Arc<Group>) {
         let mut state = self.state.lock();
         if state.failure.is_some() {
@@ -173,7 +173,7 @@ impl Queue {
         }
     }
 
-    /// Asks the writer to finish what is queued and stop.
+    /// Asks the writer to finish the queued commands and stop.
     pub fn close(&self) {
         self.state.lock().work.closing = true;
         self.ready.notify_one();
@@ -181,8 +181,8 @@ impl Queue {
         self.bytes.close();
     }
 
-    /// The writer's call: waits for commands, for the deadline, or for closing. Without a deadline,
-    /// committed marks alone also end the wait, so that the writer can set one.
+    /// Waits for commands, the deadline or a close, and returns all queued work to the writer. Without a deadline, a
+    /// changed commit position also ends the wait, so that the writer can set a deadline.
     pub fn take(&self, deadline: Option<Instant>) -> Work {
         let mut state = self.state.lock();
         loop {
@@ -212,7 +212,7 @@ impl Queue {
         )
     }
 
-    /// From now on nothing is accepted, and callers get the failure.
+    /// Makes the queue refuse all further commands with `failure`.
     pub fn refuse(&self, failure: &Failure) {
         self.state
             .lock()
@@ -222,7 +222,7 @@ impl Queue {
         self.bytes.close();
     }
 
-    /// What is queued after all, for the failure to be told. Nothing follows after [`Queue::refuse`].
+    /// Removes the remaining commands, so that their callbacks can be failed. None are added after [`Queue::refuse`].
     pub fn drain(&self) -> VecDeque<Command> {
         mem::take(&mut self.state.lock().work).commands
     }

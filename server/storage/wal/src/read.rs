@@ -14,7 +14,7 @@ use super::{
 };
 use crate::limits;
 
-/// Entries of one segment that one read fetches.
+/// Entries that are close together in one segment and are fetched with a single disk read.
 struct Span {
     segment: Arc<Segment>,
     slots: Vec<(u64, Slot)>,
@@ -72,7 +72,8 @@ impl Span {
     }
 }
 
-/// The entries at these places, ascending. Those that are not live there any more are taken out.
+/// Reads the entries at the given locations, in order. First removes from `slots` the entries that were purged,
+/// truncated or relocated meanwhile.
 pub(super) fn read_slots(
     shared: &Shared,
     group: &Group,
@@ -81,7 +82,7 @@ pub(super) fn read_slots(
     let mut spans: Vec<Span> = Vec::new();
     {
         let view = group.view.lock();
-        slots.retain(|&(index, slot)| view.lies_at(index, slot));
+        slots.retain(|&(index, slot)| view.is_stored_at(index, slot));
         for &(index, slot) in slots.iter() {
             add(&mut spans, shared, index, slot);
         }
@@ -93,7 +94,7 @@ pub(super) fn read_slots(
     Ok(entries)
 }
 
-/// Adds a live entry to what is to be read. Under the lock of its group.
+/// Adds an entry's location to the planned disk reads. The caller holds the group's lock.
 fn add(spans: &mut Vec<Span>, shared: &Shared, index: u64, slot: Slot) {
     match spans.last_mut() {
         Some(span) if span.takes(slot) => span.slots.push((index, slot)),
@@ -114,8 +115,8 @@ pub(super) fn read(
     range: Range<u64>,
     max_bytes: usize,
 ) -> io::Result<Vec<Entry>> {
-    // Segments are taken under the lock: an entry that is live now keeps its segment until then, and
-    // whoever holds a segment can read it whatever becomes of the entry.
+    // Take the segment handles under the group's lock, while the entries still keep their segments from being freed. A
+    // handle stays readable even if the entry is purged afterwards.
     let mut entries = Vec::new();
     let mut spans: Vec<Span> = Vec::new();
     let mut recent = Vec::new();

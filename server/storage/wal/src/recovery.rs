@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   newest file with a valid first batch = last segment ── its head lists the segments before it
-//!   older files:  in the list → must be whole up to the listed end │ not in the list → freed long ago
-//!   newer files:  prepared, never synced into
+//!   older files:  in the list → must be valid up to the listed end │ not in the list → freed long ago
+//!   newer files:  prepared, but without a synced batch
 //!   replay in order ─▶ verify that no live entry is missing ─▶ only now change anything:
 //!   write the end of the log again, zeros over a torn tail, sync; free what is not needed
 //! ```
@@ -32,35 +32,35 @@ use super::segment_scan::{Found, Walk, corrupt};
 use super::writer::Tail;
 use super::written_state::{ReferenceCounts, WrittenState};
 
-/// What opening a log found.
+/// A report of what recovery found when the log was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// Random id of the log, in the head of every segment.
+    /// The log's random id, which is stored in the header of every segment.
     pub log_id: u64,
     /// Whether the log was newly created.
     pub created: bool,
-    /// Segments read.
+    /// The number of segments that were read.
     pub segments: usize,
-    /// Valid batches in them.
+    /// The number of valid batches in the segments.
     pub batches: u64,
-    /// Valid records in them.
+    /// The number of valid records in the segments.
     pub records: u64,
     /// Bytes of the valid batches.
     pub bytes: u64,
-    /// What was cut off the end.
+    /// The torn write that was removed from the end of the log, if any.
     pub torn: Option<TornTail>,
-    /// How long it took.
+    /// The duration of the recovery.
     pub elapsed: Duration,
 }
 
 /// A write that a crash interrupted. It was never acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornTail {
-    /// The file.
+    /// The segment file with the torn write.
     pub file: PathBuf,
     /// Where in the file the log ends now, in bytes.
     pub offset: u64,
-    /// What was found there.
+    /// A description of the invalid bytes at that offset.
     pub found: String,
 }
 
@@ -73,7 +73,7 @@ pub(super) struct Recovered {
     pub groups: HashMap<u64, Arc<Group>>,
 }
 
-/// Id of the log in `dir`, if there is one. Changes nothing.
+/// Returns the id of the log in `dir`, if there is one. Changes nothing.
 pub(super) fn stored_id(dir: &Path, files: &dyn Files) -> Result<Option<u64>, OpenError> {
     let names = match files.list(dir) {
         Ok(names) => names,
@@ -97,7 +97,7 @@ struct Verified {
     directory: Directory,
     next_segment: u64,
     last: Option<(Found, Bytes, Walk, Vec<SegmentEnd>)>,
-    /// The segments before the last one, and where they end.
+    /// The segments before the last one that are still in use. `older` has their end positions.
     used: Vec<Found>,
     older: BTreeMap<u64, SegmentEnd>,
     unneeded: Vec<Found>,
@@ -139,13 +139,13 @@ fn read(dir: &Path, options: &LogOptions, files: Arc<dyn Files>) -> Result<Verif
     }
     found.sort_by_key(|found| found.place.segment);
     let log_id = found.first().map(|first| first.place.log_id);
-    if let Some(stranger) = found
+    if let Some(foreign) = found
         .iter()
         .find(|found| Some(found.place.log_id) != log_id)
     {
         let expected = format!("a segment of the log {:016x}", log_id.unwrap_or_default());
-        let found = format!("one of {:016x}", stranger.place.log_id);
-        return Err(stranger.corrupt(16, Invalid { expected, found }));
+        let found = format!("a segment of the log {:016x}", foreign.place.log_id);
+        return Err(foreign.corrupt(16, Invalid { expected, found }));
     }
     let next_segment = found.last().map_or(1, |last| last.place.segment + 1);
     let directory = Directory {
@@ -162,7 +162,7 @@ fn read(dir: &Path, options: &LogOptions, files: Arc<dyn Files>) -> Result<Verif
     };
     let End { last, newer } = find_end(&mut found)?;
     check_last(&directory, last.as_ref().map(|(last, ..)| last), &newer)?;
-    // Only there: an older file that nobody needs holds batches because it was in use.
+    // Only newer files can have a torn first batch. An unneeded older file holds batches from its earlier use.
     let torn_head = newer.iter().find_map(Found::torn_head);
     let mut replay = Replay::default();
     let mut used = Vec::new();
@@ -171,7 +171,7 @@ fn read(dir: &Path, options: &LogOptions, files: Arc<dyn Files>) -> Result<Verif
     if let Some((last, _, walk, ends)) = &last {
         for found in mem::take(&mut found) {
             let Some(end) = ends.iter().find(|end| end.sequence == found.place.segment) else {
-                // Freed before the last segment began; the crash undid its removal.
+                // This segment was freed before the last segment began, but the crash undid its removal.
                 unneeded.push(found);
                 continue;
             };
@@ -267,7 +267,7 @@ pub(super) fn recover(
         dropped,
     } = read(dir, options, files.clone())?;
 
-    // Everything is verified: from here on files change.
+    // Verification is complete. Files are changed only from here on.
     for path in &unfinished {
         files.remove(path).map_err(OpenError::io(path, "remove"))?;
     }
@@ -283,7 +283,7 @@ pub(super) fn recover(
                 .batches
                 .last()
                 .map_or(1, |(_, header)| header.number + 1);
-            settle(&directory, &last, &bytes, &walk)
+            sync_tail(&directory, &last, &bytes, &walk)
                 .map_err(OpenError::io(&last.path, "write and sync"))?;
             (last.into_segment(), walk.stop as u64, next_batch)
         }
@@ -335,7 +335,7 @@ impl Recovery {
     }
 }
 
-/// Fails if a prepared segment proves that the log went on after `last`.
+/// Fails if the header of a prepared segment proves that the log continued after `last`.
 fn check_last(
     directory: &Directory,
     last: Option<&Found>,
@@ -359,9 +359,14 @@ fn check_last(
     ))
 }
 
-/// Makes the end of the log durable and leaves nothing behind it that could become valid.
-fn settle(directory: &Directory, last: &Found, bytes: &Bytes, walk: &Walk) -> std::io::Result<()> {
-    // The kernel may hold these bytes as written although they are not: a sync may have failed.
+/// Rewrites and syncs the valid part of the last segment. Zeroes a torn tail, so that it cannot become valid later.
+fn sync_tail(
+    directory: &Directory,
+    last: &Found,
+    bytes: &Bytes,
+    walk: &Walk,
+) -> std::io::Result<()> {
+    // Write the bytes again: after a failed sync, the page cache may show them although they are not on disk.
     last.file.write_all_at(&bytes[..walk.stop], 0)?;
     last.file.sync()?;
     let dirty = walk.torn(bytes).is_some() || bytes.len() < walk.stop + TERMINATOR_BYTES;
@@ -376,7 +381,7 @@ fn usable(files: &dyn Files, path: &Path, segment_bytes: u32) -> bool {
     let len = files.open(path).and_then(|file| file.len());
     let usable = matches!(len, Ok(len) if len == u64::from(segment_bytes));
     if !usable {
-        // Of another size, or unreadable: not worth keeping, and no harm if it stays.
+        // The file is unreadable or has the wrong size, so it cannot be reused. If the removal fails, it does no harm.
         if let Err(error) = files.remove(path) {
             tracing::warn!(file = %path.display(), %error, "cannot remove a free log file");
         }

@@ -24,28 +24,29 @@ use super::{
 };
 use crate::limits;
 
-/// The live entries of one segment before the active one.
+/// The entries of one full segment that are neither purged nor truncated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentUse {
     /// The number of the segment. Newer segments have higher numbers.
     pub segment: u64,
-    /// Bytes of its live entries.
+    /// Bytes of the entries that are still needed in this segment.
     pub live_bytes: u64,
-    /// The live entries of each group in the segment.
+    /// The entries that each group still needs in this segment, by group id.
     pub held: BTreeMap<u64, Held>,
 }
 
-/// The live entries of one group in one segment.
+/// The entries that one group still needs in one segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Held {
-    /// Bytes of the entries.
+    /// The total size of these entries on disk.
     pub bytes: u64,
-    /// The last of their indexes.
+    /// The highest log index among these entries.
     pub last: u64,
 }
 
 impl Log {
-    /// The live entries of each segment before the active one, oldest segment first. Visits every live entry.
+    /// Returns the entries still needed in each segment before the active one, oldest segment first. It visits every
+    /// entry of the log.
     pub fn segment_uses(&self) -> Vec<SegmentUse> {
         let mut uses: BTreeMap<u64, SegmentUse> = {
             let segments = self.shared.segments.read();
@@ -76,7 +77,7 @@ impl Log {
     /// replaced meanwhile are skipped.
     pub async fn relocate(&self, segment: u64) -> io::Result<()> {
         for group in self.known_groups() {
-            let mut slots = group.view.lock().lying_in(segment);
+            let mut slots = group.view.lock().entries_in(segment);
             while !slots.is_empty() {
                 let mut bytes = 0;
                 let fits = slots.iter().take_while(|(_, slot)| {
@@ -103,12 +104,13 @@ impl Log {
             log: self.clone(),
         };
         let (tx, moved) = oneshot::channel();
-        // Whoever waits may be gone; the entries are where they are all the same.
+        // Ignore a send error: the entries are relocated even if the caller has stopped waiting.
         let done = Box::new(move |result| drop(tx.send(result)));
         let change = move |_: &Shared, view: &mut GroupView| {
-            // Under the lock that orders commands: what is live here is live when it is written.
+            // Filter under the lock that orders the group's commands, so no earlier command can have removed these
+            // entries.
             let entries = entries.into_iter().zip(slots);
-            let live = entries.filter(|(_, (index, slot))| view.lies_at(*index, *slot));
+            let live = entries.filter(|(_, (index, slot))| view.is_stored_at(*index, *slot));
             let live = live.map(|(entry, (_, slot))| (entry, slot));
             Ok(Op::Move(live.collect()))
         };

@@ -13,7 +13,7 @@ use super::group_view::{GroupView, Slot};
 use super::segment_scan::{Found, Walk, corrupt};
 use super::written_state::{ReferenceCounts, WrittenState};
 
-/// The groups while records are replayed.
+/// The state of all groups while recovery replays the records.
 #[derive(Default)]
 pub(super) struct Replay {
     pub views: BTreeMap<u64, GroupView>,
@@ -39,7 +39,8 @@ impl Replay {
                     let Record::Segments(older) = &record else {
                         return Err(invalid(unexpected("the list of older segments", &record)));
                     };
-                    // State is known exactly when the segment right before this one was replayed.
+                    // If the directly preceding segment was replayed, the state is complete, and checkpoints must match
+                    // it.
                     let before = older.last().map(|end| end.sequence);
                     exact = Some(before.is_some() && before == self.segment);
                 } else {
@@ -53,7 +54,7 @@ impl Replay {
                 offset += len;
             }
             if offset != end {
-                let found_bytes = format!("{} bytes more", end - offset);
+                let found_bytes = format!("{} extra bytes", end - offset);
                 let invalid = Invalid {
                     expected: format!("{} records", header.records),
                     found: found_bytes,
@@ -78,7 +79,7 @@ impl Replay {
         }
         if self.dropped.contains(group) {
             return Err(unexpected(
-                &format!("nothing more of group {group}, which was dropped"),
+                &format!("no further record of the dropped group {group}"),
                 &record,
             ));
         }
@@ -99,7 +100,7 @@ impl Replay {
                     let known = view.state();
                     return Err(Invalid {
                         expected: format!(
-                            "a checkpoint of group {group} as the records before it left it: {known:?}"
+                            "a checkpoint of group {group} that matches the replayed state {known:?}"
                         ),
                         found: format!("{state:?}"),
                     });
@@ -126,8 +127,8 @@ impl Replay {
 }
 
 impl Replay {
-    /// The list at the head of a segment: what is known already, or the only trace of groups whose
-    /// last record lay in a segment that is gone.
+    /// Replays the list of dropped groups at the start of a segment. If no earlier segment is missing, it must match
+    /// the replayed drops. Otherwise it replaces them, because a drop record may have been in a freed segment.
     fn dropped(&mut self, dropped: DroppedGroups, exact: Option<bool>) -> Result<(), Invalid> {
         match exact {
             Some(true) if dropped != self.dropped => Err(Invalid {
@@ -144,7 +145,7 @@ impl Replay {
     }
 }
 
-/// Small state must not keep the whole segment it was read from in memory.
+/// Copies a small value, so that it does not keep the buffer of the whole segment in memory.
 fn copy(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
@@ -159,7 +160,7 @@ pub(super) fn unexpected(expected: &str, record: &Record) -> Invalid {
         Record::Purge(_) => "a purge",
         Record::Checkpoint(_) => "a checkpoint",
         Record::Segments(_) => "a list of segments",
-        Record::Drop => "the end of a group",
+        Record::Drop => "the drop of a group",
         Record::Dropped(_) => "a list of dropped groups",
     };
     Invalid {
@@ -168,7 +169,7 @@ pub(super) fn unexpected(expected: &str, record: &Record) -> Invalid {
     }
 }
 
-/// The writer's view of a group, from the readers' view; finds entries that no segment holds.
+/// Builds the writer's state of a group from the replayed view. Fails if an entry is in no segment.
 pub(super) fn retrack(
     missing: &Path,
     id: u64,

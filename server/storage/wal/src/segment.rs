@@ -34,8 +34,8 @@ use super::{
 /// Zeros are written and synced in steps of this size, so that the sync of a new segment never
 /// holds up a sync of the log for long.
 const ZEROS_STEP_BYTES: usize = 1 << 20;
-/// Zeros in one write. Linux caches a file in pieces of the size in which it was written, and a small append to a large
-/// piece costs time for all of its blocks.
+/// Size of one write of zeros. Linux caches a file in pieces of the size in which it was written, and a small append to
+/// a large piece costs time for all of its blocks.
 const ZEROS_WRITE_BYTES: usize = 32 * 1024;
 
 /// An open segment. Readers hold it while they read, so a file that is being read is never reused.
@@ -43,7 +43,7 @@ pub(super) struct Segment {
     pub place: Place,
     pub path: PathBuf,
     pub file: Arc<dyn File>,
-    /// Length of the file.
+    /// The length of the file. It grows if a large record extends the segment.
     pub bytes: AtomicU64,
 }
 
@@ -53,7 +53,7 @@ impl Segment {
     }
 }
 
-/// The directory of a log, and the names in it.
+/// The directory of a log. It names, creates and frees segment files.
 #[derive(Clone)]
 pub(super) struct Directory {
     pub files: Arc<dyn Files>,
@@ -62,7 +62,7 @@ pub(super) struct Directory {
     pub segment_bytes: u32,
 }
 
-/// What a file name says.
+/// The kind of a file in the log's directory, according to its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Name {
     Segment(u64),
@@ -86,7 +86,7 @@ impl Directory {
         self.dir.join(format!("{sequence:020}.{extension}"))
     }
 
-    /// Makes the segment `sequence` out of a free file, or out of nothing.
+    /// Creates the segment `sequence`, from the free file if one is given and otherwise from a new file.
     ///
     /// `follows` is the newest segment with a synced batch, or 0.
     pub fn prepare(
@@ -113,15 +113,15 @@ impl Directory {
                     .and_then(|()| self.write_zeros(&*file, 0, bytes));
                 if let Err(error) = filled {
                     drop(file);
-                    // The space that it took is needed by what is written already. A file that stays
-                    // behind all the same is removed by the next opening.
+                    // Remove the partial file, because existing data needs its space. If this fails, the next start
+                    // removes it.
                     let _ = files.remove(&path);
                     return Err(error);
                 }
                 (path, file)
             }
         };
-        // A free file holds records of its earlier use; the terminator says that none is live.
+        // A reused file still holds old records. The zeros after the header mark the segment as empty.
         let mut head = [0; SEGMENT_HEADER_BYTES + TERMINATOR_BYTES];
         head[..SEGMENT_HEADER_BYTES].copy_from_slice(&segment_header(place, bytes, follows));
         file.write_all_at(&head, 0)?;
@@ -150,7 +150,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Turns a segment that holds nothing live into a free file, or removes it.
+    /// Renames an unneeded segment to a free file if `keep` is set, and otherwise removes it.
     fn discard(&self, segment: Segment, keep: bool) -> io::Result<Option<PathBuf>> {
         if !keep {
             self.files.remove(&segment.path)?;
@@ -167,23 +167,23 @@ impl Directory {
 struct State {
     discarded: VecDeque<Arc<Segment>>,
     free: Vec<PathBuf>,
-    /// Sequence of the segment to prepare.
+    /// The number of the segment that the thread must prepare next.
     wanted: Option<u64>,
     /// The newest segment with a synced batch, or 0.
     follows: u64,
     ready: Option<io::Result<Segment>>,
     closing: bool,
-    /// Free files that are kept to be used again.
+    /// The maximum number of free files that are kept for reuse.
     free_max: usize,
 }
 
-/// The hand-over between the writer and the thread that prepares segments.
+/// The pool of prepared and free segment files, shared by the writer and the thread that prepares segments.
 pub(super) struct SegmentPool {
     directory: Directory,
     /// Never held across I/O.
     state: Mutex<State>,
     changed: Condvar,
-    /// Bytes of the files that are not segments in use.
+    /// Bytes of the free files and of the prepared segment.
     bytes: AtomicU64,
 }
 
@@ -203,12 +203,13 @@ impl SegmentPool {
         }
     }
 
-    /// Bytes on disk of free files and of the prepared segment.
+    /// Returns the bytes on disk of the free files and of the prepared segment.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Asks for the segment after `follows`, which holds a synced batch. Only the first such call counts.
+    /// Requests the preparation of segment `sequence`, after segment `follows` got a synced batch. Repeated calls with
+    /// the same `follows` are ignored.
     pub fn want(&self, sequence: u64, follows: u64) {
         let mut state = self.state.lock();
         if state.follows < follows {
@@ -218,8 +219,8 @@ impl SegmentPool {
         }
     }
 
-    /// The prepared segment, which is `sequence`; waits while it is being made. One that could not be
-    /// prepared because space was missing may fit now, so it is tried once more.
+    /// Waits for the prepared segment `sequence` and returns it. If the preparation failed on a full disk, it is
+    /// retried once, because space may be free now.
     pub fn take(&self, sequence: u64) -> io::Result<Segment> {
         let mut state = self.state.lock();
         let mut last_try = false;
@@ -248,13 +249,13 @@ impl SegmentPool {
         }
     }
 
-    /// Takes a segment that holds nothing live. Readers may still hold it.
+    /// Queues a segment with no needed entries to be freed. Readers may still hold it.
     pub fn discard(&self, segment: Arc<Segment>) {
         self.state.lock().discarded.push_back(segment);
         self.changed.notify_all();
     }
 
-    /// Keeps at most so many free files; more are deleted.
+    /// Sets the maximum number of free files. Further files are deleted.
     pub fn keep_free(&self, free_max: usize) {
         self.state.lock().free_max = free_max;
         self.changed.notify_all();
@@ -265,7 +266,7 @@ impl SegmentPool {
         self.changed.notify_all();
     }
 
-    /// The body of the thread.
+    /// Runs the thread that prepares and frees segments, until the pool is closed.
     pub fn run(&self) {
         let mut state = self.state.lock();
         loop {
@@ -304,7 +305,7 @@ impl SegmentPool {
         }
     }
 
-    /// Removes a free file; a failure leaves it behind for the next opening.
+    /// Removes a free file. After a failure, the file stays until the next start.
     fn remove(&self, path: &Path) {
         self.bytes
             .fetch_sub(u64::from(self.directory.segment_bytes), Ordering::Relaxed);
@@ -313,14 +314,16 @@ impl SegmentPool {
         }
     }
 
-    /// Frees the file of a segment; a failure leaves it behind for the next opening.
+    /// Frees the file of a segment, and returns its path if it is kept for reuse. After a failure, the file stays until
+    /// the next start.
     fn free(&self, segment: Arc<Segment>, keep: bool) -> Option<PathBuf> {
         let path = segment.path.clone();
         let standard =
             segment.bytes.load(Ordering::Relaxed) == u64::from(self.directory.segment_bytes);
         let freed = match Arc::try_unwrap(segment) {
             Ok(segment) => self.directory.discard(segment, keep && standard),
-            // A reader still has the file: without a name it goes when the reader is done.
+            // A reader still has the file open, so it cannot be reused. Unlink it: its space is freed when the reader
+            // closes it.
             Err(_) => self.directory.files.remove(&path).map(|()| None),
         };
         match freed {

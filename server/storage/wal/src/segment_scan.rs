@@ -1,7 +1,7 @@
-//! Scans one segment file during recovery: its head, and the valid batches after it.
+//! Scans one segment file during recovery: its header, and the valid batches after it.
 //!
-//! [`recovery`](crate::recovery) and [`replay`](crate::replay) decide what they mean for the end of the log and for
-//! the groups.
+//! [`recovery`](crate::recovery) uses the result to find the end of the log, and [`replay`](crate::replay) uses it to
+//! rebuild the groups.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::format::{
 };
 use super::segment::Segment;
 
-/// A segment file as found.
+/// A segment file that recovery has opened and whose header is valid.
 pub(super) struct Found {
     pub path: PathBuf,
     pub file: Arc<dyn File>,
@@ -43,7 +43,7 @@ impl Found {
         if place.segment != sequence {
             return wrong(
                 24,
-                format!("segment {sequence}, as the file is called"),
+                format!("segment {sequence}, as in the file name"),
                 format!("segment {}", place.segment),
             );
         }
@@ -91,7 +91,7 @@ impl Found {
         })
     }
 
-    /// Reads it as an older segment, which must be valid up to where the last one says that it ends.
+    /// Scans a segment before the last one. It must be valid up to `end`, which the last segment records.
     pub fn walk_whole(&self, bytes: &Bytes, end: &SegmentEnd) -> Result<Walk, OpenError> {
         let walk = walk(bytes, self.place);
         let last = walk.batches.last().map(|(_, header)| header.number);
@@ -115,7 +115,7 @@ impl Found {
         Ok(walk)
     }
 
-    /// A torn first batch in a file that was prepared to be the next segment.
+    /// Returns the location of a torn first batch in this prepared segment, if there is one.
     pub fn torn_head(&self) -> Option<(PathBuf, usize, String)> {
         let mut head = [0; TERMINATOR_BYTES];
         self.file
@@ -135,13 +135,13 @@ impl Found {
 /// The valid batches at the start of a segment.
 pub(super) struct Walk {
     pub batches: Vec<(usize, BatchHeader)>,
-    /// Where the first invalid batch is, or would be.
+    /// The offset after the last valid batch.
     pub stop: usize,
     pub why: Invalid,
 }
 
 impl Walk {
-    /// What of a torn batch is behind the last valid one.
+    /// Describes the remains of a torn write after the last valid batch. Returns `None` if the segment ends cleanly.
     pub fn torn(&self, bytes: &[u8]) -> Option<String> {
         let place = decode_segment_header(bytes).ok()?.0;
         if !is_blank(bytes, self.stop) {
@@ -192,7 +192,7 @@ pub(super) fn corrupt(
     })
 }
 
-/// Whether nothing was ever written where a batch would begin.
+/// Returns true if the bytes of a batch header at `at` are all zero.
 fn is_blank(bytes: &[u8], at: usize) -> bool {
     bytes
         .iter()

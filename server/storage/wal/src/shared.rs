@@ -23,9 +23,9 @@ pub(super) struct Shared {
     pub options: LogOptions,
     pub queue: Queue,
     pub segment_pool: SegmentPool,
-    /// Segments with live entries. Taken after the lock of a group.
+    /// The segments in use, by number. Locked after a group's lock.
     pub segments: RwLock<BTreeMap<u64, Arc<Segment>>>,
-    /// Taken before the lock of a group.
+    /// The existing and the dropped groups. Locked before a group's lock.
     pub groups: RwLock<Groups>,
     pub cached_bytes: AtomicU64,
     pub tickets: AtomicU64,
@@ -33,14 +33,14 @@ pub(super) struct Shared {
     pub counters: Counters,
 }
 
-/// Every group ever named: those that are there, and those that were dropped.
+/// All groups that the log knows: the existing ones and the dropped ones.
 #[derive(Default)]
 pub(super) struct Groups {
     pub known: HashMap<u64, Arc<Group>>,
     pub dropped: DroppedGroups,
 }
 
-/// What the writer counts.
+/// The writer's counters since the log was opened.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub batches: AtomicU64,

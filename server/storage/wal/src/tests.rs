@@ -18,7 +18,7 @@ use super::{Done, Entry, GroupLog, GroupState, Log, LogOptions, LogPos, OpenErro
 
 const DIR: &str = "/log";
 
-/// Small segments, and no timer that fires by itself.
+/// Returns options with small segments, and a delay so long that the writer's timer never fires.
 fn options() -> LogOptions {
     LogOptions {
         segment_bytes: 4 << 10,
@@ -54,7 +54,7 @@ fn pos(term: u64, index: u64) -> LogPos {
     LogPos { term, index }
 }
 
-/// Waits for a condition that another thread brings about.
+/// Waits until another thread makes `condition` true.
 fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = std::time::Instant::now();
     while !condition() {
@@ -63,7 +63,7 @@ fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Appends and waits until it is durable.
+/// Appends entries and waits until they are durable.
 fn append(log: &GroupLog, entries: Vec<Entry>) -> io::Result<()> {
     let (done, answer) = done();
     block_on(log.append(entries, done))?;
@@ -100,7 +100,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 #[test]
-fn a_settled_group_has_on_disk_what_was_accepted_though_nobody_waited_for_it() {
+fn settle_makes_all_accepted_changes_durable() {
     let files = FaultFiles::memory(1);
     let mut next = 0;
     for round in 0..30 {
@@ -123,7 +123,7 @@ fn a_settled_group_has_on_disk_what_was_accepted_though_nobody_waited_for_it() {
 }
 
 #[test]
-fn what_was_written_is_there_after_reopening() {
+fn written_changes_survive_reopening() {
     let files = FaultFiles::memory(1);
     let (log, recovery) = open(&files);
     assert!(recovery.created);

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! While one batch is synced, the next one collects in the queue. This is group commit, and it needs no timer. Only
-//! committed marks wait for another write to share. They are written without a sync.
+//! commit positions wait for another write to share. They are written without a sync.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -34,37 +34,37 @@ use super::{
 };
 use crate::limits;
 
-/// Where the log ends, as recovery left it.
+/// The writer's position at the end of the log, and the state of all groups there. Recovery provides the initial value.
 pub(super) struct Tail {
     pub active: Arc<Segment>,
     /// Offset of the next batch in the active segment.
     pub position: u64,
-    /// Number of the next batch. Everything before it is synced.
+    /// The number of the next batch. After recovery, all earlier batches are synced.
     pub next_batch: u64,
     pub next_segment: u64,
     pub groups: BTreeMap<u64, WrittenState>,
     pub ref_counts: ReferenceCounts,
     pub dropped: DroppedGroups,
-    /// The segments before the active one.
+    /// The end positions of the segments in use before the active one.
     pub older: BTreeMap<u64, SegmentEnd>,
 }
 
-/// An entry in the batch that its group will be told the place of.
+/// An entry in the current batch. Its location is reported to its group after the batch is written.
 struct Placed {
     group: Arc<Group>,
     index: u64,
-    came: Came,
+    origin: Origin,
     offset: u32,
     len: u32,
 }
 
-/// How an entry came into the batch, by which its group knows it again.
-enum Came {
+/// Whether an entry in the batch was appended or relocated. The fields let its group check that it is still current.
+enum Origin {
     Appended { ticket: u64 },
     Moved { from: Slot },
 }
 
-/// The writer.
+/// The state of the thread that writes and syncs the log.
 ///
 /// - Everything before the active segment is synced.
 /// - `tail.groups` and `tail.dropped` are the state after the last record in the batch, so a checkpoint is exact.
@@ -76,17 +76,17 @@ pub(super) struct Writer {
     batch: BatchBuffer,
     placed: Vec<Placed>,
     answers: Vec<(Completion, u32)>,
-    /// Taken from the queue, not encoded yet.
+    /// Commands that were taken from the queue but are not encoded yet.
     commands: VecDeque<Command>,
-    /// Appends whose records are in the batch and that the cache learns of when it is written.
+    /// The appends in the current batch. After the batch is written, their entries may be evicted from the cache.
     written: Vec<(Arc<Group>, u64)>,
     cache: VecDeque<(Arc<Group>, u64)>,
-    /// Batches written since the last sync.
+    /// True if a batch was written since the last sync.
     unsynced: bool,
     synced_through: u64,
-    /// Records of the batch that are the checkpoint at the head of a segment.
+    /// The number of records in the batch that belong to the checkpoint at the start of a segment.
     checkpoint_records: u32,
-    /// The last synced batch is followed by one that says so.
+    /// True if a later batch on disk records that the last synced batch was synced.
     attested: bool,
 }
 
@@ -106,12 +106,12 @@ impl Writer {
             unsynced: false,
             synced_through,
             checkpoint_records: 0,
-            // What recovery found is synced, but nothing behind it says so.
+            // Recovery has synced all batches, but no later batch records that yet.
             attested: synced_through == 0,
         }
     }
 
-    /// The body of the thread: runs until the log is closed or fails.
+    /// Writes queued commands until the log is closed or fails.
     pub fn run(&mut self) -> Result<(), Failure> {
         let lazy_delay = self.shared.options.lazy_delay;
         let mut lazy: Vec<Arc<Group>> = Vec::new();
@@ -133,7 +133,8 @@ impl Writer {
         }
     }
 
-    /// Writes what was taken: commands with a sync, committed marks with them or alone without one.
+    /// Writes and syncs the taken commands, together with the commit positions of the groups in `lazy`. Without
+    /// commands, it does not sync.
     fn perform(&mut self, lazy: Vec<Arc<Group>>) -> Result<(), Failure> {
         let sync = !self.commands.is_empty();
         while let Some(command) = self.commands.pop_front() {
@@ -145,27 +146,27 @@ impl Writer {
         if sync || self.batch.records() > 0 {
             return self.flush(sync);
         }
-        // Idle after a sync: an empty batch attests it, so that damage to the last synced batch cannot
-        // pass for a torn write. Not worth a new segment.
-        if !self.attested && self.has_room(0) {
+        // The log is idle after a sync. An empty batch records that sync, so that damage to the last synced batch is
+        // not mistaken for a torn write. It is skipped if it would need a new segment.
+        if !self.attested && self.fits(0) {
             self.flush(false)?;
         }
         self.attested = true;
         Ok(())
     }
 
-    /// Leaves a log whose every batch is known to be synced.
+    /// Syncs the log before it closes, and records that sync in an empty batch if the segment has space.
     fn finish(&mut self) -> Result<(), Failure> {
         if self.unsynced {
             self.sync()?;
         }
-        if !self.attested && self.has_room(0) {
+        if !self.attested && self.fits(0) {
             self.flush(true)?;
         }
         Ok(())
     }
 
-    /// The callbacks that no sync has covered, in order.
+    /// Removes and returns, in order, the callbacks of the commands that are not synced yet.
     pub fn unanswered(&mut self) -> impl Iterator<Item = Completion> {
         let taken = self.answers.drain(..).map(|(done, _)| done);
         taken.chain(self.commands.drain(..).map(|command| command.done))
@@ -174,15 +175,9 @@ impl Writer {
     // ---- encoding ---------------------------------------------------------------------------------
 
     fn encode(&mut self, command: Command) -> Result<(), Failure> {
-        let Command {
-            group,
-            op,
-            done,
-            permits,
-        } = command;
-        let result = self.encode_op(&group, op);
-        // Only now: a sync on the way covers no more than a part of the command.
-        self.answers.push((done, permits));
+        let result = self.encode_op(&command.group, command.op);
+        // Register the callback only after encoding, because a sync during encoding covers only a part of the command.
+        self.answers.push((command.done, command.permits));
         result
     }
 
@@ -195,31 +190,31 @@ impl Writer {
                 self.written.push((group.clone(), ticket));
             }
             Op::Vote(vote) => {
-                self.make_room(vote.len())?;
+                self.reserve(vote.len())?;
                 self.batch.vote(group.id, &vote);
                 self.tracked(group.id).0.vote = Some(vote);
             }
             Op::Truncate { keep, last } => {
-                self.make_room(16)?;
+                self.reserve(16)?;
                 self.batch.truncate(group.id, keep);
                 let (tracked, ref_counts) = self.tracked(group.id);
                 tracked.truncate(last, ref_counts);
             }
             Op::Purge(pos) => {
-                self.make_room(16)?;
+                self.reserve(16)?;
                 self.batch.purge(group.id, pos);
                 let (tracked, ref_counts) = self.tracked(group.id);
                 tracked.purge(pos, ref_counts);
             }
             Op::Move(entries) => {
-                // A batch is written for it though none of its entries lives any more.
-                self.make_room(0)?;
+                // Start a batch even if there are no entries to relocate.
+                self.reserve(0)?;
                 for (entry, from) in &entries {
                     self.encode_moved(group, entry, *from)?;
                 }
             }
             Op::Drop => {
-                self.make_room(0)?;
+                self.reserve(0)?;
                 self.batch.drop_group(group.id);
                 let tail = &mut self.tail;
                 if let Some(mut tracked) = tail.groups.remove(&group.id) {
@@ -237,12 +232,12 @@ impl Writer {
         ticket: u64,
         entry: &Entry,
     ) -> Result<(), Failure> {
-        self.make_room(ENTRY_OVERHEAD_BYTES + entry.payload.len())?;
+        self.reserve(ENTRY_OVERHEAD_BYTES + entry.payload.len())?;
         let (offset, len) = self.batch.entry(group.id, entry);
         self.placed.push(Placed {
             group: group.clone(),
             index: entry.index,
-            came: Came::Appended { ticket },
+            origin: Origin::Appended { ticket },
             offset,
             len,
         });
@@ -252,19 +247,19 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes a live entry again. The record is of the same length, so nothing else changes.
+    /// Adds a relocated copy of an entry to the batch. The record has the same length, so only its location changes.
     fn encode_moved(
         &mut self,
         group: &Arc<Group>,
         entry: &Entry,
         from: Slot,
     ) -> Result<(), Failure> {
-        self.make_room(ENTRY_OVERHEAD_BYTES + entry.payload.len())?;
+        self.reserve(ENTRY_OVERHEAD_BYTES + entry.payload.len())?;
         let (offset, len) = self.batch.moved(group.id, entry);
         self.placed.push(Placed {
             group: group.clone(),
             index: entry.index,
-            came: Came::Moved { from },
+            origin: Origin::Moved { from },
             offset,
             len,
         });
@@ -281,7 +276,7 @@ impl Writer {
             view.committed()
         };
         if let Some(committed) = committed {
-            self.make_room(committed.len())?;
+            self.reserve(committed.len())?;
             self.batch.committed(group.id, &committed);
             self.tracked(group.id).0.committed = Some(committed);
         }
@@ -295,25 +290,25 @@ impl Writer {
         )
     }
 
-    fn has_room(&self, record: usize) -> bool {
+    fn fits(&self, record: usize) -> bool {
         let end = self.tail.position as usize + self.batch.len() + record + TERMINATOR_BYTES;
         end <= self.shared.options.segment_bytes as usize
     }
 
-    /// Makes the batch ready for a record with a body of at most `body` bytes: begins it, and ends the
-    /// batch or the segment before it when they are full.
-    fn make_room(&mut self, body: usize) -> Result<(), Failure> {
+    /// Prepares the batch for a record with a body of at most `body` bytes. If the batch or the segment is full, it is
+    /// written and synced first, and a new one starts.
+    fn reserve(&mut self, body: usize) -> Result<(), Failure> {
         let record = RECORD_HEADER_BYTES + body;
         self.begin();
         if self.batch_is_bare() {
-            // A record too large for any segment makes a fresh one longer.
-            if self.has_room(record) || self.tail.position == SEGMENT_HEADER_BYTES as u64 {
+            // A record that is too large for any segment extends an empty segment.
+            if self.fits(record) || self.tail.position == SEGMENT_HEADER_BYTES as u64 {
                 return Ok(());
             }
         } else if self.batch.len() + record > self.shared.options.batch_bytes as usize {
             self.flush(true)?;
         }
-        if !self.has_room(record) {
+        if !self.fits(record) {
             if self.batch.records() > 0 {
                 self.flush(true)?;
             } else if self.unsynced {
@@ -327,13 +322,13 @@ impl Writer {
         Ok(())
     }
 
-    /// Nothing but the checkpoint is in the batch.
+    /// Returns true if the batch is empty or holds only the checkpoint at the start of a segment.
     fn batch_is_bare(&self) -> bool {
         self.batch.records() == self.checkpoint_records
     }
 
-    /// Starts the first batch of a segment with the list of older segments, the dropped groups and a
-    /// checkpoint of every other, so that no record of an older segment but live entries is needed any more.
+    /// Starts the first batch of a segment with the list of older segments, the dropped groups and a checkpoint of each
+    /// group. After that, older segments are needed only for their entries.
     fn begin(&mut self) {
         if self.batch.records() > 0 || self.tail.position != SEGMENT_HEADER_BYTES as u64 {
             return;
@@ -350,7 +345,7 @@ impl Writer {
 
     // ---- writing ----------------------------------------------------------------------------------
 
-    /// Writes the batch, and syncs if asked to.
+    /// Writes the current batch, and syncs it if `sync` is set.
     fn flush(&mut self, sync: bool) -> Result<(), Failure> {
         self.begin();
         let (number, position) = (self.tail.next_batch, self.tail.position);
@@ -381,7 +376,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Syncs what was written, answers, frees segments.
+    /// Syncs the written batches, calls their callbacks, and frees unneeded segments.
     fn sync(&mut self) -> Result<(), Failure> {
         let (file, monitor) = (&self.tail.active.file, &self.shared.options.stall_monitor);
         let began = Instant::now();
@@ -403,7 +398,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Calls back everybody whose command is as durable as it will be.
+    /// Reports success to the callbacks of all encoded commands, and releases their queue capacity.
     fn answer(&mut self) {
         for (done, permits) in self.answers.drain(..) {
             self.shared.queue.release(permits);
@@ -411,7 +406,7 @@ impl Writer {
         }
     }
 
-    /// Tells the groups where their entries are, and bounds what they keep in memory.
+    /// Reports the disk locations of the written entries to their groups, and evicts old entries from a full cache.
     fn publish_places(&mut self) {
         let segment = self.tail.active.sequence();
         for same_group in self.placed.chunk_by(|a, b| a.group.id == b.group.id) {
@@ -422,9 +417,9 @@ impl Writer {
                     offset: placed.offset,
                     len: placed.len,
                 };
-                match placed.came {
-                    Came::Appended { ticket } => view.locate(ticket, placed.index, slot),
-                    Came::Moved { from } => view.relocate(placed.index, from, slot),
+                match placed.origin {
+                    Origin::Appended { ticket } => view.locate(ticket, placed.index, slot),
+                    Origin::Moved { from } => view.relocate(placed.index, from, slot),
                 }
             }
         }
@@ -443,7 +438,7 @@ impl Writer {
         }
     }
 
-    /// Goes on in the prepared segment. The active one is synced, and the batch is empty.
+    /// Switches to the prepared segment. The active segment must be synced, and the batch must be empty.
     fn roll(&mut self) -> Result<(), Failure> {
         assert!(
             !self.unsynced && self.batch.records() == 0,
@@ -470,13 +465,13 @@ impl Writer {
         tail.active = segment;
         tail.position = SEGMENT_HEADER_BYTES as u64;
         self.batch.restart(tail.active.place, tail.position);
-        // The segment left behind may hold nothing live already.
+        // The previous segment may already be unneeded, so the next sync must check for segments to free.
         tail.ref_counts.released = true;
         Ok(())
     }
 
-    /// Frees every segment before the active one in which no entry is live. The checkpoint at the
-    /// head of the active segment is synced, so nothing else in them is needed.
+    /// Frees every segment before the active one that holds no needed entry. The checkpoint at the start of the active
+    /// segment is synced, so their other records are obsolete.
     fn free_segments(&mut self) {
         let ref_counts = &self.tail.ref_counts;
         let free: Vec<u64> = self

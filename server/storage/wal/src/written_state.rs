@@ -9,11 +9,11 @@ use bytes::Bytes;
 use super::entry::LogPos;
 use super::format::Checkpoint;
 
-/// How many runs of live entries lie in each segment.
+/// Counts the runs of needed entries in each segment. A segment without any can be freed.
 #[derive(Debug, Default)]
 pub(super) struct ReferenceCounts {
     runs: HashMap<u64, u32>,
-    /// A segment lost its last reference since this was last cleared.
+    /// Set when a segment loses its last reference. The writer clears it when it frees segments.
     pub released: bool,
 }
 
@@ -36,15 +36,15 @@ impl ReferenceCounts {
     }
 }
 
-/// Consecutive live entries of a group in one segment, from `first` to the next run. Entries that were
-/// moved lie in a later segment than those after them.
+/// Consecutive entries of a group that are stored in one segment, from the index `first` to the next run. After a
+/// relocation, a run can be in a later segment than the runs after it.
 #[derive(Clone, Copy, Debug)]
 struct Run {
     segment: u64,
     first: u64,
 }
 
-/// The state of one group in record order.
+/// The state of one group after the last record that the writer has encoded.
 ///
 /// - `runs` cover the live entries without a gap; each holds at least one, and counts as one reference to its segment.
 /// - `last` is the last live entry; it is `None` exactly when there are no runs.
@@ -58,7 +58,7 @@ pub(super) struct WrittenState {
 }
 
 impl WrittenState {
-    /// What a checkpoint of this group says.
+    /// Returns the state to record for this group at the start of a segment.
     pub fn checkpoint(&self) -> Checkpoint {
         Checkpoint {
             purged: self.purged,
@@ -73,7 +73,7 @@ impl WrittenState {
         }
     }
 
-    /// An entry was written to `segment`; it replaces what was at its index and after.
+    /// Records that an entry was written to `segment`. It replaces any entries at or after its index.
     pub fn append(&mut self, pos: LogPos, segment: u64, ref_counts: &mut ReferenceCounts) {
         self.drop_from(pos.index, ref_counts);
         self.last = Some(pos);
@@ -86,7 +86,7 @@ impl WrittenState {
         }
     }
 
-    /// Entries after `last` are dead; `None` leaves no entry.
+    /// Removes the entries after `last`, or all entries for `None`.
     pub fn truncate(&mut self, last: Option<LogPos>, ref_counts: &mut ReferenceCounts) {
         self.drop_from(last.map_or(0, |last| last.index + 1), ref_counts);
         self.last = last;
@@ -97,7 +97,7 @@ impl WrittenState {
         );
     }
 
-    /// Entries up to `pos` are dead.
+    /// Removes the entries up to and including `pos`.
     pub fn purge(&mut self, pos: LogPos, ref_counts: &mut ReferenceCounts) {
         if self.purged.is_some_and(|purged| purged.index >= pos.index) {
             return;
@@ -108,7 +108,8 @@ impl WrittenState {
             self.last = None;
             return;
         }
-        // A run ends where the next begins, so the front one is dead when the next starts early enough.
+        // A run ends where the next begins. So the first run is fully purged if the second starts at or before
+        // `pos.index + 1`.
         while self
             .runs
             .get(1)
@@ -123,7 +124,7 @@ impl WrittenState {
         }
     }
 
-    /// The live entry at `index` was written again, to `segment`.
+    /// Records that the entry at `index` was relocated to `segment`.
     pub fn moved(&mut self, index: u64, segment: u64, ref_counts: &mut ReferenceCounts) {
         let live = self.runs.front().map(|run| run.first).zip(self.last);
         assert!(
@@ -136,7 +137,7 @@ impl WrittenState {
             Some(next) => next.first,
             None => self.last.map_or(index, |last| last.index) + 1,
         };
-        // What of the run lies before the entry, the entry, and what lies behind it.
+        // Split the run into the part before the entry, the entry itself, and the part after it.
         let before = (old.first < index).then_some(old);
         let entry = Run {
             segment,
@@ -158,7 +159,7 @@ impl WrittenState {
         self.join(from.saturating_sub(1), to, ref_counts);
     }
 
-    /// Joins neighbours of one segment among the runs from `from` to the one at `to`.
+    /// Merges adjacent runs in the same segment, among the runs at the positions `from..=to`.
     fn join(&mut self, from: usize, to: usize, ref_counts: &mut ReferenceCounts) {
         for at in (from + 1..=to).rev() {
             let same = |run: &Run| run.segment == self.runs[at - 1].segment;
@@ -170,7 +171,7 @@ impl WrittenState {
         }
     }
 
-    /// Drops runs at and after `index`. Leaves `last` to the caller.
+    /// Removes the runs that start at or after `index`. The caller must update `last`.
     fn drop_from(&mut self, index: u64, ref_counts: &mut ReferenceCounts) {
         while let Some(run) = self.runs.back()
             && run.first >= index

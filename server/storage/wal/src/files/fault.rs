@@ -1,19 +1,19 @@
-//! Files that fail: short writes, failed writes and syncs, and power cuts with torn writes.
+//! A file layer for tests that injects short writes, failed writes and syncs, and power cuts with torn writes.
 //!
-//! It keeps the content that each 512-byte sector had at the last sync, for as long as the sector has
-//! newer content that no sync has covered. A crash puts some of the old content back. Creates, renames
-//! and removes are kept in a journal until the directory is synced; a crash undoes a suffix of it.
+//! For each 512-byte sector with unsynced writes, it keeps the content from the last sync. A crash restores some of
+//! that old content. Creates, renames and removes stay in a journal until the directory is synced. A crash undoes a
+//! suffix of the journal.
 //!
 //! ```text
-//!   write ─▶ old sectors ─▶ unsynced ── sync ──▶ forgotten: durable
+//!   write ─▶ old sectors ─▶ unsynced ── sync ──▶ durable: old content dropped
 //!                              │ failed sync
 //!                              ▼
-//!                           doubtful: a later sync does not help, writing the sector again does
-//!   crash ─▶ unsynced and doubtful sectors: put back all, or a random subset
+//!                           sync_failed: durable only after a new write and sync of the sector
+//!   crash ─▶ unsynced and sync_failed sectors: restore all, or a random subset
 //! ```
 //!
-//! What is random depends on the seed and on the order of operations only. A file never gets shorter in
-//! a crash: growth that was not synced comes back as zeros.
+//! Random choices depend only on the seed and on the order of operations. A crash never shortens a file: unsynced
+//! growth reads as zeros.
 
 mod file;
 #[cfg(test)]
@@ -29,41 +29,41 @@ use parking_lot::Mutex;
 use self::file::FaultFile;
 use super::{File, Files, MemoryFiles};
 
-/// Content that a medium writes whole or not at all.
+/// The unit that the simulated disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
-/// Names of files that were removed, while a crash may bring them back.
+/// The name prefix of removed files that are kept because a crash may undo the removal.
 const HIDDEN: &str = ".fault-";
 
-/// What a crash does to what no sync covered.
+/// The kind of a simulated crash. It decides what happens to unsynced changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crash {
-    /// The process dies, the machine lives: nothing is lost, nothing becomes durable.
+    /// Only the process dies. Unsynced changes stay visible, but are still not durable.
     KillProcess,
-    /// Power fails before any of it reached the medium.
+    /// The power fails, and all unsynced changes are lost.
     LoseUnsynced,
-    /// Power fails in the middle: a random subset of sectors and a random prefix of renames got there.
+    /// The power fails. A random subset of the unsynced sectors and a random prefix of the directory changes survive.
     Tear,
 }
 
-/// Operations so far, successful or not.
+/// The numbers of file operations so far, including failed ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FaultCounts {
-    /// Operations that change something: the unit of [`FaultFiles::power_off_after`].
+    /// The number of operations that modify a file or directory. [`FaultFiles::power_off_after`] counts these.
     pub changes: u64,
-    /// Writes.
+    /// The number of `write_at` calls.
     pub writes: u64,
-    /// Syncs of files.
+    /// The number of file syncs.
     pub syncs: u64,
-    /// Syncs of directories.
+    /// The number of directory syncs.
     pub dir_syncs: u64,
 }
 
-/// Files with faults. A test keeps them, and gives the log what [`FaultFiles::mount`] returns.
+/// A file layer that injects faults. A test keeps this value, and gives the log the result of [`FaultFiles::mount`].
 pub struct FaultFiles {
     inner: Arc<dyn Files>,
     /// Held during every operation.
     core: Arc<Mutex<Core>>,
-    /// The power cycle that these files are for; `None` for all of them.
+    /// The power cycle in which this handle is valid. `None` means that it survives crashes.
     generation: Option<u64>,
 }
 
@@ -81,22 +81,22 @@ struct Core {
     hidden: u64,
 }
 
-/// A file, whatever it is called.
+/// The state of one file, independent of its name, like an inode.
 struct Node {
     file: Arc<dyn File>,
-    /// Durable content of sectors by number, where it differs from what readers see.
+    /// The last durable content of each sector that has unsynced writes, by sector number.
     unsynced: BTreeMap<u64, Vec<u8>>,
-    doubtful: BTreeMap<u64, Vec<u8>>,
+    sync_failed: BTreeMap<u64, Vec<u8>>,
 }
 
-/// A change of a directory that no sync has covered.
+/// A directory change that has not been synced yet.
 enum Change {
     Created(PathBuf),
     Renamed {
         from: PathBuf,
         to: PathBuf,
     },
-    /// Removed or replaced: now called `hidden`.
+    /// A file was removed or replaced. It is kept under the name `hidden`, so that a crash can restore it.
     Removed {
         path: PathBuf,
         hidden: PathBuf,
@@ -112,16 +112,16 @@ impl Change {
     }
 }
 
-/// What becomes of one operation.
-enum Fate {
-    Whole,
+/// The simulated outcome of one file operation.
+enum Outcome {
+    Succeeds,
     /// Power fails during the operation.
     PowerFails,
     Fails,
 }
 
 impl Core {
-    /// splitmix64
+    /// Returns the next number of a splitmix64 generator.
     fn random(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;
@@ -135,23 +135,24 @@ impl Core {
     }
 
     fn check_power(&self, generation: u64) -> io::Result<()> {
-        match self.off || generation != self.generation {
-            true => Err(power_failed()),
-            false => Ok(()),
+        if self.off || generation != self.generation {
+            Err(power_failed())
+        } else {
+            Ok(())
         }
     }
 
-    fn change(&mut self) -> Fate {
+    fn change(&mut self) -> Outcome {
         self.counts.changes += 1;
         if counts_down(&mut self.changes_left) {
             self.off = true;
-            return Fate::PowerFails;
+            return Outcome::PowerFails;
         }
-        Fate::Whole
+        Outcome::Succeeds
     }
 }
 
-/// Whether a countdown has reached its end; a finished one stays finished.
+/// Decrements a countdown. Returns true if it was already zero, where it then stays.
 fn counts_down(left: &mut Option<u64>) -> bool {
     match left {
         Some(0) => true,
@@ -172,12 +173,12 @@ fn injected(operation: &str) -> io::Error {
 }
 
 impl FaultFiles {
-    /// Faults over files in memory.
+    /// Creates a fault-injecting layer over an empty in-memory file system.
     pub fn memory(seed: u64) -> Self {
         FaultFiles::over(Arc::new(MemoryFiles::default()), seed)
     }
 
-    /// Faults over other files. What is there already counts as durable.
+    /// Creates a fault-injecting layer over `inner`. Existing files count as durable.
     pub fn over(inner: Arc<dyn Files>, seed: u64) -> Self {
         let core = Core {
             random: seed,
@@ -199,8 +200,8 @@ impl FaultFiles {
         }
     }
 
-    /// The same files for a process that starts now: after the next crash it can do nothing any more,
-    /// though its threads may still run.
+    /// Returns a handle for a simulated process that starts now. After the next crash, every operation on the handle
+    /// fails, even if the process's threads still run.
     pub fn mount(&self) -> FaultFiles {
         FaultFiles {
             inner: self.inner.clone(),
@@ -209,46 +210,46 @@ impl FaultFiles {
         }
     }
 
-    /// From now on about half of the writes write only a part of what they are given.
+    /// Turns short writes on or off. When on, about half of the writes store only a part of their bytes.
     pub fn short_writes(&self, on: bool) {
         self.core.lock().short_writes = on;
     }
 
-    /// The next `writes` writes succeed; later ones write a random part and fail.
+    /// Lets the next `writes` writes succeed. Later writes store a random part of their bytes and fail.
     pub fn fail_writes_after(&self, writes: u64) {
         self.core.lock().writes_left = Some(writes);
     }
 
-    /// The next `syncs` syncs of files succeed; later ones fail, and what they were to cover is in doubt
-    /// even if another sync succeeds.
+    /// Lets the next `syncs` file syncs succeed, and fails later ones. A crash may lose the data of a failed sync, even
+    /// if another sync succeeds.
     pub fn fail_syncs_after(&self, syncs: u64) {
         self.core.lock().syncs_left = Some(syncs);
     }
 
-    /// Failures planned so far are called off.
+    /// Cancels all planned failures.
     pub fn no_more_failures(&self) {
         let mut core = self.core.lock();
         (core.changes_left, core.writes_left, core.syncs_left) = (None, None, None);
     }
 
-    /// The next `changes` changing operations succeed; during the one after them the power fails, and
-    /// nothing works until [`FaultFiles::crash`].
+    /// Lets the next `changes` modifying operations succeed, and cuts the power during the following one. All
+    /// operations then fail until [`FaultFiles::crash`].
     pub fn power_off_after(&self, changes: u64) {
         self.core.lock().changes_left = Some(changes);
     }
 
-    /// Whether the power has failed.
+    /// Returns true if the simulated power has failed.
     pub fn is_off(&self) -> bool {
         self.core.lock().off
     }
 
-    /// Operations so far.
+    /// Returns the numbers of operations so far.
     pub fn counts(&self) -> FaultCounts {
         self.core.lock().counts
     }
 
-    /// Cuts the power, if it is not off, and turns it on again: open files and mounts are dead, planned
-    /// failures are forgotten, and what was not synced is treated as `crash` says.
+    /// Simulates a crash and a restart. Open files and mounts become invalid, and planned failures are cancelled.
+    /// `crash` decides what happens to unsynced changes.
     pub fn crash(&self, crash: Crash) -> io::Result<()> {
         let mut core = self.core.lock();
         core.generation += 1;
@@ -257,7 +258,7 @@ impl FaultFiles {
         if crash == Crash::KillProcess {
             return Ok(());
         }
-        // Some crashes lose nearly all, some nearly nothing.
+        // Vary the share of lost sectors between crashes, from 1/8 to 7/8.
         let lost_per_8 = 1 + core.below(7);
         let mut nodes: Vec<_> = core
             .nodes
@@ -270,11 +271,11 @@ impl FaultFiles {
             let Node {
                 file,
                 unsynced,
-                doubtful,
+                sync_failed,
             } = &mut *node;
             for (sector, old) in std::mem::take(unsynced)
                 .into_iter()
-                .chain(std::mem::take(doubtful))
+                .chain(std::mem::take(sync_failed))
             {
                 if crash == Crash::LoseUnsynced || core.below(8) < lost_per_8 {
                     file.write_all_at(&old, sector * SECTOR_BYTES)?;
@@ -326,7 +327,7 @@ impl FaultFiles {
             Arc::new(Mutex::new(Node {
                 file,
                 unsynced: BTreeMap::new(),
-                doubtful: BTreeMap::new(),
+                sync_failed: BTreeMap::new(),
             }))
         };
         let node = core
@@ -345,12 +346,12 @@ impl FaultFiles {
         core.check_power(self.generation.unwrap_or(core.generation))
     }
 
-    /// Decides whether a directory operation happens; when the power fails, chance does.
+    /// Decides whether a directory operation takes effect. If the power fails during it, the choice is random.
     fn directory_change(&self, core: &mut Core) -> io::Result<bool> {
         self.check_power(core)?;
         Ok(match core.change() {
-            Fate::PowerFails => core.below(2) == 0,
-            Fate::Whole | Fate::Fails => true,
+            Outcome::PowerFails => core.below(2) == 0,
+            Outcome::Succeeds | Outcome::Fails => true,
         })
     }
 
@@ -369,7 +370,7 @@ impl FaultFiles {
     }
 }
 
-/// The answer of a change that happened, or not, while the power failed.
+/// Returns an error if the power failed during the operation, whether or not the operation took effect.
 fn unless_off(core: &Core) -> io::Result<()> {
     if core.off {
         Err(power_failed())

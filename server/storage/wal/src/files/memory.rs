@@ -9,7 +9,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{File, Files};
 
-/// A map from path to bytes. Every directory exists; `sync` does nothing.
+/// An in-memory file system: a map from path to bytes. Every directory exists, and `sync` does nothing.
 #[derive(Default)]
 pub struct MemoryFiles {
     files: Mutex<BTreeMap<PathBuf, Arc<MemoryFile>>>,

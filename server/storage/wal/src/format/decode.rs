@@ -15,7 +15,7 @@ use super::layout::{
 };
 use crate::entry::{Entry, LogPos};
 
-/// Why bytes are not what they should be; the caller knows the file and the offset.
+/// A decoding error: the expected and the actual content. The caller adds the file and the offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Invalid {
     pub expected: String,
@@ -39,7 +39,8 @@ pub(crate) struct BatchHeader {
     body_crc: u32,
 }
 
-/// Reads the header of a segment file: whose it is, how long it was made, and which segment it follows.
+/// Decodes the header of a segment file. Returns the log id and segment number, the allocated length, and the newest
+/// segment that had a synced batch when this one was prepared.
 pub(crate) fn decode_segment_header(bytes: &[u8]) -> Result<(Place, u64, u64), Invalid> {
     let Some(header) = bytes.get(..SEGMENT_HEADER_BYTES) else {
         return invalid(
@@ -67,7 +68,7 @@ pub(crate) fn decode_segment_header(bytes: &[u8]) -> Result<(Place, u64, u64), I
     ))
 }
 
-/// Reads the batch header at `offset` of a whole segment.
+/// Decodes and verifies the batch header at `offset`. `segment` holds the bytes of the whole file.
 pub(crate) fn decode_batch_header(
     segment: &[u8],
     place: Place,
@@ -89,7 +90,7 @@ pub(crate) fn decode_batch_header(
     })
 }
 
-/// The body of the batch whose header was read at `offset`, verified.
+/// Returns the body of the batch whose header is at `offset`, after verifying its checksum.
 pub(crate) fn batch_body<'a>(
     segment: &'a [u8],
     place: Place,
@@ -126,8 +127,8 @@ pub(crate) fn find_batch_header(
     }
 }
 
-/// Reads the record at the start of `bytes`, which lie at `offset` of the segment: group, record,
-/// length. Payloads are slices of `bytes`, not copies.
+/// Decodes the record at the start of `bytes`, whose position in the segment is `offset`. Returns the group id, the
+/// record and its length. Payloads are slices of `bytes`, not copies.
 pub(crate) fn decode_record(
     bytes: &Bytes,
     place: Place,
@@ -160,7 +161,7 @@ pub(crate) fn decode_record(
     Ok((group, record, len))
 }
 
-/// The fields of a record's body, front to back.
+/// A cursor that reads the fields of a record's body in order.
 struct Fields(Bytes);
 
 impl Fields {

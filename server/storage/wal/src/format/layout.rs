@@ -10,18 +10,18 @@ use crate::{
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 64;
 pub(crate) const BATCH_HEADER_BYTES: usize = 36;
 pub(crate) const RECORD_HEADER_BYTES: usize = 17;
-/// Term, index and kind in front of an entry's payload.
+/// The size of the term, index and kind that precede an entry's payload.
 pub(super) const ENTRY_HEAD_BYTES: usize = 17;
-/// What an entry costs on disk beyond its payload.
+/// Bytes that an entry takes on disk in addition to its payload.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = RECORD_HEADER_BYTES + ENTRY_HEAD_BYTES;
-/// The zeros after the last batch. They are not part of it: the next batch overwrites them.
+/// The number of zero bytes that mark the end of the log after the last batch. The next batch overwrites them.
 pub(crate) const TERMINATOR_BYTES: usize = BATCH_HEADER_BYTES;
-/// No record is longer: offsets and lengths are 32 bits wide.
+/// The maximum length of a record. It keeps offsets and lengths within 32 bits.
 pub(crate) const RECORD_BYTES_MAX: usize = 256 << 20;
 
 pub(super) const SEGMENT_MAGIC: &[u8; 8] = b"HOLDFLOG";
 pub(super) const SEGMENT_VERSION: u32 = 3;
-/// Oldest version that is read.
+/// The oldest segment format version that this program reads.
 pub(super) const SEGMENT_VERSION_MIN: u32 = 1;
 pub(super) const BATCH_MAGIC: [u8; 4] = [0xb7, 0x48, 0x46, 0xba];
 
@@ -36,7 +36,7 @@ pub(super) const KIND_MOVED: u8 = 8;
 pub(super) const KIND_DROP: u8 = 9;
 pub(super) const KIND_DROPPED: u8 = 10;
 
-/// Where checksums of a segment start from.
+/// The identity of a segment: log id and segment number. It seeds all checksums in the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub log_id: u64,
@@ -53,19 +53,19 @@ impl Place {
     }
 }
 
-/// The state of a group at the head of a segment.
+/// The state of a group, as recorded at the start of each segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Checkpoint {
     pub purged: Option<LogPos>,
-    /// The last live entry.
+    /// The position of the last entry that is neither purged nor truncated.
     pub last: Option<LogPos>,
-    /// Segment and first index of each run of live entries; as empty as `last`.
+    /// For each run of consecutive entries in one segment: the segment and the first index. Empty if `last` is `None`.
     pub runs: Vec<(u64, u64)>,
     pub vote: Option<Bytes>,
     pub committed: Option<Bytes>,
 }
 
-/// Where an older segment ends.
+/// The end of a full segment: its number, its end offset and the number of its last batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentEnd {
     pub sequence: u64,
@@ -77,7 +77,7 @@ pub(crate) struct SegmentEnd {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Record {
     Entry(Entry),
-    /// An entry that was live when it was written again; it changes nothing but its place.
+    /// A copy of an existing entry, written by relocation. It changes only the entry's location.
     Moved(Entry),
     Vote(Bytes),
     Committed(Bytes),
@@ -85,8 +85,8 @@ pub(crate) enum Record {
     Purge(LogPos),
     Checkpoint(Checkpoint),
     Segments(Vec<SegmentEnd>),
-    /// The group is dropped.
+    /// The group was deleted, and all its earlier records are obsolete.
     Drop,
-    /// All groups that were dropped before.
+    /// The ids of all groups that were dropped before this segment.
     Dropped(DroppedGroups),
 }

@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl GroupView {
-    /// Replays an entry record: it replaces what was at its index and after.
+    /// Replays an entry record. The entry replaces any entries at or after its index.
     pub fn replay_entry(&mut self, pos: LogPos, slot: Slot) -> Result<(), Invalid> {
         if self.slots.is_empty() {
             if self.purged.is_none() {
@@ -30,8 +30,8 @@ impl GroupView {
         Ok(())
     }
 
-    /// Replays an entry that was written again: only its place changes. One that is dead by now was
-    /// moved before it died, and one whose segment is gone is known from here on.
+    /// Replays the relocation of an entry, which must still be in the log at this point. Only its location changes. If
+    /// its original segment is gone, this record also supplies its term.
     pub fn replay_moved(&mut self, pos: LogPos, slot: Slot) -> Result<(), Invalid> {
         let Some(at) = self.live(pos.index) else {
             let expected = format!("an entry of {:?}", self.range());
@@ -49,8 +49,8 @@ impl GroupView {
         Ok(())
     }
 
-    /// Replays the state at the head of a segment, some segment before which is gone. Entries that lie
-    /// there get a slot in segment 0, and must be dead in the end, or have been moved.
+    /// Replays a checkpoint that follows a missing segment. Entries of missing segments get a placeholder in segment 0.
+    /// Later records must remove or relocate them.
     pub fn replay_checkpoint(&mut self, state: Checkpoint) {
         match (state.runs.first(), state.last) {
             (Some(&(_, first)), Some(last)) => {
@@ -91,8 +91,8 @@ impl GroupView {
         (self.purged, self.vote, self.committed) = (state.purged, state.vote, state.committed);
     }
 
-    /// Whether a checkpoint says what the records before it say. Terms of entries that lie in missing
-    /// segments are not known; where its entries lie is not compared.
+    /// Returns true if a checkpoint matches the state replayed so far. It does not compare the locations of entries, or
+    /// the terms of entries in missing segments.
     pub fn agrees_with(&self, state: &Checkpoint) -> bool {
         let last = self.last_entry();
         let same_last = match self.slots.back() {
@@ -108,7 +108,7 @@ impl GroupView {
                 == (state.purged, &state.vote, &state.committed)
     }
 
-    /// Corrects the term of one live entry.
+    /// Corrects the term of one entry in the term index.
     fn set_term(&mut self, pos: LogPos) {
         let before = self
             .live(pos.index.wrapping_sub(1))

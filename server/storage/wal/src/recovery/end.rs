@@ -12,14 +12,14 @@ use crate::{
     segment_scan::{Found, Walk, corrupt, walk},
 };
 
-/// The last segment with what was read of it, and the files that come after it.
+/// The end of the log: the last segment with its scanned contents, and the prepared files after it.
 pub(super) struct End {
     pub(super) last: Option<(Found, Bytes, Walk, Vec<SegmentEnd>)>,
     pub(super) newer: Vec<Found>,
 }
 
-/// Takes the last segment and all newer files off `found`, having made sure that the log really ends
-/// there.
+/// Removes the last segment and all newer files from `found`, and returns them. Fails if a later batch header proves
+/// that synced data is missing.
 pub(super) fn find_end(found: &mut Vec<Found>) -> Result<End, OpenError> {
     let mut newer: Vec<(Found, Bytes)> = Vec::new();
     let mut last = None;
@@ -43,7 +43,7 @@ pub(super) fn find_end(found: &mut Vec<Found>) -> Result<End, OpenError> {
         last = Some((candidate, bytes, walk, ends));
         break;
     }
-    // The first batch that is missing, and whether a later one knows it to have been synced.
+    // Find the first missing batch, and check whether a later batch header says that it was synced.
     let missing = match &last {
         Some((_, _, walk, _)) => walk
             .batches
@@ -68,25 +68,26 @@ pub(super) fn find_end(found: &mut Vec<Found>) -> Result<End, OpenError> {
         .iter()
         .rev()
         .map(|(found, bytes)| (found, bytes, SEGMENT_HEADER_BYTES));
-    for (witness, bytes, from) in here.into_iter().chain(beyond) {
-        if let Some((offset, header)) = attested(bytes, witness.place, from) {
-            let said = format!(
+    for (segment, bytes, from) in here.into_iter().chain(beyond) {
+        if let Some((offset, header)) = attested(bytes, segment.place, from) {
+            let proof = format!(
                 "batch {} at byte {offset} of {}",
                 header.number,
-                witness.path.display()
+                segment.path.display()
             );
-            // A batch behind the head of a newer segment: that segment was begun, so its head is damaged.
+            // If the proof is past the start of a newer segment, that segment was in use, so its first batch is
+            // damaged.
             let (path, stop, why) = match &last {
                 Some((found, _, walk, _)) if from > SEGMENT_HEADER_BYTES || offset == from => {
                     (&found.path, walk.stop, walk.why.found.clone())
                 }
                 _ => (
-                    &witness.path,
+                    &segment.path,
                     SEGMENT_HEADER_BYTES,
                     "no valid batch".to_owned(),
                 ),
             };
-            let expected = format!("batch {missing}, which was synced according to {said}");
+            let expected = format!("batch {missing}, which was synced according to {proof}");
             return Err(corrupt(
                 path,
                 stop,

@@ -1,11 +1,12 @@
-//! Kill-and-reopen loops: random operations, a crash at a random operation of the file layer, and a
-//! model that knows what must be there afterwards.
+//! Crash tests. They run random operations, crash at a random file operation, reopen the log, and compare it with a
+//! model.
 //!
-//! Operations are issued one after the other, so the log must come back as the state after some prefix
-//! of them: at least as long as what was acknowledged, and the same prefix for all groups. An append of
-//! many entries counts as many steps, for it may span batches. Committed marks are lazy: the one that
-//! comes back is any that was saved since the last one known to be durable. Now and then a group is
-//! dropped, and a new one takes its turn: what was dropped never comes back, and neither does its id.
+//! Operations are issued in sequence, so the recovered log must equal the state after a prefix of them. The prefix
+//! includes all acknowledged operations, and is the same for all groups. An append counts as one step per entry,
+//! because it may span batches.
+//!
+//! Commit positions are written lazily, so any position saved since the last durable one may be recovered. Sometimes a
+//! group is dropped and a new one replaces it. Neither the dropped group's data nor its id may return.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -38,7 +39,7 @@ impl Random {
     }
 }
 
-/// What a group should be. Simple on purpose: no segment, no cache, no location.
+/// The expected state of one group. It is deliberately simple: it has no segments, cache or locations.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     entries: BTreeMap<u64, Entry>,
@@ -79,7 +80,7 @@ impl Model {
         self.entries.values().last().map(Entry::pos).or(self.purged)
     }
 
-    /// A random change, as one or more steps.
+    /// Generates a random valid operation, as one or more steps.
     fn next(&self, random: &mut Random, count: u64) -> Vec<Step> {
         let last = self.last();
         let first = self.entries.keys().next().copied();
@@ -122,7 +123,7 @@ impl Model {
     }
 }
 
-/// What the log should be.
+/// The expected state of the whole log.
 #[derive(Clone, Debug, PartialEq)]
 struct Models {
     groups: BTreeMap<u64, Model>,
@@ -144,20 +145,20 @@ impl Models {
         self.groups.get(&id).cloned().unwrap_or_default()
     }
 
-    /// The groups that take part now: so many with the lowest ids that were not dropped.
+    /// Returns the `GROUPS` lowest group ids that were not dropped. These groups receive operations.
     fn ids(&self) -> Vec<u64> {
         let ids = (1..).filter(|id| !self.dropped.contains(id));
         ids.take(GROUPS).collect()
     }
 }
 
-/// One seed: a directory through several lives.
+/// The test run of one seed: one log directory that goes through several crashes and restarts.
 struct Trial {
     seed: u64,
     random: Random,
     files: FaultFiles,
     options: LogOptions,
-    /// The state that is certainly durable, and the committed marks that may be.
+    /// The state that is known to be durable. `committed` has the commit positions that a recovery may return.
     models: Models,
     committed: BTreeMap<u64, Vec<Option<Bytes>>>,
     count: u64,
@@ -187,7 +188,7 @@ impl Trial {
         }
     }
 
-    /// Opens the log, perhaps failing on the way a few times.
+    /// Opens the log. Up to three attempts may first be interrupted by a power cut.
     fn open(&mut self) -> (Log, Recovery) {
         for _ in 0..3 {
             if self.random.chance(70) {
@@ -229,8 +230,8 @@ impl Trial {
             .unwrap();
     }
 
-    /// One life: operations until something fails or enough are done. Returns the steps issued, and how
-    /// many of them were acknowledged.
+    /// Issues random operations until one fails or enough are done. Returns the steps issued, and how many of them were
+    /// acknowledged.
     fn live(&mut self, log: &Log) -> (Vec<(u64, Step)>, usize) {
         match self.random.below(4) {
             0 => self.files.fail_writes_after(self.random.below(60)),
@@ -256,17 +257,18 @@ impl Trial {
             if self.random.chance(25) {
                 self.relocate_one(log, &now);
             }
-            let next = match self.random.chance(3) {
-                true => vec![Step::Drop],
-                false => now.of(id).next(&mut self.random, self.count),
+            let next = if self.random.chance(3) {
+                vec![Step::Drop]
+            } else {
+                now.of(id).next(&mut self.random, self.count)
             };
             let through = steps.len() + next.len();
-            let (tell, order, number) = (acknowledged.clone(), answers.clone(), issued);
+            let (acked, order, number) = (acknowledged.clone(), answers.clone(), issued);
             let (wait, waited) = std::sync::mpsc::channel();
             let done: Done = Box::new(move |result| {
                 order.lock().push((number, result.is_ok()));
                 if result.is_ok() {
-                    tell.store(through, Ordering::SeqCst);
+                    acked.store(through, Ordering::SeqCst);
                 }
                 let _ = wait.send(());
             });
@@ -294,7 +296,7 @@ impl Trial {
                 now.apply(id, &step);
                 steps.push((id, step));
             }
-            // Readable at once, written or not.
+            // The change must be readable at once, even if it is not written yet.
             self.check_group(log, id, &now);
             if self.random.chance(50) {
                 waited.recv().unwrap();
@@ -304,7 +306,7 @@ impl Trial {
             log.close();
         }
         (steps, {
-            // The last handle is still open, so wait for the answers that are to come.
+            // Close the log, which waits for all pending callbacks.
             log.close();
             let answers = answers.lock();
             let numbers: Vec<usize> = answers.iter().map(|&(number, _)| number).collect();
@@ -324,8 +326,8 @@ impl Trial {
         })
     }
 
-    /// Moves what is live in one segment. That changes nothing that anybody can see, then or after any
-    /// crash, whether it was done or not.
+    /// Relocates the entries of a random segment. This must not change the log's contents, even if a crash interrupts
+    /// it.
     fn relocate_one(&mut self, log: &Log, now: &Models) {
         let uses = log.segment_uses();
         if uses.is_empty() {
@@ -407,7 +409,7 @@ impl Trial {
                 },
             )
         };
-        // A group that was only named is none.
+        // Ignore groups that were opened but never written.
         let groups = log.groups().into_iter().map(model);
         let groups = groups.filter(|(_, model)| *model != Model::default());
         let dropped = log.dropped();
@@ -417,7 +419,7 @@ impl Trial {
         }
     }
 
-    /// Checks that the log came back as a prefix of `steps` that has the first `acknowledged`.
+    /// Checks that the recovered log equals a prefix of `steps` that includes the first `acknowledged` steps.
     fn check(&mut self, log: &Log, steps: &[(u64, Step)], acknowledged: usize) {
         let found = Trial::recovered(log);
         let mut models = self.models.clone();
@@ -439,7 +441,7 @@ impl Trial {
         }
         assert!(
             matches,
-            "seed {}: of {} steps, {acknowledged} acknowledged, none later gives {found:#?}",
+            "seed {}: of {} steps, {acknowledged} acknowledged, no prefix that includes them gives {found:#?}",
             self.seed,
             steps.len(),
         );
@@ -470,7 +472,7 @@ impl Trial {
             torn += usize::from(recovery.torn.is_some());
             self.check(&log, &steps, acknowledged);
             if self.random.chance(30) {
-                // What was recovered is durable, whatever became of it in the life before.
+                // The recovered state must survive a power cut, even if it was not synced before the restart.
                 drop(log);
                 self.files.crash(Crash::LoseUnsynced).unwrap();
                 (steps, acknowledged) = (Vec::new(), 0);

@@ -1,11 +1,11 @@
-//! Damage: flipped bits, missing and short files, failed writes and syncs.
+//! Tests with flipped bits, missing and truncated files, and failed writes and syncs.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::super::files::{Files, MemoryFiles};
 use super::*;
 
-/// The bytes of every file.
+/// A copy of the log's directory: the name and contents of every file.
 type Image = Vec<(String, Vec<u8>)>;
 
 fn image(files: &dyn Files) -> Image {
@@ -16,7 +16,7 @@ fn image(files: &dyn Files) -> Image {
     }
 }
 
-/// `None` if a file was renamed meanwhile: the log prepares its next segment on a thread of its own.
+/// Copies all files. Returns `None` if the thread that prepares segments renamed one meanwhile.
 fn try_image(files: &dyn Files) -> Option<Image> {
     let mut image = Vec::new();
     for name in files.list(Path::new(DIR)).unwrap() {
@@ -60,8 +60,7 @@ fn contents(log: &Log) -> Vec<(GroupState, Vec<Entry>)> {
         .collect()
 }
 
-/// Three groups over several segments, and one that was dropped on the way; group 2 ends with an entry
-/// of its own batch.
+/// Writes three groups over several segments, and drops a fourth. The last batch holds a single entry of group 2.
 fn fill(log: &Log) {
     append(&log.group(1).unwrap(), vec![entry(1, 0, 400)]).unwrap();
     append(&log.group(4).unwrap(), vec![entry(1, 0, 400)]).unwrap();
@@ -147,7 +146,7 @@ fn damage_to_the_last_unattested_batch_is_cut_and_reported() {
                 if found == without_last {
                     let torn = recovery.torn.expect("a cut is reported");
                     assert!(torn.file.ends_with(&whole[last].0) && torn.offset as usize <= offset);
-                    // Nothing of it is left to become valid behind a later batch.
+                    // The torn tail must be zeroed, so that it cannot become valid after a later batch.
                     let after = image(&*files);
                     let (_, bytes) = after
                         .iter()
@@ -193,7 +192,7 @@ fn a_missing_last_segment_is_named() {
     let files = FaultFiles::memory(1);
     let (log, _) = open(&files);
     fill(&log);
-    // Waits until the next segment is prepared.
+    // Wait until the next segment is prepared.
     log.shared.segment_pool.take(0).unwrap();
     log.close();
     let mut damaged = image(&files);
@@ -269,27 +268,28 @@ fn a_failed_sync_is_final() {
         let (group, other) = (log.group(1).unwrap(), log.group(2).unwrap());
         append(&group, vec![entry(1, 0, 10)]).unwrap();
         assert!(log.failure().is_none());
-        // The next segment is prepared beside the writer: its writes are not to be counted as the
-        // log's, nor to meet the failure that is meant for it.
+        // Another thread prepares the next segment. Wait for it, so that its writes are not counted below and do not
+        // receive the injected failure.
         wait_until("the next segment is prepared", || {
             let names = files.list(Path::new(DIR)).unwrap();
             names.iter().filter(|name| name.ends_with(".log")).count() == 2
         });
-        match fail_write {
-            true => files.fail_writes_after(0),
-            false => files.fail_syncs_after(0),
+        if fail_write {
+            files.fail_writes_after(0)
+        } else {
+            files.fail_syncs_after(0)
         }
         let first = append(&group, vec![entry(1, 1, 10)])
             .unwrap_err()
             .to_string();
         assert!(first.contains("injected"), "{first}");
         assert_eq!(block_on(log.failed()).to_string(), first);
-        // The cause is gone, the failure is not: nothing is written any more.
+        // The log stays failed after the fault is removed, and writes nothing more.
         files.no_more_failures();
         let writes = files.counts().writes;
         let called = Arc::new(AtomicBool::new(false));
-        let told = called.clone();
-        let done: Done = Box::new(move |result| told.store(result.is_err(), Ordering::SeqCst));
+        let flag = called.clone();
+        let done: Done = Box::new(move |result| flag.store(result.is_err(), Ordering::SeqCst));
         assert_eq!(
             block_on(other.append(vec![entry(1, 0, 1)], done))
                 .unwrap_err()
@@ -309,7 +309,7 @@ fn a_failed_sync_is_final() {
     }
 }
 
-/// A file that was freed under a name that a crash gave back.
+/// A crash undoes the rename of a freed segment, so the file returns under its old name.
 #[test]
 fn a_segment_that_was_freed_and_came_back_is_no_torn_tail() {
     let files = FaultFiles::memory(1);

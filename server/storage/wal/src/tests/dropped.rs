@@ -1,4 +1,4 @@
-//! Groups that are dropped: dead at once, gone for good, and refused for ever.
+//! Tests that dropping a group frees its entries at once, is permanent, and blocks its id forever.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn drop_group(log: &Log, id: u64) -> io::Result<()> {
     block_on(log.drop_group(id))
 }
 
-/// Writes and purges until the segments that were in use have gone.
+/// Appends and purges until all segments that were in use have been freed.
 fn turn_over(log: &Log, id: u64) {
     let group = log.group(id).unwrap();
     let next = group.state().last.map_or(0, |last| last.index + 1);
@@ -44,7 +44,7 @@ fn a_dropped_group_takes_nothing_and_its_id_never_comes_back() {
     append(&gone, vec![entry(1, 0, 10)]).unwrap();
     gone.save_committed(Bytes::from_static(b"mark")).unwrap();
     drop_group(&log, 7).unwrap();
-    // One that nobody has named yet, too.
+    // A group that was never used can be dropped too.
     drop_group(&log, 9).unwrap();
 
     let why = "group 7 was dropped on this node; its id is never used again";
@@ -68,7 +68,7 @@ fn a_dropped_group_takes_nothing_and_its_id_never_comes_back() {
     assert_eq!(read_all(&gone), vec![]);
     assert_eq!(log.stats().cached_bytes, 0);
 
-    // Over restarts, also when the record of it has left with its segment, more than once.
+    // The drop must survive restarts, even after the segment with the drop record was freed.
     drop((log, gone));
     for _ in 0..3 {
         let (log, _) = open(&files);
@@ -85,9 +85,9 @@ fn a_dropped_group_takes_nothing_and_its_id_never_comes_back() {
     assert_eq!(ids(&log), (vec![], vec![(7, 9)]));
 }
 
-/// The older segments of a log stay while the one with the record goes.
+/// The segment with the drop record is freed, while an older segment with entries of the dropped group remains.
 #[test]
-fn a_drop_counts_for_older_segments_when_its_own_is_gone() {
+fn a_drop_applies_to_older_segments_after_its_segment_is_freed() {
     let files = FaultFiles::memory(1);
     let (log, _) = open(&files);
     let (old, gone, busy) = (
@@ -95,7 +95,7 @@ fn a_drop_counts_for_older_segments_when_its_own_is_gone() {
         log.group(2).unwrap(),
         log.group(3).unwrap(),
     );
-    // One segment that stays, with entries of both.
+    // The first segment gets entries of both groups. The group `old` keeps it in use.
     append(&old, vec![entry(1, 0, 100)]).unwrap();
     append(&gone, vec![entry(1, 0, 100)]).unwrap();
     vote(&gone, "v").unwrap();
@@ -108,7 +108,7 @@ fn a_drop_counts_for_older_segments_when_its_own_is_gone() {
         append(&busy, vec![entry(1, index, 900)]).unwrap();
         purge(&busy, pos(1, index)).unwrap();
     }
-    wait_until("the one with the record goes", || {
+    wait_until("the segment with the drop record is freed", || {
         log.stats().segments <= segment_of_both + 2
     });
     drop((log, old, gone, busy));
@@ -128,7 +128,7 @@ fn a_torn_record_leaves_the_group_whole() {
             append(&group, (0..4).map(|i| entry(2, i, 300)).collect()).unwrap();
             vote(&group, "kept").unwrap();
             let before = (group.state(), read_all(&group));
-            // Off in the write of the record, in the sync behind it, or after both.
+            // Cut the power during the write of the drop record, during its sync, or after both.
             files.power_off_after(seed % 3);
             let answered = drop_group(&log, 5);
             drop((log, group));
@@ -139,7 +139,7 @@ fn a_torn_record_leaves_the_group_whole() {
                 Ok(group) => {
                     assert!(answered.is_err(), "seed {seed}: it was acknowledged");
                     assert_eq!((group.state(), read_all(&group)), before, "seed {seed}");
-                    // It can still be dropped.
+                    // The drop was lost, so a second attempt must succeed.
                     drop_group(&log, 5).unwrap();
                     whole += 1;
                 }

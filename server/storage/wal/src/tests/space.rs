@@ -1,4 +1,4 @@
-//! Batches, bounds, and the space that purging gives back.
+//! Tests of batching, of the log's limits, and of the disk space that purging frees.
 
 use std::sync::mpsc;
 
@@ -9,7 +9,7 @@ fn groups_share_a_sync() {
     let files = FaultFiles::memory(1);
     let (log, _) = open(&files);
     append(&log.group(1).unwrap(), vec![entry(1, 0, 10)]).unwrap();
-    // The writer is held in a callback while the others queue up behind it.
+    // Block the writer in a callback, so that the commands of the other groups accumulate in the queue.
     let (held, is_held) = mpsc::channel();
     let (release, released) = mpsc::channel::<()>();
     let hold: Done = Box::new(move |_| {
@@ -71,7 +71,7 @@ fn purging_frees_segments_and_their_files_are_used_again() {
             purge(&busy, pos(1, index - 5)).unwrap();
         }
     }
-    // The quiet group references only the segment that its entry lies in.
+    // The quiet group keeps only the segment with its one entry in use.
     wait_until("few segments", || log.stats().segments <= 4);
     let stats = log.stats();
     assert_eq!(stats.groups[0].range, Some((195, 199)));
@@ -99,7 +99,7 @@ fn purging_frees_segments_and_their_files_are_used_again() {
 fn a_file_used_again_never_revives_old_records() {
     let files = FaultFiles::memory(1);
     let (log, _) = open(&files);
-    // Two full cycles of equal batches: at every offset of a reused file lies a whole batch of old.
+    // Write equal batches until files are reused. Then an intact old batch lies wherever a new batch could start.
     for index in 0..120 {
         append(&log.group(1).unwrap(), vec![entry(1, index, 900)]).unwrap();
         purge(&log.group(1).unwrap(), pos(1, index)).unwrap();
@@ -171,7 +171,7 @@ fn a_record_larger_than_a_segment_makes_a_longer_one() {
 }
 
 #[test]
-fn what_does_not_follow_is_refused_and_changes_nothing() {
+fn invalid_appends_and_truncations_are_refused_and_change_nothing() {
     let files = FaultFiles::memory(1);
     let (log, _) = open(&files);
     let group = log.group(1).unwrap();
@@ -195,12 +195,12 @@ fn what_does_not_follow_is_refused_and_changes_nothing() {
     }
     assert_eq!(group.state(), before);
     append(&group, vec![entry(3, 3, 1)]).unwrap();
-    // A purge past the end, as after a snapshot, moves the log there.
+    // A purge past the last entry, as after a snapshot, makes the log continue from that position.
     purge(&group, pos(9, 100)).unwrap();
     assert_eq!(group.state().last, Some(pos(9, 100)));
     append(&group, vec![entry(9, 101, 1)]).unwrap();
     assert_eq!(group.term_of(100), Some(9));
-    // A new group begins where its first entry says.
+    // The first entry of a new group may have any index.
     append(&log.group(2).unwrap(), vec![entry(1, 7, 1)]).unwrap();
     drop((group, log));
     let (log, _) = open(&files);
@@ -246,7 +246,7 @@ fn a_full_queue_makes_callers_wait() {
     });
 }
 
-/// A log whose segments are large beside the lists at their heads.
+/// Opens a log whose segments are large compared with the metadata at their start.
 fn open_larger(files: &FaultFiles) -> (Log, Recovery) {
     let options = LogOptions {
         segment_bytes: 64 << 10,
@@ -255,12 +255,12 @@ fn open_larger(files: &FaultFiles) -> (Log, Recovery) {
     Log::open(Path::new(DIR), options, Arc::new(files.mount())).unwrap()
 }
 
-/// A quiet group leaves an entry in each of many segments that busy traffic fills and purges.
+/// Fills many segments with a busy group and purges it. A quiet group leaves one small entry in each segment.
 fn quiet_among_busy(log: &Log) -> (Vec<Entry>, Vec<Entry>) {
     let (busy, quiet) = (log.group(1).unwrap(), log.group(2).unwrap());
     let mut kept = Vec::new();
     for index in 0..200 {
-        // Terms change on the way, so that their starts have to be right after a move.
+        // Vary the term, to check that the first index of each term is correct after a relocation.
         let small = entry(1 + index / 60, index, 40);
         kept.push(small.clone());
         append(&quiet, vec![small]).unwrap();
@@ -307,7 +307,7 @@ fn entries_of_mostly_dead_segments_are_relocated_without_loss() {
     assert!(recovery.segments <= 15, "{recovery:?}");
     check(&log);
 
-    // Moved once more, and what comes after the moved entries is cut, replaced and purged.
+    // Relocate again, then truncate, append and purge among the relocated entries.
     block_on_relocating(&log, u64::MAX);
     check(&log);
     let quiet = log.group(2).unwrap();
@@ -333,7 +333,7 @@ fn an_entry_that_dies_while_it_is_moved_stays_dead() {
     let (log, _) = open_larger(&files);
     let (kept, _) = quiet_among_busy(&log);
     let quiet = log.group(2).unwrap();
-    // The writer is held in a callback; the move and what kills its entries queue up behind it.
+    // Block the writer in a callback, so that the relocation, the purge and the truncation accumulate in the queue.
     let (held, is_held) = mpsc::channel();
     let (release, released) = mpsc::channel::<()>();
     let hold: Done = Box::new(move |_| {

@@ -4,18 +4,18 @@ use std::{io, sync::Arc};
 
 use parking_lot::Mutex;
 
-use super::{Core, Fate, Node, SECTOR_BYTES, counts_down, injected, power_failed};
+use super::{Core, Node, Outcome, SECTOR_BYTES, counts_down, injected, power_failed};
 use crate::files::File;
 
 pub(super) struct FaultFile {
     pub(super) core: Arc<Mutex<Core>>,
     pub(super) node: Arc<Mutex<Node>>,
-    /// Of the power cycle in which the file was opened.
+    /// The power cycle in which the file was opened.
     pub(super) generation: u64,
 }
 
 impl Node {
-    /// Remembers the durable content of the sectors that a write is about to change.
+    /// Saves the durable content of the sectors that a write is about to change.
     fn remember(&mut self, offset: u64, len: u64) -> io::Result<()> {
         if len == 0 {
             return Ok(());
@@ -24,8 +24,8 @@ impl Node {
             if self.unsynced.contains_key(&sector) {
                 continue;
             }
-            // Written again after a failed sync: a later sync covers it.
-            let old = match self.doubtful.remove(&sector) {
+            // A sector that is written again after a failed sync can become durable with the next sync.
+            let old = match self.sync_failed.remove(&sector) {
                 Some(old) => old,
                 None => {
                     let mut old = vec![0; SECTOR_BYTES as usize];
@@ -61,23 +61,23 @@ impl File for FaultFile {
         let mut core = self.core.lock();
         core.check_power(self.generation)?;
         core.counts.writes += 1;
-        let fate = match core.change() {
-            Fate::Whole if counts_down(&mut core.writes_left) => Fate::Fails,
-            fate => fate,
+        let outcome = match core.change() {
+            Outcome::Succeeds if counts_down(&mut core.writes_left) => Outcome::Fails,
+            outcome => outcome,
         };
         let short = core.short_writes && bytes.len() > 1 && core.below(2) == 0;
-        let len = match fate {
-            Fate::Whole if short => 1 + core.below(bytes.len() as u64 - 1),
-            Fate::Whole => bytes.len() as u64,
-            Fate::PowerFails | Fate::Fails => core.below(bytes.len() as u64 + 1),
+        let len = match outcome {
+            Outcome::Succeeds if short => 1 + core.below(bytes.len() as u64 - 1),
+            Outcome::Succeeds => bytes.len() as u64,
+            Outcome::PowerFails | Outcome::Fails => core.below(bytes.len() as u64 + 1),
         };
         let mut node = self.node.lock();
         node.remember(offset, len)?;
         node.file.write_all_at(&bytes[..len as usize], offset)?;
-        match fate {
-            Fate::Whole => Ok(len as usize),
-            Fate::Fails => Err(injected("write")),
-            Fate::PowerFails => Err(power_failed()),
+        match outcome {
+            Outcome::Succeeds => Ok(len as usize),
+            Outcome::Fails => Err(injected("write")),
+            Outcome::PowerFails => Err(power_failed()),
         }
     }
 
@@ -85,8 +85,8 @@ impl File for FaultFile {
         let mut core = self.core.lock();
         core.check_power(self.generation)?;
         match core.change() {
-            Fate::PowerFails | Fate::Fails => Err(power_failed()),
-            Fate::Whole => self.node.lock().file.allocate(len),
+            Outcome::PowerFails | Outcome::Fails => Err(power_failed()),
+            Outcome::Succeeds => self.node.lock().file.allocate(len),
         }
     }
 
@@ -94,24 +94,24 @@ impl File for FaultFile {
         let mut core = self.core.lock();
         core.check_power(self.generation)?;
         core.counts.syncs += 1;
-        let fate = match core.change() {
-            Fate::Whole if counts_down(&mut core.syncs_left) => Fate::Fails,
-            fate => fate,
+        let outcome = match core.change() {
+            Outcome::Succeeds if counts_down(&mut core.syncs_left) => Outcome::Fails,
+            outcome => outcome,
         };
         let mut node = self.node.lock();
-        match fate {
-            Fate::Whole => {
+        match outcome {
+            Outcome::Succeeds => {
                 node.file.sync()?;
                 node.unsynced.clear();
                 Ok(())
             }
-            Fate::Fails => {
+            Outcome::Fails => {
                 let unsynced = std::mem::take(&mut node.unsynced);
-                node.doubtful.extend(unsynced);
+                node.sync_failed.extend(unsynced);
                 Err(injected("sync"))
             }
-            Fate::PowerFails => {
-                // The medium may have everything before the caller learns of it.
+            Outcome::PowerFails => {
+                // The data may have reached the disk although the caller gets an error.
                 if core.below(2) == 0 {
                     node.unsynced.clear();
                 }

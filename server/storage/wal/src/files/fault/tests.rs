@@ -1,9 +1,9 @@
-//! Who a crash stops.
+//! Tests that a crash invalidates the handles that were opened before it.
 
 use super::*;
 
 #[test]
-fn a_mount_dies_with_its_power_cycle() {
+fn a_crash_invalidates_earlier_mounts() {
     let files = FaultFiles::memory(1);
     let (dir, a, b) = (Path::new("/log"), Path::new("/log/a"), Path::new("/log/b"));
     for crash in [Crash::KillProcess, Crash::LoseUnsynced, Crash::Tear] {
@@ -15,7 +15,7 @@ fn a_mount_dies_with_its_power_cycle() {
         before.sync_dir(dir).unwrap();
         files.crash(crash).unwrap();
 
-        // The threads of the process that died may still run; nothing comes of it.
+        // The threads of the crashed process may still run, but their operations fail and change nothing.
         let changes = files.counts().changes;
         assert!(before.list(dir).is_err());
         assert!(before.create_dir(dir).is_err());

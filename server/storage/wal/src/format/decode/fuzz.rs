@@ -84,7 +84,7 @@ fn fuzz_records() {
     fuzz::check("log-record", [body], |bytes| {
         let bytes = Bytes::copy_from_slice(bytes);
         let _ = decode_record(&bytes, PLACE, at);
-        // The first byte says which kind the others are to be read as.
+        // The first byte selects the record kind, and the rest is decoded as its body.
         if let Some(kind) = bytes.first() {
             let _ = Fields(bytes.slice(1..)).record(kind % 16);
         }
