@@ -141,6 +141,10 @@ impl BatchBuffer {
     /// Completes the header and appends the zero bytes that end the log. Returns the bytes to write at the batch's
     /// offset.
     pub fn seal(&mut self, number: u64, synced_through: u64) -> &[u8] {
+        debug_assert!(
+            synced_through < number,
+            "batch {number} claims that batch {synced_through} is already synced"
+        );
         let seed = self.place.seed(self.offset);
         let (header, body) = self.bytes.split_at_mut(BATCH_HEADER_BYTES);
         header[..4].copy_from_slice(&BATCH_MAGIC);

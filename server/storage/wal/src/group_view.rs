@@ -195,6 +195,16 @@ impl GroupView {
 
     /// Appends entries that passed `check_append`. Returns the bytes that they add to the cache.
     pub fn append(&mut self, ticket: u64, entries: &[Entry]) -> u64 {
+        debug_assert!(
+            !self.dropped,
+            "append {ticket} adds {} entries to a dropped group",
+            entries.len()
+        );
+        let previous = self.recent.back().map(|recent| recent.ticket);
+        debug_assert!(
+            previous.is_none_or(|previous| previous < ticket),
+            "append {ticket} follows append {previous:?}, but eviction needs ascending tickets"
+        );
         let mut charged = 0;
         for entry in entries {
             if self.slots.is_empty() {
@@ -304,6 +314,7 @@ impl GroupView {
         while self.terms.back().is_some_and(|start| start.index >= end) {
             self.terms.pop_back();
         }
+        self.debug_check();
         freed
     }
 
@@ -319,7 +330,22 @@ impl GroupView {
         self.first = pos.index + 1;
         self.purged = Some(pos);
         self.cut_terms();
+        self.debug_check();
         freed
+    }
+
+    /// Asserts in debug builds that the cache and the byte count match the entries that remain after a removal.
+    fn debug_check(&self) {
+        let (cached, entries) = (self.recent.len(), self.slots.len());
+        debug_assert!(
+            cached <= entries,
+            "{cached} entries are cached, but the log has only {entries}"
+        );
+        debug_assert!(
+            entries > 0 || self.live_bytes == 0,
+            "an empty log counts {} live bytes",
+            self.live_bytes
+        );
     }
 
     /// Records where an entry was written, unless it has been removed or replaced meanwhile.

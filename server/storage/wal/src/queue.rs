@@ -123,6 +123,11 @@ impl Queue {
 
     /// Releases the capacity that [`Queue::reserve`] reserved.
     pub fn release(&self, permits: u32) {
+        debug_assert!(
+            self.bytes.available_permits() as u64 + u64::from(permits) <= u64::from(self.bytes_max),
+            "releasing {permits} bytes exceeds the queue's capacity of {} bytes",
+            self.bytes_max
+        );
         self.items.add_permits(1);
         self.bytes.add_permits(permits as usize);
     }

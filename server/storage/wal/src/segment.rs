@@ -211,6 +211,10 @@ impl SegmentPool {
     /// Requests the preparation of segment `sequence`, after segment `follows` got a synced batch. Repeated calls with
     /// the same `follows` are ignored.
     pub fn want(&self, sequence: u64, follows: u64) {
+        debug_assert!(
+            follows < sequence,
+            "segment {sequence} cannot follow segment {follows}"
+        );
         let mut state = self.state.lock();
         if state.follows < follows {
             state.follows = follows;

@@ -400,6 +400,7 @@ impl Writer {
 
     /// Reports success to the callbacks of all encoded commands, and releases their queue capacity.
     fn answer(&mut self) {
+        debug_assert_eq!(self.batch.records(), 0, "records are not written yet");
         for (done, permits) in self.answers.drain(..) {
             self.shared.queue.release(permits);
             done.finish(Ok(()));
@@ -473,6 +474,8 @@ impl Writer {
     /// Frees every segment before the active one that holds no needed entry. The checkpoint at the start of the active
     /// segment is synced, so their other records are obsolete.
     fn free_segments(&mut self) {
+        let last_written = self.tail.next_batch - 1;
+        debug_assert_eq!(self.synced_through, last_written, "a batch is not synced");
         let ref_counts = &self.tail.ref_counts;
         let free: Vec<u64> = self
             .tail

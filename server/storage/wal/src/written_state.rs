@@ -60,6 +60,13 @@ pub(super) struct WrittenState {
 impl WrittenState {
     /// Returns the state to record for this group at the start of a segment.
     pub fn checkpoint(&self) -> Checkpoint {
+        debug_assert_eq!(
+            self.runs.is_empty(),
+            self.last.is_none(),
+            "{} runs, but the last entry is {:?}",
+            self.runs.len(),
+            self.last
+        );
         Checkpoint {
             purged: self.purged,
             last: self.last,
@@ -121,6 +128,11 @@ impl WrittenState {
         }
         if let Some(front) = self.runs.front_mut() {
             front.first = front.first.max(pos.index + 1);
+            debug_assert!(
+                self.last.is_some_and(|last| front.first <= last.index),
+                "a purge up to {pos} leaves the empty run {front:?}; the last entry is {:?}",
+                self.last
+            );
         }
     }
 
