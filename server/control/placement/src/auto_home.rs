@@ -1,23 +1,23 @@
-//! Where a keyspace with an automatic home lives: in the zone that most of its writes come from.
+//! Chooses the automatic home of a keyspace: the zone that most of its writes come from.
 //!
-//! Writes are counted in windows. A zone becomes home when it had more than a stated share of the writes of
-//! several windows in a row, so that a burst, a batch at night or a client that wandered moves nothing. Idle
-//! windows favour nobody.
+//! Writes are counted in time windows. A zone becomes the home when its share of the writes exceeds a threshold in
+//! several consecutive windows. So a burst, a nightly batch job or a client that moved briefly does not change the
+//! home. An idle window counts for no zone.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::Policy;
 
-/// The home of a keyspace, and what was seen that speaks for another.
+/// The automatic home zone of a keyspace, and the write statistics that may change it.
 #[derive(Clone, Debug)]
 pub(crate) struct AutoHome {
     pub(crate) home: String,
     pub(crate) window_ends: Duration,
-    /// The counters at the beginning of the window.
+    /// The write counters of each zone at the start of the current window.
     counted: BTreeMap<String, u64>,
-    /// The zone that the last windows favoured, and how many of them.
+    /// The zone that sent most writes in the latest windows, and the number of these consecutive windows.
     candidate: Option<(String, u32)>,
-    /// What the last window showed, in words.
+    /// A summary of the writes in the last window, for the operator.
     pub(crate) saw: String,
 }
 
@@ -37,8 +37,8 @@ impl AutoHome {
         }
     }
 
-    /// Closes the window if it is over. `may_be_home` tells whether a zone can lead.
-    pub(crate) fn look(
+    /// Evaluates the current window if it has ended, and starts the next. `may_be_home` tells whether a zone can lead.
+    pub(crate) fn update(
         &mut self,
         writes: &BTreeMap<String, u64>,
         now: Duration,
@@ -50,7 +50,7 @@ impl AutoHome {
         }
         let in_window = writes.iter().map(|(zone, count)| {
             let before = self.counted.get(zone).copied().unwrap_or(0);
-            // A counter that shrank has started anew.
+            // A counter that decreased was reset to zero.
             (zone.as_str(), count.checked_sub(before).unwrap_or(*count))
         });
         let in_window: BTreeMap<&str, u64> = in_window.collect();
@@ -82,7 +82,7 @@ impl AutoHome {
             }
             Some((zone, windows)) => {
                 let needed = policy.auto_windows;
-                let text = format!("; {windows} of {needed} windows in a row speak for {zone}");
+                let text = format!("; {windows} of {needed} windows in a row favour {zone}");
                 self.saw.push_str(&text);
                 self.candidate = Some((zone, windows));
             }
@@ -93,7 +93,7 @@ impl AutoHome {
     }
 }
 
-/// "of 1200 writes in 600 s: zone-b 82 %, zone-a 18 %".
+/// Summarizes a window, such as "of 1200 writes in 600 s: zone-b 82 %, zone-a 18 %".
 fn saw(in_window: &BTreeMap<&str, u64>, total: u64, policy: &Policy) -> String {
     let window = policy.auto_window.as_secs_f64();
     let mut zones: Vec<_> = in_window.iter().filter(|(_, count)| **count > 0).collect();
@@ -120,7 +120,7 @@ mod tests {
 
     const WINDOW: Duration = Duration::from_secs(600);
 
-    /// Closes one window after the other, each with these writes from zones a and b.
+    /// Runs one window for each pair of write counts from the zones a and b. Returns the home after each window.
     fn homes(windows: &[(u64, u64)]) -> (Vec<String>, AutoHome) {
         let policy = Policy::default();
         let mut writes = BTreeMap::from([("a".to_owned(), 0), ("b".to_owned(), 0)]);
@@ -131,7 +131,7 @@ mod tests {
             *writes.get_mut("a").unwrap() += a;
             *writes.get_mut("b").unwrap() += b;
             now += WINDOW;
-            auto.look(&writes, now, &policy, |_| true);
+            auto.update(&writes, now, &policy, |_| true);
             homes.push(auto.home.clone());
         }
         (homes, auto)
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_that_starts_anew_counts_from_zero() {
+    fn a_counter_that_was_reset_counts_from_zero() {
         let policy = Policy::default();
         let mut auto = AutoHome::new(
             "a".to_owned(),
@@ -173,7 +173,7 @@ mod tests {
             &policy,
         );
         let writes = BTreeMap::from([("a".to_owned(), 5_000)]);
-        auto.look(&writes, WINDOW, &policy, |_| true);
+        auto.update(&writes, WINDOW, &policy, |_| true);
         assert_eq!(auto.saw, "of 5000 writes in 600 s: a 100 %");
     }
 }

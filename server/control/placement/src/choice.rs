@@ -1,50 +1,49 @@
-//! Which nodes vote for a keyspace: first how many voters each zone gets, then which nodes of it.
+//! Chooses the voters of a keyspace: first the number of voters in each zone, then the nodes within each zone.
 //!
 //! ```text
-//!   wish ─▶ zones in order: home, failover as listed, the others (those with voters first, then the nearest)
+//!   spec ─▶ zones in order: home, failover as listed, the others (those with voters first, then the nearest)
 //!        ─▶ how many voters each: goal zone  one each in turn, home two of five, never a quorum in a zone
 //!                                 goal node  as many as fit, zone after zone: a quorum near home
 //!        ─▶ which nodes of a zone: those that vote already, then the fittest with the fewest replicas
 //! ```
 //!
-//! - What is chosen stays chosen: asked again with its own answer as the present voters, the choice is the same.
-//!   There is one exception: a new keyspace goes to nodes that answer, wherever they are, and moves near home when
-//!   those come back that were down.
-//! - A voter is given up only when it is dead for good or its zone has too many, not because it is down.
-//! - A strict choice meets the goal or says why it cannot. A lenient one, for keyspaces that exist already,
-//!   then does the best it can, and tells what is not met.
+//! - The choice is stable: if the chosen nodes are the current voters, they are chosen again. The exception is a new
+//!   keyspace. It is placed on nodes that are up, in any zone, and moves near its home when the nodes there return.
+//! - A voter is dropped only if it is permanently down or its zone has too many voters. A short outage is no reason.
+//! - A strict choice meets the survival goal or returns an error. A lenient choice, for existing keyspaces, returns the
+//!   best possible voters when the goal cannot be met.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     Cluster, KeyspaceId, NodeId, PlacementSpec, Survive, Unmet,
     index::{Index, State},
-    order::lot,
+    order::tie_breaker,
 };
 
-/// A voter and why it is one.
+/// A voter of a keyspace, with the reason for its placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placed {
-    /// The node.
+    /// The member id of the voter.
     pub node: NodeId,
-    /// Its zone; empty for a node that is no member any more.
+    /// The voter's zone. Empty if the node is no longer a member.
     pub zone: String,
-    /// Why, in words: "home zone-a", "failover 1: zone-b".
+    /// The reason as text for the operator, such as "home zone-a" or "failover 1: zone-b".
     pub reason: String,
 }
 
-/// How many replicas a node has. Those of keyspaces that are at home in its zone are told apart: it may
-/// have to lead them.
+/// The number of replicas on a node. Replicas whose home is the node's zone are also counted separately, because the
+/// node may have to lead them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// All of them.
+    /// The total number of replicas on the node.
     pub replicas: usize,
-    /// Those that are at home in the zone of the node.
+    /// The number of replicas whose keyspace has its home in the node's zone.
     pub home: usize,
 }
 
 impl Load {
-    /// The replicas that are at home there, or those that are not.
+    /// Returns the number of home replicas if `is_home`, and the number of the other replicas otherwise.
     pub(crate) fn alike(self, is_home: bool) -> usize {
         if is_home {
             self.home
@@ -54,49 +53,51 @@ impl Load {
     }
 }
 
-/// Voters that meet a wish.
+/// A set of voters that satisfies a [`PlacementSpec`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
-    /// The home zone: the wished one, the one that was found, or for an automatic home that is new, one by lot.
+    /// The home zone. For a new keyspace with an automatic home, a hash of the keyspace id selects it.
     pub home: String,
     /// The voters, in the order of their zones.
     pub voters: Vec<Placed>,
 }
 
 impl Choice {
-    /// The nodes of the voters.
+    /// Returns the member ids of the chosen voters.
     pub fn nodes(&self) -> BTreeSet<NodeId> {
         self.voters.iter().map(|voter| voter.node).collect()
     }
 }
 
-/// Chooses the voters of a new keyspace, or checks what an altered wish would lead to.
+/// Chooses the voters of a new keyspace, or checks whether a changed spec can be satisfied.
 ///
-/// `load` tells what each node has (nothing if it is missing); among equal nodes of a zone the one with the fewest
-/// replicas of that kind is chosen. `auto_home` is the home found so far for [`Home::Auto`](crate::Home::Auto).
+/// `load` gives the replica counts of each node; a missing node has none. Among equal nodes of a zone, the one with the
+/// fewest replicas of the same kind (home or other) is chosen. `auto_home` is the current home of a keyspace with
+/// [`Home::Auto`](crate::Home::Auto).
 ///
 /// # Errors
 ///
-/// [`Unmet`] when the nodes that are not dead for good cannot do what the wish asks.
+/// Returns [`Unmet`] if the usable nodes cannot satisfy the spec.
 pub fn choose_voters(
     keyspace: KeyspaceId,
-    wish: &PlacementSpec,
+    spec: &PlacementSpec,
     auto_home: Option<&str>,
     cluster: &Cluster,
     load: &BTreeMap<NodeId, Load>,
 ) -> Result<Choice, Unmet> {
     let index = Index::new(cluster);
     let none = BTreeSet::new();
-    let question = Question {
+    let choice_input = ChoiceInput {
         keyspace,
-        wish,
-        home: wish.home_zone(auto_home),
+        spec,
+        home: spec.home_zone(auto_home),
         voters: &none,
         learners: &none,
         leader: None,
     };
-    let picked = question.strict(&index, &|node| load.get(&node).copied().unwrap_or_default())?;
-    let home = question.home_or_lot(&index).unwrap_or_default();
+    let picked =
+        choice_input.strict(&index, &|node| load.get(&node).copied().unwrap_or_default())?;
+    let home = choice_input.home_or_hashed(&index).unwrap_or_default();
     let quorum_zone = crate::quorum::quorum_zone(&index, picked.iter().map(|(node, _)| *node));
     let voters = picked.iter().map(|(node, why)| {
         let zone = index.zone_of(*node);
@@ -119,16 +120,16 @@ pub(crate) enum Why {
     /// The second voter of the home zone.
     HomeAgain,
     Failover(usize),
-    /// One more in a zone, where no quorum comes of it.
+    /// An additional voter in a zone that still holds no quorum.
     Again,
-    /// A further zone, so that none holds a quorum.
+    /// A voter in an additional zone, so that no zone holds a quorum.
     Spread,
-    /// Near to home, for a goal that zones do not matter to.
+    /// A voter in the zone nearest to the home, for the survival goal `node`.
     Near,
 }
 
 impl Why {
-    /// The reason for a voter in `zone`. `quorum_zone` is the zone that holds a quorum of the voters, if one does.
+    /// Returns the reason as text, for a voter in `zone`. `quorum_zone` is the zone that holds a quorum, if any.
     pub(crate) fn text(self, zone: &str, quorum_zone: Option<&str>) -> String {
         if let (Self::Again | Self::Spread, Some(holder)) = (self, quorum_zone) {
             return format!("{zone}; {holder} holds a quorum, so its loss stops the keyspace");
@@ -149,7 +150,7 @@ impl Why {
     }
 }
 
-/// What a zone is to a keyspace.
+/// The role of a zone in the placement spec of a keyspace.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     Home,
@@ -157,10 +158,10 @@ enum Role {
     Other,
 }
 
-/// A keyspace whose voters are to be chosen, and what it has.
-pub(crate) struct Question<'a> {
+/// The input for choosing the voters of one keyspace: its spec, current replicas and leader.
+pub(crate) struct ChoiceInput<'a> {
     pub(crate) keyspace: KeyspaceId,
-    pub(crate) wish: &'a PlacementSpec,
+    pub(crate) spec: &'a PlacementSpec,
     pub(crate) home: Option<&'a str>,
     pub(crate) voters: &'a BTreeSet<NodeId>,
     pub(crate) learners: &'a BTreeSet<NodeId>,
@@ -170,25 +171,25 @@ pub(crate) struct Question<'a> {
 type Picked = Vec<(NodeId, Why)>;
 type Loads<'a> = &'a dyn Fn(NodeId) -> Load;
 
-/// How many voters each zone gets, with the zones in order.
+/// The zones in order of preference, and the number of voters that each gets.
 struct Shares {
     order: Vec<(usize, Role)>,
     counts: Vec<usize>,
 }
 
-impl Question<'_> {
-    /// The home, or for one that is not known yet a zone by lot.
-    pub(crate) fn home_or_lot<'b>(&'b self, index: &Index<'b>) -> Option<&'b str> {
-        self.home.or_else(|| lot_home(index, self.keyspace))
+impl ChoiceInput<'_> {
+    /// Returns the home zone. If it is not known yet, a hash of the keyspace id selects one.
+    pub(crate) fn home_or_hashed<'b>(&'b self, index: &Index<'b>) -> Option<&'b str> {
+        self.home.or_else(|| hashed_home(index, self.keyspace))
     }
 
-    /// Voters that meet the wish.
+    /// Returns voters that satisfy the spec, or the reason why there are none.
     pub(crate) fn strict(&self, index: &Index<'_>, load: Loads<'_>) -> Result<Picked, Unmet> {
         self.check_zones(index)?;
         let order = self.order(index);
         let replicas = self.replicas(index, &order);
         let usable = index.usable();
-        let survive = self.wish.survive;
+        let survive = self.spec.survive;
         if replicas < 3 {
             return Err(Unmet::TooFewReplicas { survive, replicas });
         }
@@ -213,15 +214,15 @@ impl Question<'_> {
                 let minority = (replicas - 1) / 2;
                 spread(index, &order, replicas, minority).ok_or_else(|| Unmet::ZonesTooSmall {
                     replicas,
-                    room: room(index, minority),
+                    capacity: capacity(index, minority),
                 })?
             }
         };
         Ok(self.pick(index, &Shares { order, counts }, load))
     }
 
-    /// The best that can be done when the goal cannot be met: as many voters as there are nodes for, spread
-    /// as evenly as possible. `None` when fewer than three nodes are left, and nothing should change.
+    /// Returns the best voters for a survival goal that cannot be met: as many as the nodes allow, spread as evenly as
+    /// possible. Returns `None` if fewer than three nodes are usable.
     pub(crate) fn lenient(&self, index: &Index<'_>, load: Loads<'_>) -> Option<Picked> {
         let order = self.order(index);
         let usable = index.usable();
@@ -233,7 +234,7 @@ impl Question<'_> {
         while replicas > usable {
             replicas -= 2;
         }
-        let counts = match self.wish.survive {
+        let counts = match self.spec.survive {
             Survive::Node => fill(index, &order, replicas, self.voters.is_empty()),
             Survive::Zone => spread(index, &order, replicas, (replicas - 1) / 2)
                 .or_else(|| spread(index, &order, replicas, replicas))?,
@@ -250,13 +251,13 @@ impl Question<'_> {
                 .collect()
         };
         let home = self.home.into_iter().map(|zone| ("home", zone));
-        let failover = self.wish.failover.iter();
+        let failover = self.spec.failover.iter();
         let named = home.chain(failover.map(|zone| ("failover", zone.as_str())));
         let mut seen = Vec::new();
         for (role, zone) in named {
             let zone = zone.to_owned();
             // An automatic home is not named by the owner, and may be in the failover order.
-            let is_found = role == "home" && self.wish.home == crate::Home::Auto;
+            let is_found = role == "home" && self.spec.home == crate::Home::Auto;
             if !is_found && seen.contains(&zone) {
                 return Err(Unmet::RepeatedZone { zone });
             }
@@ -271,13 +272,13 @@ impl Question<'_> {
         Ok(())
     }
 
-    /// All zones that have usable nodes: home, failover, the others with present voters first and then the
-    /// nearest.
+    /// Returns the zones with usable nodes in order of preference: the home, the failover zones, the zones that have
+    /// voters already, and then the zones nearest to the home.
     fn order(&self, index: &Index<'_>) -> Vec<(usize, Role)> {
         let mut order: Vec<(usize, Role)> = Vec::with_capacity(index.zones.len());
-        let home = self.home_or_lot(index);
+        let home = self.home_or_hashed(index);
         let named = home.map(|zone| (zone, Role::Home)).into_iter();
-        let failover = self.wish.failover.iter().enumerate();
+        let failover = self.spec.failover.iter().enumerate();
         let named = named.chain(failover.map(|(at, zone)| (&**zone, Role::Failover(at + 1))));
         for (name, role) in named {
             if let Some(zone) = index.zone(name)
@@ -305,16 +306,17 @@ impl Question<'_> {
             let present = nodes.filter(|at| self.voters.contains(&index.nodes[**at].id));
             let away = home.and_then(|home| round_trips.between(home, index.zones[*zone].name));
             let away = away.map_or(u128::MAX, |away| away.as_nanos());
-            // Where zones share voters out in turn, the one with more keeps them; where they are filled up one
-            // after the other, having some is enough, or the order would follow from its own outcome.
-            let present = match self.wish.survive {
+            // With goal `zone`, a zone with more voters comes first, so that it keeps them. With goal `node`, zones are
+            // filled one after the other. There only the presence of a voter counts, or the order would depend on its
+            // own result.
+            let present = match self.spec.survive {
                 Survive::Zone => present.count(),
                 Survive::Node => present.count().min(1),
             };
             (std::cmp::Reverse(present), away, *zone)
         });
         if self.voters.is_empty() {
-            // A new keyspace needs a quorum at once: zones in which nobody answers come last.
+            // A new keyspace needs a quorum at once, so zones in which all nodes are down come last.
             order.sort_by_key(|(zone, _)| {
                 let mut nodes = index.zones[*zone].usable.iter();
                 !nodes.any(|at| index.nodes[*at].state.votes())
@@ -323,18 +325,19 @@ impl Question<'_> {
         order
     }
 
-    /// How many voters are wished for.
+    /// Returns the number of voters in the spec. The default is 5 for goal `zone` if the zones allow it, and 3
+    /// otherwise.
     fn replicas(&self, index: &Index<'_>, order: &[(usize, Role)]) -> usize {
-        if let Some(replicas) = self.wish.replicas {
+        if let Some(replicas) = self.spec.replicas {
             return replicas;
         }
-        let five = self.wish.survive == Survive::Zone
+        let five = self.spec.survive == Survive::Zone
             && index.usable() >= 5
             && spread(index, order, 5, 2).is_some();
         if five { 5 } else { 3 }
     }
 
-    /// The fittest nodes of each zone.
+    /// Picks the nodes within each zone. It prefers current voters, then healthy nodes, then nodes with fewer replicas.
     fn pick(&self, index: &Index<'_>, shares: &Shares, load: Loads<'_>) -> Picked {
         let mut picked = Vec::with_capacity(shares.counts.iter().sum());
         for ((zone, role), count) in shares.order.iter().zip(&shares.counts) {
@@ -350,7 +353,7 @@ impl Question<'_> {
                     !self.learners.contains(&node),
                     load(node).alike(*role == Role::Home),
                     load(node).replicas,
-                    lot(self.keyspace, node),
+                    tie_breaker(self.keyspace, node),
                 )
             };
             let mut nodes: Vec<_> = nodes
@@ -364,7 +367,7 @@ impl Question<'_> {
     }
 
     fn why(&self, role: Role, place: usize) -> Why {
-        match (self.wish.survive, role, place) {
+        match (self.spec.survive, role, place) {
             (Survive::Node, Role::Home, _) | (_, Role::Home, 0) => Why::Home,
             (_, Role::Home, 1) => Why::HomeAgain,
             (Survive::Node, Role::Failover(n), _) | (_, Role::Failover(n), 0) => Why::Failover(n),
@@ -375,15 +378,15 @@ impl Question<'_> {
     }
 }
 
-/// A home for a keyspace of which nothing is known: one of the zones that can be used, by lot.
-pub(crate) fn lot_home<'a>(index: &Index<'a>, keyspace: KeyspaceId) -> Option<&'a str> {
+/// Selects a usable zone by a hash of the keyspace id, as the first home of a keyspace without write statistics.
+pub(crate) fn hashed_home<'a>(index: &Index<'a>, keyspace: KeyspaceId) -> Option<&'a str> {
     let count = index.usable_zones().count();
-    let at = lot(keyspace, 0).checked_rem(count as u64)?;
+    let at = tie_breaker(keyspace, 0).checked_rem(count as u64)?;
     index.usable_zones().nth(at as usize)
 }
 
-/// As many voters as fit, zone after zone. A new keyspace needs a quorum at once: there nodes that do not answer only
-/// get what is left when all others have a voter.
+/// Returns the number of voters per zone, filling each zone completely before the next. A new keyspace needs a quorum
+/// at once, so it uses nodes that are down only after all other nodes.
 fn fill(index: &Index<'_>, order: &[(usize, Role)], replicas: usize, is_new: bool) -> Vec<usize> {
     let comes_last = |at: usize| is_new && !index.nodes[at].state.votes();
     let mut counts = vec![0; order.len()];
@@ -391,8 +394,8 @@ fn fill(index: &Index<'_>, order: &[(usize, Role)], replicas: usize, is_new: boo
     for is_last in [false, true] {
         for (count, (zone, _)) in counts.iter_mut().zip(order) {
             let nodes = index.zones[*zone].usable.iter();
-            let room = nodes.filter(|at| comes_last(**at) == is_last).count();
-            let more = left.min(room);
+            let capacity = nodes.filter(|at| comes_last(**at) == is_last).count();
+            let more = left.min(capacity);
             *count += more;
             left -= more;
         }
@@ -400,24 +403,24 @@ fn fill(index: &Index<'_>, order: &[(usize, Role)], replicas: usize, is_new: boo
     counts
 }
 
-/// One voter for each zone in turn until all are placed, at most `cap` in a zone; with five or more, home
-/// begins with two. `None` if there is no room.
+/// Returns the number of voters per zone, assigned round-robin with at most `cap` in a zone. With five or more
+/// replicas, the home starts with two. Returns `None` if the voters do not fit.
 fn spread(
     index: &Index<'_>,
     order: &[(usize, Role)],
     replicas: usize,
     cap: usize,
 ) -> Option<Vec<usize>> {
-    let room = |at: usize| cap.min(index.zones[order[at].0].usable.len());
+    let capacity = |at: usize| cap.min(index.zones[order[at].0].usable.len());
     let mut counts = vec![0; order.len()];
     let mut left = replicas;
     if replicas >= 5 && order.first().is_some_and(|(_, role)| *role == Role::Home) {
-        counts[0] = room(0).min(2);
+        counts[0] = capacity(0).min(2);
         left -= counts[0];
     }
     for level in 1..=cap {
         for (at, count) in counts.iter_mut().enumerate() {
-            if left > 0 && *count < level && level <= room(at) {
+            if left > 0 && *count < level && level <= capacity(at) {
                 *count += 1;
                 left -= 1;
             }
@@ -426,8 +429,8 @@ fn spread(
     (left == 0).then_some(counts)
 }
 
-/// For how many voters there is room with at most `cap` in a zone.
-fn room(index: &Index<'_>, cap: usize) -> usize {
+/// Returns how many voters fit in the cluster with at most `cap` in each zone.
+fn capacity(index: &Index<'_>, cap: usize) -> usize {
     let zones = index.zones.iter();
     zones.map(|zone| zone.usable.len().min(cap)).sum()
 }

@@ -1,13 +1,13 @@
-//! What one keyspace needs next, or what it waits for: one decision, which planning acts on and explaining tells.
+//! Decides the next step for one keyspace, or what it waits for. `plan` and `explain` both use this decision.
 //!
 //! ```text
-//!   voters    a learner nobody wants ─▶ remove it
+//!   voters    an unwanted learner    ─▶ remove it
 //!             a wanted voter missing ─▶ add it as learner ─▶ caught up? ─▶ one joint change to the wanted voters
 //!                                                             (a leader that is to leave hands over first)
 //!   leader    a voter in a better zone, healthy and caught up for long enough ─▶ transfer
 //! ```
 //!
-//! It depends on the keyspace alone. How many keyspaces may move at once is decided by [`plan`](crate::plan()).
+//! A decision considers only one keyspace. [`plan`](crate::plan()) limits how many keyspaces move at once.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,12 +18,11 @@ use crate::{
     Action, KeyspaceId, Load, NodeId, Observation, Policy,
     index::{Index, State},
     memory::{NodeRecord, Record, Swap},
-    order::{lot, rank},
+    order::{rank, tie_breaker},
     quorum::{Shortage, guard, guard_present, is_fit},
     step::nodes as list,
 };
 
-/// What decisions look at besides the keyspace.
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
     pub(crate) index: &'a Index<'a>,
@@ -33,15 +32,14 @@ pub(crate) struct View<'a> {
 /// How urgent a change of voters is, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Class {
-    /// A voter is dead for good, or has lost its data.
+    /// A voter is permanently down, or has lost its data.
     Repair,
-    /// The wish or the nodes have changed.
+    /// The placement spec or the set of nodes has changed.
     Change,
-    /// Replicas are evened out.
     Balance,
 }
 
-/// Why a step is taken, before it is put into words.
+/// The reason for a placement step. `Subject::reason` formats it as text.
 #[derive(Clone, Debug)]
 pub(crate) enum Reason {
     Join(NodeId),
@@ -52,7 +50,7 @@ pub(crate) enum Reason {
     BetterZone(NodeId),
 }
 
-/// A step that may be taken.
+/// A step that a keyspace needs. The planner may postpone it to limit concurrent moves.
 #[derive(Clone, Debug)]
 pub(crate) struct Proposal {
     pub(crate) class: Class,
@@ -60,15 +58,15 @@ pub(crate) struct Proposal {
     pub(crate) reason: Reason,
 }
 
-/// What keeps a keyspace from its next step.
+/// A condition that blocks the next placement step of a keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Wait {
     Changing,
     StepUnderWay(Action),
     NoLeader,
-    LeaderUnwell(NodeId, State),
+    LeaderUnhealthy(NodeId, State),
     AfterFailure(Duration),
-    Unwell(NodeId, State),
+    Unhealthy(NodeId, State),
     LagUnknown(NodeId),
     Lags(NodeId, u64),
     Steady {
@@ -77,11 +75,11 @@ pub(crate) enum Wait {
         needed: Duration,
     },
     Quorum(Shortage),
-    /// A change to these voters is refused.
+    /// A change to these voters is refused, because too few voters are healthy and caught up for a quorum.
     Refused(BTreeSet<NodeId>, Shortage),
 }
 
-/// What a keyspace needs next.
+/// The proposed changes of a keyspace's voters and leader, and the conditions that block further steps.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Decision {
     pub(crate) voters: Option<Proposal>,
@@ -90,18 +88,19 @@ pub(crate) struct Decision {
 }
 
 impl Decision {
-    /// Whether nothing can be done until a node or the leader changes, whatever time passes.
+    /// Returns whether the keyspace is blocked until the health of a node or the leader changes. Time alone does not
+    /// help.
     pub(crate) fn is_up_to_nodes(&self) -> bool {
         let is_node = |wait: &Wait| {
             matches!(
                 wait,
-                Wait::NoLeader | Wait::LeaderUnwell(..) | Wait::Unwell(..)
+                Wait::NoLeader | Wait::LeaderUnhealthy(..) | Wait::Unhealthy(..)
             )
         };
         self.voters.is_none() && self.leader.is_none() && self.waits.iter().all(is_node)
     }
 
-    /// The voters that are wanted and cannot be had without the loss of a quorum.
+    /// Returns the target voters if the change to them is refused because it would lose the quorum.
     pub(crate) fn refused(&self) -> Option<(&BTreeSet<NodeId>, Shortage)> {
         self.waits.iter().find_map(|wait| match wait {
             Wait::Refused(voters, shortage) => Some((voters, *shortage)),
@@ -110,7 +109,6 @@ impl Decision {
     }
 }
 
-/// A keyspace under decision.
 pub(crate) struct Subject<'a> {
     pub(crate) view: View<'a>,
     pub(crate) keyspace: KeyspaceId,
@@ -140,15 +138,15 @@ impl Subject<'_> {
     }
 
     fn rank(&self, node: NodeId) -> usize {
-        let wish = &self.observation.wish;
-        rank(wish, self.record.home(wish), self.view.index.zone_of(node))
+        let spec = &self.observation.wish;
+        rank(spec, self.record.home(spec), self.view.index.zone_of(node))
     }
 
     fn is_fit(&self, node: NodeId) -> bool {
         is_fit(self.view.index, self.observation, self.policy(), node)
     }
 
-    /// The leader, if anything can be done now.
+    /// Returns the leader if a step may start now, or else the condition that blocks all steps.
     fn may_act(&self) -> Result<NodeId, Wait> {
         if self.observation.changing {
             return Err(Wait::Changing);
@@ -159,7 +157,7 @@ impl Subject<'_> {
         let leader = self.observation.leader.ok_or(Wait::NoLeader)?;
         match self.view.index.state(leader) {
             State::Healthy => {}
-            state => return Err(Wait::LeaderUnwell(leader, state)),
+            state => return Err(Wait::LeaderUnhealthy(leader, state)),
         }
         let wait = self.record.not_before.saturating_sub(self.now());
         if wait > Duration::ZERO {
@@ -193,7 +191,7 @@ impl Subject<'_> {
             let state = self.view.index.state(*joining);
             let is_learner = learners.contains(joining);
             let wait = match self.observation.lag_of(*joining) {
-                _ if state != State::Healthy => Wait::Unwell(*joining, state),
+                _ if state != State::Healthy => Wait::Unhealthy(*joining, state),
                 _ if !is_learner => {
                     return Some(Proposal {
                         class,
@@ -214,14 +212,14 @@ impl Subject<'_> {
         let mut new = target.clone();
         let mut reason = Reason::Promote;
         if voters.contains(&leader) && !target.contains(&leader) {
-            let heirs = target.iter().filter(|node| self.is_fit(**node));
-            let heir = heirs.min_by_key(|node| self.preference(**node))?;
-            if voters.contains(heir) {
+            let successors = target.iter().filter(|node| self.is_fit(**node));
+            let successor = successors.min_by_key(|node| self.preference(**node))?;
+            if voters.contains(successor) {
                 return Some(Proposal {
                     class,
                     action: Action::TransferLeader {
                         from: leader,
-                        to: *heir,
+                        to: *successor,
                     },
                     reason: Reason::LeaderLeaves,
                 });
@@ -261,14 +259,15 @@ impl Subject<'_> {
         voters.difference(&self.record.target).copied()
     }
 
-    /// Which of several voters should lead: zone, then the fewest leaderships, then the lot.
+    /// Returns the sort key of a voter as a leader: zone rank, number of leaderships, tie-breaking hash. The lowest
+    /// wins.
     fn preference(&self, node: NodeId) -> (usize, i64, u64) {
         let leaders = self.view.nodes.get(&node);
         let leaders = leaders.map_or(0, NodeRecord::leaders_expected);
-        (self.rank(node), leaders, lot(self.keyspace, node))
+        (self.rank(node), leaders, tie_breaker(self.keyspace, node))
     }
 
-    /// A transfer to a better zone.
+    /// Proposes a leadership transfer if a voter in a more preferred zone is ready to lead.
     pub(crate) fn leader(&self, leader: NodeId, waits: &mut Vec<Wait>) -> Option<Proposal> {
         if self.record.settled.is_some() {
             return None;
@@ -278,13 +277,13 @@ impl Subject<'_> {
         let mut best: Option<(usize, i64, u64, NodeId)> = None;
         let mut first_steadying = usize::MAX;
         for node in wanted {
-            let (rank, leaders, lot) = self.preference(node);
+            let (rank, leaders, tie_breaker) = self.preference(node);
             if rank >= own || self.view.index.state(node) == State::Dead {
                 continue;
             }
             match self.obstacle(node) {
                 None => {
-                    let candidate = (rank, leaders, lot, node);
+                    let candidate = (rank, leaders, tie_breaker, node);
                     best = Some(best.map_or(candidate, |best| best.min(candidate)));
                 }
                 Some(wait) => {
@@ -295,7 +294,8 @@ impl Subject<'_> {
                 }
             }
         }
-        // A better zone that only needs time is worth waiting for: one move instead of two.
+        // If a voter in a still better zone only needs to stay healthy a little longer, wait: one transfer instead of
+        // two.
         let (_, _, _, to) = best.filter(|(rank, ..)| *rank <= first_steadying)?;
         if let Err(shortage) = guard_present(self.view.index, self.observation) {
             waits.push(Wait::Quorum(shortage));
@@ -308,18 +308,18 @@ impl Subject<'_> {
         })
     }
 
-    /// The voter that should lead, whether it can now or not.
+    /// Returns the most preferred voter for leadership, even if it is not ready to lead now.
     pub(crate) fn first_choice(&self) -> Option<NodeId> {
         let voters = self.observation.voters.iter().copied();
         let alive = voters.filter(|node| self.view.index.state(*node) != State::Dead);
         alive.min_by_key(|node| (self.preference(*node), *node))
     }
 
-    /// What speaks against a voter as the next leader.
+    /// Returns why a voter cannot take over the leadership now, or `None` if it can.
     fn obstacle(&self, node: NodeId) -> Option<Wait> {
         let state = self.view.index.state(node);
         if state != State::Healthy {
-            return Some(Wait::Unwell(node, state));
+            return Some(Wait::Unhealthy(node, state));
         }
         let Some(lag) = self.observation.lag_of(node) else {
             return Some(Wait::LagUnknown(node));
@@ -337,7 +337,7 @@ impl Subject<'_> {
         })
     }
 
-    /// For how long a node has been healthy, and for how long it must have been.
+    /// Returns how long a node has been healthy, and how long it must be healthy before it gets a leadership.
     fn steadiness(&self, node: NodeId) -> (Duration, Duration) {
         let unknown = NodeRecord::default();
         let node = self.view.nodes.get(&node).unwrap_or(&unknown);
@@ -349,7 +349,8 @@ impl Subject<'_> {
         healthy_for >= needed
     }
 
-    /// A voter in the zone of the leader that leads two keyspaces less, or even fewer.
+    /// Returns a voter in the leader's zone that is ready to lead, and leads at least two keyspaces fewer than the
+    /// leader.
     pub(crate) fn less_loaded_peer(&self, leader: NodeId) -> Option<NodeId> {
         let index = self.view.index;
         let zone = index.node(leader)?.zone;
@@ -374,11 +375,10 @@ impl Subject<'_> {
             .then_some(peer)
     }
 
-    /// A proposal's reason in words.
     pub(crate) fn reason(&self, reason: &Reason) -> String {
         match reason {
             Reason::Join(node) => self.why_wanted(*node),
-            Reason::NotWanted => "it is not among the wanted voters (any more)".to_owned(),
+            Reason::NotWanted => "it is not among the wanted voters".to_owned(),
             Reason::Promote | Reason::BesideLeader => {
                 let leaving: Vec<NodeId> = self.leaving().collect();
                 let joining = self.record.target.difference(&self.observation.voters);
@@ -399,7 +399,7 @@ impl Subject<'_> {
                 }
                 text
             }
-            Reason::LeaderLeaves => "the leader is to leave the voters".to_owned(),
+            Reason::LeaderLeaves => "the leader must leave the voters".to_owned(),
             Reason::BetterZone(to) => {
                 let (_, needed) = self.steadiness(*to);
                 let place = self.place(*to);
@@ -409,18 +409,18 @@ impl Subject<'_> {
         }
     }
 
-    /// Why a node is among the wanted voters.
+    /// Returns the reason why a node is among the target voters, as text.
     pub(crate) fn why_wanted(&self, node: NodeId) -> String {
         if let Some(Swap { from, .. }) = self.record.swap.filter(|swap| swap.to == node) {
             let zone = self.view.index.zone_of(node);
             return format!("it has fewer replicas than node {from}, both in {zone}");
         }
         let target = &self.record.target;
-        let question = self
+        let input = self
             .record
-            .question(self.keyspace, self.observation, target);
-        let picked = question.strict(self.view.index, &|_| Load::default()).ok();
-        let picked = picked.or_else(|| question.lenient(self.view.index, &|_| Load::default()));
+            .choice_input(self.keyspace, self.observation, target);
+        let picked = input.strict(self.view.index, &|_| Load::default()).ok();
+        let picked = picked.or_else(|| input.lenient(self.view.index, &|_| Load::default()));
         let why = picked.and_then(|picked| picked.into_iter().find(|(picked, _)| *picked == node));
         let zone = self.view.index.zone_of(node);
         let holder = crate::quorum::quorum_zone(self.view.index, target.iter().copied());
@@ -433,7 +433,7 @@ impl Subject<'_> {
             .filter(|node| self.view.index.state(*node) == State::Dead);
         let dead: Vec<NodeId> = dead.collect();
         if !dead.is_empty() {
-            text.push_str(&format!("; in place of {}, dead for good", list(&dead)));
+            text.push_str(&format!("; in place of {}, permanently down", list(&dead)));
         }
         let excluded = &self.view.index.cluster.excluded;
         let excluded: Vec<NodeId> = self
@@ -449,7 +449,7 @@ impl Subject<'_> {
         text
     }
 
-    /// A node by its place in the order: "home zone-a (node 1)".
+    /// Describes a node with the role of its zone, such as "home zone-a (node 1)".
     pub(crate) fn place(&self, node: NodeId) -> String {
         let zone = self.view.index.zone_of(node);
         match self.rank(node) {
@@ -461,21 +461,20 @@ impl Subject<'_> {
         }
     }
 
-    /// What is waited for, in words.
     pub(crate) fn wait(&self, wait: &Wait) -> String {
         match wait {
             Wait::Changing => "a change or transfer that is under way".to_owned(),
             Wait::StepUnderWay(action) => format!("a step under way: {action}"),
-            Wait::NoLeader => "an election: nobody leads".to_owned(),
-            Wait::LeaderUnwell(leader, state) => {
-                format!("a leader that is well: node {leader} is {}", state.text())
+            Wait::NoLeader => "an election: there is no leader".to_owned(),
+            Wait::LeaderUnhealthy(leader, state) => {
+                format!("a healthy leader: node {leader} is {}", state.text())
             }
             Wait::AfterFailure(wait) => {
                 format!("{:.1} s after a step that failed", wait.as_secs_f64())
             }
-            Wait::Unwell(node, state) => format!("{} is {}", self.place(*node), state.text()),
+            Wait::Unhealthy(node, state) => format!("{} is {}", self.place(*node), state.text()),
             Wait::LagUnknown(node) => {
-                format!("{}: nobody knows how far it lags", self.place(*node))
+                format!("{}: its lag is unknown", self.place(*node))
             }
             Wait::Lags(node, lag) => {
                 let most = self.policy().lag_entries_max;

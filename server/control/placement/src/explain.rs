@@ -1,7 +1,6 @@
-//! Why a keyspace is where it is, what should be different, and what that waits for.
+//! Explains the placement of a keyspace: why its replicas are where they are, what should change, and what blocks that.
 //!
-//! It tells what the next [`plan`](crate::plan()) decides by asking the same code, so that an operator never has to guess
-//! what the planner thinks.
+//! It uses the same decision code as [`plan`](crate::plan()), so it shows what the next plan will decide.
 
 use std::fmt;
 
@@ -13,36 +12,36 @@ use crate::{
     risk::risks_of,
 };
 
-/// Why a keyspace is where it is.
+/// The placement of a keyspace with its reasons, for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
-    /// Which keyspace.
+    /// The group id of the keyspace.
     pub keyspace: KeyspaceId,
-    /// Its name.
+    /// The name of the keyspace.
     pub name: String,
-    /// Its home zone, if it has one yet.
+    /// The home zone. `None` if an automatic home is not chosen yet.
     pub home: Option<String>,
-    /// What the last window of writes showed, for an automatic home.
+    /// A summary of the writes per zone in the last time window. Only set for an automatic home.
     pub saw: Option<String>,
     /// The present voters, each with the reason why it votes or why it leaves.
     pub voters: Vec<Placed>,
     /// Nodes that are to become voters, each with the reason.
     pub joining: Vec<Placed>,
-    /// Who leads.
+    /// The current leader, if there is one.
     pub leader: Option<NodeId>,
-    /// Who should lead.
+    /// The voter that placement prefers as the leader.
     pub wanted_leader: Option<NodeId>,
-    /// Why that one should.
+    /// The reason why `wanted_leader` is preferred, as text.
     pub leader_reason: String,
-    /// The step that could be taken now, with its reason, as soon as there is room for it.
+    /// The next step and its reason. The limits on concurrent moves may delay it.
     pub next: Option<String>,
-    /// What the next step waits for.
+    /// The conditions that block the next step, as text.
     pub waits: Vec<String>,
-    /// What would stop the keyspace, against its survival goal.
+    /// The reasons why the keyspace refuses writes or does not meet its survival goal, as text.
     pub risks: Vec<String>,
 }
 
-/// The voters that a keyspace should have next, without regard to balance. `None` if it is not among those observed.
+/// Returns the voters that a keyspace should have next, ignoring load balance. Returns `None` for an unknown keyspace.
 pub fn wanted_voters(
     observed: &Observed,
     keyspace: KeyspaceId,
@@ -52,7 +51,7 @@ pub fn wanted_voters(
     Some(Record::peek(None, keyspace, observation, &index, &Default::default()).target)
 }
 
-/// Explains a keyspace; `None` if it is not among those observed.
+/// Explains the placement of a keyspace. Returns `None` for an unknown keyspace.
 pub fn explain(observed: &Observed, memory: &Memory, keyspace: KeyspaceId) -> Option<Explanation> {
     let observation = observed.keyspaces.get(&keyspace)?;
     let index = Index::new(&observed.cluster);
@@ -68,15 +67,15 @@ pub fn explain(observed: &Observed, memory: &Memory, keyspace: KeyspaceId) -> Op
         record: &record,
     };
     let decision = subject.decide();
-    let wish = &observation.wish;
+    let spec = &observation.wish;
     let (wanted_leader, leader_reason) = wanted_leader(&subject, &decision);
     let next = decision.voters.as_ref().or(decision.leader.as_ref());
     let next = next.map(|next| format!("{}: {}", next.action, subject.reason(&next.reason)));
     let (voters, joining) = placed(&subject);
     Some(Explanation {
         keyspace,
-        name: wish.name.clone(),
-        home: record.home(wish).map(str::to_owned),
+        name: spec.name.clone(),
+        home: record.home(spec).map(str::to_owned),
         saw: record.auto.as_ref().map(|auto| auto.saw.clone()),
         voters,
         joining,
@@ -93,7 +92,7 @@ pub fn explain(observed: &Observed, memory: &Memory, keyspace: KeyspaceId) -> Op
     })
 }
 
-/// The voters, and those that are to become some.
+/// Returns the current voters and the joining voters, each with its reason.
 fn placed(subject: &Subject<'_>) -> (Vec<Placed>, Vec<Placed>) {
     let Subject {
         view,
@@ -106,7 +105,7 @@ fn placed(subject: &Subject<'_>) -> (Vec<Placed>, Vec<Placed>) {
         let reason = if target.contains(&node) {
             subject.why_wanted(node)
         } else if view.index.state(node) == State::Dead {
-            "leaves: dead for good".to_owned()
+            "leaves: permanently down".to_owned()
         } else {
             "leaves: not among the wanted voters".to_owned()
         };
@@ -121,12 +120,15 @@ fn placed(subject: &Subject<'_>) -> (Vec<Placed>, Vec<Placed>) {
     (voters, joining.copied().map(place).collect())
 }
 
-/// Who should lead, and why.
+/// Returns the preferred leader and the reason as text.
 fn wanted_leader(subject: &Subject<'_>, decision: &Decision) -> (Option<NodeId>, String) {
     let record = subject.record;
     if let Some(leader) = record.settled {
         let place = subject.place(leader);
-        return (Some(leader), format!("it leads where it belongs: {place}"));
+        return (
+            Some(leader),
+            format!("it is in the preferred zone: {place}"),
+        );
     }
     let proposed = decision.leader.as_ref().map(|proposal| &proposal.action);
     let wanted = match proposed {
@@ -141,17 +143,16 @@ fn wanted_leader(subject: &Subject<'_>, decision: &Decision) -> (Option<NodeId>,
         Some(leader) if leader != wanted => {
             format!("{place} comes before {}", subject.place(leader))
         }
-        Some(_) => format!("{place} is the best there is"),
+        Some(_) => format!("{place} is the best available"),
         None => format!("{place} comes first"),
     };
     (Some(wanted), reason)
 }
 
 impl Explanation {
-    /// The explanation, one fact a line, without line ends.
+    /// Returns the explanation as lines of text, one fact per line, without line endings.
     pub fn lines(&self) -> Vec<String> {
-        let id =
-            |node: Option<NodeId>| node.map_or_else(|| "nobody".to_owned(), |id| id.to_string());
+        let id = |node: Option<NodeId>| node.map_or_else(|| "none".to_owned(), |id| id.to_string());
         let mut lines = vec![format!("keyspace {} ({})", self.name, self.keyspace)];
         let home = self.home.as_deref().unwrap_or("not known yet");
         match &self.saw {
@@ -164,7 +165,7 @@ impl Explanation {
         } else {
             let wanted = id(self.wanted_leader);
             let reason = &self.leader_reason;
-            lines.push(format!("leader: {leader}, wanted is {wanted}: {reason}"));
+            lines.push(format!("leader: {leader}, preferred: {wanted}: {reason}"));
         }
         let placed =
             |what: &str, placed: &Placed| format!("{what} {}: {}", placed.node, placed.reason);

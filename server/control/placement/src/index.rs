@@ -1,53 +1,52 @@
-//! The cluster with its zones and nodes in arrays, so that a decision about one of a thousand keyspaces
-//! compares small numbers instead of names.
+//! Stores the zones and nodes of a cluster in arrays, so that placement decisions compare indexes instead of names.
+//! This matters with a thousand keyspaces.
 
 use crate::{Cluster, Health, NodeId};
 
-/// How a node is, from best to worst.
+/// The health of a node, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum State {
     Healthy,
     Sick,
     Down,
-    /// Dead for good, or no member.
+    /// Permanently down, or not a member.
     Dead,
 }
 
 impl State {
-    /// Whether its vote counts.
+    /// Returns whether a node in this state can vote: it is healthy or sick.
     pub(crate) fn votes(self) -> bool {
         self <= Self::Sick
     }
 
-    /// In words.
     pub(crate) fn text(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
             Self::Sick => "sick",
             Self::Down => "down",
-            Self::Dead => "dead for good",
+            Self::Dead => "permanently down",
         }
     }
 }
 
-/// A node, and where its zone is in [`Index::zones`].
+/// A node, with the position of its zone in [`Index::zones`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct IndexedNode {
     pub(crate) id: NodeId,
     pub(crate) zone: usize,
     pub(crate) state: State,
-    /// It may hold replicas: it is neither dead for good nor excluded.
+    /// Whether the node may hold replicas: it is neither permanently down nor excluded.
     pub(crate) is_usable: bool,
 }
 
-/// A zone, and where its usable nodes are in [`Index::nodes`].
+/// A zone, with the positions of its usable nodes in [`Index::nodes`].
 #[derive(Debug)]
 pub(crate) struct IndexedZone<'a> {
     pub(crate) name: &'a str,
     pub(crate) usable: Vec<usize>,
 }
 
-/// The cluster in arrays.
+/// The zones and nodes of a cluster as sorted arrays.
 ///
 /// - `zones` are in the order of their names, and each has a node, which may be dead.
 /// - `nodes` are in the order of their ids.
@@ -107,7 +106,7 @@ impl<'a> Index<'a> {
         self.node(id).map_or(State::Dead, |node| node.state)
     }
 
-    /// The zone of a node; empty for one that is no member.
+    /// Returns the zone of a node, or an empty string if the node is not a member.
     pub(crate) fn zone_of(&self, id: NodeId) -> &'a str {
         self.node(id).map_or("", |node| self.zones[node.zone].name)
     }
@@ -116,12 +115,12 @@ impl<'a> Index<'a> {
         self.node(id).is_some_and(|node| node.is_usable)
     }
 
-    /// The number of usable nodes.
+    /// Returns the number of nodes that may hold replicas.
     pub(crate) fn usable(&self) -> usize {
         self.zones.iter().map(|zone| zone.usable.len()).sum()
     }
 
-    /// Zones that have such a node.
+    /// Returns the zones with at least one node that may hold replicas.
     pub(crate) fn usable_zones(&self) -> impl Iterator<Item = &'a str> {
         let zones = self.zones.iter().filter(|zone| !zone.usable.is_empty());
         zones.map(|zone| zone.name)

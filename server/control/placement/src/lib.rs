@@ -1,36 +1,37 @@
-//! Where the replicas of every keyspace live, and which of them leads.
+//! Decides which nodes hold the replicas of each keyspace, and which replica leads.
 //!
-//! A keyspace states a [`PlacementSpec`]: where its writes come from, what it must survive, who takes over. This
-//! crate turns wishes and what is observed of the cluster into single steps, and says in words why.
-//! It computes and does nothing: there is no clock, no randomness and no I/O in it, time enters as
-//! a [`Duration`](std::time::Duration) since any fixed epoch, and the same calls give the same answers.
+//! Each keyspace has a [`PlacementSpec`]: its home zone, its survival goal and its failover zones. This crate turns the
+//! specs and the observed state of the cluster into single steps, each with a reason. It is pure: it uses no clock,
+//! randomness or I/O, so the same calls give the same results. Time is a [`Duration`](std::time::Duration) since any
+//! fixed epoch.
 //!
 //! ```text
-//!             wish ─▶ choose_voters ─▶ Choice, or why not (Unmet)      when a keyspace is made or altered
+//!             spec ─▶ choose_voters ─▶ Choice, or why not (Unmet)      when a keyspace is made or altered
 //!
-//!   Observed ──┬──▶ plan ──▶ [Step] ──▶ whoever changes groups ──┐     again and again
+//!   Observed ──┬──▶ plan ──▶ [Step] ──▶ placement controller ────┐     repeatedly
 //!      ▲       │      ▲ │                                        │
 //!      │       │    Memory (since when, how often, what next)    │
 //!      └───────┼─────────────────────────────────────────────────┘
 //!              ├──▶ risks      what the loss of a zone or a node would stop
-//!              ├──▶ what_if    who leads after a loss, and how fast writes are then
+//!              ├──▶ what_if    the leader and the write latency after a loss
 //!              └──▶ explain    why a keyspace is where it is, and what it waits for
 //!
-//!   the leader is lost: election_order says who stands first; planning only tidies up afterwards
+//!   the leader is lost: election_order ranks the candidates; planning corrects the result later
 //! ```
 //!
-//! # What holds
+//! # Guarantees
 //!
-//! - **A goal is met or refused.** [`choose_voters`] never returns voters that do not survive what the
-//!   wish says; it returns what is missing.
-//! - **No step loses a quorum.** Voters change only while a majority of the old and a majority of the new
-//!   ones are healthy and caught up; a replica is a learner until it is caught up.
-//! - **Leadership never goes to a node that is not healthy, lags, or whose lag is unknown.**
-//! - **No storm.** Leaders move a few at a time, at a stated pace ([`Policy`]), and to nodes that have been
-//!   well for a while; a node that flaps waits longer each time.
-//! - **Nothing moves back and forth.** What is where it may be stays there; a move for balance evens a
-//!   difference of two or more, so it is never undone by the next.
-//! - **No hash maps, no chance.** Equals are told apart by a fixed lot of keyspace and node.
+//! - **A goal is met or refused.** [`choose_voters`] returns voters that meet the survival goal, or an error that says
+//!   what is missing.
+//! - **No step loses a quorum.** Voters change only while a majority of the old and a majority of the new voters are
+//!   healthy and caught up. A new replica is a learner until it has caught up.
+//! - **Leadership never goes to a node that is unhealthy, lags, or whose lag is unknown.**
+//! - **Moves are rate-limited.** Leaders move a few at a time ([`Policy`]), and only to nodes that have been healthy
+//!   for a while. A flapping node waits longer each time.
+//! - **Nothing moves back and forth.** A replica or leader in an allowed place stays there. A move for balance needs a
+//!   difference of two or more, so the next move never undoes it.
+//! - **Decisions are deterministic.** There are no hash maps. A fixed hash of the keyspace id and the node id breaks
+//!   ties.
 
 mod auto_home;
 mod choice;

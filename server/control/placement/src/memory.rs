@@ -1,8 +1,8 @@
-//! What planning remembers from one look to the next: since when, how often, and what it has begun.
+//! The state that the planner keeps between runs: timestamps, counters and steps in progress.
 //!
-//! A memory may be lost at any time: a new one begins with what is observed, waits as long as it would for
-//! nodes that have just come back, and goes on. Only homes that were found for
-//! [`Home::Auto`](crate::Home::Auto) are worth keeping elsewhere; without them a keyspace is at home where it is led.
+//! This state may be lost at any time. A new planner starts from the observations, and treats all nodes as if they had
+//! just returned. Only the zones chosen for [`Home::Auto`](crate::Home::Auto) are worth storing elsewhere. Without
+//! them, the leader's zone becomes the home of a keyspace.
 
 mod record;
 
@@ -19,48 +19,49 @@ use crate::{
     index::{Index, State},
 };
 
-/// What planning remembers. It belongs to one planner, and every [`plan`](crate::plan()) brings it up to date.
+/// The state of one planner between runs. Each call of [`plan`](crate::plan()) updates it.
 #[derive(Clone, Debug, Default)]
 pub struct Memory {
     pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
     pub(crate) keyspaces: BTreeMap<KeyspaceId, Record>,
-    /// The nodes at the last look, with their zones, their states, and whether they were usable.
+    /// The nodes at the last planner run: id, zone, health, and whether the node was usable.
     known: Vec<(NodeId, String, State, bool)>,
     pub(crate) changes: Changes,
-    /// When a leadership was last moved without hurry.
+    /// The time of the last rate-limited leadership transfer.
     pub(crate) last_leader_move: Option<Duration>,
     pub(crate) refusals: Vec<Refusal>,
 }
 
-/// A step that is wanted and not taken, because it would lose a quorum.
+/// A needed placement step that is not taken, because it would lose the quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// The step.
+    /// The refused change of voters.
     pub step: Step,
-    /// What is missing, in words.
+    /// Says how many voters are healthy and caught up, and how many a quorum needs.
     pub why: String,
 }
 
 impl Memory {
-    /// A memory of nothing.
+    /// Creates the state of a planner that has not run yet.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The home that was found for a keyspace with [`Home::Auto`](crate::Home::Auto).
+    /// Returns the home zone that was chosen for a keyspace with [`Home::Auto`](crate::Home::Auto).
     pub fn auto_home(&self, keyspace: KeyspaceId) -> Option<&str> {
         let auto = self.keyspaces.get(&keyspace)?.auto.as_ref()?;
         Some(&auto.home)
     }
 
-    /// What the last window of writes showed for such a keyspace, in words.
+    /// Returns a summary of the writes per zone in the last time window, for a keyspace with an automatic home.
     pub fn auto_saw(&self, keyspace: KeyspaceId) -> Option<&str> {
         let auto = self.keyspaces.get(&keyspace)?.auto.as_ref()?;
         Some(&auto.saw)
     }
 
-    /// Tells the home of a keyspace with [`Home::Auto`](crate::Home::Auto): [`Choice::home`](crate::Choice::home) of a new one, or what
-    /// [`auto_home`](Self::auto_home) told to a memory that is lost. Without it, home is where the keyspace is led.
+    /// Sets the current home of a keyspace with [`Home::Auto`](crate::Home::Auto). Pass
+    /// [`Choice::home`](crate::Choice::home) for a new keyspace, or the value of [`auto_home`](Self::auto_home) from an
+    /// earlier planner. Without this call, the leader's zone becomes the home.
     pub fn restore_auto_home(&mut self, keyspace: KeyspaceId, home: &str, observed: &Observed) {
         let Some(observation) = observed.keyspaces.get(&keyspace) else {
             return;
@@ -72,8 +73,7 @@ impl Memory {
         self.record(keyspace, observation, &index).auto = Some(auto);
     }
 
-    /// Takes note that the step under way for a keyspace did not work out, before its time is up. It is tried again
-    /// after a while.
+    /// Records that the running step of a keyspace has failed before its timeout. The step is retried after a backoff.
     pub fn step_failed(&mut self, keyspace: KeyspaceId, cluster: &Cluster) {
         if let Some(record) = self.keyspaces.get_mut(&keyspace)
             && record.issued.is_some()
@@ -82,12 +82,12 @@ impl Memory {
         }
     }
 
-    /// What was refused since this was asked last: each step once, for as long as it stays wanted and refused.
+    /// Returns the steps that were refused since the last call. A step that stays refused is returned only once.
     pub fn take_refusals(&mut self) -> Vec<Refusal> {
         std::mem::take(&mut self.refusals)
     }
 
-    /// Brings nodes and the list of keyspaces up to date.
+    /// Updates the node records and the list of keyspaces from the observed cluster.
     pub(crate) fn see(&mut self, observed: &Observed, index: &Index<'_>) {
         let Cluster { now, policy, .. } = &observed.cluster;
         for node in &index.nodes {
@@ -135,12 +135,13 @@ impl Memory {
     }
 }
 
-/// How often the nodes have changed: whoever remembers a number knows whether its conclusions still hold.
+/// Counters of changes to the nodes. A cached decision is valid while the counters are unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
-    /// Nodes came, went, were excluded, died for good, or came back from that.
+    /// Counts the times that nodes were added, removed, excluded, declared permanently down, or returned from that
+    /// state.
     pub(crate) usable: u64,
-    /// Any change of a node.
+    /// Counts all changes of nodes, including changes of health.
     pub(crate) health: u64,
 }
 
@@ -157,7 +158,7 @@ impl Changes {
             return;
         }
         self.health += 1;
-        // An excluded node that dies or is removed changes the choice too.
+        // An excluded node that dies or is removed also changes the choice of voters.
         let standing = |(id, zone, state, is_usable): (NodeId, &str, State, bool)| {
             (id, zone.to_owned(), state == State::Dead, is_usable)
         };
@@ -170,25 +171,25 @@ impl Changes {
     }
 }
 
-/// What is remembered of a node.
+/// The planner's state for one node.
 ///
-/// - `seats` counts the keyspaces that have it among their wanted voters,
-/// - `leaders` is how many keyspaces it leads that belong there.
+/// - `seats` counts the keyspaces that have the node among their target voters.
+/// - `leaders` counts the keyspaces that the node leads and that need no transfer to a better zone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeRecord {
     healthy_since: Option<Duration>,
-    /// How often it was lost lately.
+    /// How often the node has recently become unhealthy.
     flaps: u32,
-    /// When it was last lost, found again, or forgiven for a loss.
-    reckoned_at: Duration,
+    /// The last time that the node became healthy or unhealthy, or that `flaps` was decremented.
+    updated_at: Duration,
     pub(crate) seats: Load,
     pub(crate) leaders: usize,
-    /// Leaderships on their way to it, less those on their way from it; counted anew at each look.
+    /// Running leadership transfers to the node, minus those from it. Each planner run recomputes it.
     pub(crate) in_transit: i64,
 }
 
 impl NodeRecord {
-    /// How many leaderships it has when those under way have arrived.
+    /// Returns how many keyspaces the node leads once the running transfers have completed.
     pub(crate) fn leaders_expected(&self) -> i64 {
         self.leaders as i64 + self.in_transit
     }
@@ -197,35 +198,35 @@ impl NodeRecord {
         match (state == State::Healthy, self.healthy_since) {
             (true, None) => {
                 self.healthy_since = Some(now);
-                self.reckoned_at = now;
+                self.updated_at = now;
             }
             (false, Some(_)) => {
                 self.healthy_since = None;
-                self.reckoned_at = now;
+                self.updated_at = now;
                 if self.flaps == 0 || self.wait(policy) < policy.home_wait_max {
                     self.flaps += 1;
                 }
             }
             (true, Some(_)) => {
                 while self.flaps > 0
-                    && now.saturating_sub(self.reckoned_at) >= policy.flap_forgiven_after
+                    && now.saturating_sub(self.updated_at) >= policy.flap_forgiven_after
                 {
                     self.flaps -= 1;
-                    self.reckoned_at += policy.flap_forgiven_after;
+                    self.updated_at += policy.flap_forgiven_after;
                 }
             }
             (false, None) => {}
         }
     }
 
-    /// How long it must have been well before a leadership moves to it.
+    /// Returns how long the node must be healthy before a leadership moves to it. The time doubles with each flap.
     pub(crate) fn wait(&self, policy: &Policy) -> Duration {
         let doublings = self.flaps.saturating_sub(1).min(31);
         let wait = policy.home_wait.saturating_mul(1 << doublings);
         wait.min(policy.home_wait_max.max(policy.home_wait))
     }
 
-    /// For how long it has been healthy; zero if it is not.
+    /// Returns how long the node has been healthy, or zero if it is unhealthy.
     pub(crate) fn healthy_for(&self, now: Duration) -> Duration {
         let since = self.healthy_since;
         since.map_or(Duration::ZERO, |since| now.saturating_sub(since))

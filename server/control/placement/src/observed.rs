@@ -1,4 +1,4 @@
-//! What is seen of the cluster and its keyspaces at a moment: the input of every decision.
+//! The observed state of the cluster and its keyspaces, which is the input of every placement decision.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,36 +7,36 @@ use std::{
 
 use crate::{Cluster, KeyspaceId, NodeId, PlacementSpec};
 
-/// Everything that is seen at a moment.
+/// The state of the cluster and its keyspaces at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
-    /// The nodes, the time, the rules.
+    /// The nodes, the current time and the placement policy.
     pub cluster: Cluster,
-    /// The keyspaces that placement looks after.
+    /// The keyspaces that the planner manages.
     pub keyspaces: BTreeMap<KeyspaceId, Observation>,
 }
 
-/// What is seen of a keyspace.
+/// The observed state of one keyspace.
 #[derive(Clone, Debug)]
 pub struct Observation {
-    /// What its owner asks for.
+    /// The placement that the keyspace's owner has requested.
     pub wish: PlacementSpec,
-    /// Who votes, by the newest membership that is committed.
+    /// The voters in the latest committed membership.
     pub voters: BTreeSet<NodeId>,
-    /// Who only listens. Placement looks after learners: one that it has no use for is removed.
+    /// The non-voting replicas. The planner removes a learner that is not a target voter.
     pub learners: BTreeSet<NodeId>,
-    /// Who leads with a quorum; `None` while nobody does.
+    /// The leader that a quorum follows, or `None` if there is none.
     pub leader: Option<NodeId>,
-    /// How many entries voters and learners are behind the leader, as the leader says. One that is missing
-    /// is unknown, and never trusted; the leader itself need not be here.
+    /// The number of log entries that each voter and learner is behind, as the leader reports it. A missing node has an
+    /// unknown lag and never counts as caught up. The leader itself may be missing.
     pub lag: BTreeMap<NodeId, u64>,
-    /// How many writes came from clients of a zone, ever. A counter that shrinks has started anew.
+    /// The total number of writes from the clients of each zone. A counter that decreases was reset.
     pub writes_by_zone: BTreeMap<String, u64>,
-    /// Whether a change of the membership or a transfer is under way, whoever began it.
+    /// Whether a membership change or a leadership transfer is running, even one that the planner did not start.
     pub changing: bool,
-    /// What its owner counts on when something is lost.
+    /// The recovery objectives (RTO and RPO) of the keyspace.
     pub objectives: Objectives,
-    /// The home on record of a keyspace that follows its writes: its voters know that one.
+    /// The stored home zone of a keyspace with an automatic home. The voters use it to order their elections.
     pub found_home: Option<String>,
     /// Why the leader refuses writes that add data, if it does.
     pub writes_refused: Option<WritesRefused>,
@@ -65,10 +65,10 @@ impl std::fmt::Display for WritesRefused {
 }
 
 impl Observation {
-    /// A keyspace with these voters, of which nothing else is known.
-    pub fn new(wish: PlacementSpec, voters: impl IntoIterator<Item = NodeId>) -> Self {
+    /// Creates an observation with these voters, no leader and no measurements.
+    pub fn new(spec: PlacementSpec, voters: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
-            wish,
+            wish: spec,
             voters: voters.into_iter().collect(),
             learners: BTreeSet::new(),
             leader: None,
@@ -87,7 +87,7 @@ impl Observation {
         voters.filter(|node| self.leader.is_some() && self.lag_of(*node).is_none())
     }
 
-    /// How many entries a node is behind: none if it leads, `None` if nobody knows.
+    /// Returns how many log entries a node is behind: 0 for the leader, `None` if the lag is unknown.
     pub fn lag_of(&self, node: NodeId) -> Option<u64> {
         if self.leader == Some(node) {
             return Some(0);
@@ -96,12 +96,12 @@ impl Observation {
     }
 }
 
-/// What the owner of a keyspace counts on. Placement predicts whether it holds, it does not enforce it.
+/// The recovery objectives of a keyspace. Placement predicts whether they are met, but does not enforce them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Objectives {
-    /// How long writes may stall after a loss (recovery time objective).
+    /// The recovery time objective: how long writes may stall after a failure.
     pub rto: Option<Duration>,
-    /// How much acknowledged work may be lost, as the time it was done in (recovery point objective). With
-    /// a quorum left nothing is ever lost.
+    /// The recovery point objective: the time span of acknowledged writes that may be lost. No write is lost while a
+    /// quorum survives.
     pub rpo: Option<Duration>,
 }

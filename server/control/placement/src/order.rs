@@ -1,15 +1,15 @@
-//! The order in which zones and nodes come into question as leaders of a keyspace.
+//! Ranks zones and nodes as leaders of a keyspace.
 //!
-//! Home first, then the failover zones as listed, then all others, which are equals: an order among them by
-//! measured round trips would change with the measurements, and leaders with it. Within a zone a fixed lot
-//! of keyspace and node decides, so that not the same node is first for every keyspace.
+//! The home comes first, then the failover zones as listed, then all other zones with equal rank. Ranking those by
+//! round trip would move leaders whenever the measurements change. Within a zone, a hash of the keyspace id and the
+//! node id decides, so that different keyspaces prefer different nodes.
 
 use std::collections::BTreeMap;
 
 use crate::{KeyspaceId, NodeId, PlacementSpec};
 
-/// A fixed number for a keyspace and a node, well spread (the finalizer of SplitMix64).
-pub(crate) fn lot(keyspace: KeyspaceId, node: NodeId) -> u64 {
+/// Returns a deterministic hash of a keyspace id and a node id, for breaking ties. It is the finalizer of SplitMix64.
+pub(crate) fn tie_breaker(keyspace: KeyspaceId, node: NodeId) -> u64 {
     let mut z = keyspace
         .wrapping_mul(0x9E37_79B9_7F4A_7C15)
         .wrapping_add(node.wrapping_mul(0xD1B5_4A32_D192_ED03))
@@ -19,31 +19,37 @@ pub(crate) fn lot(keyspace: KeyspaceId, node: NodeId) -> u64 {
     z ^ (z >> 31)
 }
 
-/// The place of a zone in the order of a keyspace: 0 is home; all zones that the wish does not name
-/// share the last one.
-pub(crate) fn rank(wish: &PlacementSpec, home: Option<&str>, zone: &str) -> usize {
+/// Returns the rank of a zone for a keyspace: 0 for the home, then the failover zones. Unlisted zones share the last
+/// rank.
+pub(crate) fn rank(spec: &PlacementSpec, home: Option<&str>, zone: &str) -> usize {
     if home == Some(zone) {
         return 0;
     }
-    let listed = wish.failover.iter().position(|listed| listed == zone);
-    1 + listed.unwrap_or(wish.failover.len())
+    let listed = spec.failover.iter().position(|listed| listed == zone);
+    1 + listed.unwrap_or(spec.failover.len())
 }
 
-/// The order in which voters stand for election when the leader of a keyspace is lost: those of the
-/// home zone, those of the failover zones as listed, then the others; a lot within each.
+/// Returns the order in which voters stand for election after the leader fails: the home zone, the failover zones as
+/// listed, then the others. A hash breaks ties.
 ///
-/// `voters` tells the zone of each voter. With [`Home::Auto`](crate::Home::Auto), `auto_home` is the home that
-/// [`Memory::auto_home`](crate::Memory::auto_home) knows. Longer logs come before any of this: only the voters
-/// with the longest log can win.
+/// `voters` maps each voter to its zone. For [`Home::Auto`](crate::Home::Auto), `auto_home` is the value of
+/// [`Memory::auto_home`](crate::Memory::auto_home). Log length takes precedence over this order: only the voters with
+/// the longest log can win.
 pub fn election_order(
-    wish: &PlacementSpec,
+    spec: &PlacementSpec,
     auto_home: Option<&str>,
     voters: &BTreeMap<NodeId, String>,
     keyspace: KeyspaceId,
 ) -> Vec<NodeId> {
-    let home = wish.home_zone(auto_home);
+    let home = spec.home_zone(auto_home);
     let mut order: Vec<NodeId> = voters.keys().copied().collect();
-    order.sort_by_cached_key(|node| (rank(wish, home, &voters[node]), lot(keyspace, *node), *node));
+    order.sort_by_cached_key(|node| {
+        (
+            rank(spec, home, &voters[node]),
+            tie_breaker(keyspace, *node),
+            *node,
+        )
+    });
     order
 }
 

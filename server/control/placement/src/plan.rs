@@ -1,17 +1,18 @@
-//! From what is observed to what is to be done now: a few steps at a time, the most urgent first.
+//! Turns the observed state into the placement steps to take now: a few at a time, the most urgent first.
 //!
 //! ```text
 //!   each keyspace: nothing changed since it was quiet? ─▶ skip
 //!                  otherwise decide (decide.rs) ─▶ proposals for voters, proposals for leaders
-//!   all keyspaces: repair, then changes, then homecoming, then balance of leaders, then of replicas,
-//!                  as far as there is room in flight and the pace allows ─▶ steps
+//!   all keyspaces: repair, then changes, then leaders to home, then balance of leaders, then of replicas,
+//!                  within the limits on concurrency and rate ─▶ steps
 //! ```
 //!
-//! - A keyspace has at most one step under way, and no step while something else changes it.
-//! - A step that does not show within [`Policy::step_patience`](crate::Policy::step_patience) has failed, and is
-//!   tried again later each time.
-//! - Balance comes last: leaders are evened out when none is on its way home, replicas when no voters change.
-//! - Looking at a keyspace where nothing changed costs a few comparisons.
+//! - A keyspace has at most one running step, and gets none during another membership change or transfer.
+//! - A step has failed if its effect is not observed within [`Policy::step_patience`](crate::Policy::step_patience). It
+//!   is retried with exponential backoff.
+//! - Load balance comes last. Leaders are balanced when no leader needs to move to a better zone. Replicas are balanced
+//!   when no change of voters is waiting.
+//! - An unchanged keyspace costs only a few comparisons.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -23,10 +24,10 @@ use crate::{
     quorum::guard_present,
 };
 
-/// What is to be done now. Call it again when something observed has changed, and at least as often as leaders may move
-/// ([`Policy::leader_move_interval`](crate::Policy::leader_move_interval)) while it returns steps.
+/// Returns the placement steps to take now. Call it again when an observation changes. While it returns steps, call it
+/// at least every [`Policy::leader_move_interval`](crate::Policy::leader_move_interval).
 ///
-/// The same observations with the same memory give the same steps, in the order of their urgency.
+/// The same observations and the same `memory` give the same steps, ordered by urgency.
 pub fn plan(observed: &Observed, memory: &mut Memory) -> Vec<Step> {
     let index = Index::new(&observed.cluster);
     memory.see(observed, &index);
@@ -50,8 +51,8 @@ pub fn plan(observed: &Observed, memory: &mut Memory) -> Vec<Step> {
     };
     let mut for_voters = Vec::new();
     let mut for_leaders = Vec::new();
-    let looks = observed.keyspaces.iter().zip(keyspaces.values_mut());
-    for ((keyspace, observation), record) in looks {
+    let records = observed.keyspaces.iter().zip(keyspaces.values_mut());
+    for ((keyspace, observation), record) in records {
         if record.stays_at_rest(observation, *changes, observed.cluster.now) {
             continue;
         }
@@ -78,23 +79,23 @@ pub fn plan(observed: &Observed, memory: &mut Memory) -> Vec<Step> {
             for_leaders.push(*keyspace);
         }
     }
-    let is_crowded = planner.change_voters(for_voters, keyspaces);
+    let is_at_limit = planner.change_voters(for_voters, keyspaces);
     let moves = planner.leader_moves_due(*last_leader_move);
     let moved = if for_leaders.is_empty() {
         planner.balance_leaders(moves, keyspaces)
     } else {
-        planner.bring_home(moves, &for_leaders, keyspaces)
+        planner.move_leaders_home(moves, &for_leaders, keyspaces)
     };
     if moved > 0 {
         *last_leader_move = Some(observed.cluster.now);
     }
-    if !is_crowded {
+    if !is_at_limit {
         planner.balance_replicas(keyspaces);
     }
     planner.steps
 }
 
-/// What is under way.
+/// The numbers of running voter changes, replica moves and leadership transfers.
 #[derive(Default)]
 struct Flight {
     voter_changes: usize,
@@ -134,7 +135,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Counts what a keyspace has under way.
+    /// Adds the running moves of a keyspace to the totals that limit concurrency.
     fn count(&mut self, observation: &Observation, record: &Record) {
         let Cluster { now, policy, .. } = self.cluster();
         let is_held_up = observation.leader.is_none()
@@ -198,19 +199,21 @@ impl Planner<'_> {
         });
     }
 
-    /// Emits steps that change voters, as far as there is room. Whether some had to wait.
+    /// Emits steps that change voters, up to the concurrency limit. Returns whether the limit postponed any.
     fn change_voters(
         &mut self,
         mut proposals: Vec<(Class, KeyspaceId, Proposal)>,
         keyspaces: &mut Records,
     ) -> bool {
         proposals.sort_by_key(|(class, keyspace, _)| (*class, *keyspace));
-        let mut is_crowded = false;
+        let mut is_at_limit = false;
         for (_, keyspace, proposal) in proposals {
-            let record = keyspaces.get_mut(&keyspace).expect("it was looked at");
+            let record = keyspaces
+                .get_mut(&keyspace)
+                .expect("every observed keyspace has a record");
             if record.moving_since.is_none() {
                 if self.flight.voter_changes >= self.cluster().policy.voter_changes_in_flight_max {
-                    is_crowded = true;
+                    is_at_limit = true;
                     continue;
                 }
                 self.flight.voter_changes += 1;
@@ -218,26 +221,26 @@ impl Planner<'_> {
             }
             self.emit(keyspace, record, proposal, false);
         }
-        is_crowded
+        is_at_limit
     }
 
-    /// How many leaderships may begin to move now.
+    /// Returns how many leadership transfers may start now, within the limits on concurrency and rate.
     fn leader_moves_due(&self, last: Option<Duration>) -> usize {
         let Cluster { now, policy, .. } = self.cluster();
-        let room = policy
+        let free_slots = policy
             .leader_moves_in_flight_max
             .saturating_sub(self.flight.leader_moves);
         let interval = policy.leader_move_interval.as_nanos();
         let Some(last) = last else {
-            return room;
+            return free_slots;
         };
         let passed = now.saturating_sub(last).as_nanos();
         let due = passed.checked_div(interval).unwrap_or(u128::MAX);
-        room.min(usize::try_from(due).unwrap_or(usize::MAX))
+        free_slots.min(usize::try_from(due).unwrap_or(usize::MAX))
     }
 
-    /// Emits transfers to better zones. How many.
-    fn bring_home(
+    /// Emits leadership transfers to more preferred zones. Returns their number.
+    fn move_leaders_home(
         &mut self,
         moves: usize,
         wanting: &[KeyspaceId],
@@ -248,12 +251,14 @@ impl Planner<'_> {
             if moved == moves {
                 break;
             }
-            let record = keyspaces.get_mut(keyspace).expect("it was looked at");
+            let record = keyspaces
+                .get_mut(keyspace)
+                .expect("every observed keyspace has a record");
             let observation = &self.observed.keyspaces[keyspace];
             let Some(leader) = observation.leader.filter(|_| record.issued.is_none()) else {
                 continue;
             };
-            // Decided again, because the moves before it count.
+            // Decide again, because earlier transfers in this run have changed the leader counts of the nodes.
             let subject = self.subject(*keyspace, observation, record);
             if let Some(proposal) = subject.leader(leader, &mut Vec::new()) {
                 self.emit(*keyspace, record, proposal, true);
@@ -263,7 +268,8 @@ impl Planner<'_> {
         moved
     }
 
-    /// Emits transfers between the nodes of a zone where one leads two keyspaces more than another. How many.
+    /// Emits leadership transfers within a zone, where one node leads at least two keyspaces more than another. Returns
+    /// their number.
     fn balance_leaders(&mut self, moves: usize, keyspaces: &mut Records) -> usize {
         let mut moved = 0;
         if moves == 0 || !self.is_uneven(NodeRecord::leaders_expected) {
@@ -296,7 +302,7 @@ impl Planner<'_> {
         moved
     }
 
-    /// Whether some zone has a node that could take something over and another that has two more.
+    /// Returns whether, in some zone, one node's `count` exceeds that of a stable, healthy node by two or more.
     fn is_uneven(&self, count: impl Fn(&NodeRecord) -> i64) -> bool {
         let count = |node: NodeId| self.nodes.get(&node).map_or(0, &count);
         self.index.zones.iter().any(|zone| {
@@ -310,7 +316,7 @@ impl Planner<'_> {
         })
     }
 
-    /// Whether a node has been healthy for long enough to take something over.
+    /// Returns whether a node has been healthy for long enough to receive a leadership or a replica.
     fn is_steady(&self, node: NodeId) -> bool {
         let Cluster { now, policy, .. } = self.cluster();
         let record = self.nodes.get(&node);
@@ -318,8 +324,8 @@ impl Planner<'_> {
             && record.is_some_and(|record| record.healthy_for(*now) >= record.wait(policy))
     }
 
-    /// Begins to move replicas from the fullest node of a zone to the emptiest, where they differ by two or more:
-    /// those of keyspaces that are at home there, and those of others, each for themselves.
+    /// Starts to move replicas from the most loaded node of a zone to the least loaded, if they differ by two or more.
+    /// Replicas whose home is that zone are balanced separately from the other replicas.
     fn balance_replicas(&mut self, keyspaces: &mut Records) {
         for is_home in [true, false] {
             if !self.is_uneven(|node| node.seats.alike(is_home) as i64) {
@@ -341,7 +347,8 @@ impl Planner<'_> {
         }
     }
 
-    /// The fullest node of a zone and the emptiest that is steady, if they differ by two or more.
+    /// Returns the node of a zone with the most replicas and the stable node with the fewest, if they differ by two or
+    /// more.
     fn uneven_pair(&self, zone: usize, is_home: bool) -> Option<Swap> {
         let seats = |node: NodeId| {
             let record = self.nodes.get(&node);
@@ -356,7 +363,7 @@ impl Planner<'_> {
         (seats(from) >= seats(to) + 2).then_some(Swap { from, to })
     }
 
-    /// Begins to move one replica within a zone. Whether it did.
+    /// Starts to move one replica within a zone. Returns whether a replica was selected.
     fn balance_zone(&mut self, zone: usize, is_home: bool, keyspaces: &mut Records) -> bool {
         let Some(swap) = self.uneven_pair(zone, is_home) else {
             return false;
@@ -372,9 +379,9 @@ impl Planner<'_> {
                     .is_some_and(|leader| index.state(leader) == State::Healthy)
                 && guard_present(index, observation).is_ok()
         };
-        let looks = keyspaces.values_mut().zip(&observed.keyspaces);
-        // A leader that moves stalls writes: better one that only follows.
-        let chosen = looks
+        let records = keyspaces.values_mut().zip(&observed.keyspaces);
+        // Prefer to move a follower, because moving a leader stalls writes.
+        let chosen = records
             .filter(movable)
             .min_by_key(|(_, (_, observation))| observation.leader == Some(from));
         let Some((record, (keyspace, observation))) = chosen else {

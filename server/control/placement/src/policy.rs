@@ -1,58 +1,60 @@
-//! How patient, how fast and how careful placement is.
+//! The timeouts, rate limits and thresholds of placement.
 //!
-//! One struct holds every number that a decision depends on, with its unit and the reason for its default, so that an
-//! operator can change them together and a simulation can shrink them.
+//! One struct holds every number that a decision depends on, so that an operator can change them together and a
+//! simulation can shorten them.
 
 use std::time::Duration;
 
-/// Times, bounds and shares that decisions keep to. All of them may change from call to call.
+/// The timeouts, limits and thresholds for placement decisions. They may change between calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// How long a node must have been healthy and caught up before a leadership moves to it. 10 s: longer
-    /// than a restart takes to show whether it holds.
+    /// How long a node must be healthy and caught up before a leadership moves to it. Default: 10 s, long enough to see
+    /// whether a restart is stable.
     pub home_wait: Duration,
-    /// The wait doubles each time a node is lost again, up to this. 10 min.
+    /// The upper bound of `home_wait`, which doubles each time a node fails again. Default: 10 min.
     pub home_wait_max: Duration,
-    /// For each such time that a node stays healthy, one doubling is forgiven. 10 min.
+    /// Each time a node stays healthy for this long, one doubling of its `home_wait` is undone. Default: 10 min.
     pub flap_forgiven_after: Duration,
-    /// With how many entries behind the leader a node still counts as caught up. 1,000: a fraction of a
-    /// second of replication, which a transfer waits for.
+    /// The most log entries that a node may be behind the leader and count as caught up. Default: 1,000, which a
+    /// leadership transfer replicates in a fraction of a second.
     pub lag_entries_max: u64,
-    /// Time between two moves of leaderships that nobody is in a hurry for: homecoming and balance.
-    /// 200 ms, so that a hundred groups are home within half a minute.
+    /// The time between two non-urgent leadership transfers: to a better zone, or for load balance. Default: 200 ms, so
+    /// that a hundred groups return to their home zone within half a minute.
     pub leader_move_interval: Duration,
-    /// How many such moves may be under way at once. 1: a transfer stalls the writes of its group for
-    /// a moment, and clients should never see that of many.
+    /// The most non-urgent leadership transfers that may run at once. Default: 1, because each transfer briefly stalls
+    /// the writes of its group.
     pub leader_moves_in_flight_max: usize,
-    /// How many keyspaces may change their voters at once. 4: each copies a whole state to a new node.
+    /// The most keyspaces that may change their voters at once. Default: 4, because each copies its whole state to a
+    /// new node.
     pub voter_changes_in_flight_max: usize,
-    /// How many of these may be for balance alone. 1.
+    /// The most voter changes that may run at once only for load balance. Default: 1.
     pub replica_moves_in_flight_max: usize,
-    /// After how long without a sign of life a node counts as dead for good. 5 min: copying its replicas
-    /// costs more than waiting for a reboot.
+    /// How long a node must be silent to count as permanently down. Default: 5 min, because copying its replicas costs
+    /// more than waiting for a reboot.
     pub dead_after: Duration,
-    /// While all nodes of a zone are down, no node counts as dead for good until this time has passed. 30 min.
+    /// While all nodes of a zone are down, no node counts as permanently down until this time has passed. Default: 30
+    /// min.
     pub zone_dead_after: Duration,
-    /// How long a step may take to show before it counts as failed. 10 s; not the time that a learner
-    /// needs to catch up.
+    /// A step has failed if its effect is not observed within this time. It excludes the time that a learner needs to
+    /// catch up. Default: 10 s.
     pub step_patience: Duration,
-    /// How long a keyspace is left alone after a failed step; doubles with each. 1 s.
+    /// The backoff of a keyspace after a failed step. It doubles with each failure. Default: 1 s.
     pub retry_wait: Duration,
-    /// The longest such time. 60 s.
+    /// The upper bound of the backoff after failed steps. Default: 60 s.
     pub retry_wait_max: Duration,
-    /// How long a keyspace whose voters change keeps others from starting. 10 min, the time to copy a large
-    /// state; one that is stuck for longer does not hold up the rest.
+    /// How long a running voter change counts against the concurrency limit, so that a stuck change does not block
+    /// other keyspaces. Default: 10 min, the time to copy a large state.
     pub catch_up_patience: Duration,
-    /// Over how long writes are counted before an automatic home is reconsidered. 10 min.
+    /// The length of the time window in which writes are counted to choose an automatic home. Default: 10 min.
     pub auto_window: Duration,
-    /// How many windows in a row must favour the same zone. 3.
+    /// The number of consecutive time windows that a zone must dominate to become the automatic home. Default: 3.
     pub auto_windows: u32,
-    /// The share of the writes of a window, in percent, above which it favours a zone. 60: with less, about
-    /// as many writes would become slower as faster.
+    /// A zone dominates a time window if its share of the writes exceeds this percentage. Default: 60, because with
+    /// less, a move would slow down about as many writes as it speeds up.
     pub auto_share_percent: u64,
-    /// Writes in a window below which it favours nobody. 1,000: an idle keyspace stays where it is.
+    /// A time window with fewer writes counts for no zone, so an idle keyspace keeps its home. Default: 1,000.
     pub auto_writes_min: u64,
-    /// How long writes are expected to stall when a leader is lost, for predictions. 1 s.
+    /// The expected stall of writes after a leader fails. Used only for predictions. Default: 1 s.
     pub failover_expected: Duration,
 }
 

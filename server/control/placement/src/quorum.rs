@@ -1,4 +1,4 @@
-//! Whether a change leaves a quorum: the guard that every step passes before it is emitted.
+//! Checks that a placement step keeps a quorum, before the step is emitted.
 
 use std::collections::BTreeSet;
 
@@ -7,12 +7,11 @@ use crate::{
     index::{Index, State},
 };
 
-/// How many of so many voters decide.
 pub(crate) fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// The zone that holds a majority of these voters, if one does.
+/// Returns the zone that holds a majority of these voters, if any.
 pub(crate) fn quorum_zone<'a>(
     index: &'a Index<'_>,
     voters: impl Iterator<Item = NodeId>,
@@ -25,8 +24,7 @@ pub(crate) fn quorum_zone<'a>(
         .find(|zone| voters_in(zone) >= majority(zones.len()))
 }
 
-/// Whether a node is healthy and close enough behind the leader to take over, or to vote for new entries
-/// at once.
+/// Returns whether a node is healthy and caught up, so that it can take over or acknowledge new entries at once.
 pub(crate) fn is_fit(
     index: &Index<'_>,
     observation: &Observation,
@@ -39,8 +37,8 @@ pub(crate) fn is_fit(
             .is_some_and(|lag| lag <= policy.lag_entries_max)
 }
 
-/// The voters that can acknowledge a new write: they are up, the leader replicates to them, and they have caught up.
-/// Without a leader, only the first of these is known.
+/// Returns the voters that can acknowledge a new write: they are up, receive the leader's log, and have caught up.
+/// Without a leader, returns all voters that are up.
 pub(crate) fn working_voters(index: &Index<'_>, observation: &Observation) -> BTreeSet<NodeId> {
     let lag_max = index.cluster.policy.lag_entries_max;
     let is_caught_up = |node| observation.lag_of(node).is_some_and(|lag| lag <= lag_max);
@@ -51,18 +49,18 @@ pub(crate) fn working_voters(index: &Index<'_>, observation: &Observation) -> BT
         .collect()
 }
 
-/// How many voters a change can count on.
+/// A lack of quorum: the number of healthy, caught-up voters, and the number that is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shortage {
     pub(crate) fit: usize,
     pub(crate) needed: usize,
-    /// Whether it is the new voters that are too few.
+    /// Whether the new set of voters lacks the quorum, rather than the current set.
     pub(crate) is_new: bool,
 }
 
 impl Shortage {
     pub(crate) fn text(self) -> String {
-        let which = if self.is_new { "new" } else { "present" };
+        let which = if self.is_new { "new" } else { "current" };
         format!(
             "a quorum of the {which} voters: {} of the {} needed are healthy and caught up",
             self.fit, self.needed
@@ -70,16 +68,16 @@ impl Shortage {
     }
 }
 
-/// Refuses a change of the voters unless a majority of the present ones and a majority of the new ones are
-/// healthy and caught up.
+/// Refuses a change of voters unless a majority of the current set and a majority of the new set are healthy and caught
+/// up.
 pub(crate) fn guard(
     index: &Index<'_>,
     observation: &Observation,
     policy: &Policy,
     new: &BTreeSet<NodeId>,
 ) -> Result<(), Shortage> {
-    // A refusal is recorded once, so the lasting cause comes first. The present voters have a leader. They fall
-    // short only for a moment, such as after an election.
+    // Check the new voters first, because a refusal is recorded only once and should name the lasting cause. The
+    // current voters have a leader, so they lack a quorum only briefly, such as after an election.
     for (voters, is_new) in [(new, true), (&observation.voters, false)] {
         let is_fit = |node: &&NodeId| is_fit(index, observation, policy, **node);
         let fit = voters.iter().filter(is_fit).count();
@@ -95,7 +93,7 @@ pub(crate) fn guard(
     Ok(())
 }
 
-/// Refuses what needs the present voters to decide, unless a majority of them answers.
+/// Fails unless a majority of the current voters is up.
 pub(crate) fn guard_present(index: &Index<'_>, observation: &Observation) -> Result<(), Shortage> {
     let voters = &observation.voters;
     let answer = |node: &&NodeId| index.state(**node).votes();

@@ -1,7 +1,7 @@
 //! Turns the ideal voters of a keyspace into the voters that it should have next, when some of its voters must go.
 //!
 //! - Lost voters are replaced one at a time, so a keyspace copies its data to one node at a time.
-//! - A voter that is dead for good stays if no node can take its place. An outage never lowers the number of voters:
+//! - A voter that is permanently down stays if no node can take its place. An outage never lowers the number of voters:
 //!   the dead node may return with data that the others lose next.
 //! - An excluded voter goes even without a replacement, because an operator asked for it.
 
@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{NodeId, Observation, Survive, index::Index};
 
-/// The next voters. `ideal` is `None` if fewer than three nodes are usable.
+/// Returns the voters that the keyspace should have after its next change. `ideal` is the final target, or `None` if
+/// fewer than three nodes are usable.
 pub(crate) fn next_voters(
     ideal: Option<BTreeSet<NodeId>>,
     observation: &Observation,
@@ -24,7 +25,7 @@ pub(crate) fn next_voters(
         Some(ideal) if !is_short => ideal.difference(voters).copied().collect(),
         _ => spares(voters, index).collect(),
     };
-    // With too few nodes, there is no ideal to move to. So every voter that must go takes the next spare.
+    // With too few nodes, there is no full set of target voters. So any spare node may replace a voter that must leave.
     let must_go = voters
         .iter()
         .copied()
@@ -55,7 +56,7 @@ pub(crate) fn next_voters(
     })
 }
 
-/// How many voters the keyspace would get if no node were dead.
+/// Returns how many voters the keyspace would get if no node were dead.
 fn wanted_count(observation: &Observation, index: &Index<'_>) -> usize {
     let spec = &observation.wish;
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
@@ -69,7 +70,7 @@ fn wanted_count(observation: &Observation, index: &Index<'_>) -> usize {
         3
     };
     let count = spec.replicas.unwrap_or(default).min(zones.values().sum());
-    // An even number survives no more losses than one fewer.
+    // An even number of voters tolerates no more failures than one voter fewer.
     count.saturating_sub(1 - count % 2)
 }
 

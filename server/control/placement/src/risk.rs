@@ -1,29 +1,28 @@
-//! What would stop a keyspace, against its survival goal.
+//! Reports keyspaces that do not meet their survival goal.
 //!
-//! A goal that was met when it was asked for may not be any more: nodes die, zones go. That is told
-//! as long as it lasts, with the loss that would stop the keyspace.
+//! A goal that was met at first may be missed later, when nodes or zones fail. The risk is reported while it lasts, and
+//! names the further failure that would stop the keyspace.
 
 use std::collections::BTreeSet;
 
 use crate::{
     KeyspaceId, Load, NodeId, Observation, Observed, Survive,
-    choice::Question,
+    choice::ChoiceInput,
     index::{Index, State},
     quorum::{majority, working_voters},
     step::{nodes, row},
 };
 
-/// Something that an operator should know of a keyspace.
+/// A warning that a keyspace refuses writes or does not meet its survival goal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Risk {
-    /// Which keyspace.
+    /// The group id of the keyspace.
     pub keyspace: KeyspaceId,
-    /// What is at risk, in words: "survival goal zone: voters 1 and 2 of 3 remain; the loss of zone-b would
-    /// stop it".
+    /// The warning, such as "survival goal zone: voters 1 and 2 of 3 remain; the loss of zone-b would stop it".
     pub what: String,
 }
 
-/// All keyspaces that do not survive what their wish says, in their order.
+/// Returns the risks of all keyspaces, ordered by keyspace id.
 pub fn risks(observed: &Observed) -> Vec<Risk> {
     let index = Index::new(&observed.cluster);
     let keyspaces = observed.keyspaces.iter();
@@ -37,7 +36,7 @@ pub fn risks(observed: &Observed) -> Vec<Risk> {
     risks.collect()
 }
 
-/// What is at risk for one keyspace, in words.
+/// Returns the risks of one keyspace as messages.
 pub(crate) fn risks_of(
     index: &Index<'_>,
     keyspace: KeyspaceId,
@@ -65,12 +64,12 @@ pub(crate) fn risks_of(
         ));
     } else {
         if observation.leader.is_none() {
-            risks.push("nobody leads it: writes wait for an election".to_owned());
+            risks.push("no leader: writes wait for an election".to_owned());
         }
         let fatal = fatal_losses(index, survive, &answering, needed);
         if !fatal.is_empty() {
             let remaining = if answering.len() == voters.len() {
-                format!("all {} voters are there", voters.len())
+                format!("all {} voters are up", voters.len())
             } else {
                 format!("voters {} of {} remain", nodes(&answering), voters.len())
             };
@@ -80,17 +79,17 @@ pub(crate) fn risks_of(
             ));
         }
     }
-    let question = Question {
+    let choice_input = ChoiceInput {
         keyspace,
-        wish: &observation.wish,
+        spec: &observation.wish,
         home: observation.wish.home_zone(None),
         voters,
         learners: &observation.learners,
         leader: observation.leader,
     };
-    if let Err(unmet) = question.strict(index, &|_| Load::default()) {
+    if let Err(unmet) = choice_input.strict(index, &|_| Load::default()) {
         risks.push(format!(
-            "the present nodes cannot do what is wished: {unmet}"
+            "the current nodes cannot satisfy this placement: {unmet}"
         ));
     }
     let sick = voters.iter().copied();
@@ -103,7 +102,7 @@ pub(crate) fn risks_of(
     risks
 }
 
-/// The zones or nodes whose loss would leave fewer voters than are needed.
+/// Returns the zones or nodes whose loss would leave fewer voters than a quorum.
 fn fatal_losses(
     index: &Index<'_>,
     survive: Survive,

@@ -1,4 +1,4 @@
-//! Small clusters for tests, drawn in a line: `"a: 1 2, b: 3, c: 4"`, and one keyspace or more on them.
+//! Builds small clusters for tests from a string such as `"a: 1 2, b: 3, c: 4"`, which lists the nodes of each zone.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,7 +15,7 @@ pub(crate) const fn millis(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// A cluster of healthy nodes.
+/// Parses a string such as `"a: 1 2, b: 3"` into a cluster of healthy nodes.
 pub(crate) fn cluster(drawn: &str) -> Cluster {
     let mut cluster = Cluster::default();
     for zone in drawn.split(", ") {
@@ -30,16 +30,16 @@ pub(crate) fn cluster(drawn: &str) -> Cluster {
     cluster
 }
 
-/// A wish for a home and failover zones: `"a, b, c"`.
-pub(crate) fn wish(survive: Survive, zones: &str) -> PlacementSpec {
+/// Creates a placement spec from a list such as `"a, b, c"`: the home zone, then the failover zones.
+pub(crate) fn spec(survive: Survive, zones: &str) -> PlacementSpec {
     let mut zones = zones.split(", ").map(str::to_owned);
-    let mut wish = PlacementSpec::new("orders", Home::Zone(zones.next().unwrap()));
-    wish.failover = zones.collect();
-    wish.survive = survive;
-    wish
+    let mut spec = PlacementSpec::new("orders", Home::Zone(zones.next().unwrap()));
+    spec.failover = zones.collect();
+    spec.survive = survive;
+    spec
 }
 
-/// A cluster, its planner, and whoever takes the steps.
+/// A test cluster with a planner, in which steps can be applied at once.
 pub(crate) struct World {
     pub(crate) observed: Observed,
     pub(crate) memory: Memory,
@@ -56,14 +56,14 @@ impl World {
         }
     }
 
-    /// Adds a keyspace that is led by its first voter and caught up.
+    /// Adds a keyspace whose first voter leads, and whose replicas are all caught up.
     pub(crate) fn keyspace(
         &mut self,
         id: KeyspaceId,
-        wish: PlacementSpec,
+        spec: PlacementSpec,
         voters: &[NodeId],
     ) -> &mut Observation {
-        let mut observation = Observation::new(wish, voters.iter().copied());
+        let mut observation = Observation::new(spec, voters.iter().copied());
         observation.leader = voters.first().copied();
         observation.lag = voters.iter().map(|node| (*node, 0)).collect();
         self.observed.keyspaces.insert(id, observation);
@@ -87,14 +87,14 @@ impl World {
         self.observed.cluster.now
     }
 
-    /// Plans at this moment.
+    /// Advances the clock to `now` and returns the planned steps, without applying them.
     pub(crate) fn at(&mut self, now: Duration) -> Vec<Step> {
         assert!(now >= self.now());
         self.observed.cluster.now = now;
         plan(&self.observed, &mut self.memory)
     }
 
-    /// Plans now and takes the steps, which all succeed at once. In words.
+    /// Plans at `now` and applies the steps at once. Returns them as text.
     pub(crate) fn take(&mut self, now: Duration) -> Vec<String> {
         let steps = self.at(now);
         for step in &steps {
@@ -106,7 +106,7 @@ impl World {
             .collect()
     }
 
-    /// Takes all steps of a time, which begins a quarter of a second from now. In words, each with its second.
+    /// Plans and applies steps every 250 ms for `time`. Returns the steps as text, each with its time in seconds.
     pub(crate) fn run(&mut self, time: Duration) -> Vec<String> {
         let end = self.now() + time;
         let mut taken = Vec::new();

@@ -1,22 +1,22 @@
 //! The placement that the owner of a keyspace asks for, and the reasons to refuse it.
 //!
-//! A [`PlacementSpec`] says where writes come from, which failures must be survived, and which zones take over.
-//! [`choose_voters`](crate::choose_voters) checks it against the nodes before it is accepted. A refusal says what
-//! would work.
+//! A [`PlacementSpec`] names the home zone, the failures to survive, and the failover zones.
+//! [`choose_voters`](crate::choose_voters) checks it against the nodes before it is accepted. A refusal suggests a spec
+//! that would work.
 
 use thiserror::Error;
 
-/// Where a keyspace is led while all is well.
+/// The zone that should lead a keyspace while no failure prevents it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Home {
-    /// In this zone.
+    /// The leader should be in the zone with this name.
     Zone(String),
-    /// In the zone that most writes have come from for a long while.
+    /// The leader should be in the zone that has sent most of the writes for a long time.
     Auto,
 }
 
-/// What a keyspace must survive without losing data or standing still for longer than an election: the
-/// survival goal.
+/// The survival goal: the failure that a keyspace must survive without data loss, and with no outage longer than an
+/// election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Survive {
     /// The loss of any one node.
@@ -34,24 +34,23 @@ impl std::fmt::Display for Survive {
     }
 }
 
-/// What the owner of a keyspace asks of its placement.
+/// The placement that the owner of a keyspace requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementSpec {
     /// The name of the keyspace, for messages.
     pub name: String,
-    /// Where it is led while all is well.
+    /// The zone that should lead the keyspace.
     pub home: Home,
-    /// Zones that take over from home, the first one first. Those that are not listed come last.
+    /// The zones that take over the leadership from the home, in order of preference. Unlisted zones come last.
     pub failover: Vec<String>,
-    /// What must be survived.
+    /// The survival goal: the loss of one node, or of one zone.
     pub survive: Survive,
-    /// How many voters, an odd number from 3; `None` for 3, or 5 where zones must be survived and five
-    /// nodes or more can share them out.
+    /// The number of voters: odd, and at least 3. `None` means 3, or 5 for the goal `zone` if the nodes allow it.
     pub replicas: Option<usize>,
 }
 
 impl PlacementSpec {
-    /// A wish for a home, with the survival goal `zone` and everything else by default.
+    /// Creates a spec with the survival goal `zone`, no failover zones and the default number of replicas.
     pub fn new(name: impl Into<String>, home: Home) -> Self {
         Self {
             name: name.into(),
@@ -62,7 +61,7 @@ impl PlacementSpec {
         }
     }
 
-    /// The home zone: the one that is wished for, or the one that was found for an automatic home.
+    /// Returns the configured home zone, or `auto_home` if the home is automatic.
     pub fn home_zone<'a>(&'a self, auto_home: Option<&'a str>) -> Option<&'a str> {
         match &self.home {
             Home::Zone(zone) => Some(zone),
@@ -71,70 +70,70 @@ impl PlacementSpec {
     }
 }
 
-/// Why the present nodes cannot do what a wish asks. Nodes that are dead for good do not count.
+/// Why the current nodes cannot satisfy a placement spec. Nodes that are permanently down do not count.
 ///
-/// None of it passes by itself: either the wish changes, or the nodes do.
+/// A retry does not help: the spec or the nodes must change.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Unmet {
-    /// A zone is named that has no node.
+    /// The spec names a zone that has no node.
     #[error("{role} names zone {zone}, which has no node; zones with nodes: {}", list(.known))]
     UnknownZone {
-        /// `home` or `failover`.
+        /// The field of the spec that names the zone: `home` or `failover`.
         role: &'static str,
-        /// The zone.
+        /// The name of the unknown zone.
         zone: String,
         /// All zones that have a node.
         known: Vec<String>,
     },
-    /// A zone stands twice in home and failover order.
+    /// A zone appears twice among the home and the failover zones.
     #[error("zone {zone} is named twice in home and failover order; once is enough")]
     RepeatedZone {
-        /// The zone.
+        /// The name of the repeated zone.
         zone: String,
     },
-    /// An even number of voters survives no more than one voter less.
-    #[error("{replicas} replicas survive no more than {} would; ask for {} or {}", .replicas.saturating_sub(1), .replicas.saturating_sub(1).max(3), .replicas + 1)]
+    /// The spec has an even number of voters, which tolerates no more failures than one voter fewer.
+    #[error("{replicas} replicas tolerate no more failures than {}; ask for {} or {}", .replicas.saturating_sub(1), .replicas.saturating_sub(1).max(3), .replicas + 1)]
     EvenReplicas {
-        /// How many were asked for.
+        /// The requested number of replicas.
         replicas: usize,
     },
-    /// One replica survives nothing.
+    /// The spec has fewer than three replicas, which tolerate no failure.
     #[error(
-        "survival goal {survive} needs 3 replicas or more, and {replicas} is asked for: it would survive nothing"
+        "survival goal {survive} needs 3 replicas or more, but the request is for {replicas}, which tolerates no failure"
     )]
     TooFewReplicas {
-        /// The goal.
+        /// The requested survival goal.
         survive: Survive,
-        /// How many were asked for.
+        /// The requested number of replicas.
         replicas: usize,
     },
-    /// There are not enough nodes for that many voters.
-    #[error("survival goal {survive} with {replicas} replicas needs {replicas} nodes that are not dead for good, and there are {usable}; {}", fewer(*.usable))]
+    /// The cluster has fewer usable nodes than the keyspace needs voters.
+    #[error("survival goal {survive} with {replicas} replicas needs {replicas} nodes that are not permanently down, and there are {usable}; {}", fewer(*.usable))]
     TooFewNodes {
-        /// The goal.
+        /// The requested survival goal.
         survive: Survive,
-        /// How many voters it takes.
+        /// The number of voters that the keyspace needs.
         replicas: usize,
-        /// How many nodes can hold one.
+        /// The number of nodes that can hold a replica.
         usable: usize,
     },
-    /// With two zones, one of them holds a quorum.
-    #[error("survival goal zone needs 3 zones with nodes that are not dead for good, and there are {}: {}; ask for survival goal node, or bring lost nodes back", .zones.len(), list(.zones))]
+    /// The survival goal `zone` needs three zones. With two, one of them holds a quorum.
+    #[error("survival goal zone needs 3 zones with nodes that are not permanently down, and there are {}: {}; ask for survival goal node, or bring lost nodes back", .zones.len(), list(.zones))]
     TooFewZones {
-        /// Zones that have such a node.
+        /// The zones that have a usable node.
         zones: Vec<String>,
     },
     /// Some zone would hold a quorum, because the others have too few nodes.
-    #[error("{replicas} replicas cannot be spread over the zones so that none holds {}: there is room for {room}; ask for fewer replicas, or bring lost nodes back", .replicas / 2 + 1)]
+    #[error("{replicas} replicas cannot be spread over the zones so that none holds {}: only {capacity} fit; ask for fewer replicas, or bring lost nodes back", .replicas / 2 + 1)]
     ZonesTooSmall {
-        /// How many voters it takes.
+        /// The number of voters that the keyspace needs.
         replicas: usize,
-        /// For how many there is room, with no more than a minority in a zone.
-        room: usize,
+        /// The number of voters that fit if each zone holds only a minority.
+        capacity: usize,
     },
 }
 
-/// Names in a row; "none" for no names.
+/// Joins names with commas. Returns "none" for an empty list.
 fn list(names: &[String]) -> String {
     if names.is_empty() {
         return "none".to_owned();
@@ -143,8 +142,9 @@ fn list(names: &[String]) -> String {
 }
 
 fn fewer(usable: usize) -> &'static str {
-    match usable >= 3 {
-        true => "ask for 3 replicas, or bring lost nodes back",
-        false => "bring lost nodes back, or add nodes",
+    if usable >= 3 {
+        "ask for 3 replicas, or bring lost nodes back"
+    } else {
+        "bring lost nodes back, or add nodes"
     }
 }

@@ -1,22 +1,22 @@
-//! One thing to do for one keyspace, and why.
+//! The steps that the planner emits: an action for one keyspace, and its reason.
 
 use std::{collections::BTreeSet, fmt};
 
 use crate::{KeyspaceId, NodeId};
 
-/// What is to be done for a keyspace.
+/// A change to the members or the leader of a keyspace's Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Let a node listen, so that it catches up before it votes.
+    /// Adds the node as a learner, so that it catches up before it votes.
     AddLearner(NodeId),
-    /// Let a node that listens leave.
+    /// Removes the learner from the group.
     RemoveLearner(NodeId),
-    /// Let exactly these vote, in one change of the membership (joint consensus): learners among them become
-    /// voters, voters that are not among them become learners.
+    /// Makes exactly these nodes the voters, in one joint-consensus change. Listed learners become voters, and unlisted
+    /// voters become learners.
     ChangeVoters(BTreeSet<NodeId>),
-    /// Hand the leadership over.
+    /// Transfers the leadership to another voter.
     TransferLeader {
-        /// Who leads now. The step is void if somebody else does.
+        /// The current leader. The step is obsolete if another node leads.
         from: NodeId,
         /// A voter that is healthy and caught up.
         to: NodeId,
@@ -36,15 +36,15 @@ impl fmt::Display for Action {
     }
 }
 
-/// Something to do for a keyspace. A keyspace has at most one step under way; it counts as done when it
-/// shows in what is observed.
+/// A planned action for one keyspace. A keyspace has at most one running step. A step is complete when its effect is
+/// observed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// For which keyspace.
+    /// The group id of the keyspace.
     pub keyspace: KeyspaceId,
-    /// What is to be done.
+    /// The membership change or leadership transfer to perform.
     pub action: Action,
-    /// Why, in words.
+    /// The reason for the step, as text for the operator.
     pub reason: String,
 }
 
@@ -58,13 +58,13 @@ impl fmt::Display for Step {
     }
 }
 
-/// "1, 2 and 3".
+/// Formats node ids as "1, 2 and 3".
 pub(crate) fn nodes<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
     let names: Vec<String> = nodes.into_iter().map(NodeId::to_string).collect();
     row(&names, "and")
 }
 
-/// Names in a row, with a word before the last one.
+/// Joins names with commas, and with `word` before the last name.
 pub(crate) fn row(names: &[String], word: &str) -> String {
     match names {
         [] => "none".to_owned(),

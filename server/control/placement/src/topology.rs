@@ -1,6 +1,6 @@
-//! What a cluster is made of, as placement sees it: nodes in zones, how they are, and how far apart.
+//! The cluster as placement sees it: nodes, their zones and health, and the round trips between zones.
 //!
-//! All of it is observed elsewhere and handed in; nothing here is remembered from one call to the next.
+//! The caller provides all of this data with each call.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,23 +9,23 @@ use std::{
 
 use crate::Policy;
 
-/// A node of the cluster. Ids are never used again.
+/// The member id of a node. Ids are never reused.
 pub type NodeId = u64;
 
-/// A keyspace, by the id of its group.
+/// The id of a keyspace's Raft group.
 pub type KeyspaceId = u64;
 
-/// How a node is.
+/// The health of a node, as the failure detector reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// Answers, and has no complaint.
+    /// The node answers and reports no stall.
     Healthy,
-    /// Answers and says itself that it should not lead (a slow disk, a stalled loop). Its vote counts.
+    /// The node answers, but reports that it should not lead, such as for a slow disk. Its vote counts.
     Sick,
-    /// Does not answer. After [`Policy::dead_after`] it counts as dead for good, and its replicas are
+    /// The node does not answer. After [`Policy::dead_after`], it counts as permanently down, and its replicas are
     /// replaced.
     Down {
-        /// When it was last heard of, since the same epoch as [`Cluster::now`].
+        /// The time at which the node was last heard, on the same clock as [`Cluster::now`].
         since: Duration,
     },
 }
@@ -33,21 +33,21 @@ pub enum Health {
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// The failure domain it stands in.
+    /// The failure domain of the node.
     pub zone: String,
-    /// How it is.
+    /// Whether the node is healthy, sick or down.
     pub health: Health,
 }
 
 /// Measured round trips between zones, and within a zone. They are the same in both directions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoundTrips {
-    /// Under the zone that comes first by name, the other one.
+    /// The round trips by pair of zones. The outer key is the zone whose name sorts first.
     by_zones: BTreeMap<String, BTreeMap<String, Duration>>,
 }
 
 impl RoundTrips {
-    /// Takes note of a measurement between two zones, or within one.
+    /// Records the round trip between two zones, or within one zone.
     pub fn set(&mut self, one: &str, other: &str, round_trip: Duration) {
         let (first, second) = if one <= other {
             (one, other)
@@ -60,7 +60,7 @@ impl RoundTrips {
             .insert(second.to_owned(), round_trip);
     }
 
-    /// The round trip between two zones, or within one; `None` if it was never measured.
+    /// Returns the round trip between two zones, or within one zone. Returns `None` if it was never measured.
     pub fn between(&self, one: &str, other: &str) -> Option<Duration> {
         let (first, second) = if one <= other {
             (one, other)
@@ -71,23 +71,23 @@ impl RoundTrips {
     }
 }
 
-/// The nodes at a moment, and the rules that hold for them.
+/// The nodes of the cluster at one moment, and the placement policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {
-    /// The moment, since any epoch that stays the same from call to call.
+    /// The current time, since any epoch that stays the same between calls.
     pub now: Duration,
-    /// Times, bounds and shares that the decisions keep to.
+    /// The timeouts, limits and thresholds for placement decisions.
     pub policy: Policy,
-    /// All members. One that is not here is no member any more, and counts as dead for good.
+    /// All members. A node that is missing here counts as permanently down.
     pub nodes: BTreeMap<NodeId, Node>,
     /// Members that must hold no replica. Their votes count until their replicas have moved.
     pub excluded: BTreeSet<NodeId>,
-    /// How far apart the zones are.
+    /// The measured network round trips between the zones.
     pub round_trips: RoundTrips,
 }
 
 impl Cluster {
-    /// Whether a node has been away for so long that its replicas are replaced, or is no member.
+    /// Returns whether a node is not a member, or has been down for so long that its replicas are replaced.
     pub fn is_dead_for_good(&self, node: NodeId) -> bool {
         match self.nodes.get(&node).map(|node| node.health) {
             None => true,
@@ -98,13 +98,14 @@ impl Cluster {
         }
     }
 
-    /// Whether a node is a member and answers.
+    /// Returns whether a node is a member and answers heartbeats.
     pub fn is_up(&self, node: NodeId) -> bool {
         let health = self.nodes.get(&node).map(|node| node.health);
         matches!(health, Some(Health::Healthy | Health::Sick))
     }
 
-    /// Whether a whole zone is down and may still return. Copying data now would only burden the other zones.
+    /// Returns whether a whole zone is down and may still return. Replacing replicas then would only load the other
+    /// zones.
     fn waits_for_a_zone(&self) -> bool {
         let mut lost_since: BTreeMap<&str, Option<Duration>> = BTreeMap::new();
         for (_, node) in self.candidates() {
@@ -118,13 +119,13 @@ impl Cluster {
         lost_since.any(|since| self.now.saturating_sub(since) < self.policy.zone_dead_after)
     }
 
-    /// The nodes that are not excluded, in whatever health.
+    /// Returns the nodes that are not excluded, including those that are down.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = (&NodeId, &Node)> {
         let nodes = self.nodes.iter();
         nodes.filter(|(id, _)| !self.excluded.contains(id))
     }
 
-    /// The zones that have a node, in whatever health.
+    /// Returns the zones that have a node, even if it is down.
     pub fn zones(&self) -> BTreeSet<&str> {
         self.nodes.values().map(|node| node.zone.as_str()).collect()
     }

@@ -1,16 +1,15 @@
-//! What the loss of zones and nodes would do to every keyspace: who leads, how fast writes are, which objectives
-//! break.
+//! Predicts how the loss of zones or nodes would affect each keyspace: its leader, its write latency and its
+//! objectives.
 //!
-//! A write costs the round trip of the client to the leader, and that of the leader to the nearest voters that make a
-//! quorum with it:
+//! A write takes one round trip from the client to the leader, and one from the leader to the nearest quorum:
 //!
 //! ```text
 //!   client ──▶ leader ──▶ nearest voters until a majority has it
 //!          ◀──        ◀──
 //! ```
 //!
-//! Disks and queues are left out: the prediction is the floor that distance sets. So a round trip within a zone that was
-//! never measured, as where a zone has one node, counts as nothing.
+//! Disks and queues are ignored, so the prediction is a lower bound. A round trip within a zone counts as zero if it
+//! was never measured, such as in a zone with one node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,66 +22,67 @@ use crate::{
     quorum::{is_fit, majority, working_voters},
 };
 
-/// What becomes of each keyspace.
+/// The predicted effect of a loss of zones or nodes on all keyspaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WhatIf {
-    /// By keyspace.
+    /// The prediction for each keyspace.
     pub keyspaces: BTreeMap<KeyspaceId, Outlook>,
 }
 
-/// What becomes of a keyspace.
+/// The predicted state of one keyspace after a loss of zones or nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outlook {
-    /// Its name.
+    /// The name of the keyspace.
     pub name: String,
-    /// Who leads now.
+    /// The current leader, before the loss.
     pub leader_now: Option<NodeId>,
-    /// Who would lead; `None` without a quorum.
+    /// The predicted leader after the loss. `None` without a quorum.
     pub leader_then: Option<NodeId>,
-    /// Voters that would be left and can acknowledge writes.
+    /// The voters that survive the loss and can acknowledge writes.
     pub voters_left: BTreeSet<NodeId>,
-    /// How many are needed.
+    /// The number of voters that form a quorum.
     pub quorum: usize,
-    /// How long a write of a client takes, by the zone of the client; for all zones that have a node.
+    /// The predicted write latency for a client in each zone that has a node.
     pub write_latency: BTreeMap<String, WriteLatency>,
-    /// What would break.
+    /// The guarantees and objectives that the loss would violate.
     pub broken: Vec<Broken>,
 }
 
 impl Outlook {
-    /// Whether writes go on.
+    /// Returns whether a quorum survives the loss, so that writes continue.
     pub fn has_quorum(&self) -> bool {
         self.voters_left.len() >= self.quorum
     }
 }
 
-/// Predicted latency of a write; `None` where a round trip was never measured, or nobody answers.
+/// The predicted latency of a write. A value is `None` without a leader or a quorum, or if a round trip was never
+/// measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriteLatency {
-    /// As things are.
+    /// The latency before the loss of zones or nodes.
     pub now: Option<Duration>,
-    /// After the loss.
+    /// The latency after the loss of zones or nodes.
     pub then: Option<Duration>,
 }
 
-/// What does not hold after the loss.
+/// A guarantee or objective that a loss of zones or nodes would violate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Broken {
     /// Too few working voters are left.
     Quorum,
     /// The keyspace has no known leader now, so the loss cannot be shown to be safe.
     Unverified,
-    /// Writes stall for longer than they may.
+    /// Writes would stall for longer than the recovery time objective allows.
     Rto {
-        /// How long they may.
+        /// The longest allowed stall of writes.
         objective: Duration,
-        /// How long they are expected to; `None` until a lost voter is back.
+        /// The predicted stall of writes. `None` if it lasts until a lost voter returns.
         expected: Option<Duration>,
     },
-    /// Without a quorum, what was acknowledged last may be on the lost nodes alone: it is unavailable until they
-    /// are back, and gone if they never are.
+    /// The quorum is lost, so the latest acknowledged writes may exist only on the lost nodes. They are unavailable
+    /// until those nodes return, and lost otherwise.
     Rpo {
-        /// How much may be lost.
+        /// The time span of acknowledged writes that may be lost.
         objective: Duration,
     },
 }
@@ -120,12 +120,12 @@ impl std::fmt::Display for Broken {
     }
 }
 
-/// "0.5 s".
+/// Formats a duration such as "0.5 s".
 fn seconds(time: Duration) -> String {
     format!("{} s", time.as_secs_f64())
 }
 
-/// What would become of every keyspace if these zones and nodes were lost now, for good or not.
+/// Predicts the state of every keyspace if these zones and nodes failed now.
 pub fn what_if(
     observed: &Observed,
     lost_zones: &BTreeSet<String>,
@@ -190,7 +190,8 @@ fn outlook(
     }
 }
 
-/// Who wins the election: the first in the order among those that have everything, else among all that answer.
+/// Predicts the winner of the election: the first surviving voter in the election order, preferring those that are
+/// healthy and caught up.
 fn successor(
     index: &Index<'_>,
     keyspace: KeyspaceId,
@@ -238,11 +239,11 @@ fn broken(index: &Index<'_>, observation: &Observation, then: Option<NodeId>) ->
     broken
 }
 
-/// How long a write takes from a client in `client_zone`: its round trip to the leader, and that of the leader to
-/// the nearest voters that make a quorum with it.
+/// Predicts the latency of a write from `client_zone`: the round trip to the leader, plus the leader's round trip to
+/// the nearest quorum.
 ///
-/// `voters` tells the zone of every voter, a majority of which decides; `answering` are those that answer, the leader
-/// among them. `None` when too few answer, or a round trip that counts was never measured.
+/// `voters` maps each voter to its zone. `answering` lists the voters that are up, including the leader. Returns `None`
+/// if they are no quorum, or if a needed round trip was never measured.
 pub fn predict_write(
     leader: NodeId,
     voters: &BTreeMap<NodeId, String>,
@@ -259,7 +260,7 @@ pub fn predict_write(
     let others = voters.iter();
     let others = others.filter(|(node, _)| **node != leader && answering.contains(node));
     let mut away: Vec<Option<Duration>> = others.map(|(_, zone)| between(home, zone)).collect();
-    // The unknown come last: they may be nearer than that, but nobody can promise it.
+    // Unmeasured round trips sort last, because they cannot be assumed to be short.
     away.sort_by_key(|away| (away.is_none(), *away));
     let to_quorum = match majority(voters.len()) - 1 {
         0 => Duration::ZERO,

@@ -3,11 +3,11 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     Health, Home,
-    sketch::{cluster, millis, secs, wish},
+    sketch::{cluster, millis, secs, spec},
 };
 
-fn chosen(wish: &PlacementSpec, cluster: &Cluster) -> Result<Choice, Unmet> {
-    choose_voters(1, wish, None, cluster, &BTreeMap::new())
+fn chosen(spec: &PlacementSpec, cluster: &Cluster) -> Result<Choice, Unmet> {
+    choose_voters(1, spec, None, cluster, &BTreeMap::new())
 }
 
 fn per_zone(choice: &Choice) -> BTreeMap<&str, usize> {
@@ -18,13 +18,13 @@ fn per_zone(choice: &Choice) -> BTreeMap<&str, usize> {
     zones
 }
 
-fn refusal(wish: &PlacementSpec, drawn: &str) -> String {
-    chosen(wish, &cluster(drawn)).unwrap_err().to_string()
+fn refusal(spec: &PlacementSpec, drawn: &str) -> String {
+    chosen(spec, &cluster(drawn)).unwrap_err().to_string()
 }
 
 #[test]
 fn goal_zone_with_four_nodes_gets_a_voter_in_each_of_three_zones() {
-    let choice = chosen(&wish(Survive::Zone, "a, b"), &cluster("a: 1 4, b: 2, c: 3")).unwrap();
+    let choice = chosen(&spec(Survive::Zone, "a, b"), &cluster("a: 1 4, b: 2, c: 3")).unwrap();
     assert_eq!(
         per_zone(&choice),
         BTreeMap::from([("a", 1), ("b", 1), ("c", 1)])
@@ -43,7 +43,7 @@ fn goal_zone_with_four_nodes_gets_a_voter_in_each_of_three_zones() {
 #[test]
 fn goal_zone_with_five_nodes_gives_home_two_of_five_voters() {
     let choice = chosen(
-        &wish(Survive::Zone, "a, b"),
+        &spec(Survive::Zone, "a, b"),
         &cluster("a: 1 4, b: 2 5, c: 3"),
     )
     .unwrap();
@@ -60,7 +60,7 @@ fn goal_zone_with_five_nodes_gives_home_two_of_five_voters() {
 #[test]
 fn home_gets_two_and_four_zones_share_the_rest() {
     let drawn = "a: 1 2 3, b: 4 5 6, c: 7 8 9, d: 10 11 12";
-    let choice = chosen(&wish(Survive::Zone, "d"), &cluster(drawn)).unwrap();
+    let choice = chosen(&spec(Survive::Zone, "d"), &cluster(drawn)).unwrap();
     assert_eq!(
         per_zone(&choice),
         BTreeMap::from([("a", 1), ("b", 1), ("c", 1), ("d", 2)])
@@ -69,17 +69,17 @@ fn home_gets_two_and_four_zones_share_the_rest() {
 
 #[test]
 fn five_nodes_that_cannot_share_five_voters_hold_three() {
-    let choice = chosen(&wish(Survive::Zone, "a"), &cluster("a: 1 2 3, b: 4, c: 5")).unwrap();
+    let choice = chosen(&spec(Survive::Zone, "a"), &cluster("a: 1 2 3, b: 4, c: 5")).unwrap();
     assert_eq!(choice.voters.len(), 3);
 }
 
 #[test]
 fn goal_node_puts_voters_at_home_then_in_failover_zones_then_nearby() {
-    let at_home = chosen(&wish(Survive::Node, "b"), &cluster("a: 1, b: 2 3 4, c: 5")).unwrap();
+    let at_home = chosen(&spec(Survive::Node, "b"), &cluster("a: 1, b: 2 3 4, c: 5")).unwrap();
     assert_eq!(at_home.nodes(), [2, 3, 4].into());
 
     let failover = chosen(
-        &wish(Survive::Node, "b, c"),
+        &spec(Survive::Node, "b, c"),
         &cluster("a: 1, b: 2, c: 5 6, d: 7"),
     )
     .unwrap();
@@ -89,23 +89,23 @@ fn goal_node_puts_voters_at_home_then_in_failover_zones_then_nearby() {
     cluster.round_trips.set("b", "a", millis(80));
     cluster.round_trips.set("b", "c", millis(20));
     cluster.round_trips.set("b", "d", millis(10));
-    let nearest = chosen(&wish(Survive::Node, "b"), &cluster).unwrap();
+    let nearest = chosen(&spec(Survive::Node, "b"), &cluster).unwrap();
     assert_eq!(nearest.nodes(), [2, 5, 7].into());
 }
 
 #[test]
-fn goal_zone_with_two_zones_is_refused_and_says_what_would_do() {
-    let text = refusal(&wish(Survive::Zone, "a"), "a: 1 2 3, b: 4 5");
+fn goal_zone_with_two_zones_is_refused_with_advice() {
+    let text = refusal(&spec(Survive::Zone, "a"), "a: 1 2 3, b: 4 5");
     assert_eq!(
         text,
-        "survival goal zone needs 3 zones with nodes that are not dead for good, and there are 2: a, b; ask for \
+        "survival goal zone needs 3 zones with nodes that are not permanently down, and there are 2: a, b; ask for \
          survival goal node, or bring lost nodes back"
     );
 }
 
 #[test]
 fn goal_node_with_two_nodes_is_refused() {
-    let text = refusal(&wish(Survive::Node, "a"), "a: 1, b: 2");
+    let text = refusal(&spec(Survive::Node, "a"), "a: 1, b: 2");
     assert!(
         text.ends_with("there are 2; bring lost nodes back, or add nodes"),
         "{text}"
@@ -113,36 +113,36 @@ fn goal_node_with_two_nodes_is_refused() {
 }
 
 #[test]
-fn a_zone_that_nobody_knows_is_refused_with_those_that_are_known() {
+fn an_unknown_zone_is_refused_with_the_list_of_known_zones() {
     let known = "a: 1, b: 2, c: 3";
-    let text = refusal(&wish(Survive::Zone, "x"), known);
+    let text = refusal(&spec(Survive::Zone, "x"), known);
     assert_eq!(
         text,
         "home names zone x, which has no node; zones with nodes: a, b, c"
     );
-    let text = refusal(&wish(Survive::Zone, "a, x"), known);
+    let text = refusal(&spec(Survive::Zone, "a, x"), known);
     assert!(text.starts_with("failover names zone x"), "{text}");
-    let text = refusal(&wish(Survive::Zone, "a, b, b"), known);
+    let text = refusal(&spec(Survive::Zone, "a, b, b"), known);
     assert!(text.starts_with("zone b is named twice"), "{text}");
 }
 
 #[test]
 fn an_even_number_of_replicas_or_a_single_one_is_refused() {
-    let mut asked = wish(Survive::Node, "a");
+    let mut asked = spec(Survive::Node, "a");
     asked.replicas = Some(4);
     let text = refusal(&asked, "a: 1 2 3 4 5");
     assert_eq!(
         text,
-        "4 replicas survive no more than 3 would; ask for 3 or 5"
+        "4 replicas tolerate no more failures than 3; ask for 3 or 5"
     );
     asked.replicas = Some(1);
     let text = refusal(&asked, "a: 1 2 3 4 5");
-    assert!(text.ends_with("it would survive nothing"), "{text}");
+    assert!(text.ends_with("which tolerates no failure"), "{text}");
 }
 
 #[test]
-fn more_replicas_than_nodes_or_room_in_the_zones_are_refused() {
-    let mut asked = wish(Survive::Zone, "a");
+fn more_replicas_than_nodes_or_capacity_in_the_zones_are_refused() {
+    let mut asked = spec(Survive::Zone, "a");
     asked.replicas = Some(5);
     let text = refusal(&asked, "a: 1, b: 2, c: 3");
     assert!(
@@ -150,18 +150,18 @@ fn more_replicas_than_nodes_or_room_in_the_zones_are_refused() {
         "{text}"
     );
     let text = refusal(&asked, "a: 1 2 3, b: 4, c: 5");
-    assert!(text.contains("none holds 3: there is room for 4"), "{text}");
+    assert!(text.contains("none holds 3: only 4 fit"), "{text}");
 }
 
 #[test]
-fn a_node_that_is_dead_for_good_counts_for_nothing() {
+fn a_node_that_is_permanently_down_is_not_usable() {
     let mut cluster = cluster("a: 1, b: 2, c: 3");
     cluster.now = secs(1_000);
     let node = cluster.nodes.get_mut(&3).unwrap();
     node.health = Health::Down { since: secs(800) };
-    let asked = wish(Survive::Zone, "a");
+    let asked = spec(Survive::Zone, "a");
     assert!(chosen(&asked, &cluster).is_ok(), "down is not dead");
-    // Its whole zone is down, which has a longer time.
+    // The node's whole zone is down, so the longer timeout `zone_dead_after` applies.
     cluster.now = secs(2_600);
     let unmet = chosen(&asked, &cluster).unwrap_err();
     assert_eq!(
@@ -174,7 +174,7 @@ fn a_node_that_is_dead_for_good_counts_for_nothing() {
 
 #[test]
 fn a_new_keyspace_with_goal_node_has_a_quorum_although_nodes_at_home_are_down() {
-    let asked = wish(Survive::Node, "a");
+    let asked = spec(Survive::Node, "a");
     let down = |drawn: &str, nodes: &[NodeId]| {
         let mut cluster = cluster(drawn);
         cluster.now = secs(1_000);
@@ -188,32 +188,32 @@ fn a_new_keyspace_with_goal_node_has_a_quorum_although_nodes_at_home_are_down() 
     assert_eq!(per_zone(&choice), BTreeMap::from([("a", 1), ("b", 2)]));
     assert!(choice.nodes().contains(&1), "{choice:?}");
 
-    // One that exists stays at home, and moves there from elsewhere.
+    // An existing keyspace stays in its home zone, or moves there, although nodes there are down.
     let index = Index::new(&cluster);
     for voters in [BTreeSet::from([1, 2, 3]), choice.nodes()] {
-        let question = Question {
+        let choice_input = ChoiceInput {
             keyspace: 1,
-            wish: &asked,
+            spec: &asked,
             home: Some("a"),
             voters: &voters,
             learners: &BTreeSet::new(),
             leader: None,
         };
-        let picked = question.strict(&index, &|_| Load::default()).unwrap();
+        let picked = choice_input.strict(&index, &|_| Load::default()).unwrap();
         let picked: BTreeSet<NodeId> = picked.into_iter().map(|(node, _)| node).collect();
         assert_eq!(picked, [1, 2, 3].into());
     }
 
-    // Too few answer: those that are down get the rest.
+    // Too few nodes are up, so nodes that are down get the remaining voters.
     let choice = chosen(&asked, &down("a: 1 2 3, b: 4", &[2, 3])).unwrap();
     assert_eq!(per_zone(&choice), BTreeMap::from([("a", 2), ("b", 1)]));
     assert!(choice.nodes().is_superset(&[1, 4].into()), "{choice:?}");
 }
 
 #[test]
-fn the_emptiest_of_equal_nodes_is_chosen_and_a_lot_decides_among_those() {
+fn the_emptiest_of_equal_nodes_is_chosen_and_a_hash_breaks_ties() {
     let cluster = cluster("a: 1 2 3, b: 4, c: 5");
-    let mut asked = wish(Survive::Zone, "a");
+    let mut asked = spec(Survive::Zone, "a");
     asked.replicas = Some(3);
     let load = [(1, 7, 3), (2, 9, 2), (3, 7, 3)];
     let load = load.map(|(node, replicas, home)| (node, Load { replicas, home }));
@@ -229,9 +229,9 @@ fn the_emptiest_of_equal_nodes_is_chosen_and_a_lot_decides_among_those() {
 }
 
 #[test]
-fn an_automatic_home_that_is_new_is_drawn_by_lot() {
+fn an_automatic_home_that_is_new_is_chosen_by_hash() {
     let cluster = cluster("a: 1 2 3, b: 4 5, c: 6");
-    let mut asked = wish(Survive::Zone, "a");
+    let mut asked = spec(Survive::Zone, "a");
     asked.home = Home::Auto;
     let homes = (1..50).map(|keyspace| {
         let choice = choose_voters(keyspace, &asked, None, &cluster, &BTreeMap::new());
@@ -242,7 +242,7 @@ fn an_automatic_home_that_is_new_is_drawn_by_lot() {
     assert_eq!((known.home.as_str(), known.voters[0].node), ("c", 6));
 }
 
-/// A cluster of up to six zones with up to four nodes each, and loads.
+/// Generates a cluster of up to five zones with up to four nodes each, and a replica count for each node.
 fn any_cluster() -> impl Strategy<Value = (Cluster, BTreeMap<NodeId, Load>)> {
     let zones = proptest::collection::vec((1..5_usize, 0..50_u64), 1..6);
     (zones, proptest::collection::vec(0..9_usize, 30)).prop_map(|(zones, loads)| {
@@ -271,7 +271,7 @@ fn any_cluster() -> impl Strategy<Value = (Cluster, BTreeMap<NodeId, Load>)> {
     })
 }
 
-fn any_wish() -> impl Strategy<Value = PlacementSpec> {
+fn any_spec() -> impl Strategy<Value = PlacementSpec> {
     let replicas = prop_oneof![3 => Just(None), 1 => (0..9_usize).prop_map(Some)];
     let failover = proptest::sample::subsequence(vec!["z0", "z1", "z2", "z3"], 0..4);
     (0..4_u8, failover.prop_shuffle(), any::<bool>(), replicas).prop_map(
@@ -279,82 +279,82 @@ fn any_wish() -> impl Strategy<Value = PlacementSpec> {
             let home = format!("z{home}");
             let failover = failover.into_iter().filter(|zone| *zone != home);
             let failover = failover.map(str::to_owned).collect();
-            let mut wish = PlacementSpec::new("k", Home::Zone(home));
-            wish.failover = failover;
-            wish.survive = if is_zone {
+            let mut spec = PlacementSpec::new("k", Home::Zone(home));
+            spec.failover = failover;
+            spec.survive = if is_zone {
                 Survive::Zone
             } else {
                 Survive::Node
             };
-            wish.replicas = replicas;
-            wish
+            spec.replicas = replicas;
+            spec
         },
     )
 }
 
 proptest! {
     #[test]
-    fn what_is_chosen_meets_the_goal((cluster, load) in any_cluster(), wish in any_wish(), keyspace in 0..99_u64) {
-        let Ok(choice) = choose_voters(keyspace, &wish, None, &cluster, &load) else {
+    fn what_is_chosen_meets_the_goal((cluster, load) in any_cluster(), spec in any_spec(), keyspace in 0..99_u64) {
+        let Ok(choice) = choose_voters(keyspace, &spec, None, &cluster, &load) else {
             return Ok(());
         };
         let nodes = choice.nodes();
-        prop_assert_eq!(nodes.len(), choice.voters.len(), "nobody votes twice");
+        prop_assert_eq!(nodes.len(), choice.voters.len(), "no duplicate voters");
         prop_assert!(nodes.len() >= 3 && nodes.len() % 2 == 1);
-        if let Some(replicas) = wish.replicas {
+        if let Some(replicas) = spec.replicas {
             prop_assert_eq!(nodes.len(), replicas);
         }
         let zones = per_zone(&choice);
         let home = zones.get(choice.home.as_str()).copied().unwrap_or(0);
         prop_assert!(home >= 1, "home has a voter: {:?}", choice);
-        if wish.survive == Survive::Zone {
+        if spec.survive == Survive::Zone {
             let most = zones.values().max().copied().unwrap_or(0);
             prop_assert!(most <= nodes.len() / 2, "a zone holds a quorum: {:?}", choice);
         }
     }
 
     #[test]
-    fn what_is_chosen_stays_chosen((cluster, load) in any_cluster(), wish in any_wish(), keyspace in 0..99_u64) {
-        let Ok(choice) = choose_voters(keyspace, &wish, None, &cluster, &load) else {
+    fn what_is_chosen_stays_chosen((cluster, load) in any_cluster(), spec in any_spec(), keyspace in 0..99_u64) {
+        let Ok(choice) = choose_voters(keyspace, &spec, None, &cluster, &load) else {
             return Ok(());
         };
         let voters = choice.nodes();
         let index = Index::new(&cluster);
-        let question = Question {
+        let choice_input = ChoiceInput {
             keyspace,
-            wish: &wish,
-            home: wish.home_zone(None),
+            spec: &spec,
+            home: spec.home_zone(None),
             voters: &voters,
             learners: &BTreeSet::new(),
             leader: None,
         };
-        let again = question.strict(&index, &|_| Load::default()).unwrap();
+        let again = choice_input.strict(&index, &|_| Load::default()).unwrap();
         prop_assert_eq!(again.into_iter().map(|(node, _)| node).collect::<BTreeSet<_>>(), voters);
     }
 
     #[test]
     fn as_much_as_possible_is_done_for_a_goal_that_cannot_be_met(
-        (cluster, load) in any_cluster(), wish in any_wish(), keyspace in 0..99_u64,
+        (cluster, load) in any_cluster(), spec in any_spec(), keyspace in 0..99_u64,
     ) {
         let index = Index::new(&cluster);
         let none = BTreeSet::new();
         let load = |node| load.get(&node).copied().unwrap_or_default();
-        let mut question = Question {
+        let mut choice_input = ChoiceInput {
             keyspace,
-            wish: &wish,
-            home: wish.home_zone(None),
+            spec: &spec,
+            home: spec.home_zone(None),
             voters: &none,
             learners: &none,
             leader: None,
         };
-        let Some(picked) = question.lenient(&index, &load) else {
+        let Some(picked) = choice_input.lenient(&index, &load) else {
             prop_assert!(cluster.nodes.len() < 3);
             return Ok(());
         };
         prop_assert!(picked.len() >= 3 && picked.len() % 2 == 1);
         let voters: BTreeSet<NodeId> = picked.iter().map(|(node, _)| *node).collect();
-        question.voters = &voters;
-        let again = question.lenient(&index, &load).unwrap();
+        choice_input.voters = &voters;
+        let again = choice_input.lenient(&index, &load).unwrap();
         prop_assert_eq!(again.into_iter().map(|(node, _)| node).collect::<BTreeSet<_>>(), voters.clone());
     }
 }

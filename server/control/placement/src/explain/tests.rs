@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     Health, Home, PlacementSpec, Survive,
-    sketch::{World, secs, wish},
+    sketch::{World, secs, spec},
 };
 
 fn lines(world: &World) -> Vec<String> {
@@ -12,7 +12,7 @@ fn lines(world: &World) -> Vec<String> {
 
 fn three() -> World {
     let mut world = World::new("a: 1, b: 2, c: 3");
-    world.keyspace(7, wish(Survive::Zone, "a, b"), &[1, 2, 3]);
+    world.keyspace(7, spec(Survive::Zone, "a, b"), &[1, 2, 3]);
     world.run(secs(30));
     world
 }
@@ -24,7 +24,7 @@ fn a_keyspace_at_rest_tells_why_it_is_there() {
         [
             "keyspace orders (7)",
             "home: a",
-            "leader: 1: it leads where it belongs: home a (node 1)",
+            "leader: 1: it is in the preferred zone: home a (node 1)",
             "voter 1: home a",
             "voter 2: failover 1: b",
             "voter 3: c, so that no zone holds a quorum",
@@ -45,7 +45,7 @@ fn what_leadership_waits_for_is_told_with_its_figures() {
     );
     assert_eq!(
         text[2],
-        "leader: 2, wanted is 1: home a (node 1) comes before failover 1: b (node 2)"
+        "leader: 2, preferred: 1: home a (node 1) comes before failover 1: b (node 2)"
     );
     world.health(1, Health::Healthy);
     world.seen(7).lag.insert(1, 1_500);
@@ -69,7 +69,7 @@ fn what_leadership_waits_for_is_told_with_its_figures() {
 #[test]
 fn a_voter_that_is_replaced_and_the_one_that_takes_its_place_are_told() {
     let mut world = World::new("a: 1 2, b: 3 4, c: 5 6");
-    let mut asked = wish(Survive::Zone, "a, b, c");
+    let mut asked = spec(Survive::Zone, "a, b, c");
     asked.replicas = Some(3);
     world.keyspace(7, asked, &[1, 3, 5]);
     world.run(secs(30));
@@ -77,9 +77,9 @@ fn a_voter_that_is_replaced_and_the_one_that_takes_its_place_are_told() {
     world.observed.cluster.now = secs(600);
     let text = lines(&world);
     let expected = [
-        "voter 5: leaves: dead for good",
-        "to become a voter 6: failover 2: c; in place of 5, dead for good",
-        "next: add learner 6: failover 2: c; in place of 5, dead for good",
+        "voter 5: leaves: permanently down",
+        "to become a voter 6: failover 2: c; in place of 5, permanently down",
+        "next: add learner 6: failover 2: c; in place of 5, permanently down",
         "at risk: survival goal zone: voters 1 and 3 of 3 remain; the loss of a or b would stop it",
     ];
     for line in expected {
@@ -88,22 +88,22 @@ fn a_voter_that_is_replaced_and_the_one_that_takes_its_place_are_told() {
 }
 
 #[test]
-fn an_automatic_home_tells_what_it_saw() {
+fn an_automatic_home_shows_its_write_statistics() {
     let mut world = World::new("a: 1, b: 2, c: 3");
     world.keyspace(7, PlacementSpec::new("orders", Home::Auto), &[1, 2, 3]);
     world.run(secs(10));
     world.seen(7).writes_by_zone = [("b".to_owned(), 9_000), ("a".to_owned(), 1_000)].into();
     world.run(secs(600));
     let saw = "home: a, found by its writes: of 10000 writes in 600 s: b 90 %, a 10 %; \
-               1 of 3 windows in a row speak for b";
+               1 of 3 windows in a row favour b";
     assert_eq!(lines(&world)[1], saw);
 }
 
 #[test]
-fn a_keyspace_that_no_plan_has_looked_at_is_explained_too() {
+fn a_keyspace_is_explained_before_the_first_plan() {
     let mut world = World::new("a: 1, b: 2, c: 3");
     world
-        .keyspace(7, wish(Survive::Zone, "a"), &[1, 2, 3])
+        .keyspace(7, spec(Survive::Zone, "a"), &[1, 2, 3])
         .leader = Some(2);
     let text = lines(&world);
     let steady = "waits for: home a (node 1) healthy and caught up for 0.0 s of 10.0 s";
@@ -115,7 +115,7 @@ fn a_keyspace_that_no_plan_has_looked_at_is_explained_too() {
 fn a_zone_that_holds_a_quorum_is_named() {
     for home in ["a", "b"] {
         let mut world = World::new("a: 1, b: 2 3");
-        world.keyspace(7, wish(Survive::Zone, home), &[1, 2, 3]);
+        world.keyspace(7, spec(Survive::Zone, home), &[1, 2, 3]);
         world.run(secs(30));
         let text = lines(&world).join("\n");
         assert!(text.contains("; b holds a quorum"), "{text}");

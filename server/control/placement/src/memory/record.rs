@@ -1,4 +1,4 @@
-//! What is remembered of one keyspace: the voters it should have, the step under way, where it belongs.
+//! The planner's state for one keyspace: its target voters, its running step and its leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,31 +9,31 @@ use super::{Changes, NodeRecord};
 use crate::{
     Action, Cluster, Home, KeyspaceId, Load, NodeId, Observation, PlacementSpec, Policy,
     auto_home::AutoHome,
-    choice::{Question, lot_home},
+    choice::{ChoiceInput, hashed_home},
     index::{Index, State},
     order::rank,
     quorum::is_fit,
     replacement::next_voters,
 };
 
-/// A step that was given out and does not show yet.
+/// A step that the planner has issued, and whose effect is not observed yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Issued {
     pub(crate) action: Action,
     pub(crate) at: Duration,
-    /// Whether it is one of the moves that have a pace.
+    /// Whether the step is a rate-limited leadership transfer.
     pub(crate) is_paced: bool,
 }
 
-/// A voter that another one of its zone takes the place of, for balance.
+/// A move of a voter to another node of the same zone, for load balance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Swap {
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
 }
 
-/// What voters were chosen for. The choice holds until nodes die or come; while voters are being changed, until any
-/// of this changes.
+/// The inputs from which the target voters were chosen. The choice is valid until the usable nodes, the home or the
+/// voters change. During a change of voters, any change of a node's health also invalidates it.
 #[derive(Clone, Debug, Default)]
 struct Basis {
     changes: Changes,
@@ -41,39 +41,40 @@ struct Basis {
     voters: BTreeSet<NodeId>,
 }
 
-/// What is remembered of a keyspace.
+/// The planner's state for one keyspace.
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
-    wish: PlacementSpec,
-    /// What `target` was chosen for, besides the wish.
+    spec: PlacementSpec,
+    /// The inputs from which `target` was chosen, besides the placement spec.
     basis: Basis,
-    /// The voters that it should have.
+    /// The voters that the keyspace should have.
     pub(crate) target: BTreeSet<NodeId>,
-    /// The same as they were counted at the nodes, each with whether it is in the home zone.
+    /// The target voters as counted in `NodeRecord::seats`, each with whether it is in the home zone.
     seats: Vec<(NodeId, bool)>,
     pub(crate) swap: Option<Swap>,
-    /// Since when its voters are being changed.
+    /// The time at which the current change of voters started.
     pub(crate) moving_since: Option<Duration>,
     pub(crate) issued: Option<Issued>,
     failures: u32,
     pub(crate) not_before: Duration,
-    /// Its leader, if that is where it belongs.
+    /// The leader, if it is already in the most preferred zone that is available.
     pub(crate) settled: Option<NodeId>,
-    /// Since when which voter is healthy and caught up, while something is to be done.
+    /// The time since which each voter is healthy and caught up. Tracked only while the keyspace needs a step.
     fit_since: Vec<(NodeId, Duration)>,
     pub(crate) auto: Option<AutoHome>,
-    /// Whether nothing was left to do at the last look.
+    /// Whether the keyspace needed no step in the last planner run.
     pub(crate) is_quiet: bool,
-    /// The changes and the leader that were seen when it began to wait for nodes alone.
+    /// Set while only a change of a node or of the leader can unblock the keyspace: the change counters and the leader
+    /// at the start of that wait.
     asleep: Option<(Changes, Option<NodeId>)>,
-    /// The voters that were refused at the last look.
+    /// The set of voters that the last planner run refused, because it would lose the quorum.
     refused: Option<BTreeSet<NodeId>>,
 }
 
 impl Record {
-    pub(super) fn new(wish: PlacementSpec) -> Self {
+    pub(super) fn new(spec: PlacementSpec) -> Self {
         Self {
-            wish,
+            spec,
             basis: Basis::default(),
             target: BTreeSet::new(),
             seats: Vec::new(),
@@ -91,7 +92,7 @@ impl Record {
         }
     }
 
-    /// Takes note of which voters are refused now. Whether that is new.
+    /// Records which change of voters is refused now. Returns whether this refusal is new.
     pub(crate) fn refuse(&mut self, voters: Option<&BTreeSet<NodeId>>) -> bool {
         let is_new = voters.is_some() && self.refused.as_ref() != voters;
         if is_new || voters.is_none() {
@@ -100,7 +101,7 @@ impl Record {
         is_new
     }
 
-    /// Whether there is still nothing to do, because nothing has changed since there was nothing to do.
+    /// Returns whether the planner can skip the keyspace: it needed no step, and no input has changed since.
     pub(crate) fn stays_at_rest(
         &self,
         observation: &Observation,
@@ -119,12 +120,12 @@ impl Record {
             && !observation.changing
             && observation.learners.is_empty()
             && observation.voters == self.target
-            && observation.wish == self.wish
+            && observation.wish == self.spec
             && self.auto.as_ref().is_none_or(|auto| now < auto.window_ends)
     }
 
-    /// Takes note of whether there is anything to do. `is_up_to_nodes` tells that nothing will be, until a node or
-    /// the leader changes.
+    /// Records whether the keyspace needs no step, so that later planner runs can skip it. `is_up_to_nodes` means that
+    /// no step is possible until a node or the leader changes.
     pub(crate) fn rest(
         &mut self,
         observation: &Observation,
@@ -140,12 +141,13 @@ impl Record {
         self.asleep = is_asleep.then_some((changes, observation.leader));
     }
 
-    /// The home zone, as far as it is known.
-    pub(crate) fn home<'a>(&'a self, wish: &'a PlacementSpec) -> Option<&'a str> {
-        wish.home_zone(self.auto.as_ref().map(|auto| auto.home.as_str()))
+    /// Returns the home zone, or `None` if an automatic home is not chosen yet.
+    pub(crate) fn home<'a>(&'a self, spec: &'a PlacementSpec) -> Option<&'a str> {
+        spec.home_zone(self.auto.as_ref().map(|auto| auto.home.as_str()))
     }
 
-    /// Brings everything up to date but what is to be done.
+    /// Updates the record from an observation: the running step, the home, the target voters and the leader. Decides no
+    /// step.
     pub(crate) fn refresh(
         &mut self,
         keyspace: KeyspaceId,
@@ -156,16 +158,17 @@ impl Record {
     ) {
         let Cluster { now, policy, .. } = index.cluster;
         if self.asleep.take().is_some() {
-            // Nobody looked whether those that were fit stayed it; none of them could have taken over.
+            // The keyspace was skipped, so it is unknown whether its voters stayed caught up. None of them could take
+            // over.
             self.fit_since.clear();
         }
         self.conclude_issued(observation, *now, policy);
-        self.look_for_home(keyspace, observation, index);
+        self.update_auto_home(keyspace, observation, index);
         let basis = &self.basis;
         let is_chosen = basis.changes.usable == changes.usable
             && basis.home.as_deref() == self.home(&observation.wish)
-            && self.wish == observation.wish
-            // One replacement may be followed by the next.
+            && self.spec == observation.wish
+            // After one voter is replaced, the next one may need a replacement too.
             && basis.voters == observation.voters
             && (self.target == observation.voters || basis.changes == changes);
         if !is_chosen {
@@ -183,8 +186,8 @@ impl Record {
                 home: self.home(&observation.wish).map(str::to_owned),
                 voters: observation.voters.clone(),
             };
-            if self.wish != observation.wish {
-                self.wish = observation.wish.clone();
+            if self.spec != observation.wish {
+                self.spec = observation.wish.clone();
             }
         }
         if self.target == observation.voters {
@@ -209,7 +212,7 @@ impl Record {
         }
     }
 
-    /// The voters that a keyspace should have, and what is left of a swap.
+    /// Returns the target voters of the keyspace, and its running move for load balance if that is still valid.
     fn choose(
         &self,
         keyspace: KeyspaceId,
@@ -218,9 +221,9 @@ impl Record {
         load: &dyn Fn(NodeId) -> Load,
     ) -> (BTreeSet<NodeId>, Option<Swap>) {
         let ideal = |voters: &BTreeSet<NodeId>| {
-            let question = self.question(keyspace, observation, voters);
-            let picked = question.strict(index, load).ok();
-            let picked = picked.or_else(|| question.lenient(index, load))?;
+            let choice_input = self.choice_input(keyspace, observation, voters);
+            let picked = choice_input.strict(index, load).ok();
+            let picked = picked.or_else(|| choice_input.lenient(index, load))?;
             Some(picked.into_iter().map(|(node, _)| node).collect())
         };
         if let Some(Swap { from, to }) = self.swap
@@ -240,15 +243,15 @@ impl Record {
         (voters, None)
     }
 
-    pub(crate) fn question<'a>(
+    pub(crate) fn choice_input<'a>(
         &'a self,
         keyspace: KeyspaceId,
         observation: &'a Observation,
         voters: &'a BTreeSet<NodeId>,
-    ) -> Question<'a> {
-        Question {
+    ) -> ChoiceInput<'a> {
+        ChoiceInput {
             keyspace,
-            wish: &observation.wish,
+            spec: &observation.wish,
             home: self.home(&observation.wish),
             voters,
             learners: &observation.learners,
@@ -256,7 +259,8 @@ impl Record {
         }
     }
 
-    /// What is remembered of a keyspace, brought up to date for whoever only looks. `known` is what a memory has.
+    /// Returns an updated copy of a keyspace's record, without changing the planner's state. `known` is the stored
+    /// record.
     pub(crate) fn peek(
         known: Option<&Self>,
         keyspace: KeyspaceId,
@@ -267,7 +271,7 @@ impl Record {
         let known = known.cloned();
         let mut record = known.unwrap_or_else(|| Self::new(observation.wish.clone()));
         if record.auto.is_none() {
-            record.look_for_home(keyspace, observation, index);
+            record.update_auto_home(keyspace, observation, index);
         }
         let load = |node: NodeId| {
             nodes
@@ -279,11 +283,12 @@ impl Record {
         record
     }
 
-    /// The leader, if no voter stands in a zone that comes before its own and may come back.
+    /// Returns the leader if it is a target voter and no voter is in a more preferred zone. Voters that are permanently
+    /// down do not count.
     fn settled_leader(&self, observation: &Observation, index: &Index<'_>) -> Option<NodeId> {
-        let wish = &observation.wish;
-        let home = self.home(wish);
-        let rank = |node: NodeId| rank(wish, home, index.zone_of(node));
+        let spec = &observation.wish;
+        let home = self.home(spec);
+        let rank = |node: NodeId| rank(spec, home, index.zone_of(node));
         let leader = observation.leader?;
         let own = rank(leader);
         let mut others = observation.voters.iter();
@@ -291,7 +296,7 @@ impl Record {
         (is_first && self.target.contains(&leader)).then_some(leader)
     }
 
-    fn look_for_home(
+    fn update_auto_home(
         &mut self,
         keyspace: KeyspaceId,
         observation: &Observation,
@@ -305,18 +310,18 @@ impl Record {
         }
         if let Some(auto) = &mut self.auto {
             let may_be_home = |zone: &str| index.usable_zones().any(|usable| usable == zone);
-            auto.look(writes, *now, policy, may_be_home);
+            auto.update(writes, *now, policy, may_be_home);
             return;
         }
-        // A keyspace that is led stays where it is until its writes say otherwise.
+        // The leader's zone is the first home, until the write statistics select another zone.
         let led = observation.leader.map(|leader| index.zone_of(leader));
         let home = led.filter(|zone| !zone.is_empty());
-        if let Some(home) = home.or_else(|| lot_home(index, keyspace)) {
+        if let Some(home) = home.or_else(|| hashed_home(index, keyspace)) {
             self.auto = Some(AutoHome::new(home.to_owned(), writes, *now, policy));
         }
     }
 
-    /// Whether the step that was given out shows, or took too long.
+    /// Clears the issued step if its effect is observed or it is obsolete. Marks it as failed after its timeout.
     fn conclude_issued(&mut self, observation: &Observation, now: Duration, policy: &Policy) {
         let Some(issued) = &self.issued else {
             return;
@@ -352,21 +357,21 @@ impl Record {
         self.failures += 1;
     }
 
-    /// For how long a voter has been healthy and caught up, as far as that was looked at.
+    /// Returns how long a voter has been observed to be healthy and caught up.
     pub(crate) fn fit_for(&self, node: NodeId, now: Duration) -> Option<Duration> {
         let mut known = self.fit_since.iter();
         let (_, since) = known.find(|(known, _)| *known == node)?;
         Some(now.saturating_sub(*since))
     }
 
-    /// The seats that these voters are, each with whether it is one in the home zone.
+    /// Pairs each voter with whether it is in the home zone.
     pub(crate) fn seats_of(
         &self,
         voters: &BTreeSet<NodeId>,
-        wish: &PlacementSpec,
+        spec: &PlacementSpec,
         index: &Index<'_>,
     ) -> Vec<(NodeId, bool)> {
-        let home = self.home(wish);
+        let home = self.home(spec);
         let is_home = |node: NodeId| home == Some(index.zone_of(node));
         voters.iter().map(|node| (*node, is_home(*node))).collect()
     }
@@ -387,7 +392,9 @@ impl Record {
             return;
         }
         for (node, is_home) in &self.seats {
-            let record = nodes.get_mut(node).expect("a node that counts is kept");
+            let record = nodes
+                .get_mut(node)
+                .expect("a node with replicas has a record");
             record.seats.replicas -= 1;
             record.seats.home -= usize::from(*is_home);
         }
@@ -408,7 +415,9 @@ impl Record {
             return;
         }
         if let Some(before) = self.settled {
-            let record = nodes.get_mut(&before).expect("a node that counts is kept");
+            let record = nodes
+                .get_mut(&before)
+                .expect("a node that leads has a record");
             record.leaders -= 1;
         }
         if let Some(leader) = leader {

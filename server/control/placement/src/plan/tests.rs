@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::{
     Health, Home, PlacementSpec, Survive,
-    sketch::{World, millis, secs, wish},
+    sketch::{World, millis, secs, spec},
 };
 
 const THREE: &str = "a: 1, b: 2, c: 3";
@@ -13,15 +13,15 @@ fn none() -> Vec<String> {
     Vec::new()
 }
 
-/// A keyspace at home in a, with failover b and c, led by node 1 in a.
+/// Creates a keyspace with home zone a and failover zones b and c. Node 1 in zone a leads it.
 fn three() -> World {
     let mut world = World::new(THREE);
-    world.keyspace(7, wish(Survive::Zone, "a, b, c"), &[1, 2, 3]);
+    world.keyspace(7, spec(Survive::Zone, "a, b, c"), &[1, 2, 3]);
     world
 }
 
 #[test]
-fn what_is_where_it_should_be_is_left_alone() {
+fn a_well_placed_keyspace_gets_no_step() {
     assert_eq!(three().run(secs(600)), none());
 }
 
@@ -45,7 +45,7 @@ fn a_home_that_lags_gets_no_leadership_until_ten_seconds_after_it_has_caught_up(
     world.seen(7).lag.insert(1, 5_000);
     assert_eq!(world.run(secs(60)), none());
     world.seen(7).lag.remove(&1);
-    assert_eq!(world.run(secs(60)), none(), "nobody knows how far it lags");
+    assert_eq!(world.run(secs(60)), none(), "the lag is unknown");
     world.seen(7).lag.insert(1, 900);
     let taken = world.run(secs(30));
     assert_eq!(taken, ["160 s: 7: transfer leadership from 2 to 1"]);
@@ -84,7 +84,7 @@ fn a_home_that_flaps_waits_twice_as_long_each_time_and_is_forgiven_in_the_end() 
 fn groups_come_home_one_after_the_other() {
     let mut world = World::new(THREE);
     for id in 1..=100 {
-        let seen = world.keyspace(id, wish(Survive::Zone, "a"), &[1, 2, 3]);
+        let seen = world.keyspace(id, spec(Survive::Zone, "a"), &[1, 2, 3]);
         seen.leader = Some(2);
     }
     world.at(secs(1));
@@ -105,7 +105,7 @@ fn the_next_group_waits_until_the_last_one_has_arrived() {
     let mut world = World::new(THREE);
     for id in 1..=2 {
         world
-            .keyspace(id, wish(Survive::Zone, "a"), &[1, 2, 3])
+            .keyspace(id, spec(Survive::Zone, "a"), &[1, 2, 3])
             .leader = Some(2);
     }
     world.at(secs(1));
@@ -129,7 +129,7 @@ fn leadership_moves_along_the_failover_order_while_home_is_away() {
 fn leadership_does_not_move_between_zones_that_the_order_does_not_tell_apart() {
     let mut world = World::new(THREE);
     world
-        .keyspace(7, wish(Survive::Zone, "a"), &[1, 2, 3])
+        .keyspace(7, spec(Survive::Zone, "a"), &[1, 2, 3])
         .leader = Some(3);
     world.down(1);
     assert_eq!(world.run(secs(120)), none());
@@ -168,10 +168,10 @@ fn nothing_is_done_for_a_leader_that_is_down() {
 #[test]
 fn leaders_of_a_zone_are_evened_out_from_a_difference_of_two() {
     let mut world = World::new("a: 1 2 3, b: 4, c: 5");
-    world.keyspace(1, wish(Survive::Node, "a"), &[1, 2, 3]);
+    world.keyspace(1, spec(Survive::Node, "a"), &[1, 2, 3]);
     assert_eq!(world.run(secs(60)), none());
-    world.keyspace(2, wish(Survive::Node, "a"), &[1, 2, 3]);
-    world.keyspace(3, wish(Survive::Node, "a"), &[1, 2, 3]);
+    world.keyspace(2, spec(Survive::Node, "a"), &[1, 2, 3]);
+    world.keyspace(3, spec(Survive::Node, "a"), &[1, 2, 3]);
     let taken = world.run(secs(60));
     assert_eq!(taken.len(), 2, "{taken:?}");
     let leaders: BTreeSet<_> = (1..=3).map(|id| world.seen(id).leader).collect();
@@ -182,7 +182,7 @@ fn leaders_of_a_zone_are_evened_out_from_a_difference_of_two() {
 fn leaders_are_not_evened_out_with_a_node_that_is_not_fit() {
     let mut world = World::new("a: 1 2 3, b: 4, c: 5");
     for id in 1..=4 {
-        world.keyspace(id, wish(Survive::Node, "a"), &[1, 2, 3]);
+        world.keyspace(id, spec(Survive::Node, "a"), &[1, 2, 3]);
         world.seen(id).lag.insert(2, 9_000);
     }
     world.health(3, Health::Sick);
@@ -190,7 +190,7 @@ fn leaders_are_not_evened_out_with_a_node_that_is_not_fit() {
 }
 
 #[test]
-fn a_step_that_does_not_show_is_tried_again_later_and_later() {
+fn a_step_without_effect_is_retried_with_backoff() {
     let mut world = three();
     world.seen(7).leader = Some(2);
     let mut tries = Vec::new();
@@ -257,8 +257,8 @@ fn an_automatic_home_that_was_found_survives_the_planner() {
 #[test]
 fn a_keyspace_that_is_gone_is_forgotten() {
     let mut world = World::new(NINE);
-    world.keyspace(7, wish(Survive::Node, "a"), &[1, 2, 3]);
-    world.keyspace(8, wish(Survive::Node, "a"), &[1, 2, 3]);
+    world.keyspace(7, spec(Survive::Node, "a"), &[1, 2, 3]);
+    world.keyspace(8, spec(Survive::Node, "a"), &[1, 2, 3]);
     world.run(secs(60));
     world.observed.keyspaces.remove(&7);
     world.run(secs(1));
@@ -280,7 +280,7 @@ fn a_new_planner_waits_as_long_as_for_nodes_that_have_just_come_back() {
 fn the_same_observations_give_the_same_steps() {
     let mut world = World::new(NINE);
     for id in 1..=50 {
-        let seen = world.keyspace(id, wish(Survive::Zone, "a, b, c"), &[1, 2, 4, 5, 7]);
+        let seen = world.keyspace(id, spec(Survive::Zone, "a, b, c"), &[1, 2, 4, 5, 7]);
         seen.leader = Some(7);
     }
     world.at(secs(1));

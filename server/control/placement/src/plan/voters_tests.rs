@@ -1,10 +1,10 @@
-//! How voters are replaced, changed and evened out, step by step.
+//! Tests the steps that replace, change and balance voters.
 
 use std::time::Duration;
 
 use crate::{
     Health, Node, NodeId, PlacementSpec, Survive,
-    sketch::{World, secs, wish},
+    sketch::{World, secs, spec},
 };
 
 const NINE: &str = "a: 1 2 3, b: 4 5 6, c: 7 8 9";
@@ -14,9 +14,9 @@ fn none() -> Vec<String> {
 }
 
 #[test]
-fn a_replica_that_is_dead_for_good_is_replaced_in_one_change() {
+fn a_replica_that_is_permanently_down_is_replaced_in_one_change() {
     let mut world = World::new(NINE);
-    world.keyspace(7, wish(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
+    world.keyspace(7, spec(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
     world.run(secs(10));
     world.down(5);
     assert_eq!(world.run(secs(299)), none());
@@ -35,7 +35,7 @@ fn a_replica_that_is_dead_for_good_is_replaced_in_one_change() {
 #[test]
 fn a_learner_votes_only_when_it_has_caught_up() {
     let mut world = World::new(NINE);
-    world.keyspace(7, wish(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
+    world.keyspace(7, spec(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
     world.run(secs(10));
     world.health(
         5,
@@ -58,7 +58,7 @@ fn a_learner_votes_only_when_it_has_caught_up() {
 #[test]
 fn a_learner_that_fails_is_given_up_for_another() {
     let mut world = World::new("a: 1 2 3, b: 4 5 6 10, c: 7 8 9");
-    world.keyspace(7, wish(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
+    world.keyspace(7, spec(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
     world.run(secs(10));
     world.health(
         5,
@@ -80,7 +80,7 @@ fn a_learner_that_fails_is_given_up_for_another() {
 #[test]
 fn voters_do_not_change_while_a_quorum_of_them_is_behind() {
     let mut world = World::new(NINE);
-    world.keyspace(7, wish(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
+    world.keyspace(7, spec(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
     world.run(secs(10));
     world.health(
         5,
@@ -102,7 +102,7 @@ fn voters_do_not_change_while_a_quorum_of_them_is_behind() {
 #[test]
 fn without_a_quorum_nothing_is_changed() {
     let mut world = World::new(NINE);
-    world.keyspace(7, wish(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
+    world.keyspace(7, spec(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
     world.run(secs(10));
     for node in [4, 5, 7] {
         world.down(node);
@@ -111,9 +111,9 @@ fn without_a_quorum_nothing_is_changed() {
 }
 
 #[test]
-fn a_zone_that_is_gone_for_good_costs_the_goal_but_not_the_next_node() {
+fn a_lost_zone_is_replaced_only_as_far_as_spares_exist() {
     let mut world = World::new("a: 1 2, b: 3 4, c: 5 6");
-    world.keyspace(7, wish(Survive::Zone, "a, b, c"), &[1, 2, 3, 4, 5]);
+    world.keyspace(7, spec(Survive::Zone, "a, b, c"), &[1, 2, 3, 4, 5]);
     world.run(secs(10));
     world.seen(7).leader = Some(3);
     world.down(1);
@@ -146,7 +146,7 @@ fn a_zone_that_is_gone_for_good_costs_the_goal_but_not_the_next_node() {
 #[test]
 fn more_replicas_and_another_goal_are_reached_step_by_step() {
     let mut world = World::new(NINE);
-    let mut asked = wish(Survive::Node, "a");
+    let mut asked = spec(Survive::Node, "a");
     world.keyspace(7, asked.clone(), &[1, 2, 3]);
     assert_eq!(world.run(secs(60)), none());
     asked.survive = Survive::Zone;
@@ -166,9 +166,9 @@ fn more_replicas_and_another_goal_are_reached_step_by_step() {
 #[test]
 fn a_leader_that_is_to_leave_hands_over_first() {
     let mut world = World::new(NINE);
-    world.keyspace(7, wish(Survive::Node, "a"), &[1, 2, 3]);
+    world.keyspace(7, spec(Survive::Node, "a"), &[1, 2, 3]);
     world.run(secs(20));
-    world.seen(7).wish = wish(Survive::Node, "b");
+    world.seen(7).wish = spec(Survive::Node, "b");
     let taken = world.run(secs(60));
     let actions: Vec<&str> = taken
         .iter()
@@ -187,18 +187,18 @@ fn a_leader_that_is_to_leave_hands_over_first() {
 }
 
 #[test]
-fn a_learner_that_nobody_wants_is_removed() {
+fn an_unwanted_learner_is_removed() {
     let mut world = World::new(NINE);
-    let seen = world.keyspace(7, wish(Survive::Node, "a"), &[1, 2, 3]);
+    let seen = world.keyspace(7, spec(Survive::Node, "a"), &[1, 2, 3]);
     seen.learners.insert(9);
     assert_eq!(world.run(secs(60)), ["0 s: 7: remove learner 9"]);
 }
 
 #[test]
-fn only_so_many_keyspaces_change_their_voters_at_once() {
+fn concurrent_voter_changes_are_limited() {
     let mut world = World::new(NINE);
     for id in 1..=20 {
-        world.keyspace(id, wish(Survive::Zone, "a, b, c"), &[1, 2, 4, 5, 7]);
+        world.keyspace(id, spec(Survive::Zone, "a, b, c"), &[1, 2, 4, 5, 7]);
     }
     world.at(secs(1));
     world.health(
@@ -219,7 +219,7 @@ fn only_so_many_keyspaces_change_their_voters_at_once() {
 fn replicas_of_a_zone_are_evened_out_one_at_a_time() {
     let mut world = World::new("a: 1 2 3, b: 4, c: 5");
     for id in 1..=6 {
-        world.keyspace(id, wish(Survive::Node, "a"), &[1, 2, 3]);
+        world.keyspace(id, spec(Survive::Node, "a"), &[1, 2, 3]);
     }
     let seats = |world: &World, node: NodeId| {
         let keyspaces = world.observed.keyspaces.values();
@@ -232,7 +232,11 @@ fn replicas_of_a_zone_are_evened_out_one_at_a_time() {
     };
     world.observed.cluster.nodes.insert(10, joined);
     let taken = world.run(secs(9));
-    assert_eq!(taken, none(), "a node that is new proves itself first");
+    assert_eq!(
+        taken,
+        none(),
+        "a new node must first stay healthy for a while"
+    );
     world.run(secs(60));
     let counts: Vec<usize> = [1, 2, 3, 10].map(|node| seats(&world, node)).into();
     assert_eq!(counts.iter().sum::<usize>(), 18);
@@ -243,12 +247,12 @@ fn replicas_of_a_zone_are_evened_out_one_at_a_time() {
     assert_eq!(world.run(secs(600)), none());
 }
 
-/// Keyspace 7 has five voters. It is to move to nodes 1, 4 and 5, and two of those are down.
+/// Creates keyspace 7 with five voters. Its new spec moves it to the nodes 1, 4 and 5, but 4 and 5 are down.
 fn moving_to_nodes_that_are_down() -> World {
     let mut world = World::new("a: 1 2 3, b: 4 5");
     let five = PlacementSpec {
         replicas: Some(5),
-        ..wish(Survive::Node, "a, b")
+        ..spec(Survive::Node, "a, b")
     };
     world.keyspace(7, five, &[1, 2, 3, 4, 5]);
     world.run(secs(20));
@@ -256,7 +260,7 @@ fn moving_to_nodes_that_are_down() -> World {
     world.down(5);
     world.seen(7).wish = PlacementSpec {
         replicas: Some(3),
-        ..wish(Survive::Node, "b, a")
+        ..spec(Survive::Node, "b, a")
     };
     world
 }

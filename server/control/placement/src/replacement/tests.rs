@@ -2,16 +2,16 @@
 
 use crate::{
     NodeId, Survive,
-    sketch::{World, secs, wish},
+    sketch::{World, secs, spec},
 };
 
 fn world(nodes: &str, voters: &[NodeId]) -> World {
     let mut world = World::new(nodes);
-    world.keyspace(7, wish(Survive::Zone, "a"), voters);
+    world.keyspace(7, spec(Survive::Zone, "a"), voters);
     world
 }
 
-/// The steps of some time, without their times.
+/// Runs the planner for `seconds`, and returns its actions without timestamps.
 fn steps(world: &mut World, seconds: u64) -> Vec<String> {
     let steps = world.run(secs(seconds)).into_iter();
     steps

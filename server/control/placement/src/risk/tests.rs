@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     Health,
-    sketch::{World, secs, wish},
+    sketch::{World, secs, spec},
 };
 
 fn texts(world: &World) -> Vec<String> {
@@ -14,7 +14,7 @@ fn texts(world: &World) -> Vec<String> {
 #[test]
 fn a_goal_that_is_met_is_no_risk() {
     let mut world = World::new("a: 1 2, b: 3 4, c: 5");
-    world.keyspace(7, wish(Survive::Zone, "a"), &[1, 2, 3, 4, 5]);
+    world.keyspace(7, spec(Survive::Zone, "a"), &[1, 2, 3, 4, 5]);
     assert_eq!(texts(&world), Vec::<String>::new());
     world.down(5);
     assert_eq!(
@@ -28,8 +28,8 @@ fn a_goal_that_is_met_is_no_risk() {
 #[test]
 fn the_loss_that_would_stop_a_keyspace_is_named() {
     let mut world = World::new("a: 1, b: 2, c: 3");
-    world.keyspace(7, wish(Survive::Zone, "a"), &[1, 2, 3]);
-    world.keyspace(8, wish(Survive::Node, "a"), &[1, 2, 3]);
+    world.keyspace(7, spec(Survive::Zone, "a"), &[1, 2, 3]);
+    world.keyspace(8, spec(Survive::Node, "a"), &[1, 2, 3]);
     world.down(3);
     assert_eq!(
         texts(&world),
@@ -41,30 +41,27 @@ fn the_loss_that_would_stop_a_keyspace_is_named() {
 }
 
 #[test]
-fn a_keyspace_that_nobody_leads_is_told() {
+fn a_keyspace_without_a_leader_is_reported() {
     let mut world = World::new("a: 1, b: 2, c: 3");
-    let keyspace = world.keyspace(7, wish(Survive::Zone, "a"), &[1, 2, 3]);
+    let keyspace = world.keyspace(7, spec(Survive::Zone, "a"), &[1, 2, 3]);
     keyspace.leader = None;
-    assert_eq!(
-        texts(&world),
-        ["7: nobody leads it: writes wait for an election"]
-    );
+    assert_eq!(texts(&world), ["7: no leader: writes wait for an election"]);
 }
 
 #[test]
 fn a_zone_that_holds_a_quorum_is_a_risk_while_all_are_well() {
     let mut world = World::new("a: 1 2, b: 3, c: 4");
-    world.keyspace(7, wish(Survive::Zone, "a"), &[1, 2, 3]);
+    world.keyspace(7, spec(Survive::Zone, "a"), &[1, 2, 3]);
     assert_eq!(
         texts(&world),
-        ["7: survival goal zone: all 3 voters are there; the loss of a would stop it"]
+        ["7: survival goal zone: all 3 voters are up; the loss of a would stop it"]
     );
 }
 
 #[test]
 fn a_lost_quorum_a_sick_voter_and_a_goal_that_cannot_be_met_are_told() {
     let mut world = World::new("a: 1, b: 2, c: 3");
-    world.keyspace(7, wish(Survive::Zone, "a"), &[1, 2, 3]);
+    world.keyspace(7, spec(Survive::Zone, "a"), &[1, 2, 3]);
     world.down(2);
     world.down(3);
     world.health(1, Health::Sick);

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     Objectives, Survive,
-    sketch::{World, millis, wish},
+    sketch::{World, millis, spec},
 };
 
 fn far_apart() -> World {
@@ -12,7 +12,7 @@ fn far_apart() -> World {
     round_trips.set("a", "b", millis(20));
     round_trips.set("a", "c", millis(70));
     round_trips.set("b", "c", millis(50));
-    world.keyspace(7, wish(Survive::Zone, "a, b"), &[1, 2, 3, 4, 5]);
+    world.keyspace(7, spec(Survive::Zone, "a, b"), &[1, 2, 3, 4, 5]);
     world
 }
 
@@ -73,7 +73,7 @@ fn a_voter_that_lags_does_not_take_over_while_another_has_everything() {
 }
 
 #[test]
-fn without_a_quorum_nobody_leads_and_every_objective_breaks() {
+fn without_a_quorum_there_is_no_leader_and_every_objective_breaks() {
     let mut world = far_apart();
     world.seen(7).objectives = Objectives {
         rto: Some(Duration::from_secs(60)),
@@ -110,7 +110,7 @@ fn what_was_never_measured_is_not_predicted() {
     let outlook = lost(&world, &[], &[]);
     assert_eq!(outlook.write_latency["c"].now, None);
     assert_eq!(outlook.write_latency["b"].now, Some(millis(20 + 20)));
-    // Within a zone it counts as nothing: node 2 is where node 1 is.
+    // An unmeasured round trip within a zone counts as zero. Nodes 1 and 2 share a zone.
     assert_eq!(outlook.write_latency["a"].now, Some(millis(20)));
 }
 

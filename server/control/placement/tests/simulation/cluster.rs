@@ -1,5 +1,5 @@
-//! A cluster in simulated time: nodes that fail and come back, replicas that lag and catch up, elections by
-//! the longest log and then the order of placement, and steps that take time and sometimes fail.
+//! A cluster in simulated time. Nodes fail and return, and replicas lag and catch up. Elections prefer the longest log,
+//! then the placement order. Steps take time and sometimes fail.
 //!
 //! ```text
 //!   Event ─▶ health ─▶ elections ─┐
@@ -22,7 +22,7 @@ pub const fn millis(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// Something that happens to nodes.
+/// A scheduled change of the health of some nodes.
 #[derive(Clone, Debug)]
 pub struct Event {
     pub at: Duration,
@@ -37,27 +37,27 @@ pub enum Becomes {
     Down,
 }
 
-/// A step that is being taken.
+/// A placement step in progress, with its end time and outcome.
 struct Running {
     step: Step,
     ends: Duration,
     fails: bool,
 }
 
-/// What became of a keyspace.
+/// Counts the failures, transfers and elections of one keyspace during a simulation.
 #[derive(Clone, Default, Debug)]
 pub struct Tally {
-    /// Changes of health of one of its voters, and of its voters.
+    /// The number of membership changes, plus the health changes of the keyspace's replicas.
     pub disturbances: usize,
-    /// Transfers to another zone that succeeded.
+    /// The number of successful leadership transfers to another zone.
     pub moves: usize,
-    /// Transfers within a zone that succeeded.
+    /// The number of successful leadership transfers within a zone.
     pub balance: usize,
     pub elections: usize,
 }
 
-/// The simulated cluster. What `plan` sees is kept true by every event, except for lags just after an
-/// election, which nobody knows for a moment.
+/// The simulated cluster. The input of `plan` is always accurate, except that lags are briefly unknown after an
+/// election.
 pub struct Sim {
     pub seed: u64,
     pub observed: Observed,
@@ -67,19 +67,19 @@ pub struct Sim {
     rng: StdRng,
     events: Vec<Event>,
     running: Vec<Running>,
-    /// How far replicas really are behind; those that are not here are not behind.
+    /// The true lag of each replica, in log entries. A missing replica has no lag.
     lag: BTreeMap<(KeyspaceId, NodeId), u64>,
-    /// Keyspaces whose leader does not know yet how far the others are, and until when.
+    /// For each keyspace with a new leader, the time until which the lags of its replicas are unknown.
     unknown_until: BTreeMap<KeyspaceId, Duration>,
-    /// Elections and hand-overs to come.
+    /// The time of the next election, for each keyspace whose leader is down or sick.
     elections: BTreeMap<KeyspaceId, Duration>,
     pub fail_percent: u32,
-    /// How often the planner looks while nothing is under way.
+    /// The interval between planner runs while no step is running.
     pub idle_tick: Duration,
-    /// When the planner forgets everything but the homes it found.
+    /// The time at which the planner loses all its state except the automatic homes.
     pub planner_dies: Option<Duration>,
     last_tick: Duration,
-    /// Zone that automatic keyspaces are written from.
+    /// The zone that sends most writes, for each keyspace with an automatic home.
     pub writers: BTreeMap<KeyspaceId, String>,
 }
 
@@ -126,7 +126,7 @@ impl Sim {
         !matches!(self.health(node), Health::Down { .. })
     }
 
-    /// Whether anything is still to happen by itself.
+    /// Returns whether any event, step, election or catch-up is pending.
     pub fn is_busy(&self) -> bool {
         !self.events.is_empty()
             || !self.running.is_empty()
@@ -135,7 +135,7 @@ impl Sim {
             || !self.unknown_until.is_empty()
     }
 
-    /// Lets time pass until `now`, then plans, and begins the steps. How many there were.
+    /// Advances the simulation to `now`, runs the planner and starts its steps. Returns the number of steps.
     pub fn tick(&mut self, now: Duration) -> usize {
         let passed = now - self.last_tick;
         self.last_tick = now;
@@ -165,7 +165,7 @@ impl Sim {
         count
     }
 
-    /// When it is worth looking next.
+    /// Returns the time of the next planner run.
     pub fn next_tick(&self, planned: usize) -> Duration {
         let now = self.now();
         let is_moving = planned > 0 || !self.running.is_empty() || !self.elections.is_empty();
@@ -309,7 +309,7 @@ impl Sim {
         }
     }
 
-    /// Makes a node the leader; how far the others are, it learns soon.
+    /// Makes a node the leader. The lags of the other replicas are unknown for a short time.
     fn lead(&mut self, id: KeyspaceId, leader: NodeId) {
         let wait = millis(self.rng.random_range(0..1_500));
         self.unknown_until.insert(id, self.now() + wait);
@@ -340,7 +340,7 @@ impl Sim {
             let observation = self.observed.keyspaces.get_mut(&step.keyspace).unwrap();
             observation.changing = false;
             let is_taken = !fails && self.take(&step);
-            // Sometimes nobody tells that a step has failed.
+            // Half of the failures are not reported to the planner, which must notice them by timeout.
             if !is_taken && self.rng.random_range(0..2) == 0 {
                 self.memory
                     .step_failed(step.keyspace, &self.observed.cluster);
@@ -348,7 +348,7 @@ impl Sim {
         }
     }
 
-    /// Does what a step says, if that can be done. Whether it could.
+    /// Applies a step to the simulated group. Returns `false` if the step is impossible now.
     fn take(&mut self, step: &Step) -> bool {
         let id = step.keyspace;
         let observation = &self.observed.keyspaces[&id];
@@ -382,7 +382,7 @@ impl Sim {
                 self.tallies.get_mut(&id).unwrap().disturbances += 1;
                 let observation = self.observed.keyspaces.get_mut(&id).unwrap();
                 let before = std::mem::replace(&mut observation.voters, new.clone());
-                // Whoever votes no more goes on listening.
+                // Removed voters become learners.
                 observation.learners.extend(before);
                 observation.learners.retain(|node| !new.contains(node));
             }
@@ -403,7 +403,7 @@ impl Sim {
         true
     }
 
-    /// What must hold of every step at the moment when it is emitted, reckoned apart from the planner.
+    /// Asserts that a step is safe when it is emitted. The check shares no logic with the planner.
     fn check(&self, step: &Step) {
         let seed = self.seed;
         let observation = &self.observed.keyspaces[&step.keyspace];
@@ -442,12 +442,15 @@ impl Sim {
             Action::TransferLeader { from, to } => {
                 assert_eq!(observation.leader, Some(*from), "{}", context());
                 assert!(observation.voters.contains(to), "no voter: {}", context());
-                assert!(is_caught_up(*to), "to one that is not fit: {}", context());
+                assert!(
+                    is_caught_up(*to),
+                    "the receiver is unhealthy or lags: {}",
+                    context()
+                );
             }
         }
     }
 
-    /// The home zone of a keyspace.
     pub fn home<'a>(&'a self, id: KeyspaceId, observation: &'a Observation) -> &'a str {
         match &observation.wish.home {
             Home::Zone(zone) => zone,

@@ -1,8 +1,11 @@
-//! Whole clusters in simulated time, many of them, each by a seed.
+//! Tests placement on many simulated clusters, each generated from a seed.
 //!
-//! What is claimed for every seed: the steps end; a leadership moves no more often than something happened to
-//! its keyspace; no step is emitted that could cost a quorum or goes to a node that is not fit; and when all
-//! nodes are well again, every leader is at home and the nodes of a zone share leaderships and replicas evenly.
+//! For every seed:
+//!
+//! - The planner eventually stops emitting steps.
+//! - A leadership moves no more often than its keyspace is disturbed.
+//! - No step risks a quorum, or targets a node that is unhealthy or lags.
+//! - When all nodes are healthy again, every leader is in its home zone, and the nodes of each zone are balanced.
 //!
 //! A failure names its seed; `HOLDFAST_PLACEMENT_SEED=7 cargo test -p holdfast-placement --test simulation` runs
 //! that one alone in each test.
@@ -27,21 +30,21 @@ use holdfast_placement::{
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-/// The difference between the nodes of a zone that is allowed in the end, in replicas: one for those that are at
-/// home there, one for the others.
+/// The largest allowed final difference in replica counts between the nodes of a zone: one for the replicas whose home
+/// is that zone, and one for the others.
 const REPLICAS_APART_MAX: usize = 2;
-/// The same in leaderships. Two nodes that share a keyspace differ by one at most; along a chain of such
-/// pairs it adds up.
+/// The largest allowed final difference in leaderships between the nodes of a zone. Two nodes that share a keyspace
+/// differ by at most one, but the differences add up along a chain of such pairs.
 const LEADERS_APART_MAX: usize = 3;
 
-/// A shape of cluster and what is done to it.
+/// The size and the policy of a simulated cluster.
 struct Scale {
     zones: u64,
     nodes: u64,
     keyspaces: u64,
     policy: Policy,
     has_auto: bool,
-    /// How often the planner looks while nothing is under way.
+    /// The interval between planner runs while no step is running.
     idle_tick: Duration,
 }
 
@@ -72,21 +75,21 @@ fn cluster(rng: &mut StdRng, scale: &Scale) -> Cluster {
     cluster
 }
 
-fn wish(rng: &mut StdRng, scale: &Scale, id: KeyspaceId) -> PlacementSpec {
+fn spec(rng: &mut StdRng, scale: &Scale, id: KeyspaceId) -> PlacementSpec {
     let zone = |n: u64| format!("zone-{}", n % scale.zones);
     let home = rng.random_range(0..scale.zones);
     let is_auto = scale.has_auto && id.is_multiple_of(8);
-    let mut wish = PlacementSpec::new(format!("k{id}"), Home::Zone(zone(home)));
+    let mut spec = PlacementSpec::new(format!("k{id}"), Home::Zone(zone(home)));
     if is_auto {
-        wish.home = Home::Auto;
+        spec.home = Home::Auto;
     }
     for next in 1..=rng.random_range(0..3) {
-        wish.failover.push(zone(home + next));
+        spec.failover.push(zone(home + next));
     }
     if rng.random_range(0..4) == 0 {
-        wish.survive = Survive::Node;
+        spec.survive = Survive::Node;
     }
-    wish
+    spec
 }
 
 fn start(seed: u64, scale: &Scale) -> Sim {
@@ -99,8 +102,8 @@ fn start(seed: u64, scale: &Scale) -> Sim {
     };
     let mut writers = BTreeMap::new();
     for id in 1..=scale.keyspaces {
-        let wish = wish(&mut rng, scale, id);
-        let choice = choose_voters(id, &wish, None, &observed.cluster, &load);
+        let spec = spec(&mut rng, scale, id);
+        let choice = choose_voters(id, &spec, None, &observed.cluster, &load);
         let choice = choice.unwrap_or_else(|e| panic!("seed {seed}: {e}"));
         let voters = choice.nodes();
         for voter in &choice.voters {
@@ -108,7 +111,7 @@ fn start(seed: u64, scale: &Scale) -> Sim {
             load.replicas += 1;
             load.home += usize::from(voter.zone == choice.home);
         }
-        let mut observation = Observation::new(wish, voters.clone());
+        let mut observation = Observation::new(spec, voters.clone());
         let leader = rng.random_range(0..voters.len());
         observation.leader = voters.iter().nth(leader).copied();
         observation.lag = voters.iter().map(|node| (*node, 0)).collect();
@@ -129,7 +132,7 @@ fn start(seed: u64, scale: &Scale) -> Sim {
     sim
 }
 
-/// A few failures of nodes and zones in the first minutes, each of which ends.
+/// Generates a few temporary failures of nodes and zones in the first minutes of the simulation.
 fn events(rng: &mut StdRng, scale: &Scale) -> Vec<Event> {
     let mut events = Vec::new();
     let dead_after = scale.policy.dead_after.as_millis() as u64;
@@ -168,7 +171,7 @@ fn events(rng: &mut StdRng, scale: &Scale) -> Vec<Event> {
             at += millis(rng.random_range(1_000..15_000));
         }
     }
-    // Events of one node may overlap: in the end all are well.
+    // The failures of one node may overlap, so a final event makes all nodes healthy.
     let end = events
         .iter()
         .map(|event| event.at)
@@ -182,7 +185,8 @@ fn events(rng: &mut StdRng, scale: &Scale) -> Vec<Event> {
     events
 }
 
-/// Runs until nothing happens for as long as the longest wait, then checks that all is as it should be.
+/// Runs the simulation until it has been idle for longer than the planner's longest wait, then checks the final
+/// placement.
 fn run(seed: u64, scale: &Scale, patience: Duration) -> Sim {
     let mut sim = start(seed, scale);
     let quiet = sim.observed.cluster.policy.home_wait_max + Duration::from_secs(70);
@@ -293,7 +297,7 @@ fn check_balance(sim: &Sim) {
     }
 }
 
-/// Leaderships move because something happened, and for balance no more than that needs.
+/// Asserts that the number of leadership transfers is bounded by the number of failures and other causes.
 fn check_moves(sim: &Sim) {
     let seed = sim.seed;
     let (mut balance, mut causes) = (0, 0);
@@ -313,7 +317,7 @@ fn check_moves(sim: &Sim) {
     );
 }
 
-/// Names its seed if the run panics, wherever that is.
+/// A guard that prints the seed if the simulation panics.
 struct NamesSeed(u64);
 
 impl Drop for NamesSeed {
@@ -372,9 +376,9 @@ fn small_clusters_come_to_rest_at_home() {
     });
 }
 
-/// One leadership at a time, as by default.
+/// Uses the default limit of one leadership transfer at a time.
 #[test]
-fn a_thousand_keyspaces_come_to_rest_at_the_pace_of_every_day() {
+fn a_thousand_keyspaces_come_to_rest_at_the_default_rate() {
     for_seeds(8, |seed| {
         let scale = Scale {
             zones: 3 + seed % 3,
@@ -451,7 +455,7 @@ fn a_hundred_groups_come_home_within_a_minute_by_default() {
 mod slow {
     use super::*;
 
-    /// At a pace that lets a zone of a thousand keyspaces come home within seconds, so that many seeds can be tried.
+    /// Uses high rate limits, so that a thousand leaders return home within seconds and many seeds can run.
     #[test]
     #[ignore = "slow"]
     fn a_thousand_keyspaces_on_fifteen_nodes_come_to_rest_at_home_for_a_thousand_seeds() {
