@@ -1,4 +1,4 @@
-//! The failure detector. It finds nodes that are gone, that are silent, or that report a stall of their own.
+//! The failure detector. It finds nodes whose process has ended, that are silent, or that report a stall of their own.
 //!
 //! ```text
 //!   StallMonitor ◀── log writer, applying, event loop
@@ -10,8 +10,8 @@
 //!   Suspicions ──▶ failover: elections, leadership transfers
 //! ```
 //!
-//! Detection is per pair of nodes, not per group. [`Suspicions`] holds what is known at one moment. A new value is
-//! published after every relevant change.
+//! Detection is per pair of nodes, not per group. [`Suspicions`] holds this node's knowledge at one moment. A new value
+//! is published after every relevant change.
 
 pub mod limits;
 mod machine;

@@ -8,39 +8,39 @@ use std::time::Duration;
 
 /// Interval between two messages of a detector to each peer.
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(40);
-/// Silence that is tolerated in addition to the round trip, two heartbeats and the measured lateness of both nodes.
+/// Fixed part of the timeout for a peer, added to the round trip, two heartbeats and the scheduling delays of both
+/// nodes.
 pub const SILENCE_SLACK: Duration = Duration::from_millis(120);
-/// Multiple of a detector's lateness that is added to the timeout. A detector may be late when it sends, and again
-/// when it answers.
+/// Multiple of a detector's scheduling delay (lateness) that is added to the timeout. A detector may be late when it
+/// sends, and again when it answers.
 pub const LATENESS_FACTOR: u32 = 2;
-/// Longest lateness that is counted. A longer one counts as this value.
+/// Longest scheduling delay that is added to a timeout. A longer delay counts as this value.
 pub const LATENESS_COUNTED_MAX: Duration = Duration::from_millis(300);
-/// Lateness above which the process was stopped rather than late. It is not counted.
+/// Scheduling delay above which the process is assumed to have been paused. Such a delay does not raise the timeout.
 pub const LATENESS_STOPPED_MIN: Duration = Duration::from_millis(700);
-/// Longest round trip that is counted. A longer one counts as this value.
+/// Longest round trip that is added to a timeout. A longer one counts as this value.
 pub const ROUND_TRIP_COUNTED_MAX: Duration = Duration::from_secs(2);
-/// Longest round trip that is counted for a message in flight while the peer was suspected, beyond the first moments.
-/// TCP retransmits a lost segment within this time, twice if needed (RFC 6298, 2 and 5.5, with the kernel's initial
-/// 200 ms).
+/// Cap on a round trip that was measured while the peer was suspected, when it is stored as the longest recent one. TCP
+/// retransmits a lost segment twice within this time (RFC 6298, 2 and 5.5, with the kernel's initial 200 ms).
 pub const ROUND_TRIP_OF_OUTAGE_MAX: Duration = Duration::from_millis(500);
-/// Delay of this detector after which it restarts the silence timers of all peers.
+/// If the detector's thread runs this late, it restarts the silence timers of all peers.
 pub const OWN_DELAY_MIN: Duration = Duration::from_millis(30);
-/// Consecutive restarts of a peer's silence timer. At the bound: only the delay itself is subtracted, so that a
-/// permanently overloaded machine still suspects a dead peer.
+/// Most consecutive restarts of a peer's silence timer because this detector ran late. At the bound: only the delay
+/// itself is subtracted, so that a permanently overloaded machine still suspects a dead peer.
 pub const SILENCE_RESTARTS_MAX: u32 = 3;
-/// Shortest silence on the connections that a peer dialed before the peer is suspected, although it answers on this
-/// node's connections. Such a peer could not lead.
+/// Shortest timeout for a peer that answers on this node's connections, but is silent on the connections that it
+/// dialed. Such a peer is suspected because it could not lead.
 pub const ONE_WAY_SILENCE_MIN: Duration = Duration::from_secs(1);
-/// Time after a detector's start in which a peer that was never heard is not called silent. A node that has suspected
-/// a peer for this long has heard no later session of it.
+/// Grace period after a detector's start, in which a peer that was never heard is not suspected for silence. A
+/// suspicion of this age also applies to any later session of the peer.
 pub const MEETING_GRACE: Duration = Duration::from_secs(2);
 
 // ---- messages -----------------------------------------------------------------------------------
 
-/// Suspicions in one message. At the bound: the rest are omitted.
-pub const SUSPICIONS_TOLD_MAX: usize = 64;
+/// Most suspicions in one heartbeat. At the bound: the rest are omitted.
+pub const SUSPICIONS_SENT_MAX: usize = 64;
 /// Shortest stall that a node reports to its peers.
-pub const STALL_TOLD_MIN: Duration = Duration::from_millis(200);
+pub const STALL_REPORTED_MIN: Duration = Duration::from_millis(200);
 
 // ---- outgoing connections -----------------------------------------------------------------------
 
@@ -54,11 +54,12 @@ pub const DIAL_LASTS_MIN: Duration = Duration::from_secs(1);
 pub const DIAL_PAUSE_MIN: Duration = Duration::from_millis(10);
 /// Longest pause before dialing a peer whose port refuses or closes connections.
 pub const DIAL_PAUSE_REFUSED_MAX: Duration = Duration::from_millis(250);
-/// Longest pause before dialing a peer that does not answer. Each attempt stays in the queue of a stopped process.
+/// Longest pause before dialing a peer that does not answer. It is long because each attempt stays in the accept queue
+/// of a paused process.
 pub const DIAL_PAUSE_SILENT_MAX: Duration = Duration::from_secs(3);
 /// Addresses of one peer that are dialed. At the bound: the rest are ignored.
 pub const ADDRESSES_PER_PEER_MAX: usize = 8;
-/// Shortest time between two look-ups of the name of a peer.
+/// Shortest time between two DNS look-ups of a peer's host name.
 pub const LOOKUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 // ---- incoming connections -----------------------------------------------------------------------
@@ -66,17 +67,17 @@ pub const LOOKUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Open connections from one peer. At the bound: the oldest is closed.
 pub const DETECTOR_INCOMING_PER_PEER_MAX: usize = 4;
 /// Connections that have not yet sent a greeting. At the bound: the new one is closed.
-pub const DETECTOR_STRANGERS_MAX: usize = 16;
+pub const DETECTOR_UNVERIFIED_MAX: usize = 16;
 /// Longest wait for the greeting of a connection. At the bound: it is closed.
 pub const DETECTOR_GREETING_MAX: Duration = Duration::from_secs(2);
 
 // ---- the thread ---------------------------------------------------------------------------------
 
 /// File descriptors of a detector besides its connections with peers: connections without a greeting, and the poller.
-pub const DETECTOR_DESCRIPTORS: u64 = DETECTOR_STRANGERS_MAX as u64 + 4;
-/// Sockets that a detector serves in one turn. The others follow in the next one.
+pub const DETECTOR_DESCRIPTORS: u64 = DETECTOR_UNVERIFIED_MAX as u64 + 4;
+/// Most socket events that the detector handles in one iteration of its loop. The others follow in the next iteration.
 pub const DETECTOR_EVENTS_MAX: usize = 256;
-/// Reads of one socket in one turn. At the bound: the other sockets are served first.
+/// Most reads of one socket in one iteration of the detector's loop. At the bound: the other sockets are served first.
 pub const DETECTOR_READS_PER_TURN_MAX: usize = 16;
-/// Niceness that the thread of a detector asks for.
+/// The nice value (scheduling priority) that the detector's thread requests.
 pub const DETECTOR_NICE: i32 = -10;

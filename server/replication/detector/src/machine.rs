@@ -1,14 +1,14 @@
 //! The detector's state machine. It turns messages and time into suspicions.
 //!
 //! ```text
-//!   connections made, closed, refused ─┐              ┌─▶ Action: dial, send, close, tell the log
+//!   connections made, closed, refused ─┐              ┌─▶ Action: dial, send, close, log
 //!   messages ──────────────────────────┼─▶ Machine ───┤
 //!   the time ── tick ──────────────────┘              └─▶ Suspicions
 //! ```
 //!
-//! In each turn, the caller first reports that it woke. It then passes in all events, and finally calls a tick, which
-//! judges the peers. So a detector that ran late reads the waiting messages before it judges. It detects its lateness
-//! by comparing with the time that it requested for the tick. Messages that waited meanwhile say nothing about the
+//! In each iteration, the caller calls `woke`, passes in all events, and then calls `tick`, which evaluates the peers.
+//! So a detector that ran late reads the waiting messages before it suspects a peer. It detects its own delay by
+//! comparing the time with the requested time of the tick. Messages that waited meanwhile are not used to measure the
 //! round trip.
 //!
 //! - This module uses no clock, no sockets and no randomness.
@@ -23,7 +23,7 @@ use std::{
 use holdfast_host::Part;
 
 use super::{
-    message::{Kind, Message, Told},
+    message::{Kind, Message, SentSuspicion},
     peer::{Attempt, Connection, ConnectionId, Failure, Peer, Suspected, same_stall},
     report::Measured,
     suspicions::{Evidence, Stall, Suspicion, Suspicions},
@@ -32,42 +32,42 @@ use super::{
 };
 use crate::{NodeId, limits};
 
-/// What whoever runs the machine has to do, in this order.
+/// An I/O operation that the state machine asks its caller to perform. The caller must keep the order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Connect to the peer; to be answered by [`Machine::connected`] or [`Machine::ended`].
+    /// Connect to the peer, and report the result with [`Machine::connected`] or [`Machine::ended`].
     Dial {
         peer: NodeId,
         connection: ConnectionId,
     },
-    /// Send it, or drop it if an earlier one still waits.
+    /// Send the message, or drop it if an earlier message is still queued.
     Send {
         connection: ConnectionId,
         message: Message,
     },
-    /// Close it. The machine has forgotten it already.
+    /// Close the connection. The state machine has already removed it.
     Close { connection: ConnectionId },
-    /// Tell the operator.
-    Report { peer: NodeId, news: News },
+    /// Log a change of the peer's state.
+    Report { peer: NodeId, change: PeerChange },
 }
 
-/// What an operator wants to know.
+/// A change of a peer's state, for the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum News {
-    /// Its process does not exist any more.
+pub(super) enum PeerChange {
+    /// The peer's process no longer exists.
     Gone,
-    /// It said goodbye.
+    /// The peer announced that it stops.
     Left,
-    /// It is suspected after a silence of so long, where so long is borne.
+    /// The peer is suspected, because its silence has exceeded the timeout.
     Silent {
         silence: Duration,
         timeout: Duration,
     },
-    /// It is not any more.
+    /// The peer is no longer suspected. `after` is the duration of the suspicion.
     Back { after: Duration },
 }
 
-/// The detector of one node.
+/// The failure detector of one node, as a state machine without I/O.
 pub(super) struct Machine {
     me: NodeId,
     session: u64,
@@ -75,9 +75,9 @@ pub(super) struct Machine {
     lateness: Lateness,
     stall: Option<(Part, Time)>,
     next_beat: Time,
-    /// When the next tick was asked for.
+    /// The time for which the next tick was requested.
     due: Time,
-    /// It came much later.
+    /// Whether the thread woke late, so that unread messages may have waited for an unknown time.
     is_late: bool,
     stays_out: bool,
     connections: BTreeMap<ConnectionId, NodeId>,
@@ -86,14 +86,17 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// The detector of `me`, in its start `session`, which is not 0.
+    /// Creates the detector of node `me`. `session` identifies this start of the process, and must not be 0.
     pub fn new(
         me: NodeId,
         session: u64,
         peers: impl IntoIterator<Item = NodeId>,
         now: Time,
     ) -> Self {
-        assert_ne!(session, 0, "0 is a node that was never met");
+        assert_ne!(
+            session, 0,
+            "session 0 is reserved for a node that was never heard"
+        );
         let peers = peers.into_iter().filter(|peer| *peer != me);
         Self {
             me,
@@ -111,7 +114,7 @@ impl Machine {
         }
     }
 
-    /// Watches exactly these peers from now on.
+    /// Replaces the set of monitored peers, and closes the connections with removed peers.
     pub fn set_peers(&mut self, peers: &[NodeId], now: Time) {
         let mut obsolete = self.connections.clone();
         obsolete.retain(|_, peer| !peers.contains(peer));
@@ -122,25 +125,26 @@ impl Machine {
         }
     }
 
-    /// The start of this node.
+    /// Returns the id of this start of the node's process.
     #[cfg(test)]
     pub fn session(&self) -> u64 {
         self.session
     }
 
-    /// What is to be done, in order.
+    /// Takes the pending actions, in the order in which they must be performed.
     pub fn actions(&mut self) -> Vec<Action> {
         mem::take(&mut self.actions)
     }
 
-    /// When the next tick is due at the latest.
+    /// Returns the latest time at which the caller must call `tick` again.
     pub fn due(&self) -> Time {
         self.due
     }
 
-    // ---- what comes -------------------------------------------------------------------------------
+    // ---- events -----------------------------------------------------------------------------------
 
-    /// The thread runs. It may be late, and it still is as long as there is something left to read of before.
+    /// Records that the thread has woken, and measures its scheduling delay. After a late wake-up, the detector counts
+    /// as late until all waiting input is read.
     pub fn woke(&mut self, has_unread: bool, now: Time) {
         self.is_late &= has_unread;
         if now < self.due {
@@ -156,27 +160,27 @@ impl Machine {
         }
     }
 
-    /// A peer has connected, in its start `session`. Nothing if it is none.
+    /// Registers an incoming connection from `peer` in `session`. Returns `None` for an unknown peer.
     pub fn accepted(&mut self, peer: NodeId, session: u64, now: Time) -> Option<ConnectionId> {
         let id = self.new_connection();
         let peer = self.peers.get_mut(&peer)?;
-        let useless = peer.accepted(Connection::new(id, Some(session), now));
+        let obsolete = peer.accepted(Connection::new(id, Some(session), now));
         self.connections.insert(id, peer.id);
-        useless.into_iter().for_each(|id| self.close(id, now));
+        obsolete.into_iter().for_each(|id| self.close(id, now));
         Some(id)
     }
 
-    /// A connection that was dialed is made.
+    /// Records that a dialed connection is established.
     pub fn connected(&mut self, id: ConnectionId, now: Time) {
         if let Some(peer) = self.peer_of(id) {
             peer.connected(id, now);
             let peer = peer.id;
-            // At once, so that it is answered soon.
+            // Send a heartbeat at once, so that the new connection is confirmed soon.
             self.beat(peer, id, now);
         }
     }
 
-    /// A connection is closed, or could not be made.
+    /// Records that a connection has closed, or could not be established.
     pub fn ended(&mut self, id: ConnectionId, failure: Failure, now: Time) {
         if let Some(peer) = self.peer_of(id) {
             peer.ended(id, failure, now);
@@ -184,12 +188,12 @@ impl Machine {
         }
     }
 
-    /// A message has come.
+    /// Handles a message from a peer, and closes the connections that it makes obsolete.
     pub fn received(&mut self, id: ConnectionId, message: &Message, now: Time) {
         let is_late = self.is_late;
         if let Some(peer) = self.peer_of(id) {
-            let useless = peer.received(id, message, is_late, now);
-            useless.into_iter().for_each(|id| self.close(id, now));
+            let obsolete = peer.received(id, message, is_late, now);
+            obsolete.into_iter().for_each(|id| self.close(id, now));
         }
     }
 
@@ -211,11 +215,11 @@ impl Machine {
 
     // ---- time -------------------------------------------------------------------------------------
 
-    /// Judges, dials and beats, as far as it is due. All that has come is known already. `stall` is the
-    /// part of this node that has not got on for longest.
+    /// Updates the suspicions, dials peers and sends heartbeats when they are due. The caller must pass in all events
+    /// first. `stall` is the component of this node that has been stalled for longest.
     pub fn tick(&mut self, stall: Option<(Part, Duration)>, now: Time) {
         self.stall = stall
-            .filter(|(_, age)| *age >= limits::STALL_TOLD_MIN)
+            .filter(|(_, age)| *age >= limits::STALL_REPORTED_MIN)
             .map(|(part, age)| same_stall(self.stall, (part, now.before(age))));
         let accepts = !matches!(self.stall, Some((Part::EventLoop, _)));
         let own_lateness = self.lateness.bound();
@@ -230,10 +234,10 @@ impl Machine {
             let before = peer.suspicion;
             if peer.judge(timeout, now) {
                 changed = true;
-                let news = news(before, peer, timeout, now);
-                self.actions.extend(news.map(|news| Action::Report {
+                let change = peer_change(before, peer, timeout, now);
+                self.actions.extend(change.map(|change| Action::Report {
                     peer: peer.id,
-                    news,
+                    change,
                 }));
             }
             overdue.extend(peer.overdue(timeout, now));
@@ -266,7 +270,8 @@ impl Machine {
         });
     }
 
-    /// Answers, beats if it is time, and tells everybody at once if this node has changed its mind.
+    /// Answers received heartbeats, and sends new ones when due. If a suspicion has `changed`, sends to all peers at
+    /// once.
     fn send(&mut self, changed: bool, now: Time) {
         let beats = now >= self.next_beat;
         if beats {
@@ -291,8 +296,8 @@ impl Machine {
         }
     }
 
-    /// The node goes on and takes no part any more: it says goodbye, and nothing else from then on, so that those who
-    /// meet it later know too.
+    /// Marks this node as running without voting or serving. From then on, all its messages are goodbyes, so that peers
+    /// that connect later also count it as gone.
     pub fn stays_out(&mut self, stays_out: bool, now: Time) {
         if stays_out && !self.stays_out {
             self.stays_out = true;
@@ -300,7 +305,7 @@ impl Machine {
         }
     }
 
-    /// Says goodbye to everybody: this node stops, and leads nothing any more.
+    /// Announces to all peers that this node stops and no longer leads any group.
     pub fn goodbye(&mut self, now: Time) {
         let mut messages = Vec::new();
         let message = self.message(Kind::Goodbye, now);
@@ -335,10 +340,7 @@ impl Machine {
     fn message(&self, kind: Kind, now: Time) -> Message {
         let suspicions = self.peers.values().filter_map(|peer| peer.suspicion);
         Message {
-            kind: match self.stays_out {
-                true => Kind::Goodbye,
-                false => kind,
-            },
+            kind: if self.stays_out { Kind::Goodbye } else { kind },
             session: self.session,
             sent_at: now,
             echo: None,
@@ -346,7 +348,7 @@ impl Machine {
             lateness: self.lateness.bound(),
             stall: self.stall.map(|(part, since)| (part, now.since(since))),
             suspicions: suspicions
-                .map(|suspected| Told {
+                .map(|suspected| SentSuspicion {
                     subject: suspected.subject,
                     evidence: suspected.evidence,
                     session: suspected.session,
@@ -356,7 +358,7 @@ impl Machine {
         }
     }
 
-    /// When something is due next: a beat, a dial, a verdict.
+    /// Returns the time of the next heartbeat, dial attempt or peer timeout, whichever is first.
     fn next_tick(&self, now: Time) -> Time {
         let own_lateness = self.lateness.bound();
         let mut next = self.next_beat;
@@ -372,9 +374,9 @@ impl Machine {
         next.max(now)
     }
 
-    // ---- what is known ----------------------------------------------------------------------------
+    // ---- results ----------------------------------------------------------------------------------
 
-    /// What this node knows, for a detector that started at `start`.
+    /// Returns the suspicions and stalls that this node and its peers report. `start` is the detector's start time.
     pub fn suspicions(&self, start: Instant) -> Suspicions {
         let mut suspicions = Suspicions::new(self.me).with_word(self.me, self.session);
         let mine = self.peers.values().filter_map(|peer| peer.suspicion);
@@ -386,22 +388,22 @@ impl Machine {
             suspicions = suspicions.with_stall(self.me, on_clock(stall, start));
         }
         for peer in self.peers.values() {
-            let (Some(session), Some(word)) = (peer.session(), &peer.word) else {
+            let (Some(session), Some(reported)) = (peer.session(), &peer.reported) else {
                 continue;
             };
             suspicions = suspicions.with_word(peer.id, session);
-            for suspected in &word.suspicions {
+            for suspected in &reported.suspicions {
                 let suspicion = suspicion(suspected, start);
                 suspicions = suspicions.with_suspicion(peer.id, suspected.subject, suspicion);
             }
-            if let Some(stall) = word.stall {
+            if let Some(stall) = reported.stall {
                 suspicions = suspicions.with_stall(peer.id, on_clock(stall, start));
             }
         }
         suspicions
     }
 
-    /// What was measured of the peers, for a detector that started at `start`.
+    /// Returns the round trip, timeout and last heartbeat of each peer. `start` is the detector's start time.
     pub fn measured(&self, start: Instant) -> impl Iterator<Item = (NodeId, Measured)> {
         let own_lateness = self.lateness.bound();
         self.peers.values().map(move |peer| {
@@ -431,19 +433,24 @@ fn on_clock((part, since): (Part, Time), start: Instant) -> Stall {
     }
 }
 
-/// What is new for an operator. A peer that was never met is none: it has not been started yet. Nor is it
-/// that one who is suspected for its silence turns out to be gone.
-fn news(before: Option<Suspected>, peer: &Peer, timeout: Duration, now: Time) -> Option<News> {
+/// Returns the change of a peer's state that should be logged. Nothing is logged for a peer that was never heard,
+/// because it has not started yet. Nor is a change from silent to gone logged.
+fn peer_change(
+    before: Option<Suspected>,
+    peer: &Peer,
+    timeout: Duration,
+    now: Time,
+) -> Option<PeerChange> {
     match (before, peer.suspicion) {
         (None, Some(suspected)) => {
             let silence = peer.silence(now)?;
             Some(match suspected.evidence {
-                Evidence::Gone if peer.has_left() => News::Left,
-                Evidence::Gone => News::Gone,
-                Evidence::Silent => News::Silent { silence, timeout },
+                Evidence::Gone if peer.has_left() => PeerChange::Left,
+                Evidence::Gone => PeerChange::Gone,
+                Evidence::Silent => PeerChange::Silent { silence, timeout },
             })
         }
-        (Some(suspected), None) => (suspected.session != 0).then(|| News::Back {
+        (Some(suspected), None) => (suspected.session != 0).then(|| PeerChange::Back {
             after: now.since(suspected.since),
         }),
         _ => None,

@@ -15,28 +15,26 @@ use std::time::Duration;
 use holdfast_host::Part;
 
 use super::{suspicions::Evidence, time::Time};
-use crate::{NodeId, limits::SUSPICIONS_TOLD_MAX};
+use crate::{NodeId, limits::SUSPICIONS_SENT_MAX};
 
-/// What a connection of the detector begins with. HTTP/2 begins with a `P`.
+/// The first bytes of a detector connection. They differ from the preface of HTTP/2, which begins with `P`.
 pub(super) const MAGIC: [u8; 8] = *b"holdfdt1";
-/// Length of a greeting.
 pub(super) const GREETING_BYTES: usize = 44;
 const HEADER_BYTES: usize = 40;
 const SUSPICION_BYTES: usize = 24;
 const CHECKSUM_BYTES: usize = 4;
-/// Length of the longest message.
 pub(super) const LONGEST_MESSAGE_BYTES: usize =
-    HEADER_BYTES + SUSPICIONS_TOLD_MAX * SUSPICION_BYTES + CHECKSUM_BYTES;
+    HEADER_BYTES + SUSPICIONS_SENT_MAX * SUSPICION_BYTES + CHECKSUM_BYTES;
 
 const BEAT: u8 = 1;
 const GOODBYE: u8 = 2;
 
-/// Bytes of a peer that are not what detectors say.
+/// The error for received bytes that are not a valid greeting or message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a message of a detector: {0}")]
 pub(super) struct Malformed(&'static str);
 
-/// Who dials, and whom it is for.
+/// The first message on a connection. It identifies the cluster, the dialing node and the intended receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Greeting {
     pub cluster_id: u64,
@@ -58,7 +56,8 @@ impl Greeting {
         bytes
     }
 
-    /// Takes a greeting off the front of `bytes`, and how long it is, once it is there as a whole.
+    /// Decodes a greeting from the start of `bytes`, and returns it with its length. Returns `None` if it is
+    /// incomplete.
     pub fn decode(bytes: &[u8]) -> Result<Option<(Self, usize)>, Malformed> {
         let begun = bytes.len().min(MAGIC.len());
         if bytes[..begun] != MAGIC[..begun] {
@@ -80,49 +79,48 @@ impl Greeting {
     }
 }
 
-/// What a message is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// The sender lives.
+    /// A heartbeat: the sender is alive.
     Beat,
-    /// The sender stops, and serves nothing any more.
+    /// The sender is stopping, or no longer votes or serves.
     Goodbye,
 }
 
-/// That the sender suspects somebody.
+/// The sender's suspicion of another node, as sent in a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct SentSuspicion {
     pub subject: NodeId,
     pub evidence: Evidence,
     pub session: u64,
     pub age: Duration,
 }
 
-/// One message.
+/// A heartbeat or a goodbye from one detector to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Message {
     pub kind: Kind,
-    /// The start of the sender.
+    /// The id of this start of the sender's process.
     pub session: u64,
-    /// When it was sent, by the sender's clock.
+    /// The time of sending, on the sender's clock.
     pub sent_at: Time,
-    /// `sent_at` of the latest message that the sender had from the receiver on this connection.
+    /// The `sent_at` of the latest message that the sender has received on this connection.
     pub echo: Option<Time>,
-    /// How long ago that one had come, if the sender knows.
+    /// The time between receiving the echoed message and sending this one, if the sender knows it.
     pub held: Option<Duration>,
-    /// How late the sender's detector gets to run.
+    /// The recent scheduling delay of the sender's detector thread.
     pub lateness: Duration,
-    /// The part of the sender that has not got on for longest.
+    /// The sender's component that has been stalled for longest, and the duration of the stall.
     pub stall: Option<(Part, Duration)>,
-    /// Whom the sender suspects.
-    pub suspicions: Vec<Told>,
+    /// The nodes that the sender suspects.
+    pub suspicions: Vec<SentSuspicion>,
 }
 
 impl Message {
-    /// Appends the bytes of this message. Suspicions beyond the bound are left out.
+    /// Appends the encoded message to `bytes`. Suspicions beyond `SUSPICIONS_SENT_MAX` are omitted.
     pub fn encode(&self, bytes: &mut Vec<u8>) {
         let start = bytes.len();
-        let told = &self.suspicions[..self.suspicions.len().min(SUSPICIONS_TOLD_MAX)];
+        let sent = &self.suspicions[..self.suspicions.len().min(SUSPICIONS_SENT_MAX)];
         let (part, stalled) = self
             .stall
             .map_or((0, Duration::ZERO), |(part, age)| (part_to_wire(part), age));
@@ -130,7 +128,7 @@ impl Message {
             Kind::Beat => BEAT,
             Kind::Goodbye => GOODBYE,
         };
-        let count = u8::try_from(told.len()).expect("the bound of suspicions is less than 256");
+        let count = u8::try_from(sent.len()).expect("the bound of suspicions is less than 256");
         bytes.extend_from_slice(&[kind, count, part, 0]);
         bytes.extend_from_slice(&millis(stalled).to_le_bytes());
         bytes.extend_from_slice(&self.session.to_le_bytes());
@@ -140,11 +138,11 @@ impl Message {
         let held = self.held.map_or(0, |held| micros(held).saturating_add(1));
         bytes.extend_from_slice(&held.to_le_bytes());
         bytes.extend_from_slice(&micros(self.lateness).to_le_bytes());
-        for told in told {
-            bytes.extend_from_slice(&told.subject.to_le_bytes());
-            bytes.extend_from_slice(&told.session.to_le_bytes());
-            bytes.extend_from_slice(&millis(told.age).to_le_bytes());
-            let evidence = match told.evidence {
+        for sent in sent {
+            bytes.extend_from_slice(&sent.subject.to_le_bytes());
+            bytes.extend_from_slice(&sent.session.to_le_bytes());
+            bytes.extend_from_slice(&millis(sent.age).to_le_bytes());
+            let evidence = match sent.evidence {
                 Evidence::Silent => 1,
                 Evidence::Gone => 2,
             };
@@ -154,7 +152,7 @@ impl Message {
         bytes.extend_from_slice(&checksum.to_le_bytes());
     }
 
-    /// Takes a message off the front of `bytes`, and how long it is, once it is there as a whole.
+    /// Decodes a message from the start of `bytes`, and returns it with its length. Returns `None` if it is incomplete.
     pub fn decode(bytes: &[u8]) -> Result<Option<(Self, usize)>, Malformed> {
         let Some(header) = bytes.get(..HEADER_BYTES) else {
             return Ok(None);
@@ -165,7 +163,7 @@ impl Message {
             _ => return Err(Malformed("kind")),
         };
         let count = usize::from(header[1]);
-        if count > SUSPICIONS_TOLD_MAX {
+        if count > SUSPICIONS_SENT_MAX {
             return Err(Malformed("number of suspicions"));
         }
         let body = HEADER_BYTES + count * SUSPICION_BYTES;
@@ -184,12 +182,12 @@ impl Message {
             )),
         };
         let suspicions = bytes[HEADER_BYTES..body].chunks_exact(SUSPICION_BYTES);
-        let suspicions = suspicions.map(|told| {
-            Ok(Told {
-                subject: u64_at(told, 0),
-                session: u64_at(told, 8),
-                age: Duration::from_millis(u32_at(told, 16).into()),
-                evidence: match told[20] {
+        let suspicions = suspicions.map(|sent| {
+            Ok(SentSuspicion {
+                subject: u64_at(sent, 0),
+                session: u64_at(sent, 8),
+                age: Duration::from_millis(u32_at(sent, 16).into()),
+                evidence: match sent[20] {
                     1 => Evidence::Silent,
                     2 => Evidence::Gone,
                     _ => return Err(Malformed("evidence")),
@@ -254,7 +252,7 @@ mod tests {
     use crate::machine::Machine;
 
     fn message() -> Message {
-        let told = |subject, evidence| Told {
+        let sent = |subject, evidence| SentSuspicion {
             subject,
             evidence,
             session: 77,
@@ -268,7 +266,7 @@ mod tests {
             held: Some(Duration::from_micros(9)),
             lateness: Duration::from_micros(10),
             stall: Some((Part::Apply, Duration::from_millis(300))),
-            suspicions: vec![told(3, Evidence::Gone), told(4, Evidence::Silent)],
+            suspicions: vec![sent(3, Evidence::Gone), sent(4, Evidence::Silent)],
         }
     }
 
@@ -279,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_once_it_is_whole() {
+    fn messages_and_greetings_decode_only_when_complete() {
         let message = message();
         let bytes = [bytes(&message), vec![9, 9]].concat();
         let length = bytes.len() - 2;
@@ -319,16 +317,17 @@ mod tests {
     #[test]
     fn more_suspicions_than_the_bound_are_left_out_and_never_read() {
         let mut message = message();
-        message.suspicions = vec![message.suspicions[0]; SUSPICIONS_TOLD_MAX + 5];
+        message.suspicions = vec![message.suspicions[0]; SUSPICIONS_SENT_MAX + 5];
         let mut bytes = bytes(&message);
         assert_eq!(bytes.len(), LONGEST_MESSAGE_BYTES);
-        message.suspicions.truncate(SUSPICIONS_TOLD_MAX);
+        message.suspicions.truncate(SUSPICIONS_SENT_MAX);
         assert_eq!(Message::decode(&bytes).unwrap().unwrap().0, message);
         bytes[1] += 1;
         assert!(Message::decode(&bytes).is_err());
     }
 
-    /// With checksums that fit, as who means harm would make them; and the machine takes what comes of it.
+    /// Also tries each input with a correct checksum, as an attacker would. Decoded messages are passed to the state
+    /// machine.
     #[test]
     fn fuzz_messages_and_greetings() {
         let greeting = Greeting {

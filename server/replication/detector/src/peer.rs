@@ -5,19 +5,19 @@
 //!   this node ◀── incoming, dialed by the peer ──────────────── peer     beats, answered at once
 //! ```
 //!
-//! A sign of life is a message that echoes a message of this node. It is as old as the echoed message. So delayed
-//! bytes, or bytes from a process that has since died, do not prove that the peer is alive now. Echoes also separate
-//! the sessions of a node without a growing counter: a dead process cannot echo a later message.
+//! Only a message that echoes a message of this node proves that the peer is alive, and only at the time of the echoed
+//! message. So delayed bytes, or bytes from a process that has since died, prove nothing about the present. Echoes also
+//! order the sessions of a node without a counter, because a dead process cannot echo a later message.
 //!
-//! On the connection that it dialed, a peer also proves that it can reach this node, as a leader must. So a peer that
-//! only answers is suspected too, but later.
+//! On a connection that it dialed, a peer also proves that it can reach this node, as a leader must. So a peer that
+//! only answers is suspected too, but after a longer timeout.
 
 use std::time::Duration;
 
 use holdfast_host::Part;
 
 use super::{
-    message::{Kind, Message, Told},
+    message::{Kind, Message, SentSuspicion},
     suspicions::Evidence,
     time::Time,
     timeout::{RoundTrip, timeout},
@@ -26,26 +26,25 @@ use crate::{NodeId, limits};
 
 mod dialing;
 
-/// A connection, by its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct ConnectionId(pub u64);
 
-/// A connection that is open.
+/// The state of an open connection with a peer.
 #[derive(Clone, Debug)]
 pub(super) struct Connection {
     pub id: ConnectionId,
-    /// The start of the peer at its other end, once it is known.
+    /// The peer's session (the id of its process start), once it is known.
     pub session: Option<u64>,
-    /// When it was made.
+    /// The time at which the connection was established.
     pub since: Time,
-    /// When the latest message was sent on it.
+    /// The time at which this node last sent a message on the connection.
     pub sent_at: Option<Time>,
-    /// The latest of this node's messages that was echoed on it.
+    /// The send time of the latest message of this node that the peer has echoed on the connection.
     pub echoed: Option<Time>,
-    /// `sent_at` of the latest message that came, and when it came; nobody knows when if this detector
-    /// was late to read it.
+    /// The `sent_at` and the arrival time of the latest received message. The arrival time is `None` if this detector
+    /// ran late.
     pub heard: Option<(Time, Option<Time>)>,
-    /// A beat came that is not answered yet.
+    /// Whether a received heartbeat still needs an answer.
     pub owes_answer: bool,
 }
 
@@ -63,23 +62,23 @@ impl Connection {
     }
 }
 
-/// A connection that is being made, and whether it is made already and waits for its first echo.
+/// A dialed connection that has not delivered its first echo yet. `connected` tells whether it is established.
 #[derive(Clone, Debug)]
 pub(super) struct Attempt {
     pub connection: Connection,
     pub connected: bool,
 }
 
-/// The word of a peer, as it was last told.
+/// The latest state that a peer has reported: its scheduling delay, its stall and its suspicions.
 #[derive(Clone, Debug)]
-pub(super) struct Word {
+pub(super) struct Reported {
     sent_at: Time,
     lateness: Duration,
     pub stall: Option<(Part, Time)>,
     pub suspicions: Vec<Suspected>,
 }
 
-/// A suspicion, on the clock of this node.
+/// A suspicion of a node, with its start time on this node's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Suspected {
     pub subject: NodeId,
@@ -88,44 +87,47 @@ pub(super) struct Suspected {
     pub since: Time,
 }
 
-/// How an attempt to connect went wrong.
+/// The reason why a connection attempt failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// Nobody listens there.
+    /// The connection was refused: no process listens on the port.
     Refused,
-    /// Anything else that says nothing of the process: no way there, closed at once.
+    /// A failure that does not show whether the peer's process exists, such as an unreachable host or a closed
+    /// connection.
     Other,
-    /// It was made, and nobody answers on it.
+    /// The connection was established, but the peer did not answer.
     Unanswered,
 }
 
-/// One peer.
+/// The detector's state for one peer.
 ///
-/// - `session` is the start that gave the newest sign of life, `proved_at` the time of that sign; both are
-///   there or neither.
-/// - `word` is there only while the peer is not suspected.
-/// - `refused` is of an attempt that was made when no connection was open any more, and none is since.
+/// - `session` is the peer's session that last proved to be alive, and `proved_at` is the time of that proof. Both are
+///   set, or neither.
+/// - `reported` is set only while the peer is not suspected.
+/// - `refused` means that a dial was refused after the last open connection had closed.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub id: NodeId,
     session: Option<u64>,
     proved_at: Option<Time>,
-    /// The same on a connection of the peer's own; the start of the session if there was none in it.
+    /// The time of the latest echo on a connection that the peer dialed. Without one, the time when its session was
+    /// first heard.
     proved_incoming_at: Time,
-    /// Silence counts from here at the earliest, and silence on incoming connections.
+    /// The earliest times from which silence is counted: on any connection, and on incoming connections.
     counts_from: Time,
     incoming_counts_from: Time,
     restarts: u32,
-    /// Since when it has been alive without a break, once it was heard.
+    /// The time since which the peer has been continuously alive. `None` if it was never heard.
     alive_since: Option<Time>,
-    /// The start that said goodbye.
+    /// The peer's session that sent a goodbye message.
     left: Option<u64>,
     pub round_trip: RoundTrip,
-    /// When this detector was late last: an answer to what it sent before was held up here.
+    /// The last time that this detector ran late. Echoes of earlier messages were delayed locally, so they give no
+    /// round trip.
     excused_at: Time,
-    /// When its last suspicion ended: what was sent before may have been held up by what it was suspected for.
+    /// The time at which the last suspicion of the peer ended. The outage may have delayed messages sent before then.
     cleared_at: Time,
-    pub word: Option<Word>,
+    pub reported: Option<Reported>,
     pub suspicion: Option<Suspected>,
 
     pub outgoing: Option<Connection>,
@@ -151,7 +153,7 @@ impl Peer {
             round_trip: RoundTrip::default(),
             excused_at: Time::default(),
             cleared_at: Time::default(),
-            word: None,
+            reported: None,
             suspicion: None,
             outgoing: None,
             attempt: None,
@@ -166,7 +168,7 @@ impl Peer {
         self.session
     }
 
-    /// Connections on which messages may be sent.
+    /// Returns all established connections with the peer.
     pub fn connections(&mut self) -> impl Iterator<Item = &mut Connection> {
         let attempt = self.attempt.as_mut().filter(|attempt| attempt.connected);
         let attempt = attempt.map(|attempt| &mut attempt.connection);
@@ -174,17 +176,17 @@ impl Peer {
         outgoing.chain(self.incoming.iter_mut())
     }
 
-    /// Those of them that this node dialed.
+    /// Returns the established connections that this node dialed.
     pub fn dialed(&mut self) -> impl Iterator<Item = &mut Connection> {
         let attempt = self.attempt.as_mut().filter(|attempt| attempt.connected);
         let attempt = attempt.map(|attempt| &mut attempt.connection);
         self.outgoing.iter_mut().chain(attempt)
     }
 
-    // ---- what comes -------------------------------------------------------------------------------
+    // ---- events -----------------------------------------------------------------------------------
 
-    /// A message has come, some time before now if this detector is late. Returns the connections that have
-    /// no use any more: of another start of the peer, or worse than the one it came on.
+    /// Handles a message from the peer. `is_late` means that it may have arrived well before `now`. Returns the
+    /// connections to close: those of another session of the peer, and an outgoing one that this connection replaces.
     pub fn received(
         &mut self,
         id: ConnectionId,
@@ -200,7 +202,7 @@ impl Peer {
             return vec![id];
         }
         connection.heard = Some((message.sent_at, (!is_late).then_some(now)));
-        // Also after a goodbye: whoever stays out wants to know who lives.
+        // Answer goodbyes too: a node that no longer votes or serves still tracks which peers are alive.
         connection.owes_answer = is_incoming;
         let sent_at = connection.sent_at;
         let echo = message
@@ -210,7 +212,7 @@ impl Peer {
         if self.left == Some(message.session) {
             return Vec::new();
         }
-        let mut useless = Vec::new();
+        let mut obsolete = Vec::new();
         if let Some(echo) = echo {
             if let Some(held) = message.held
                 && !is_late
@@ -220,19 +222,20 @@ impl Peer {
                 let of_outage = self.suspicion.is_some() || echo <= self.cleared_at;
                 self.round_trip.measured(round_trip, of_outage, now);
             }
-            useless = self.proved(message.session, echo, is_incoming, now);
-            useless.extend(self.promote(id));
+            obsolete = self.proved(message.session, echo, is_incoming, now);
+            obsolete.extend(self.promote(id));
         }
         if self.session == Some(message.session) {
             match message.kind {
                 Kind::Goodbye => self.left = self.session,
-                Kind::Beat => self.told(message, now),
+                Kind::Beat => self.store_report(message, now),
             }
         }
-        useless
+        obsolete
     }
 
-    /// The start `session` lived when this node sent what it echoes.
+    /// Records that the peer's `session` was alive at time `at`. Returns the connections of its other sessions, to be
+    /// closed.
     fn proved(
         &mut self,
         session: u64,
@@ -248,18 +251,18 @@ impl Peer {
             self.session = Some(session);
             self.alive_since = Some(now);
             self.proved_at = None;
-            self.word = None;
+            self.reported = None;
             self.proved_incoming_at = now;
             let others = self.connections().filter(|other| match other.session {
                 Some(other) => other != session,
-                // An attempt at the process before.
+                // This attempt may have dialed the peer's previous process.
                 None => true,
             });
             of_other_starts = others.map(|connection| connection.id).collect();
             self.failures = 0;
         }
         self.proved_at = self.proved_at.max(Some(at));
-        // The grace of a peer that was never met is over.
+        // The peer has now been heard, so its initial grace period ends.
         self.counts_from = self.counts_from.min(now);
         if on_incoming {
             self.proved_incoming_at = self.proved_incoming_at.max(at);
@@ -270,7 +273,7 @@ impl Peer {
         of_other_starts
     }
 
-    /// An attempt that is answered takes the place of the outgoing connection.
+    /// Makes an answered connection attempt the outgoing connection. Returns the connection that it replaces.
     fn promote(&mut self, id: ConnectionId) -> Option<ConnectionId> {
         let attempt = self
             .attempt
@@ -279,36 +282,36 @@ impl Peer {
         before.map(|before| before.id)
     }
 
-    fn told(&mut self, message: &Message, now: Time) {
+    fn store_report(&mut self, message: &Message, now: Time) {
         if self.suspicion.is_some()
             || self
-                .word
+                .reported
                 .as_ref()
                 .is_some_and(|w| w.sent_at >= message.sent_at)
         {
             return;
         }
-        let before = self.word.take();
-        let known = |told: &Told| {
+        let before = self.reported.take();
+        let known = |sent: &SentSuspicion| {
             let before = before.as_ref()?.suspicions.iter();
             before.copied().find(|s| {
-                (s.subject, s.evidence, s.session) == (told.subject, told.evidence, told.session)
+                (s.subject, s.evidence, s.session) == (sent.subject, sent.evidence, sent.session)
             })
         };
-        let suspicions = message.suspicions.iter().map(|told| {
-            known(told).unwrap_or(Suspected {
-                subject: told.subject,
-                evidence: told.evidence,
-                session: told.session,
-                since: now.before(told.age),
+        let suspicions = message.suspicions.iter().map(|sent| {
+            known(sent).unwrap_or(Suspected {
+                subject: sent.subject,
+                evidence: sent.evidence,
+                session: sent.session,
+                since: now.before(sent.age),
             })
         });
         let suspicions = suspicions.collect();
         let stall = message.stall.map(|(part, age)| {
-            let known = before.as_ref().and_then(|word| word.stall);
+            let known = before.as_ref().and_then(|reported| reported.stall);
             same_stall(known, (part, now.before(age)))
         });
-        self.word = Some(Word {
+        self.reported = Some(Reported {
             sent_at: message.sent_at,
             lateness: message.lateness,
             stall,
@@ -318,16 +321,16 @@ impl Peer {
 
     // ---- judgement --------------------------------------------------------------------------------
 
-    /// How long the peer may be silent.
+    /// Returns how long the peer may be silent before it is suspected.
     pub fn timeout(&self, own_lateness: Duration) -> Duration {
         let theirs = self
-            .word
+            .reported
             .as_ref()
-            .map_or(Duration::ZERO, |word| word.lateness);
+            .map_or(Duration::ZERO, |reported| reported.lateness);
         timeout(&self.round_trip, own_lateness, theirs)
     }
 
-    /// This detector was not scheduled: what it did not hear meanwhile speaks against nobody.
+    /// Discounts the peer's silence during a scheduling delay of this detector.
     pub fn excuse(&mut self, delay: Duration, now: Time) {
         self.excused_at = now;
         if self.restarts < limits::SILENCE_RESTARTS_MAX {
@@ -339,27 +342,27 @@ impl Peer {
         }
     }
 
-    /// This node does not accept connections: that the peer's own do not come speaks against nobody.
+    /// Restarts the silence timer of incoming connections, because this node currently cannot accept connections.
     pub fn excuse_incoming(&mut self, now: Time) {
         self.incoming_counts_from = now;
     }
 
-    /// How old the newest sign of life is.
+    /// Returns the time since the peer last proved to be alive.
     pub fn silence(&self, now: Time) -> Option<Duration> {
         Some(now.since(self.proved_at?))
     }
 
-    /// When the newest sign of life was given.
+    /// Returns the time at which the peer last proved to be alive.
     pub fn proved_at(&self) -> Option<Time> {
         self.proved_at
     }
 
-    /// Since when it has been alive without a break, once it was heard.
+    /// Returns the time since which the peer has been continuously alive. `None` if it was never heard.
     pub fn alive_since(&self) -> Option<Time> {
         self.alive_since
     }
 
-    /// When the peer will be silent for too long, if nothing comes.
+    /// Returns the time at which the peer will be suspected if no further message arrives.
     pub fn silent_at(&self, timeout: Duration) -> Time {
         let Some(proved_at) = self.proved_at else {
             return self.counts_from + timeout;
@@ -372,7 +375,7 @@ impl Peer {
         any.min(incoming + one_way(timeout))
     }
 
-    /// Whether the start that was heard last has said goodbye.
+    /// Returns whether the peer's current session has sent a goodbye message.
     pub fn has_left(&self) -> bool {
         self.left.is_some() && self.left == self.session
     }
@@ -381,7 +384,7 @@ impl Peer {
         self.has_left() || (self.refused && !self.is_open())
     }
 
-    /// Looks at the evidence. Returns whether the suspicion has changed.
+    /// Starts, updates or ends the suspicion of the peer. Returns whether the suspicion has changed.
     pub fn judge(&mut self, timeout: Duration, now: Time) -> bool {
         let before = self.suspicion;
         let session = self.session.unwrap_or(0);
@@ -405,11 +408,11 @@ impl Peer {
             }),
         };
         if self.suspicion.is_some() {
-            self.word = None;
+            self.reported = None;
         } else if before.is_some() {
             self.alive_since = Some(now);
             self.cleared_at = now;
-            // What it did not send while it was away does not count twice.
+            // Restart the timer of incoming connections, so that the past outage causes no second suspicion.
             self.incoming_counts_from = now;
             self.failures = 0;
             self.dial_at = now;
@@ -417,8 +420,8 @@ impl Peer {
         self.suspicion != before
     }
 
-    /// Whether a peer that is suspected has given signs of life since, of the kinds that it lacked. To be
-    /// excused is none.
+    /// Returns whether a suspected peer has proved again that it is alive and can reach this node. A restarted silence
+    /// timer is no such proof.
     fn is_back(&self, timeout: Duration, now: Time) -> bool {
         let (Some(suspected), Some(proved_at)) = (&self.suspicion, self.proved_at) else {
             return false;
@@ -432,13 +435,14 @@ impl Peer {
     }
 }
 
-/// The stall that is told, or the known one if it is the same: its age was measured by another clock.
-pub(super) fn same_stall(known: Option<(Part, Time)>, told: (Part, Time)) -> (Part, Time) {
+/// Returns the known stall if the reported stall is the same one, and the reported stall otherwise. Their start times
+/// may differ slightly, because another clock measured the age.
+pub(super) fn same_stall(known: Option<(Part, Time)>, sent: (Part, Time)) -> (Part, Time) {
     let is_same = |known: &(Part, Time)| {
-        let apart = told.1.since(known.1).max(known.1.since(told.1));
-        known.0 == told.0 && apart < limits::STALL_TOLD_MIN
+        let apart = sent.1.since(known.1).max(known.1.since(sent.1));
+        known.0 == sent.0 && apart < limits::STALL_REPORTED_MIN
     };
-    known.filter(is_same).unwrap_or(told)
+    known.filter(is_same).unwrap_or(sent)
 }
 
 fn one_way(timeout: Duration) -> Duration {

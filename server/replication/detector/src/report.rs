@@ -1,7 +1,7 @@
 //! Reports this node's view of its peers to the operator.
 //!
-//! [`Suspicions`] holds only what decisions need. A report adds the measurements. They change with every heartbeat,
-//! so they are read on demand and not published.
+//! [`Suspicions`] holds only the data that failover decisions need. A report adds the measurements. They change with
+//! every heartbeat, so they are read on demand and not published.
 
 use std::{
     collections::BTreeMap,
@@ -16,38 +16,38 @@ use tokio::sync::watch;
 use super::{Evidence, Suspicions};
 use crate::NodeId;
 
-/// What was measured of one peer.
+/// The detector's measurements of one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Measured {
     /// The recent mean round trip.
     pub round_trip: Option<Duration>,
-    /// How long the peer may be silent.
+    /// How long the peer may be silent before it is suspected.
     pub timeout: Duration,
-    /// When it gave its newest sign of life.
+    /// The time at which the peer last proved to be alive.
     pub heard: Option<Instant>,
-    /// Since when it has been alive without a break.
+    /// The time since which the peer has been continuously alive.
     pub alive_since: Option<Instant>,
 }
 
-/// What is measured of all peers.
+/// The measurements of all peers, shared between the detector's thread and the reporters.
 pub(super) type Measurements = Arc<Mutex<BTreeMap<NodeId, Measured>>>;
 
-/// Notes what was measured. Who reads at this moment gets what was measured a beat ago: the thread of a
-/// detector does not wait.
+/// Stores the measurements. If a reader holds the lock, the update is skipped, because the detector's thread must not
+/// block.
 pub(super) fn note(all: &Measurements, measured: impl Iterator<Item = (NodeId, Measured)>) {
     if let Some(mut all) = all.try_lock() {
         all.extend(measured);
     }
 }
 
-/// The state of a node.
+/// The health of a node, as this node's failure detector sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// The node was never heard, and is not yet suspected.
     NotMet,
     /// The node is alive and reports no stall.
     Alive,
-    /// The node reports that this part is stalled.
+    /// The node reports that this component is stalled.
     Sick(Part),
     /// The node is suspected of having failed.
     Suspected(Evidence),
@@ -56,17 +56,17 @@ pub enum State {
 /// This node's view of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// The node.
+    /// The member id of the node that this report describes.
     pub node: NodeId,
-    /// Its state.
+    /// Whether the node is alive, sick or suspected.
     pub state: State,
-    /// How long it has been in that state. `None` for a node that was never heard.
+    /// How long the node has been in its current state. `None` for a node that was never heard.
     pub since: Option<Duration>,
     /// The recent mean round trip.
     pub round_trip: Option<Duration>,
-    /// How long it may be silent before it is suspected. `None` for this node.
+    /// How long the peer may be silent before it is suspected. `None` for this node.
     pub patience: Option<Duration>,
-    /// The age of its latest sign of life. `None` for this node.
+    /// The time since the peer last proved to be alive. `None` for this node.
     pub heard: Option<Duration>,
 }
 
@@ -79,7 +79,7 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    /// A report for each node, including this one, ordered by id.
+    /// Returns a report for each node, including this one, ordered by id.
     pub fn report(&self) -> Vec<Report> {
         let suspicions = self.suspicions.borrow().clone();
         let measured = self.measured.lock().clone();
@@ -93,7 +93,7 @@ impl Reporter {
         reports
     }
 
-    /// The recent mean round trip to each peer that was heard.
+    /// Returns the recent mean round trip to each peer that was heard.
     pub fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         let measured = self.measured.lock();
         let known = measured.iter();
@@ -107,7 +107,7 @@ impl Reporter {
         let suspects =
             |suspicions: &Arc<Suspicions>| suspicions.suspicion(suspicions.me(), node).is_some();
         if self.suspicions.clone().wait_for(suspects).await.is_err() {
-            // The detector has stopped, and the node is about to.
+            // The detector has stopped, so this node is shutting down.
             std::future::pending::<()>().await;
         }
     }
@@ -175,7 +175,7 @@ mod tests {
         }
     }
 
-    /// State of node 2, and for how many seconds.
+    /// Returns the state that node 1 reports for node 2, and its duration in seconds.
     fn seen(suspicions: Suspicions, measured: Measured) -> (State, Option<u64>) {
         let reports = reporter(suspicions, measured).report();
         assert_eq!(reports.len(), 2);
@@ -209,7 +209,7 @@ mod tests {
             let expected = (State::Suspected(evidence), Some(2));
             assert_eq!(seen(suspected, measured()), expected);
         }
-        // What others think of it is not what this node sees.
+        // The suspicions of other nodes do not affect this node's report.
         let suspicion = Suspicion {
             evidence: Evidence::Gone,
             session: 7,
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_never_heard_was_not_met() {
+    fn a_peer_that_was_never_heard_is_not_met() {
         let never = Measured {
             round_trip: None,
             heard: None,
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_tells_of_itself_too() {
+    fn the_report_includes_this_node() {
         let stall = Stall {
             part: Part::Apply,
             since: ago(3),

@@ -63,13 +63,13 @@ pub const FIRST_BYTE: u8 = MAGIC[0];
 pub struct Watched {
     /// The id of the cluster. Nodes of another cluster are refused.
     pub cluster_id: u64,
-    /// This node.
+    /// The member id of the node that runs the detector.
     pub me: NodeId,
     /// The session of this node, which identifies this start of its process. It must not be 0.
     pub session: u64,
     /// The peers, with their peer URLs.
     pub peers: Vec<(NodeId, String)>,
-    /// Without it, the detector dials without TLS and checks no certificate.
+    /// The TLS rules for peers. With `None`, the detector dials without TLS and checks no certificate.
     pub trust: Option<Arc<dyn PeerTrust>>,
 }
 
@@ -82,9 +82,9 @@ pub enum DetectorError {
     /// The URL of a peer does not parse.
     #[error("failure detector: the URL of node {peer}: {url}")]
     Url {
-        /// The peer.
+        /// The member id of the peer.
         peer: NodeId,
-        /// Its URL.
+        /// The invalid URL.
         url: String,
     },
 }
@@ -100,42 +100,43 @@ pub struct Detector {
 #[derive(Clone)]
 pub struct Doorway {
     accepted: SyncSender<(TcpStream, Option<Connection>)>,
-    bell: Arc<Bell>,
+    wakeup: Arc<Wakeup>,
 }
 
-/// What wakes the thread, and what it has to do then.
-struct Bell {
+/// Wakes the detector's thread and passes commands to it.
+struct Wakeup {
     waker: Waker,
     stops: AtomicBool,
-    /// Before it ends.
+    /// Whether the thread sends a goodbye to all peers before it stops.
     says_goodbye: AtomicBool,
-    /// The peers to watch from the next turn on.
+    /// A new list of peers, which the thread adopts when it wakes.
     new_peers: Mutex<Option<Vec<(NodeId, String)>>>,
 }
 
-impl Bell {
-    fn ring(&self) {
-        // Fails only for want of memory in the kernel; the thread wakes by itself soon.
+impl Wakeup {
+    fn wake(&self) {
+        // Waking fails only if the kernel is out of memory. The thread then wakes on its own timer soon.
         let _ = self.waker.wake();
     }
 }
 
 impl Doorway {
-    /// Passes in a connection whose greeting is unread, with its TLS if it has any. It is closed if too many wait.
+    /// Passes an accepted connection and its TLS session to the detector. The greeting must be unread. The connection
+    /// is closed if the queue is full.
     pub fn enter(&self, stream: TcpStream, session: Option<Connection>) {
         match self.accepted.try_send((stream, session)) {
-            Ok(()) => self.bell.ring(),
+            Ok(()) => self.wakeup.wake(),
             Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {}
         }
     }
 }
 
 impl Detector {
-    /// Starts the thread.
+    /// Starts the failure detector on its own thread.
     pub fn start(watched: Watched, monitor: Arc<StallMonitor>) -> Result<Self, DetectorError> {
         let start = Instant::now();
         let poll = Poll::new()?;
-        let bell = Arc::new(Bell {
+        let wakeup = Arc::new(Wakeup {
             waker: Waker::new(poll.registry(), WAKER)?,
             stops: AtomicBool::new(false),
             says_goodbye: AtomicBool::new(false),
@@ -149,7 +150,7 @@ impl Detector {
             })?;
             resolvers.insert(*peer, resolver);
         }
-        let (accepted, handed_in) = sync_channel(limits::DETECTOR_STRANGERS_MAX);
+        let (accepted, handed_in) = sync_channel(limits::DETECTOR_UNVERIFIED_MAX);
         let peers = watched.peers.iter().map(|(peer, _)| *peer);
         let machine = Machine::new(watched.me, watched.session, peers, Time::default());
         let (publish, suspicions) = watch::channel(Arc::new(machine.suspicions(start)));
@@ -163,7 +164,7 @@ impl Detector {
             stall_monitor: monitor,
             start,
             poll,
-            bell: bell.clone(),
+            wakeup: wakeup.clone(),
             handed_in,
             resolvers,
             machine,
@@ -179,7 +180,7 @@ impl Detector {
             .spawn(move || shell.run())?;
         Ok(Self {
             reporter,
-            doorway: Doorway { accepted, bell },
+            doorway: Doorway { accepted, wakeup },
             thread: Some(thread),
         })
     }
@@ -201,15 +202,15 @@ impl Detector {
 
     /// Returns a handle that changes the peers.
     pub fn peer_list(&self) -> PeerList {
-        PeerList(self.doorway.bell.clone())
+        PeerList(self.doorway.wakeup.clone())
     }
 
     /// Sends a goodbye to all peers and ends the thread. The peers then count this node as gone.
     pub fn stop(mut self) {
-        let bell = &self.doorway.bell;
-        bell.says_goodbye.store(true, Ordering::Release);
-        bell.stops.store(true, Ordering::Release);
-        bell.ring();
+        let wakeup = &self.doorway.wakeup;
+        wakeup.says_goodbye.store(true, Ordering::Release);
+        wakeup.stops.store(true, Ordering::Release);
+        wakeup.wake();
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
@@ -218,30 +219,30 @@ impl Detector {
     }
 }
 
-/// Without a goodbye, and without waiting for the thread.
+/// Stops the detector's thread, without sending a goodbye to the peers and without waiting.
 impl Drop for Detector {
     fn drop(&mut self) {
-        self.doorway.bell.stops.store(true, Ordering::Release);
-        self.doorway.bell.ring();
+        self.doorway.wakeup.stops.store(true, Ordering::Release);
+        self.doorway.wakeup.wake();
     }
 }
 
-/// The thread.
+/// The state of the detector's thread: the sockets, the poller and the state machine.
 ///
-/// - `tokens` has exactly the sockets of connections that the machine knows.
+/// - `tokens` has exactly the sockets of the connections that the state machine knows.
 struct Shell {
     watched: Watched,
     stall_monitor: Arc<StallMonitor>,
     start: Instant,
     poll: Poll,
-    bell: Arc<Bell>,
+    wakeup: Arc<Wakeup>,
     handed_in: Receiver<(TcpStream, Option<Connection>)>,
     resolvers: BTreeMap<NodeId, Resolver>,
     machine: Machine,
     sockets: BTreeMap<Token, Socket>,
     tokens: BTreeMap<ConnectionId, Token>,
     next_token: usize,
-    /// Sockets with more to read than a turn may take.
+    /// Sockets that reached the read limit in the last iteration, and may have more data.
     unread: Vec<Token>,
     publish: watch::Sender<Arc<Suspicions>>,
     measured: Measurements,
@@ -251,7 +252,7 @@ impl Shell {
     fn run(mut self) {
         raise_priority();
         let mut events = Events::with_capacity(limits::DETECTOR_EVENTS_MAX);
-        while !self.bell.stops.load(Ordering::Acquire) {
+        while !self.wakeup.stops.load(Ordering::Acquire) {
             let wait = if self.unread.is_empty() {
                 self.machine.due().since(self.now())
             } else {
@@ -259,7 +260,7 @@ impl Shell {
             };
             if let Err(error) = self.poll.poll(&mut events, Some(wait)) {
                 if error.kind() == io::ErrorKind::Interrupted {
-                    // A process that was stopped goes on here: what came meanwhile is read first.
+                    // A paused process resumes here. Poll again, to read the waiting messages before suspecting a peer.
                     continue;
                 }
                 tracing::error!(%error, "the failure detector cannot wait for its sockets");
@@ -277,14 +278,14 @@ impl Shell {
                     self.unread.push(token);
                 }
             }
-            self.close_strangers(now);
+            self.close_unverified(now);
             self.machine.stays_out(self.stall_monitor.stays_out(), now);
             let stall = self.stall_monitor.worst(Instant::now());
             self.machine.tick(stall, now);
             self.perform(now);
             self.publish_suspicions();
         }
-        if self.bell.says_goodbye.load(Ordering::Acquire) {
+        if self.wakeup.says_goodbye.load(Ordering::Acquire) {
             self.machine.goodbye(self.now());
             self.perform(self.now());
         }
@@ -308,23 +309,28 @@ impl Shell {
 
     // ---- connections ------------------------------------------------------------------------------
 
-    /// Takes in what the listener has accepted.
+    /// Registers the connections that the peer listener has passed to the detector.
     fn take_in(&mut self, now: Time) {
         while let Ok(stream) = self.handed_in.try_recv() {
-            let strangers = self.sockets.values().filter(|socket| socket.is_stranger());
-            if strangers.count() >= limits::DETECTOR_STRANGERS_MAX {
+            let unverified = self
+                .sockets
+                .values()
+                .filter(|socket| socket.is_unverified());
+            if unverified.count() >= limits::DETECTOR_UNVERIFIED_MAX {
                 continue;
             }
             let token = self.new_token();
             match Socket::accepted(stream, &self.poll, token, now) {
                 Ok(socket) => {
                     self.sockets.insert(token, socket);
-                    // What came before it was registered makes no event.
+                    // Data that arrived before the socket was registered triggers no poll event, so read it now.
                     if self.serve(token, now) {
                         self.unread.push(token);
                     }
                 }
-                Err(error) => tracing::debug!(%error, "a connection of a detector is gone already"),
+                Err(error) => {
+                    tracing::debug!(%error, "an accepted detector connection has already closed")
+                }
             }
         }
     }
@@ -335,7 +341,7 @@ impl Shell {
         token
     }
 
-    /// Reads and writes what can be. Returns whether there is more to read.
+    /// Reads and writes a socket without blocking. Returns whether there is more to read.
     fn serve(&mut self, token: Token, now: Time) -> bool {
         let Some(socket) = self.sockets.get_mut(&token) else {
             return false;
@@ -375,7 +381,7 @@ impl Shell {
             match socket.read() {
                 Ok(Read::Nothing) => return false,
                 Ok(Read::Some) => {
-                    if !self.understand(token, now) {
+                    if !self.handle_input(token, now) {
                         self.lose(token, now);
                         return false;
                     }
@@ -389,8 +395,9 @@ impl Shell {
         true
     }
 
-    /// Works off what was read. False if it is nothing that a peer says.
-    fn understand(&mut self, token: Token, now: Time) -> bool {
+    /// Parses and handles the received bytes of a socket. Returns `false` if they are invalid or the greeting is
+    /// refused.
+    fn handle_input(&mut self, token: Token, now: Time) -> bool {
         loop {
             let Some(socket) = self.sockets.get_mut(&token) else {
                 return true;
@@ -428,7 +435,7 @@ impl Shell {
         }
     }
 
-    /// A socket has ended, or has to.
+    /// Closes a socket, and reports the end of its connection to the state machine.
     fn lose(&mut self, token: Token, now: Time) {
         if let Some(socket) = self.sockets.remove(&token)
             && let Stage::Open { id } = socket.stage
@@ -438,7 +445,7 @@ impl Shell {
         }
     }
 
-    fn close_strangers(&mut self, now: Time) {
+    fn close_unverified(&mut self, now: Time) {
         self.sockets.retain(|_, socket| match socket.stage {
             Stage::Unverified { since } => now.since(since) < limits::DETECTOR_GREETING_MAX,
             _ => true,
@@ -471,13 +478,13 @@ impl Shell {
                         self.sockets.remove(&token);
                     }
                 }
-                Action::Report { peer, news } => report(peer, news),
+                Action::Report { peer, change } => report(peer, change),
             }
         }
     }
 }
 
-/// Why an address was not reached, and which are left.
+/// A failed dial: the error, and the peer's addresses that have not been tried yet.
 struct Dialed {
     error: io::Error,
     left: Addresses,

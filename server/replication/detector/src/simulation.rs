@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{NodeId, Voters};
 
-/// What goes to a node.
+/// An event that a simulated node passes to its state machine.
 #[derive(Clone, Debug)]
 enum Input {
     Accepted { session: u64 },
@@ -35,14 +35,14 @@ enum Input {
     Tick,
 }
 
-/// A number for each connection of the simulation.
+/// The id of a simulated connection, shared by both ends.
 type Wire = u64;
 
 #[derive(Clone, Debug)]
 enum Event {
-    /// Something comes out of the link at this node, in this process of it.
+    /// Data of a connection arrives at a node. The number identifies the node's process that it was sent to.
     Arrives(NodeId, u64, Wire, Carried),
-    /// A node runs.
+    /// The detector of a node is scheduled to run.
     Runs(NodeId, u64),
 }
 
@@ -63,7 +63,7 @@ struct Ends {
     acceptor_process: u64,
     dialer_id: ConnectionId,
     acceptor_id: Option<ConnectionId>,
-    /// When the last thing sent each way arrives: from the dialer, to the dialer.
+    /// The arrival time of the last data sent in each direction: from the dialer, and to the dialer.
     arrives: [Time; 2],
     greeted: bool,
     closed: bool,
@@ -73,18 +73,18 @@ pub(super) struct Node {
     pub id: NodeId,
     process: u64,
     pub machine: Option<Machine>,
-    /// Counts the times it was asked to run, so that only the last one is done.
+    /// Counts the scheduled wake-ups of the node. Only the latest one runs.
     asked: u64,
     inbox: Vec<(Wire, Input)>,
-    /// It does not run before.
+    /// The node is paused until this time.
     pub busy_until: Time,
     by_id: BTreeMap<ConnectionId, Wire>,
     pub stall: Option<(Part, Duration)>,
-    /// The last time when something was wrong with it.
+    /// The last time that the node was down, paused or cut off from the majority.
     pub troubled_at: Time,
 }
 
-/// What the links do.
+/// The one-way delay of a simulated link: a minimum plus random jitter.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Latency {
     pub least: Duration,
@@ -100,10 +100,10 @@ pub(super) struct World {
     latency: BTreeMap<(NodeId, NodeId), Latency>,
     cut: BTreeMap<(NodeId, NodeId), bool>,
     held: BTreeMap<(NodeId, NodeId), Vec<(Wire, Carried)>>,
-    /// A proxy accepts for a node that is dead.
+    /// Whether a proxy accepts connections for dead nodes.
     pub proxied: bool,
-    /// What has happened, for whoever looks into a failure.
-    pub told: Vec<String>,
+    /// A log of the injected faults, which is printed when a test fails.
+    pub log: Vec<String>,
     wires: BTreeMap<Wire, Ends>,
     next_wire: Wire,
     events: BinaryHeap<Reverse<(Time, u64)>>,
@@ -133,7 +133,7 @@ impl World {
             cut: BTreeMap::new(),
             held: BTreeMap::new(),
             proxied: false,
-            told: Vec::new(),
+            log: Vec::new(),
             wires: BTreeMap::new(),
             next_wire: 0,
             events: BinaryHeap::new(),
@@ -173,12 +173,12 @@ impl World {
 
     // ---- what happens to nodes and links ----------------------------------------------------------
 
-    fn tell(&mut self, what: String) {
-        self.told.push(format!("{:?} {what}", self.now));
+    fn record(&mut self, what: String) {
+        self.log.push(format!("{:?} {what}", self.now));
     }
 
     pub fn start(&mut self, id: NodeId) {
-        self.tell(format!("{id} starts"));
+        self.record(format!("{id} starts"));
         let session = self.rng.random_range(1..u64::MAX);
         let all: Vec<NodeId> = (1..=self.size).collect();
         let now = self.now;
@@ -193,9 +193,9 @@ impl World {
         self.ask(id, now);
     }
 
-    /// The process ends; its kernel closes what it had open.
+    /// Kills the node's process. Its kernel closes the open connections.
     pub fn kill(&mut self, id: NodeId) {
-        self.tell(format!("{id} is killed, proxied: {}", self.proxied));
+        self.record(format!("{id} is killed, proxied: {}", self.proxied));
         let node = self.nodes.get_mut(&id).unwrap();
         node.machine = None;
         node.process += 1;
@@ -216,16 +216,16 @@ impl World {
         }
     }
 
-    /// The node does not run for so long, whatever comes.
+    /// Pauses the node for the duration `by`, even if messages arrive.
     pub fn delay(&mut self, id: NodeId, by: Duration) {
-        self.tell(format!("{id} does not run for {by:?}"));
+        self.record(format!("{id} does not run for {by:?}"));
         let until = self.now + by;
         let node = self.nodes.get_mut(&id).unwrap();
         node.busy_until = node.busy_until.max(until);
     }
 
     pub fn cut(&mut self, from: NodeId, to: NodeId, cut: bool) {
-        self.tell(format!("from {from} to {to} is cut: {cut}"));
+        self.record(format!("from {from} to {to} is cut: {cut}"));
         self.cut.insert((from, to), cut);
         if !cut {
             for (wire, carried) in self.held.remove(&(from, to)).unwrap_or_default() {
@@ -238,7 +238,7 @@ impl World {
         self.cut.get(&(from, to)).copied().unwrap_or(false)
     }
 
-    /// The process says goodbye, and goes on for a while.
+    /// Makes the node send goodbye messages, while its process keeps running.
     pub fn goodbye(&mut self, id: NodeId) {
         let now = self.now;
         let machine = self.nodes.get_mut(&id).unwrap().machine.as_mut().unwrap();
@@ -375,7 +375,7 @@ impl World {
         self.ask(id, due);
     }
 
-    /// A message may have arrived together with the greeting before it.
+    /// Returns the node's id for a connection. A message that arrived together with the greeting had no id yet.
     fn known(&self, id: NodeId, wire: Wire, connection: ConnectionId) -> ConnectionId {
         let ends = &self.wires[&wire];
         if ends.acceptor == id {
@@ -427,8 +427,8 @@ impl World {
         }
     }
 
-    /// Runs until `until`; `look` sees the world after each run of a node.
-    pub fn run(&mut self, until: Time, mut look: impl FnMut(&Self, NodeId)) {
+    /// Runs the simulation until `until`, and calls `observe` after each run of a node.
+    pub fn run(&mut self, until: Time, mut observe: impl FnMut(&Self, NodeId)) {
         while let Some(Reverse((time, _))) = self.events.peek().copied()
             && time <= until
         {
@@ -450,20 +450,20 @@ impl World {
                         continue;
                     }
                     self.runs(id);
-                    look(self, id);
+                    observe(self, id);
                 }
             }
         }
         self.now = until;
     }
 
-    /// What a node knows that runs.
+    /// Returns the suspicions that a node knows, or `None` if it is dead.
     pub fn suspicions(&self, id: NodeId) -> Option<Suspicions> {
         let machine = self.nodes[&id].machine.as_ref()?;
         Some(machine.suspicions(self.start))
     }
 
-    /// Whether `observer` holds that a majority suspects `subject`.
+    /// Returns whether `observer` sees that a majority suspects `subject`.
     pub fn suspects(&self, observer: NodeId, subject: NodeId) -> bool {
         let suspicions = self.suspicions(observer);
         suspicions.is_some_and(|suspicions| {
@@ -471,7 +471,7 @@ impl World {
         })
     }
 
-    /// Nobody suspects anybody, and each is heard by all in the start that it is in.
+    /// Checks that no node is suspected, and that all nodes hear each other in their current sessions.
     pub fn is_calm(&self) -> Result<(), String> {
         for node in self.nodes.values() {
             let suspicions = self
@@ -488,7 +488,7 @@ impl World {
                     .find(|subject| suspicions.suspicion(other.id, *subject).is_some())
                 {
                     return Err(format!(
-                        "{} holds that {} suspects {subject}",
+                        "{} sees that {} suspects {subject}",
                         node.id, other.id
                     ));
                 }

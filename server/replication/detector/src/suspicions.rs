@@ -18,10 +18,10 @@ use crate::{NodeId, Voters, limits};
 /// The reason for a suspicion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Evidence {
-    /// No sign of life for longer than the round trip, its variance and the delays of both ends explain.
+    /// The node has been silent for longer than its timeout, which allows for the round trip and scheduling delays.
     Silent,
-    /// Its process does not exist any more: its connections were closed and a new one is refused, or
-    /// it said goodbye.
+    /// The node's process no longer exists: its connections were closed and a new one is refused, or it announced its
+    /// stop.
     Gone,
 }
 
@@ -30,15 +30,16 @@ pub enum Evidence {
 pub struct Suspicion {
     /// The reason for the suspicion.
     pub evidence: Evidence,
-    /// The suspected session of the node. 0 if the observer has never heard the node.
+    /// The suspected session (process start) of the node. 0 if the observer has never heard the node.
     pub session: u64,
-    /// Since when, by the clock of this node.
+    /// The start of the suspicion, on this node's clock.
     pub since: Instant,
 }
 
 impl Suspicion {
-    /// Whether both are of one start of the subject, or one would be of another by now, had it been heard.
-    fn means(&self, other: &Self) -> bool {
+    /// Returns whether two suspicions apply to the same session of a node. A suspicion applies to any session if the
+    /// observer has never heard the node, or has suspected it for `MEETING_GRACE`.
+    fn is_same_session(&self, other: &Self) -> bool {
         let hears_none = |suspicion: &Self| {
             suspicion.session == 0 || suspicion.since.elapsed() >= limits::MEETING_GRACE
         };
@@ -46,19 +47,19 @@ impl Suspicion {
     }
 }
 
-/// A stalled part of a node, as that node reports it.
+/// A stalled component of a node, as that node reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stall {
-    /// The stalled part.
+    /// The stalled component, such as the log or the event loop.
     pub part: holdfast_host::Part,
-    /// Since when, by the clock of this node.
+    /// The start of the stall, on this node's clock.
     pub since: Instant,
 }
 
-/// The word of one node.
+/// The suspicions and the stall that one node reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Word {
-    /// Its start.
+struct Reported {
+    /// The id of the reporting node's process start.
     session: u64,
     suspicions: BTreeMap<NodeId, Suspicion>,
     stall: Option<Stall>,
@@ -68,22 +69,22 @@ struct Word {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Suspicions {
     me: NodeId,
-    words: BTreeMap<NodeId, Word>,
+    reports: BTreeMap<NodeId, Reported>,
 }
 
 impl Suspicions {
-    /// The knowledge of node `me` when it suspects no node and has heard no node.
+    /// Creates the view of node `me`, in which it suspects no node and has heard no peer.
     pub fn new(me: NodeId) -> Self {
         Self {
             me,
-            words: BTreeMap::from([(me, Word::default())]),
+            reports: BTreeMap::from([(me, Reported::default())]),
         }
     }
 
     /// Adds an empty report of `observer`, which this node hears in `session`.
     #[must_use]
     pub fn with_word(mut self, observer: NodeId, session: u64) -> Self {
-        self.words.entry(observer).or_default().session = session;
+        self.reports.entry(observer).or_default().session = session;
         self
     }
 
@@ -95,24 +96,24 @@ impl Suspicions {
         subject: NodeId,
         suspicion: Suspicion,
     ) -> Self {
-        let word = self.words.entry(observer).or_default();
-        word.suspicions.insert(subject, suspicion);
+        let reported = self.reports.entry(observer).or_default();
+        reported.suspicions.insert(subject, suspicion);
         self
     }
 
-    /// Adds the report of `node` that one of its parts is stalled.
+    /// Adds the report of `node` that one of its components is stalled.
     #[must_use]
     pub fn with_stall(mut self, node: NodeId, stall: Stall) -> Self {
-        self.words.entry(node).or_default().stall = Some(stall);
+        self.reports.entry(node).or_default().stall = Some(stall);
         self
     }
 
-    /// The node whose knowledge this is.
+    /// Returns the id of the node whose view this is.
     pub fn me(&self) -> NodeId {
         self.me
     }
 
-    /// Whether a quorum of `voters`, including this node, suspects that `subject` is gone or silent.
+    /// Returns whether a quorum of `voters`, including this node, suspects that `subject` is gone or silent.
     ///
     /// A voter that suspects a different session than this node does is not counted for a while. One of the two may
     /// not know yet that the subject restarted.
@@ -122,49 +123,50 @@ impl Suspicions {
         };
         let agrees = |voter| {
             let theirs = self.suspicion(voter, subject);
-            voter != subject && theirs.is_some_and(|theirs| theirs.means(mine))
+            voter != subject && theirs.is_some_and(|theirs| theirs.is_same_session(mine))
         };
         voters.contains(&self.me) && voters.is_quorum(agrees)
     }
 
-    /// Whether and why `observer` suspects `subject`. `None` if `observer` is not heard.
+    /// Returns the suspicion that `observer` has of `subject`. Returns `None` if it has none, or if this node does not
+    /// hear `observer`.
     pub fn suspicion(&self, observer: NodeId, subject: NodeId) -> Option<&Suspicion> {
-        self.words.get(&observer)?.suspicions.get(&subject)
+        self.reports.get(&observer)?.suspicions.get(&subject)
     }
 
-    /// The nodes that this node suspects, and why.
+    /// Returns the nodes that this node suspects, each with its suspicion.
     pub fn suspicions(&self) -> impl Iterator<Item = (NodeId, &Suspicion)> {
-        let mine = self.words.get(&self.me);
+        let mine = self.reports.get(&self.me);
         mine.into_iter()
-            .flat_map(|word| word.suspicions.iter().map(|(id, s)| (*id, s)))
+            .flat_map(|reported| reported.suspicions.iter().map(|(id, s)| (*id, s)))
     }
 
-    /// The duration of the longest stall that `node` reports. `None` below
-    /// [`STALL_TOLD_MIN`](crate::limits::STALL_TOLD_MIN), or if the node is not heard.
+    /// Returns the duration of the longest stall that `node` reports. Returns `None` below
+    /// [`STALL_REPORTED_MIN`](crate::limits::STALL_REPORTED_MIN), or if the node is not heard.
     pub fn stall(&self, node: NodeId) -> Option<Duration> {
         Some(self.stalled(node)?.since.elapsed())
     }
 
-    /// Like [`Self::stall`], but returns the part and the start of its stall.
+    /// Returns the component and the start time of the longest stall that `node` reports.
     pub fn stalled(&self, node: NodeId) -> Option<Stall> {
-        self.words.get(&node)?.stall
+        self.reports.get(&node)?.stall
     }
 
-    /// Whether this node hears `node` now.
+    /// Returns whether this node currently receives heartbeats from `node`.
     #[cfg(test)]
     pub fn hears(&self, node: NodeId) -> bool {
-        self.words.contains_key(&node)
+        self.reports.contains_key(&node)
     }
 
-    /// The nodes that this node hears now, including itself.
+    /// Returns the nodes from which this node currently receives heartbeats, and this node itself.
     pub fn heard(&self) -> impl Iterator<Item = NodeId> {
-        self.words.keys().copied()
+        self.reports.keys().copied()
     }
 
-    /// The session in which `node` is heard: a random number that changes with each start of its process. A node in a
+    /// Returns the current session of `node`: a random number that changes with each start of its process. A node in a
     /// new session no longer leads any group that it led before.
     pub fn session(&self, node: NodeId) -> Option<u64> {
-        Some(self.words.get(&node)?.session)
+        Some(self.reports.get(&node)?.session)
     }
 }
 
@@ -217,21 +219,22 @@ mod tests {
     }
 
     #[test]
-    fn who_means_another_start_does_not_count_and_who_never_met_the_node_does() {
+    fn a_suspicion_of_another_session_does_not_count_but_one_without_a_session_does() {
         let mine = Suspicions::new(1).with_suspicion(1, 3, gone(7));
         let other = mine.clone().with_suspicion(2, 3, gone(6));
         assert!(!other.is_suspected(3, &Voters::new([1, 2, 3])));
-        let stranger = mine.with_suspicion(2, 3, gone(0));
-        assert!(stranger.is_suspected(3, &Voters::new([1, 2, 3])));
+        let never_heard = mine.with_suspicion(2, 3, gone(0));
+        assert!(never_heard.is_suspected(3, &Voters::new([1, 2, 3])));
         let never_met = Suspicions::new(1)
             .with_suspicion(1, 3, gone(0))
             .with_suspicion(2, 3, gone(6));
         assert!(never_met.is_suspected(3, &Voters::new([1, 2, 3])));
     }
 
-    /// Its link to the subject was cut before that restarted, so it cannot learn of another start.
+    /// The observer's link to the subject was cut before the subject restarted, so the observer cannot learn the new
+    /// session.
     #[test]
-    fn who_has_heard_no_start_of_a_node_for_long_counts_whichever_start_it_means() {
+    fn an_old_suspicion_counts_for_any_session() {
         let long = Suspicion {
             since: Instant::now() - limits::MEETING_GRACE,
             ..gone(6)
@@ -247,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn stalls_are_told_of_those_that_are_heard() {
+    fn stalls_are_known_only_for_nodes_that_are_heard() {
         let since = Instant::now() - Duration::from_secs(3);
         let stall = Stall {
             part: holdfast_host::Part::LogSync,

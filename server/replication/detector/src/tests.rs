@@ -1,7 +1,7 @@
-//! Cases one by one, and thousands of seeds.
+//! Tests the detector in a simulation, with fixed scenarios and with random seeds.
 //!
-//! A failure of a seed prints it: `DETECTOR_SEED=n cargo test -p holdfast-server --lib detector` runs that
-//! one alone, and `DETECTOR_SEEDS=n` as many.
+//! A failing test prints its seed. `DETECTOR_SEED=n cargo test -p holdfast-detector` runs only that seed, and
+//! `DETECTOR_SEEDS=n` runs `n` seeds.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const RACK: Latency = Latency {
     jitter: Duration::from_micros(200),
 };
 
-/// A world that has been quiet for three seconds.
+/// Creates a simulated cluster that has run for three seconds without faults.
 fn quiet(nodes: u64, latency: Latency) -> World {
     let mut world = World::new(1, nodes, |_| latency);
     run(&mut world, ms(3_000));
@@ -36,7 +36,7 @@ fn run(world: &mut World, time: Duration) {
     world.run(world.now + time, |_, _| ());
 }
 
-/// How long it takes until all of `observers` hold that a majority suspects `subject`.
+/// Returns how long it takes until all `observers` see that a majority suspects `subject`.
 fn suspected_after(
     world: &mut World,
     observers: &[NodeId],
@@ -80,7 +80,7 @@ fn a_process_that_is_stopped_is_silent_within_a_quarter_of_a_second() {
 }
 
 #[test]
-fn a_process_that_goes_on_accuses_nobody_and_is_cleared_at_once() {
+fn a_resumed_process_suspects_no_peer_and_is_cleared_at_once() {
     let mut world = quiet(3, RACK);
     world.delay(1, ms(5_000));
     run(&mut world, ms(4_999));
@@ -139,7 +139,7 @@ fn behind_a_proxy_that_accepts_for_it_a_dead_process_is_silent() {
 }
 
 #[test]
-fn a_link_that_lets_one_side_through_deposes_nobody() {
+fn a_one_way_cut_of_one_link_causes_no_majority_suspicion() {
     let mut world = quiet(3, RACK);
     world.cut(1, 2, true);
     world.run(world.now + ms(10_000), |world, id| {
@@ -156,7 +156,7 @@ fn a_link_that_lets_one_side_through_deposes_nobody() {
 }
 
 #[test]
-fn who_is_heard_and_hears_nobody_is_suspected_and_so_is_who_hears_and_is_not_heard() {
+fn a_node_that_can_only_send_or_only_receive_is_suspected() {
     for deaf in [true, false] {
         let mut world = quiet(3, RACK);
         for other in [2, 3] {
@@ -184,7 +184,7 @@ fn a_restart_is_a_new_session_and_clears_the_suspicion() {
 }
 
 #[test]
-fn who_restarts_while_another_dies_agrees_on_it() {
+fn a_restarted_node_suspects_a_peer_that_died_meanwhile() {
     let mut world = quiet(3, RACK);
     world.kill(1);
     world.kill(2);
@@ -193,7 +193,7 @@ fn who_restarts_while_another_dies_agrees_on_it() {
 }
 
 #[test]
-fn what_an_earlier_start_said_late_means_nothing() {
+fn late_messages_of_an_earlier_session_are_ignored() {
     let slow = Latency {
         least: ms(20),
         jitter: ms(130),
@@ -222,18 +222,18 @@ fn a_goodbye_is_as_good_as_a_death() {
 }
 
 #[test]
-fn a_stall_is_told_to_all_and_its_end_too() {
+fn all_nodes_learn_of_a_stall_and_of_its_end() {
     let mut world = quiet(3, RACK);
     let stall = |world: &World, at: NodeId| world.suspicions(at).unwrap().stalled(1);
     world.nodes.get_mut(&1).unwrap().stall = Some((Part::LogSync, ms(100)));
     run(&mut world, ms(100));
-    assert_eq!(stall(&world, 1), None, "too short to tell");
+    assert_eq!(stall(&world, 1), None, "too short to report");
     world.nodes.get_mut(&1).unwrap().stall = Some((Part::LogSync, ms(700)));
     run(&mut world, ms(100));
     for at in 1..=3 {
         assert_eq!(stall(&world, at).unwrap().part, Part::LogSync, "at {at}");
     }
-    assert!(!world.suspects(2, 1), "to be sick is not to be dead");
+    assert!(!world.suspects(2, 1), "a sick node is not suspected");
     world.nodes.get_mut(&1).unwrap().stall = None;
     run(&mut world, ms(100));
     for at in 1..=3 {
@@ -293,7 +293,7 @@ fn each_seed(of: impl Fn(u64)) {
     }
 }
 
-/// From one rack to the other side of the world, with jitter of up to the same again.
+/// Returns a random link latency, from one rack to intercontinental. The jitter is at most the base latency.
 fn any_latency(rng: &mut StdRng) -> Latency {
     let least = Duration::from_micros(100) * 1500u32.pow(rng.random_range(0..=1)) / 10
         * rng.random_range(1..=10);
@@ -318,7 +318,8 @@ fn with_any_seed_the_dead_are_found_in_time() {
         match world.rng.random_range(0..3) {
             0 => {
                 world.kill(1);
-                // The end of a connection, a refusal, the word of the others.
+                // Allow time for the connection to close, for a refused dial, and for the other nodes' suspicions to
+                // arrive.
                 suspected_after(&mut world, &others, 1, 2 * longest + ms(20));
             }
             1 => {
@@ -345,7 +346,7 @@ fn with_any_seed_the_dead_are_found_in_time() {
     });
 }
 
-/// Longest time after which what befell a node has no effect any more, but for what others hold of it.
+/// The longest time that a node may stay suspected after its fault has ended.
 const TROUBLE_LASTS: Duration = Duration::from_secs(4);
 
 fn make_trouble(world: &mut World) {
@@ -375,7 +376,7 @@ fn make_trouble(world: &mut World) {
     }
 }
 
-/// Notes which nodes are in trouble: they are down, do not run, or do not reach enough others.
+/// Records the current time for each node that is down, paused, or cut off from too many peers.
 fn note_trouble(world: &mut World) {
     let ids = world.ids();
     let now = world.now;
@@ -386,7 +387,7 @@ fn note_trouble(world: &mut World) {
         let broken = broken.count();
         let node = &world.nodes[id];
         let runs = node.machine.is_some() && node.busy_until <= now;
-        // Whoever cannot hear it may be joined by nobody: a minority.
+        // If only a minority of the links is cut, no majority can suspect the node.
         if !runs || broken > ids.len().div_ceil(2) - 1 {
             world.nodes.get_mut(id).unwrap().troubled_at = now;
         }
@@ -395,7 +396,7 @@ fn note_trouble(world: &mut World) {
 
 #[test]
 fn the_bounds_of_the_detector_fit_together() {
-    // A delay that makes silence count anew is shorter than what a silence may be.
+    // The scheduling delay that restarts the silence timers must be shorter than the tolerated silence.
     assert!(limits::OWN_DELAY_MIN < limits::SILENCE_SLACK);
     assert!(limits::LATENESS_COUNTED_MAX < limits::LATENESS_STOPPED_MIN);
     assert_eq!(Time::from_micros(5) + ms(1), Time::from_micros(1005));
@@ -406,7 +407,7 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn with_any_seed_who_is_well_is_not_suspected_and_all_is_well_in_the_end() {
+    fn with_any_seed_healthy_nodes_are_not_suspected_and_all_suspicions_end() {
         each_seed(|seed| {
             let nodes = [3, 5][seed as usize % 2];
             let mut world = World::new(seed, nodes, any_latency);
@@ -431,10 +432,10 @@ mod slow {
                                 !(well
                                     && suspicions
                                         .is_suspected(*subject, &Voters::new(ids.iter().copied()))),
-                                "{suspicions:#?}\n{} holds that a majority suspects {subject} at {:?}\n{:#?}",
+                                "{suspicions:#?}\n{} sees that a majority suspects {subject} at {:?}\n{:#?}",
                                 suspicions.me(),
                                 world.now,
-                                world.told
+                                world.log
                             );
                         }
                     }

@@ -10,32 +10,32 @@ use std::{
 pub(super) struct Time(u64);
 
 impl Time {
-    /// That many microseconds after the start.
+    /// Creates the time that is `micros` microseconds after the detector's start.
     pub fn from_micros(micros: u64) -> Self {
         Self(micros)
     }
 
-    /// Microseconds since the start.
+    /// Returns the microseconds since the detector's start.
     pub fn as_micros(self) -> u64 {
         self.0
     }
 
-    /// `at`, for a detector that started at `start`.
+    /// Converts an `Instant` to detector time. `start` is the detector's start.
     pub fn of(at: Instant, start: Instant) -> Self {
         Self(micros(at.saturating_duration_since(start)))
     }
 
-    /// This moment on the clock of a detector that started at `start`.
+    /// Converts this time to an `Instant`. `start` is the detector's start.
     pub fn on(self, start: Instant) -> Instant {
         start + Duration::from_micros(self.0)
     }
 
-    /// How long `earlier` is ago; nothing if it is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
 
-    /// So much earlier, or the start.
+    /// Subtracts a duration, saturating at the detector's start.
     #[must_use]
     pub fn before(self, by: Duration) -> Self {
         Self(self.0.saturating_sub(micros(by)))

@@ -9,9 +9,9 @@
 //! On an idle machine in one rack, the timeout is at its minimum of 200 ms. A long or unsteady link adds its measured
 //! delay. An overloaded machine adds the measured wait of its threads.
 //!
-//! Only repeated lateness raises the timeout. A process that was stopped by a signal, or migrated with its virtual
-//! machine, was late once. That says nothing about its next silence. So the worst recent second is ignored, and so is
-//! any delay too long to come from a scheduler's queue.
+//! Only repeated scheduling delays raise the timeout. A process that was paused by a signal, or migrated with its
+//! virtual machine, was late once. That does not predict another delay. So the worst recent second is ignored, and so
+//! is any delay too long to come from a scheduler's queue.
 
 use std::time::Duration;
 
@@ -23,9 +23,9 @@ const ROUND_TRIP_HALF: Duration = Duration::from_secs(5);
 const SECOND: Duration = Duration::from_secs(1);
 const LATENESS_SECONDS: usize = 10;
 
-/// The round trip to a peer (RFC 6298), with the longest of late: a link that lost a segment a moment ago
-/// may lose the next one. One that carried nothing for longer was cut, and what it held up meanwhile says
-/// little of the next time.
+/// Estimates the round trip to a peer (RFC 6298). It also keeps the longest recent sample, because a link that has just
+/// lost a segment may lose another. For samples from an outage, that value is capped, because they do not predict
+/// future delays.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RoundTrip {
     measured: Option<(Duration, Duration)>,
@@ -35,7 +35,7 @@ pub(super) struct RoundTrip {
 }
 
 impl RoundTrip {
-    /// Takes a measurement; `of_outage` if the peer was suspected while it was on its way.
+    /// Adds a sample. `of_outage` means that the peer was suspected while the message was in flight.
     pub fn measured(&mut self, sample: Duration, of_outage: bool, now: Time) {
         let sample = sample.min(limits::ROUND_TRIP_COUNTED_MAX);
         self.measured = Some(match self.measured {
@@ -46,9 +46,10 @@ impl RoundTrip {
             ),
         });
         self.forget(now);
-        let lasting = match of_outage {
-            true => sample.min(limits::ROUND_TRIP_OF_OUTAGE_MAX),
-            false => sample,
+        let lasting = if of_outage {
+            sample.min(limits::ROUND_TRIP_OF_OUTAGE_MAX)
+        } else {
+            sample
         };
         self.longest = self.longest.max(lasting);
     }
@@ -67,12 +68,12 @@ impl RoundTrip {
         self.half_since = now;
     }
 
-    /// The mean of late.
+    /// Returns the smoothed mean round trip, or `None` before the first sample.
     pub fn mean(&self) -> Option<Duration> {
         Some(self.measured?.0)
     }
 
-    /// The longest that is to be expected. It does not fall while nothing is measured.
+    /// Returns the longest expected round trip. The value does not decrease without new samples.
     pub fn bound(&self) -> Duration {
         let (mean, deviation) = self.measured.unwrap_or_default();
         let expected = mean + 4 * deviation;
@@ -81,16 +82,16 @@ impl RoundTrip {
     }
 }
 
-/// How late a thread gets to run, of late: the worst of each second.
+/// The scheduling delay of a thread: the largest delay in each of the last ten seconds.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lateness {
     seconds: [Duration; LATENESS_SECONDS],
-    /// The second that is being counted.
+    /// The current second, counted from the detector's start.
     second: u64,
 }
 
 impl Lateness {
-    /// The thread ran so much later than it had asked for.
+    /// Records that the thread woke `late` after its requested time.
     pub fn measured(&mut self, late: Duration, now: Time) {
         self.turn(now);
         if late <= limits::LATENESS_STOPPED_MIN {
@@ -108,7 +109,7 @@ impl Lateness {
         self.second = self.second.max(second);
     }
 
-    /// The worst but one second of late.
+    /// Returns the second-largest of the recent per-second delays, so that a single delay is ignored.
     pub fn bound(&self) -> Duration {
         let (mut worst, mut next) = (Duration::ZERO, Duration::ZERO);
         for second in self.seconds {
@@ -126,7 +127,7 @@ fn place(second: u64) -> usize {
     (second % LATENESS_SECONDS as u64) as usize
 }
 
-/// How long a peer may be silent: see the module.
+/// Returns how long a peer may be silent before it is suspected. The module's documentation has the formula.
 pub(super) fn timeout(round_trip: &RoundTrip, own: Duration, theirs: Duration) -> Duration {
     let theirs = theirs.min(limits::LATENESS_COUNTED_MAX);
     round_trip.bound()
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_stopped_was_not_late() {
+    fn a_pause_of_the_process_does_not_count_as_lateness() {
         let mut lateness = Lateness::default();
         for second in 0..10 {
             lateness.measured(ms(5_000), at(second * 1000));

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, ops::Deref};
 
-/// The number of a node in its cluster.
+/// The member id of a node in its cluster.
 pub type NodeId = u64;
 
 /// The voters of a group. As a slice, it lists each voter once.
@@ -17,7 +17,7 @@ pub struct Voters {
 }
 
 impl Voters {
-    /// One set of distinct voters.
+    /// Creates a single set of voters. The ids must be distinct.
     pub fn new(voters: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
             all: voters.into_iter().collect(),
@@ -25,7 +25,7 @@ impl Voters {
         }
     }
 
-    /// Sets of voters that must all agree.
+    /// Creates a joint configuration, in which a quorum needs a majority of each set.
     pub fn joint(sets: &[BTreeSet<NodeId>]) -> Self {
         let all: BTreeSet<NodeId> = sets.iter().flatten().copied().collect();
         Self {
@@ -34,7 +34,7 @@ impl Voters {
         }
     }
 
-    /// Whether the voters for which `counts` is true form a quorum.
+    /// Returns whether the voters for which `counts` is true form a quorum.
     pub fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
         let counts = |node: &&NodeId| counts(**node);
         if self.joint.is_empty() {

@@ -8,7 +8,7 @@ const FIELD: &str = "\"checksum\": ";
 /// Adds the checksum to pretty-printed JSON.
 pub(super) fn add(text: &str) -> String {
     let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
-    // An object whose keys are node ids cannot take another field.
+    // Insert the checksum before a named field, because an object whose keys are node ids cannot take another field.
     let is_named = |line: &&str| matches!(line.trim_start().as_bytes(), [b'"', b'a'..=b'z', ..]);
     let Some(at) = lines.iter().position(is_named) else {
         return text.to_owned();
@@ -19,7 +19,7 @@ pub(super) fn add(text: &str) -> String {
     lines.concat()
 }
 
-/// Whether the text matches its checksum, or has none.
+/// Returns whether the text matches its checksum, or has no checksum.
 pub(super) fn is_valid(text: &str) -> bool {
     let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
     let at = lines

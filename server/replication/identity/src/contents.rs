@@ -1,6 +1,6 @@
-//! Tells whose data a directory holds, even if it is too damaged to open.
+//! Finds out which cluster owns the data in a directory, even if the directory is too damaged to open.
 //!
-//! A directory with data gives way only to its own cluster. This is the evidence that the cluster checks.
+//! Existing data is set aside only for the cluster that owns it. The cluster checks this evidence first.
 
 use std::{fs, path::Path};
 
@@ -8,21 +8,21 @@ use super::{
     FORMAT, IDENTITY, Identity, LOG, LogOwner, holds_files, read_json, set_aside::is_in_use,
 };
 
-/// The data in a directory.
+/// The owner of the data in a data directory, as far as its files show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contents {
-    /// It has no log and no state.
+    /// The directory has no log and no state.
     Nothing,
-    /// It has data of the cluster with this id.
+    /// The directory has data of the cluster with this id.
     OfCluster(u64),
-    /// Its identity is missing, damaged or not that of its log. The log names the incarnation that wrote it.
+    /// The identity file is missing, damaged, or does not match the log. The log was written by this incarnation.
     OfIncarnation(u64),
-    /// It has data, and no file says whose.
+    /// The directory has data, but no file identifies its owner.
     Unknown,
 }
 
 impl Contents {
-    /// Reads the small files of a directory, and changes nothing.
+    /// Determines the owner from `identity.json` and the log's `owner.json`. Changes nothing.
     pub fn read(dir: &Path) -> Self {
         let mut state = fs::read_dir(dir.join("state"))
             .into_iter()

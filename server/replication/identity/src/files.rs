@@ -32,74 +32,74 @@ const FORMAT_WITHOUT_ROSTER: u32 = 4;
 /// Why a data directory cannot be used. The text says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// Another process has it open.
+    /// Another process holds the lock of the data directory.
     #[error(
         "data directory {path} is in use by another process; stop it, or choose another node.data_dir"
     )]
     InUse {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
     },
-    /// A tool needs a stopped node.
+    /// An offline tool needs the data directory, but its node is still running.
     #[error("data directory {path} is in use by another process; stop the node first")]
     Running {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
     },
-    /// It belongs to another node.
+    /// The data directory belongs to another node.
     #[error(
         "data directory {path} belongs to node {found}, but node.id is {expected}; nothing was changed. Put the right \
          data directory back; if it is lost, choose another node.data_dir. If the directory is right, set node.id to {found}"
     )]
     OtherNode {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
-        /// Its owner.
+        /// The member id that is stored in the directory.
         found: NodeId,
-        /// This node.
+        /// The configured `node.id`.
         expected: NodeId,
     },
-    /// It belongs to another cluster.
+    /// The data directory belongs to another cluster.
     #[error(
         "data directory {path} belongs to cluster {found:?}, but cluster.name is {expected:?}; nothing was changed. Put \
          the right data directory back; if it is lost, choose another node.data_dir. If the directory is right, set \
          cluster.name to {found:?}"
     )]
     OtherCluster {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
-        /// Its cluster.
+        /// The cluster name that is stored in the directory.
         found: String,
-        /// The configured cluster.
+        /// The configured `cluster.name`.
         expected: String,
     },
-    /// It has taken part in its cluster beside other nodes than are configured.
+    /// The configured members differ from those with which the node has already run.
     #[error(
         "data directory {path} belongs to a cluster of the nodes {found:?}, but cluster.members names {expected:?}; \
          name the nodes that it was founded with. To add nodes, run `holdfastctl feature enable members` and use --join"
     )]
     OtherMembers {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
-        /// Ids of the nodes of its cluster.
+        /// The member ids that are stored in the directory.
         found: Vec<NodeId>,
-        /// Those that are configured.
+        /// The member ids in `cluster.members`.
         expected: Vec<NodeId>,
     },
-    /// It holds data without an identity.
+    /// The data directory has a log or a state, but no `identity.json`.
     #[error(
         "data directory {path} holds data but no {IDENTITY}; restore that file, or choose another node.data_dir"
     )]
     Orphaned {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
     },
-    /// A file of it does not parse.
+    /// A file of the data directory does not parse, or fails its checks.
     #[error("{path} is damaged: {why}; restore it as it last was")]
     Damaged {
-        /// The file.
+        /// The damaged file or directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error, or the check that failed.
         why: String,
     },
     /// The directory was written by a newer version.
@@ -107,35 +107,35 @@ pub enum IdentityError {
         "{path} has format {found}, this version reads format {supported}; use a newer version"
     )]
     Format {
-        /// The file.
+        /// The file with the newer format.
         path: PathBuf,
-        /// Its format.
+        /// The format version of the file.
         found: u32,
         /// The newest format that this program reads.
         supported: u32,
     },
-    /// It holds the data of etcd.
+    /// The directory is a data directory of etcd.
     #[error(
         "{path} is a data directory of etcd, and Holdfast cannot read etcd's files; nothing was changed. To \
          migrate, start Holdfast with an empty node.data_dir and copy the keys from the running etcd with a \
          client: see docs/migrate-from-etcd.md"
     )]
     Etcd {
-        /// The directory.
+        /// The directory with etcd's files.
         path: PathBuf,
     },
-    /// The file system refused.
+    /// A file operation has failed.
     #[error("{path}: {source}")]
     Io {
-        /// The file.
+        /// The file or directory that was accessed.
         path: PathBuf,
-        /// What the system said.
+        /// The error from the operating system.
         source: io::Error,
     },
 }
 
 impl IdentityError {
-    /// Whether the directory holds no usable data of this node, so that only a new member id helps.
+    /// Returns whether the directory holds no usable data of this node, so that the node needs a new member id.
     pub fn is_loss(&self) -> bool {
         matches!(
             self,
@@ -146,12 +146,12 @@ impl IdentityError {
         )
     }
 
-    /// Whether the directory is intact, and belongs to another node or cluster.
+    /// Returns whether the directory is intact, but belongs to another node or cluster.
     pub fn is_misplaced(&self) -> bool {
         matches!(self, Self::OtherNode { .. } | Self::OtherCluster { .. })
     }
 
-    /// What kind of trouble it is.
+    /// Classifies the error, such as a disk failure, for the exit code of the process.
     pub fn cause(&self) -> Cause {
         match self {
             Self::Io { source, .. } => Cause::of(source),
@@ -161,47 +161,48 @@ impl IdentityError {
     }
 }
 
-/// Who the node is.
+/// The contents of `identity.json`: the node's cluster, member id, incarnation and history of starts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Identity {
     pub(super) format: u32,
-    /// Name of the cluster.
+    /// The `cluster.name` that this directory belongs to.
     pub cluster_name: String,
-    /// Follows from the configuration that founded the cluster. Nodes send it with each message.
+    /// A hash of the configuration that founded the cluster. Nodes send it with each message.
     #[serde(rename = "cluster_id")]
     pub founding_id: u64,
-    /// The founding ids from before each recovery. Nodes that still use one are told to stay out.
+    /// The founding ids from before each recovery. Nodes that still use one must not vote or serve.
     #[serde(default)]
     pub former_founding_ids: Vec<u64>,
     /// The node's member id.
     pub node_id: NodeId,
-    /// If the cluster gave the node its id: the id that the node had first. 0 for a founder.
+    /// The node's first member id, if the cluster assigned its current id. 0 for a founding member with its configured
+    /// id.
     #[serde(default)]
     pub first_id: NodeId,
-    /// The newest roster that the node has seen. `None` while the members come from the configuration.
+    /// The latest record of the members that the node has seen. `None` while the members come from the configuration.
     #[serde(default)]
     pub roster: Option<Roster>,
     /// Random id of this data directory.
     pub incarnation: u64,
-    /// The node has taken part in its cluster: it may have voted.
+    /// Whether the node has participated in its cluster, and so may have voted.
     pub took_part: bool,
-    /// Id of its log, from the first start that had one.
+    /// The id of the node's Raft log. `None` until the first start with a log.
     #[serde(default)]
     pub log_id: Option<u64>,
-    /// Its starts, as far as they had a log.
+    /// The node's recent starts. Only starts that opened a log count.
     #[serde(default)]
     pub sessions: Sessions,
-    /// The last sessions of the other members when the node got its id. Each counts until the node meets that member.
+    /// The last known sessions of the other members when this node got its id. Each is used until this node meets that
+    /// member.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub inherited_sessions: BTreeMap<NodeId, Session>,
-    /// Ids of the nodes of its cluster, as of the last start before it took part. None in directories of earlier
-    /// programs.
+    /// The configured member ids when the node began to participate. Empty in directories of older versions.
     #[serde(default)]
     pub(super) members: Vec<NodeId>,
-    /// What is left of an earlier founding is being removed.
+    /// Set while the files of an abandoned cluster founding are being removed, so that a restart finishes the removal.
     #[serde(default)]
     pub(super) begins_anew: bool,
-    /// The other files belong to a former identity, and must be moved away.
+    /// Set while the directory's other files belong to a former identity, and must be moved to `set-aside/`.
     #[serde(default)]
     pub(super) sets_aside: bool,
 }
@@ -227,7 +228,7 @@ impl Identity {
         }
     }
 
-    /// The identity that a cluster has given to a node. `None` if the roster lacks the node.
+    /// Creates the identity of a node that a cluster has admitted. Returns `None` if the roster lacks the node.
     pub fn admitted(
         cluster_name: &str,
         founding_id: u64,
@@ -243,7 +244,7 @@ impl Identity {
         })
     }
 
-    /// The id that clients see. 0 for a founder that has not met the other founders yet.
+    /// Returns the cluster id that clients see. It is 0 for a founding member that has not met the other founders yet.
     pub fn cluster_id(&self) -> u64 {
         match &self.roster {
             Some(roster) => roster.cluster_id,
@@ -252,7 +253,7 @@ impl Identity {
         }
     }
 
-    /// The format that the directory has.
+    /// Returns the format version of the data directory, which depends on whether it stores a roster.
     pub fn format(&self) -> u32 {
         if self.roster.is_some() {
             FORMAT
@@ -289,7 +290,7 @@ pub fn read_json<T: DeserializeOwned>(
         }
     };
     let path = path.to_path_buf();
-    // The format comes first, because a newer one may have other fields and another checksum.
+    // Check the format version first, because a newer format may have other fields and another checksum.
     if let Ok(Versioned { format: found }) = serde_json::from_slice(&text)
         && found > supported
     {
@@ -307,7 +308,7 @@ pub fn read_json<T: DeserializeOwned>(
     Err(IdentityError::Damaged { path, why })
 }
 
-/// Replaces a file so that after a crash either the old or the new one is there, whole.
+/// Writes `value` as JSON with a checksum. The file is replaced atomically and durably.
 pub fn write_json<T: Serialize>(dir: &Path, name: &str, value: &T) -> Result<(), IdentityError> {
     let target = dir.join(name);
     let write = || -> io::Result<()> {

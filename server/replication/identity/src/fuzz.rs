@@ -5,7 +5,7 @@ use holdfast_testing::fuzz;
 use super::*;
 
 #[test]
-fn fuzz_identities_and_promises() {
+fn fuzz_identity_and_peer_files() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
     fs::create_dir(data.log_dir()).unwrap();
@@ -26,7 +26,7 @@ fn fuzz_identities_and_promises() {
     let seeds = (0u8..)
         .zip(&whole)
         .map(|(which, text)| [&[which], &text[..]].concat());
-    // The first byte says which of the files the others stand in.
+    // The first byte selects a file. The remaining bytes become its contents.
     fuzz::check("identity", seeds, |bytes| {
         let Some((which, text)) = bytes.split_first() else {
             return;

@@ -14,8 +14,8 @@
 //! ```
 //!
 //! The incarnation is a random number that is chosen when the directory is created. A voter that returns with another
-//! incarnation has lost its data. It may have forgotten votes and acknowledged entries, so it needs a new id.
-//! Its peers have recorded the old incarnation and report it to the node.
+//! incarnation has lost its data. It may have lost votes and acknowledged entries, so it needs a new id. Its peers have
+//! recorded the old incarnation and report it to the node.
 //!
 //! The same rule applies to a node whose log does not match its identity, and to an old copy of the whole directory.
 //! [`log_owner`], [`session`] and [`peers`] explain how these cases are detected.
@@ -62,22 +62,22 @@ use holdfast_proto::v1::Roster;
 
 const LOCK: &str = "LOCK";
 const LOG: &str = "log";
-/// What a founding that was forgotten leaves behind.
-const OF_A_FOUNDING: [&str; 3] = ["groups.json", LOG, "state"];
+/// The files and directories to remove when a node abandons the founding of a cluster.
+const FOUNDING_FILES: [&str; 3] = ["groups.json", LOG, "state"];
 
 /// An open data directory.
 ///
-/// - While this lives, no other process has the directory.
-/// - What [`Self::record_peer`] and [`Self::meet_peer`] answer of incarnations and sessions is on
-///   disk; what peers promised gets there by [`Self::save_promises`].
+/// - While this value exists, no other process can open the directory.
+/// - The incarnations and sessions that [`Self::record_peer`] and [`Self::meet_peer`] return are on disk. The
+///   acknowledgements of peers reach the disk only with [`Self::save_promises`].
 pub struct DataDir {
     path: PathBuf,
-    /// Held while a file is changed, from reading what is known until it is known anew. Taken before the
-    /// other two, which nobody holds while the disk works: every message of a peer looks at them.
+    /// Serializes the read-modify-write of a file. Lock it before `identity` and `peers`. Those two are never held
+    /// during disk I/O, because every message from a peer reads them.
     changing: Mutex<()>,
     identity: Mutex<Identity>,
     peers: Mutex<BTreeMap<NodeId, peers::Record>>,
-    promises: Arc<AckedStates>,
+    acked: Arc<AckedStates>,
     lock: File,
 }
 
@@ -109,12 +109,12 @@ impl DataDir {
         Ok(lock)
     }
 
-    /// Whether a node has run in this directory.
+    /// Returns whether the directory has an `identity.json`, which means that a node has run in it.
     pub fn has_identity(path: &Path) -> bool {
         path.join(IDENTITY).exists()
     }
 
-    /// Opens the directory of a node, or makes it. `node_id` is that of the configuration: 0 for a node that joined.
+    /// Opens or creates the data directory of a node. `node_id` is the configured id, or 0 for a node that joined.
     pub fn open(
         path: &Path,
         cluster_name: &str,
@@ -147,7 +147,7 @@ impl DataDir {
         }
         let is_founder = node_id != 0 && identity.first_id == 0;
         if is_founder && !identity.took_part && identity.founding_id != cluster_id {
-            // Nobody has a promise of this node: it was told of another cluster by mistake.
+            // The node has not voted or acknowledged anything, so a wrongly configured cluster can still be corrected.
             identity.cluster_name = cluster_name.to_string();
             identity.founding_id = cluster_id;
             identity.roster = None;
@@ -161,27 +161,27 @@ impl DataDir {
             });
         }
         identity.format = identity.format();
-        let (peers, promises) = peers::read(&path.join(PEERS))?;
+        let (peers, acked) = peers::read(&path.join(PEERS))?;
         let data = Self {
             path: path.to_path_buf(),
             changing: Mutex::new(()),
             identity: Mutex::new(identity),
             peers: Mutex::new(peers),
-            promises: Arc::new(promises),
+            acked: Arc::new(acked),
             lock,
         };
         if data.identity().begins_anew {
-            data.begin_anew()?;
+            data.remove_abandoned_founding()?;
         }
         Ok(data)
     }
 
-    /// Where the directory is.
+    /// Returns the path of the data directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// A file that was deleted or replaced since the session began. Blocks on I/O.
+    /// Returns a required file that was deleted or replaced while the node was running, if any. Blocks on I/O.
     pub fn lost_file(&self) -> Option<PathBuf> {
         let lock = Some(self.path.join(LOCK)).filter(|path| file_id::is_lost(&self.lock, path));
         let needed = [
@@ -192,19 +192,19 @@ impl DataDir {
         lock.or_else(|| needed.into_iter().find(is_missing))
     }
 
-    /// Who the node is.
+    /// Returns a copy of the node's identity, without reading the disk.
     pub fn identity(&self) -> Identity {
         self.identity.lock().clone()
     }
 
-    /// The founding id and the member id, without a copy of all else.
+    /// Returns the founding id and the member id, without cloning the identity.
     pub fn ids(&self) -> (u64, u64) {
         let identity = self.identity.lock();
         (identity.founding_id, identity.node_id)
     }
 
-    /// Refuses other nodes than those with which this one has taken part in its cluster: more of them would want more
-    /// votes than there are.
+    /// Records the configured members. Once the node has participated, a different list is refused: a longer list would
+    /// require more votes than the cluster has.
     pub fn check_members(&self, members: &[NodeId]) -> Result<(), IdentityError> {
         let mut members = members.to_vec();
         members.sort_unstable();
@@ -226,7 +226,7 @@ impl DataDir {
         })
     }
 
-    /// Notes that the node takes part from now on: on disk before this returns.
+    /// Records durably that the node participates in its cluster from now on.
     pub fn set_took_part(&self) -> Result<(), IdentityError> {
         let _changing = self.changing.lock();
         self.set_identity(Identity {
@@ -238,7 +238,7 @@ impl DataDir {
     /// Stores the roster for the next start. Blocks.
     pub fn set_roster(&self, roster: &Roster) -> Result<(), IdentityError> {
         let _changing = self.changing.lock();
-        // A new file would hide the loss from `lost_file`.
+        // Do not recreate a deleted `identity.json`, because that would hide the loss from `lost_file`.
         if !Self::has_identity(&self.path) {
             return Ok(());
         }
@@ -256,7 +256,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Under `changing`.
+    /// Writes the identity to disk, then updates the cached copy. The caller must hold the lock `changing`.
     fn set_identity(&self, mut identity: Identity) -> Result<(), IdentityError> {
         // The file already holds the node's next identity.
         if identity.sets_aside {
@@ -267,21 +267,21 @@ impl DataDir {
         Ok(())
     }
 
-    /// Where the log is.
+    /// Returns the directory of the Raft log.
     pub fn log_dir(&self) -> PathBuf {
         self.path.join(LOG)
     }
 
-    /// Why the log that is there now, with segments of the id `stored` or none, is not the one in
-    /// which this node made its promises. `None` if it is, or if there were none.
+    /// Returns why the log on disk is not the log that this node has used. `stored` is the id in its segments, if there
+    /// are any. Returns `None` if the log matches, or if the node has not used one.
     pub fn log_mismatch(&self, stored: Option<u64>) -> Result<Option<String>, IdentityError> {
         let dir = self.log_dir();
         let owner = LogOwner::read(&dir)?;
         Ok(log_owner::mismatch(&self.identity(), &dir, stored, owner))
     }
 
-    /// Begins a session with the log of the id `log_id`, which was found to be this node's: on
-    /// disk, in the log and in the identity, before this returns.
+    /// Records a new start of the node durably, in the log's directory and in the identity. The caller has verified
+    /// that the log `log_id` belongs to this node.
     pub fn begin_session(&self, log_id: u64) -> Result<Session, IdentityError> {
         let _changing = self.changing.lock();
         let identity = self.identity();
@@ -300,8 +300,8 @@ impl DataDir {
         Ok(session)
     }
 
-    /// Forgets a founding in which this node promised nothing to anybody, so that it can found, or
-    /// be taken into, the cluster `cluster_id`. The caller has looked into the log.
+    /// Abandons the founding of a cluster, so that the node can found or join the cluster `cluster_id`. The caller has
+    /// verified in the log that the node has not voted or acknowledged anything.
     pub fn found_again(&self, cluster_id: u64) -> Result<(), IdentityError> {
         let _changing = self.changing.lock();
         self.set_identity(Identity {
@@ -310,20 +310,21 @@ impl DataDir {
             took_part: false,
             log_id: None,
             begins_anew: true,
-            // The chain goes on: peers may have met one of its sessions.
+            // Keep the sessions, because peers may have recorded one of them.
             ..self.identity()
         })?;
-        self.begin_anew()
+        self.remove_abandoned_founding()
     }
 
-    /// Removes what was founded in vain: its first entries name other members. After a crash the next opening goes
-    /// on with it.
-    fn begin_anew(&self) -> Result<(), IdentityError> {
-        for left in OF_A_FOUNDING {
+    /// Removes the log and the state of an abandoned founding, whose first entries name other members. After a crash,
+    /// the next `open` finishes the removal.
+    fn remove_abandoned_founding(&self) -> Result<(), IdentityError> {
+        for left in FOUNDING_FILES {
             let left = self.path.join(left);
-            let removed = match left.is_dir() {
-                true => remove_contents(&left),
-                false => fs::remove_file(&left),
+            let removed = if left.is_dir() {
+                remove_contents(&left)
+            } else {
+                fs::remove_file(&left)
             };
             match removed {
                 Err(source) if source.kind() != io::ErrorKind::NotFound => {
@@ -338,9 +339,9 @@ impl DataDir {
         })
     }
 
-    /// What peers have promised to this node, as far as it is known.
+    /// Returns the terms and log positions that peers are known to have acknowledged.
     pub fn promises(&self) -> &Arc<AckedStates> {
-        &self.promises
+        &self.acked
     }
 }
 
@@ -360,23 +361,24 @@ fn check_for_etcd(path: &Path) -> Result<(), IdentityError> {
     Ok(())
 }
 
-/// Removes a directory, or only empties it: a disk may be mounted there, with a directory of its own.
+/// Removes a directory. If a disk is mounted there, only empties it, and keeps `lost+found` and set-aside data.
 fn remove_contents(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let path = entry.path();
-        match entry.file_type()?.is_dir() {
-            true if !set_aside::is_in_use(&entry.file_name().to_string_lossy()) => {}
-            true => fs::remove_dir_all(path)?,
-            false => fs::remove_file(path)?,
+        if !entry.file_type()?.is_dir() {
+            fs::remove_file(path)?;
+        } else if set_aside::is_in_use(&entry.file_name().to_string_lossy()) {
+            fs::remove_dir_all(path)?;
         }
     }
-    // Refused where a disk is mounted, and where something is left.
+    // Ignore the error: a mount point or a non-empty directory cannot be removed.
     let _ = fs::remove_dir(dir);
     Ok(())
 }
 
-/// Whether there is a file in a directory. A disk that was mounted for the log has directories of its own.
+/// Returns whether a directory contains a regular file. Subdirectories do not count, because a newly mounted disk has
+/// some.
 fn holds_files(dir: &Path) -> bool {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut kinds = entries.filter_map(|entry| entry.file_type().ok());

@@ -1,5 +1,5 @@
 //! Bounds of the identity. Each comment says what happens at the bound.
 
-/// Sessions that a node tells by name when it introduces itself. At the bound the oldest is left
-/// out; a peer that met the node longer ago cannot judge its chain.
-pub const SESSIONS_TOLD_MAX: usize = 256;
+/// Most sessions (process starts) that a node lists when it introduces itself to a peer. At the bound: the oldest is
+/// omitted, so a peer that last met an older session cannot detect an old copy by its sessions.
+pub const SESSIONS_SENT_MAX: usize = 256;

@@ -18,7 +18,7 @@ use super::{
 
 pub(super) const OWNER: &str = "owner.json";
 
-/// What the file says.
+/// The contents of `owner.json`: the node that writes this log, and the session in which it last did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LogOwner {
     node_id: NodeId,
@@ -33,7 +33,7 @@ impl LogOwner {
         read_json(&log_dir.join(OWNER), FORMAT)
     }
 
-    /// On disk before this returns.
+    /// Writes `owner.json` durably.
     pub(super) fn write(
         log_dir: &Path,
         identity: &Identity,
@@ -54,15 +54,16 @@ impl LogOwner {
         (self.node_id, self.incarnation) == (identity.node_id, identity.incarnation)
     }
 
-    /// The identity has seen the session in which this log was last written to, and none after it.
+    /// Returns whether the log was last used in the identity's latest session, or in the start that directly followed
+    /// it.
     fn is_of_the_last_session(&self, identity: &Identity) -> bool {
         let last = identity.sessions.current();
         Some(self.session) == last || self.predecessor == last
     }
 }
 
-/// Why the log in `log_dir`, with segments of the id `stored`, is not the one in which the node of
-/// this identity made its promises. `None` if it may be.
+/// Returns why the log in `log_dir` is not the log that the node with this identity has used, or `None` if it may be.
+/// `stored` is the id in the log's segments.
 pub(super) fn mismatch(
     identity: &Identity,
     log_dir: &Path,
@@ -71,7 +72,7 @@ pub(super) fn mismatch(
 ) -> Option<String> {
     let dir = log_dir.display();
     let Some(stored) = stored else {
-        // A node that has promised nothing may begin a log.
+        // A node that has never participated may start without a log.
         return identity
             .took_part
             .then(|| format!("its log is gone: there is none in {dir}"));
@@ -96,7 +97,7 @@ pub(super) fn mismatch(
     let current =
         owner.is_some_and(|owner| owner.log_id == stored && owner.is_of_the_last_session(identity));
     (!current).then(|| {
-        format!("{dir} holds an old copy of its log, or identity.json is an old copy: they are not of one time")
+        format!("{dir} holds an old copy of its log, or identity.json is an old copy: they are from different starts")
     })
 }
 
@@ -120,7 +121,7 @@ mod tests {
     fn a_log_and_its_identity_belong_together_across_a_crash_between_their_writes() {
         let dir = tempfile::tempdir().unwrap();
         let mut identity = identity();
-        // Three starts that die before the identity is written.
+        // Simulate three starts that crash before the identity is written.
         for nonce in [30, 31, 32] {
             let session = identity.sessions.next(nonce).current().unwrap();
             LogOwner::write(dir.path(), &identity, 100, session).unwrap();
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_belong_together_says_why() {
+    fn a_log_that_does_not_match_the_identity_is_refused_with_the_reason() {
         let dir = tempfile::tempdir().unwrap();
         let owned = identity();
         let session = owned.sessions.next(3).current().unwrap();
@@ -155,16 +156,20 @@ mod tests {
         assert!(why(&earlier, Some(100)).contains("old copy"), "a fork");
     }
 
-    /// Directories of versions that did not write down which log is theirs.
+    /// Older versions did not record the id of the log in the data directory.
     #[test]
     fn a_log_without_an_owner_is_adopted_if_it_is_there() {
         let dir = tempfile::tempdir().unwrap();
         let mut old = Identity::new("c", 7, 1);
-        assert_eq!(check(&old, dir.path(), None), None, "nothing promised yet");
+        assert_eq!(
+            check(&old, dir.path(), None),
+            None,
+            "the node has not participated yet"
+        );
         old.took_part = true;
         assert_eq!(check(&old, dir.path(), Some(100)), None);
         assert!(check(&old, dir.path(), None).unwrap().contains("is gone"));
-        // Once adopted, a log without an owner is one from before.
+        // Once the identity has a log id, a log without `owner.json` is an old copy.
         old.log_id = Some(100);
         let why = check(&old, dir.path(), Some(100)).unwrap();
         assert!(why.contains("old copy"), "{why}");

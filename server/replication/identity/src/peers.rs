@@ -20,20 +20,20 @@ use super::{
     session::{Session, Sessions},
 };
 
-/// What is on record of a peer.
+/// The stored record of one peer, which is used to detect that the peer has lost data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     incarnation: u64,
-    /// The last one in which it took part.
+    /// The last session (process start) in which the peer participated in the cluster.
     #[serde(default)]
     session: Option<Session>,
-    /// The last one in which it introduced itself.
+    /// The last session (process start) in which the peer introduced itself.
     #[serde(default)]
     asked: Option<Session>,
-    /// What it had promised before that.
+    /// The log positions that the peer had acknowledged before the session `asked`.
     #[serde(default)]
     promised_before: Vec<Promised>,
-    /// What it had promised when the record was last written.
+    /// The log positions that the peer had acknowledged when the record was last written.
     #[serde(default)]
     promised: Vec<Promised>,
 }
@@ -57,7 +57,7 @@ struct Promised {
     reach: Reach,
 }
 
-/// A record as stored; versions before sessions wrote nothing but the incarnation.
+/// A peer's entry in `peers.json`. Older versions stored only the incarnation.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Stored {
@@ -76,83 +76,83 @@ impl From<Stored> for Record {
 
 pub(super) fn read(path: &Path) -> Result<(BTreeMap<NodeId, Record>, AckedStates), IdentityError> {
     let stored: BTreeMap<NodeId, Stored> = read_json(path, FORMAT)?.unwrap_or_default();
-    let promises = AckedStates::default();
+    let acked = AckedStates::default();
     let records: BTreeMap<NodeId, Record> = stored
         .into_iter()
         .map(|(node, stored)| (node, stored.into()))
         .collect();
     for (node, record) in &records {
         for promised in record.promised_before.iter().chain(&record.promised) {
-            promises.keep(*node, promised.group, promised.reach);
+            acked.keep(*node, promised.group, promised.reach);
         }
     }
-    Ok((records, promises))
+    Ok((records, acked))
 }
 
-/// What a node says of its memory when it introduces itself.
+/// The description of its data that a node sends when it introduces itself to a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// Incarnation of its directory.
+    /// The random id of the node's data directory.
     pub incarnation: u64,
-    /// Its sessions; none while it has not had a log.
+    /// The node's recent starts. Empty if it has never had a log.
     pub sessions: Sessions,
-    /// How far its memory goes, by group.
+    /// The node's term and last log position in each group.
     pub reaches: Vec<(GroupId, Reach)>,
-    /// Groups that it dropped: it promises nothing there any more, whatever it had promised.
+    /// The groups that the node has dropped. Its earlier acknowledgements in them are not checked.
     pub dropped: DroppedGroups,
 }
 
-/// What a peer has on record of a node.
+/// A peer's record of a node, against which the node's data is checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recorded {
-    /// Its incarnation.
+    /// The recorded id of the node's data directory.
     pub incarnation: u64,
-    /// The last session of it that was met.
+    /// The node's last session (process start) that the peer has recorded.
     pub session: Option<Session>,
-    /// What it had promised before the session in which it introduces itself, by group.
+    /// The position that the node had acknowledged in each group before its current session.
     pub promised: Vec<(GroupId, Reach)>,
 }
 
-/// Why a node's memory is not the one that is on record.
+/// Evidence that a node has lost data: its data directory contradicts a peer's record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Contradiction {
-    /// The data directory is another one.
+    /// The node has a different data directory than the recorded one.
     #[error("another data directory (incarnation {recorded:016x}, this one is {own:016x})")]
     Incarnation {
-        /// On record.
+        /// The incarnation that the peer has recorded.
         recorded: u64,
-        /// Of the node.
+        /// The incarnation of the node's current data directory.
         own: u64,
     },
-    /// The directory is a copy from before, or its original went on without it.
+    /// The directory lacks a start that a peer has recorded, so it is an old copy.
     #[error(
         "a session {recorded} that this data directory does not hold (its last one is {own}): it \
          is an old copy"
     )]
     Session {
-        /// Number on record.
+        /// The session number that the peer has recorded.
         recorded: u64,
         /// Number of the node's last session.
         own: u64,
     },
-    /// The log ends before what the node had voted or acknowledged.
+    /// The node's log ends before a vote or an entry that the node has acknowledged.
     #[error(
-        "more of group {group} than its log holds: it had promised {promised}, and has {own}; the \
+        "more of group {group} than its log holds: it had acknowledged {promised}, and has {own}; the \
          data directory is an old copy, or its log was cut"
     )]
     Promise {
-        /// The group.
+        /// The Raft group in which data is missing.
         group: GroupId,
-        /// On record.
+        /// The position that the node had acknowledged, according to the peer's record.
         promised: Reach,
-        /// Of the node.
+        /// The position that the node has now.
         own: Reach,
     },
 }
 
 impl Memory {
-    /// What of it contradicts a record. A group that the node does not tell of has no reach, unless it
-    /// has dropped the group.
+    /// Returns how the node's data contradicts a peer's record, if it does. A group that the node does not list counts
+    /// as empty, unless the node has dropped it.
     pub fn contradicts(&self, recorded: &Recorded) -> Option<Contradiction> {
         if recorded.incarnation != self.incarnation {
             holdfast_planted::planted!(WipedVoterVotes => return None);
@@ -172,8 +172,8 @@ impl Memory {
         let promised = recorded.promised.iter();
         let mut promised = promised.filter(|(group, _)| !self.dropped.contains(*group));
         promised.find_map(|(group, promised)| {
-            let told = self.reaches.iter().find(|(id, _)| id == group);
-            let own = told.map_or_else(Reach::default, |(_, reach)| *reach);
+            let listed = self.reaches.iter().find(|(id, _)| id == group);
+            let own = listed.map_or_else(Reach::default, |(_, reach)| *reach);
             (own < *promised).then_some(Contradiction::Promise {
                 group: *group,
                 promised: *promised,
@@ -184,10 +184,10 @@ impl Memory {
 }
 
 impl DataDir {
-    /// The incarnation on record for a peer, after it said that it has `incarnation`.
+    /// Records the incarnation that a peer reports, if none is recorded yet. Returns the recorded incarnation.
     ///
-    /// The first one stays on record. Only while this node has not taken part itself may a newer
-    /// one replace it: then no cluster exists yet in which the peer could have voted.
+    /// A new incarnation replaces the record only while this node has not participated. Until then, no cluster exists
+    /// in which the peer could have voted.
     pub fn record_peer(&self, peer: NodeId, incarnation: u64) -> Result<u64, IdentityError> {
         if self.known_peer(peer) == Some(incarnation) {
             return Ok(incarnation);
@@ -210,14 +210,15 @@ impl DataDir {
         })
     }
 
-    /// The incarnation that the roster has for a member. It also exposes a wiped peer that this node has never met.
+    /// Returns a member's incarnation from the roster. It exposes a wiped peer even if this node has never met that
+    /// peer.
     fn registered_incarnation(&self, peer: NodeId) -> Option<u64> {
         let identity = self.identity.lock();
         let member = identity.roster.as_ref()?.member(peer)?;
         Some(member.incarnation).filter(|incarnation| *incarnation != 0)
     }
 
-    /// Changes what is on record, on disk first. Nobody who looks at it waits for the disk.
+    /// Changes the records of the peers, first on disk and then in memory. Readers do not wait for the disk.
     fn change_peers<T>(
         &self,
         change: impl FnOnce(&mut BTreeMap<NodeId, Record>) -> T,
@@ -233,11 +234,11 @@ impl DataDir {
         Ok(answer)
     }
 
-    /// What is on record for a peer that introduces itself. If it takes part, with the memory that
-    /// is on record, its present session is on record from now on.
+    /// Returns the record of a peer that introduces itself. If the peer participates and its data matches the record,
+    /// its current session is recorded.
     ///
-    /// Nothing is promised in a session before this has answered for it, so all that is promised by
-    /// then was promised before.
+    /// A peer acknowledges nothing in a session before this call has answered for that session. So all acknowledgements
+    /// known at that point are from earlier sessions.
     pub fn meet_peer(
         &self,
         peer: NodeId,
@@ -253,7 +254,7 @@ impl DataDir {
             let current = memory.sessions.current();
             if current.is_some() && current != record.asked {
                 record.asked = current;
-                record.promised_before = promised(&self.promises, peer);
+                record.promised_before = promised(&self.acked, peer);
             }
             let before = record.promised_before.iter();
             let recorded = Recorded {
@@ -268,7 +269,7 @@ impl DataDir {
         })
     }
 
-    /// The incarnation on record for a peer.
+    /// Returns the recorded incarnation of a peer.
     pub fn known_peer(&self, peer: NodeId) -> Option<u64> {
         self.peers
             .lock()
@@ -276,13 +277,13 @@ impl DataDir {
             .map(|record| record.incarnation)
     }
 
-    /// The incarnation that a peer must have, by this node's record or else by its roster.
+    /// Returns the incarnation that a peer must have, from this node's record or else from the roster.
     pub fn expected_incarnation(&self, peer: NodeId) -> Option<u64> {
         self.known_peer(peer)
             .or_else(|| self.registered_incarnation(peer))
     }
 
-    /// The last session that this node knows of each member, itself included.
+    /// Returns the last known session of each member, including this node.
     pub fn last_sessions(&self) -> BTreeMap<NodeId, Session> {
         let identity = self.identity();
         let mut sessions = identity.inherited_sessions;
@@ -297,7 +298,8 @@ impl DataDir {
         sessions
     }
 
-    /// Why a peer's directory is not the one that this node has met, or a continuation of it. Records nothing.
+    /// Returns why a peer's data directory is not the one that this node has met, or a later state of it. Records
+    /// nothing.
     pub fn check_peer(
         &self,
         peer: NodeId,
@@ -317,32 +319,32 @@ impl DataDir {
         memory.contradicts(&recorded)
     }
 
-    /// Forgets what peers have promised in groups that are no more. Blocks.
+    /// Removes the recorded acknowledgements of peers in dropped groups. Blocks on I/O.
     pub fn forget_groups(&self, groups: &[GroupId]) -> Result<(), IdentityError> {
         for group in groups {
-            self.promises.forget(*group);
+            self.acked.forget(*group);
         }
         self.change_peers(|peers| {
             for (node, record) in peers {
-                record.promised = promised(&self.promises, *node);
+                record.promised = promised(&self.acked, *node);
                 let before = &mut record.promised_before;
                 before.retain(|promised| !groups.contains(&promised.group));
             }
         })
     }
 
-    /// Writes down what peers have promised since the last time. Blocks.
+    /// Writes the latest known acknowledgements of peers to `peers.json`. Blocks on I/O.
     pub fn save_promises(&self) -> Result<(), IdentityError> {
         self.change_peers(|peers| {
             for (node, record) in peers {
-                record.promised = promised(&self.promises, *node);
+                record.promised = promised(&self.acked, *node);
             }
         })
     }
 }
 
-fn promised(promises: &AckedStates, node: NodeId) -> Vec<Promised> {
-    let promised = promises.of(node).into_iter();
+fn promised(acked: &AckedStates, node: NodeId) -> Vec<Promised> {
+    let promised = acked.of(node).into_iter();
     promised
         .map(|(group, reach)| Promised { group, reach })
         .collect()

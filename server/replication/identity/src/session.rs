@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   directory    1a ── 2b ── 3c ── 4d ── 5e          each start adds a number and a random nonce
-//!   a copy              └── 3x                       what a peer last met, 5e, is not in this chain
+//!   a copy              └── 3x                       5e, which a peer has recorded, is not in this chain
 //! ```
 //!
 //! A peer records the last session that it met. If the directory has continued from there, its chain contains that
@@ -12,21 +12,22 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::SESSIONS_TOLD_MAX;
+use crate::limits::SESSIONS_SENT_MAX;
 
-/// One start of a node.
+/// Identifies one start of a node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// Counts the starts, from 1.
+    /// The sequence number of the start, from 1.
     pub number: u64,
-    /// Drawn at the start.
+    /// A random number that is chosen at the start. It distinguishes copies of a directory with the same sequence
+    /// number.
     pub nonce: u64,
 }
 
-/// The sessions of a directory.
+/// The chain of a node's recent starts.
 ///
-/// - `nonces` are those of the last sessions, the present one at the end; `number` is its number.
-/// - There is a nonce for each session until there are [`SESSIONS_TOLD_MAX`]; none before the first.
+/// - `nonces` belong to the latest sessions, with the current one last. `number` is the current session's number.
+/// - There is one nonce for each session, up to [`SESSIONS_SENT_MAX`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sessions {
     number: u64,
@@ -34,26 +35,26 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// The chain that a peer told: the number of its last session, and the last nonces.
-    /// `None` if they do not fit together.
+    /// Creates the chain that a peer has sent: the number of its last session, and its latest nonces. Returns `None` if
+    /// they are inconsistent.
     pub fn told(number: u64, nonces: Vec<u64>) -> Option<Self> {
         let count = u64::try_from(nonces.len()).ok()?;
         let fits =
-            count <= number && nonces.len() <= SESSIONS_TOLD_MAX && (count > 0 || number == 0);
+            count <= number && nonces.len() <= SESSIONS_SENT_MAX && (count > 0 || number == 0);
         fits.then_some(Self { number, nonces })
     }
 
-    /// Number of the present session.
+    /// Returns the number of the current session, or 0 before the first start.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// Nonces of the last sessions, the present one at the end.
+    /// Returns the nonces of the latest sessions, with the current one last.
     pub fn nonces(&self) -> &[u64] {
         &self.nonces
     }
 
-    /// The present session.
+    /// Returns the current session, or `None` before the first start.
     pub fn current(&self) -> Option<Session> {
         let nonce = *self.nonces.last()?;
         Some(Session {
@@ -62,11 +63,11 @@ impl Sessions {
         })
     }
 
-    /// The chain with one more session.
+    /// Returns a copy of the chain with one more session.
     #[must_use]
     pub fn next(&self, nonce: u64) -> Self {
         let mut nonces = self.nonces.clone();
-        if nonces.len() == SESSIONS_TOLD_MAX {
+        if nonces.len() == SESSIONS_SENT_MAX {
             nonces.remove(0);
         }
         nonces.push(nonce);
@@ -76,8 +77,8 @@ impl Sessions {
         }
     }
 
-    /// Whether a node whose last session this was may have gone on to this chain. One that is too
-    /// long ago to be told by name may have.
+    /// Returns whether this chain may contain the session `met`. A session that is older than all stored nonces is
+    /// accepted.
     pub fn follows(&self, met: Session) -> bool {
         let Some(ago) = self.number.checked_sub(met.number) else {
             return false;
@@ -116,14 +117,17 @@ mod tests {
     }
 
     #[test]
-    fn a_long_chain_forgets_names_and_keeps_the_count() {
-        let nonces: Vec<u64> = (1..=2 * SESSIONS_TOLD_MAX as u64).collect();
+    fn a_long_chain_drops_old_nonces_and_keeps_the_count() {
+        let nonces: Vec<u64> = (1..=2 * SESSIONS_SENT_MAX as u64).collect();
         let now = chain(&nonces);
-        assert_eq!(now.nonces().len(), SESSIONS_TOLD_MAX);
+        assert_eq!(now.nonces().len(), SESSIONS_SENT_MAX);
         assert_eq!(now.number(), nonces.len() as u64);
-        let oldest_named = now.number() - SESSIONS_TOLD_MAX as u64 + 1;
+        let oldest_named = now.number() - SESSIONS_SENT_MAX as u64 + 1;
         assert!(!now.follows(session(oldest_named, 0)));
-        assert!(now.follows(session(oldest_named - 1, 0)), "nobody can tell");
+        assert!(
+            now.follows(session(oldest_named - 1, 0)),
+            "too old to check"
+        );
     }
 
     #[test]
@@ -132,6 +136,6 @@ mod tests {
         assert!(Sessions::told(0, Vec::new()).is_some());
         assert!(Sessions::told(1, vec![1, 2]).is_none());
         assert!(Sessions::told(5, Vec::new()).is_none());
-        assert!(Sessions::told(1 << 20, vec![0; SESSIONS_TOLD_MAX + 1]).is_none());
+        assert!(Sessions::told(1 << 20, vec![0; SESSIONS_SENT_MAX + 1]).is_none());
     }
 }

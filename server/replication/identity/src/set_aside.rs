@@ -16,9 +16,9 @@ use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 use super::files::{IDENTITY, Identity, IdentityError, PEERS};
 
 const SET_ASIDE: &str = "set-aside";
-/// These may be disks of their own.
+/// The subdirectories with the node's data. Each may be a separate disk.
 const DIRECTORIES: [&str; 3] = ["log", "state", "incoming"];
-/// The beginnings of the names of the other files of a node.
+/// The name prefixes of the node's files outside its subdirectories.
 const FILES: [&str; 4] = [PEERS, "groups.json", "quarantine", "refused-by-"];
 
 /// Writes the new identity. The caller holds the lock of the directory.
@@ -41,10 +41,10 @@ pub fn replace_identity(dir: &Path, mut next: Identity) -> Result<(), IdentityEr
     next.write(dir)
 }
 
-/// Moves the files of the former identity.
+/// Moves the files of the former identity to `set-aside/`, and clears the mark in the new identity.
 pub(super) fn finish(dir: &Path, identity: &mut Identity) -> Result<(), IdentityError> {
     move_files(dir).map_err(|source| failed(dir, source))?;
-    // Refused if the directory was new, and nothing was moved.
+    // Removing `set-aside/` succeeds only if it is empty, which means that the node had no former files.
     if fs::remove_dir(dir.join(SET_ASIDE)).is_err() {
         tracing::warn!(
             dir = %dir.join(SET_ASIDE).display(),
@@ -55,7 +55,7 @@ pub(super) fn finish(dir: &Path, identity: &mut Identity) -> Result<(), Identity
     identity.write(dir)
 }
 
-/// Whether an entry of `log/` or `state/` belongs to the present identity. Each may be the root of a disk.
+/// Returns whether an entry of `log/` or `state/` is current data, rather than set-aside data or a disk's `lost+found`.
 pub(super) fn is_in_use(name: &str) -> bool {
     !name.starts_with(SET_ASIDE) && name != "lost+found"
 }

@@ -24,7 +24,7 @@ pub fn open(path: &Path) -> Result<(Option<File>, Identity), IdentityError> {
     Ok((lock, identity(path)?))
 }
 
-/// Fails unless the log with the id `stored`, or the lack of one, is what the node has used.
+/// Fails unless the log matches the node's identity. `stored` is the id in the log's segments, or `None` without a log.
 pub fn check_log(path: &Path, stored: Option<u64>) -> Result<(), IdentityError> {
     let dir = path.join(LOG);
     let mismatch = log_owner::mismatch(&identity(path)?, &dir, stored, LogOwner::read(&dir)?);

@@ -1,4 +1,4 @@
-//! Who may open a data directory, and what it remembers.
+//! Tests which node may open a data directory, and what the directory stores.
 
 use super::*;
 
@@ -30,13 +30,16 @@ fn an_identity_is_kept_and_another_node_is_refused() {
 }
 
 #[test]
-fn a_node_that_has_taken_no_part_takes_the_cluster_it_is_told() {
+fn a_node_that_has_not_participated_adopts_the_configured_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let first = open(dir.path(), "c", 1).unwrap().identity();
     let data = DataDir::open(dir.path(), "d", 8, 1).unwrap();
-    let told = data.identity();
-    assert_eq!((told.cluster_name.as_str(), told.founding_id), ("d", 8));
-    assert_eq!(told.incarnation, first.incarnation);
+    let adopted = data.identity();
+    assert_eq!(
+        (adopted.cluster_name.as_str(), adopted.founding_id),
+        ("d", 8)
+    );
+    assert_eq!(adopted.incarnation, first.incarnation);
     data.set_took_part().unwrap();
     drop(data);
     let kept = DataDir::open(dir.path(), "d", 9, 1).unwrap().identity();
@@ -59,7 +62,7 @@ fn nothing_is_left_of_a_founding_that_is_forgotten_though_the_process_dies_meanw
     let dir = tempfile::tempdir().unwrap();
     let data = open(dir.path(), "c", 1).unwrap();
     let found = || {
-        for left in OF_A_FOUNDING {
+        for left in FOUNDING_FILES {
             let left = dir.path().join(left);
             match left.extension() {
                 Some(_) => fs::write(left, "{}").unwrap(),
@@ -67,7 +70,7 @@ fn nothing_is_left_of_a_founding_that_is_forgotten_though_the_process_dies_meanw
             }
         }
     };
-    let is_left = || OF_A_FOUNDING.map(|left| dir.path().join(left).exists());
+    let is_left = || FOUNDING_FILES.map(|left| dir.path().join(left).exists());
     data.set_took_part().unwrap();
     found();
     fs::write(dir.path().join(LOG).join("segment"), "x").unwrap();
@@ -117,7 +120,7 @@ fn a_directory_has_one_user() {
 fn data_without_an_identity_and_damaged_files_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log");
-    // A disk of its own, which is empty.
+    // Simulate an empty disk that is mounted for the log.
     fs::create_dir_all(log.join("lost+found")).unwrap();
     drop(open(dir.path(), "c", 1).unwrap());
     fs::remove_file(dir.path().join(IDENTITY)).unwrap();
@@ -147,7 +150,7 @@ fn a_peer_stays_on_record_once_the_node_has_taken_part() {
     assert_eq!(
         data.record_peer(2, 12).unwrap(),
         11,
-        "the old memory counts"
+        "the recorded incarnation stays"
     );
     drop(data);
     let data = open(dir.path(), "c", 1).unwrap();
@@ -185,7 +188,7 @@ fn a_new_identity_starts_without_the_old_files_and_keeps_them_aside() {
     };
     data.replace(Identity::admitted("c", 7, 4, roster).unwrap())
         .unwrap();
-    // The former identity still runs for a moment.
+    // The process keeps running with its former identity for a moment.
     data.set_took_part().unwrap();
     drop(data);
 
@@ -207,7 +210,7 @@ fn a_new_identity_starts_without_the_old_files_and_keeps_them_aside() {
     }
     assert!(open(dir.path(), "c", 3).is_err_and(|error| error.is_loss()));
 
-    // Later healings delete nothing.
+    // Further replacements of the identity delete no set-aside data.
     for _ in 0..2 {
         std::fs::write(path("log/1.log"), "later").unwrap();
         replace_identity(dir.path(), identity.clone()).unwrap();

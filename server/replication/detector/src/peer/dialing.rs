@@ -1,9 +1,9 @@
 //! Tracks the connections with a peer, and decides when this node dials another one.
 //!
 //! - While no connection is open, a closed port is dialed repeatedly. A refusal is evidence that the process is gone.
-//! - A peer that does not answer is dialed rarely, because each attempt stays in the queue of a stopped process. But
-//!   if the peer is known to be alive, the connection is at fault, and a new one is dialed soon.
-//! - A doubtful connection is closed only after a new one is answered.
+//! - A peer that does not answer is dialed rarely, because each attempt stays in the accept queue of a paused process.
+//!   But if the peer is known to be alive, the connection is at fault, and a new one is dialed soon.
+//! - An unresponsive connection is closed only after a new one is answered.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::{Connection, ConnectionId, Failure, Peer};
 use crate::{limits, time::Time};
 
 impl Peer {
-    /// The peer has made a connection. Returns one that has to go for it.
+    /// Adds an incoming connection. If the peer has too many, returns the oldest, which must be closed.
     pub fn accepted(&mut self, connection: Connection) -> Option<ConnectionId> {
         let full = self.incoming.len() >= limits::DETECTOR_INCOMING_PER_PEER_MAX;
         let oldest = full.then(|| self.incoming.remove(0).id);
@@ -19,7 +19,7 @@ impl Peer {
         oldest
     }
 
-    /// A connection is made.
+    /// Records that the dialed connection is established.
     pub fn connected(&mut self, id: ConnectionId, now: Time) {
         if let Some(attempt) = &mut self.attempt
             && attempt.connection.id == id
@@ -30,7 +30,7 @@ impl Peer {
         }
     }
 
-    /// A connection is closed, or could not be made.
+    /// Records that a connection has closed or could not be established, and schedules the next dial.
     pub fn ended(&mut self, id: ConnectionId, failure: Failure, now: Time) {
         let was_open = self.is_open();
         let mut lived = false;
@@ -48,7 +48,7 @@ impl Peer {
             self.dial_at = now;
         }
         if was_open && !self.is_open() {
-            // What was refused before says nothing of now.
+            // An earlier refusal does not prove that the process is gone now.
             self.refused = false;
         }
     }
@@ -66,7 +66,7 @@ impl Peer {
             Failure::Refused | Failure::Other => limits::DIAL_PAUSE_REFUSED_MAX,
             Failure::Unanswered => limits::DIAL_PAUSE_SILENT_MAX,
         };
-        // At once the first time: the port of a process that ends may be closed last.
+        // The first retry is immediate, because an exiting process may close its listening port last.
         let doubled = match self.failures.checked_sub(1) {
             None => Duration::ZERO,
             Some(before) => limits::DIAL_PAUSE_MIN * (1 << before.min(16)),
@@ -75,7 +75,7 @@ impl Peer {
         self.dial_at = now + doubled.min(longest);
     }
 
-    /// The attempt that has taken too long, and what is wrong with it.
+    /// Returns the connection attempt if it has timed out, with the kind of failure.
     pub fn overdue(&self, timeout: Duration, now: Time) -> Option<(ConnectionId, Failure)> {
         let attempt = self.attempt.as_ref()?;
         let (longest, failure) = if !attempt.connected {
@@ -90,16 +90,16 @@ impl Peer {
         is_over.then_some((attempt.connection.id, failure))
     }
 
-    /// Whether another connection is to be made now.
+    /// Returns whether a new connection to the peer should be dialed now.
     pub fn wants_to_dial(&mut self, timeout: Duration, now: Time) -> bool {
         if self.lives(timeout, now) {
             self.dial_at = self.dial_at.min(now + limits::DIAL_PAUSE_REFUSED_MAX);
         }
-        self.attempt.is_none() && now >= self.dial_at && self.doubts_outgoing(timeout, now)
+        self.attempt.is_none() && now >= self.dial_at && self.needs_new_outgoing(timeout, now)
     }
 
-    /// Whether the outgoing connection does not answer though the peer may live: another one could.
-    fn doubts_outgoing(&self, timeout: Duration, now: Time) -> bool {
+    /// Returns whether the outgoing connection is missing, or has been unanswered for twice the timeout.
+    fn needs_new_outgoing(&self, timeout: Duration, now: Time) -> bool {
         self.outgoing.as_ref().is_none_or(|outgoing| {
             let answered = outgoing
                 .echoed

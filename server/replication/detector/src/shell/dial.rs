@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use holdfast_tls::Dialer;
 
 use super::{
-    Bell, Dialed, Shell,
+    Dialed, Shell, Wakeup,
     resolve::{Addresses, Resolver},
     socket::Socket,
 };
@@ -13,19 +13,19 @@ use crate::{NodeId, peer::ConnectionId, time::Time};
 
 /// Changes the peers that a running detector watches.
 #[derive(Clone)]
-pub struct PeerList(pub(super) Arc<Bell>);
+pub struct PeerList(pub(super) Arc<Wakeup>);
 
 impl PeerList {
-    /// Replaces the peers and their URLs. What is known about a peer that stays is kept.
+    /// Replaces the peers and their URLs. The state of a peer that stays in the list is kept.
     pub fn set(&self, peers: Vec<(NodeId, String)>) {
         *self.0.new_peers.lock() = Some(peers);
-        self.0.ring();
+        self.0.wake();
     }
 }
 
 impl Shell {
     pub(super) fn update_peers(&mut self, now: Time) {
-        let Some(peers) = self.bell.new_peers.lock().take() else {
+        let Some(peers) = self.wakeup.new_peers.lock().take() else {
             return;
         };
         let mut resolvers = BTreeMap::new();
@@ -44,7 +44,7 @@ impl Shell {
 
     pub(super) fn dial(&mut self, peer: NodeId, id: ConnectionId, now: Time) {
         let addresses = match self.resolvers.get_mut(&peer) {
-            Some(resolver) => resolver.addresses(now, &self.bell),
+            Some(resolver) => resolver.addresses(now, &self.wakeup),
             None => Addresses::default(),
         };
         self.dial_next(peer, id, addresses, now);

@@ -1,8 +1,8 @@
 //! The detector's log messages, and the priority of its thread.
 
-use crate::{NodeId, limits, machine::News};
+use crate::{NodeId, limits, machine::PeerChange};
 
-/// Lets the scheduler prefer this thread: it does little, and what it does is in a hurry.
+/// Raises the scheduling priority of this thread. The detector does little work, but that work is time-critical.
 pub(super) fn raise_priority() {
     #[cfg(target_os = "linux")]
     {
@@ -10,25 +10,27 @@ pub(super) fn raise_priority() {
         let refused =
             unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, limits::DETECTOR_NICE) } != 0;
         if refused {
-            tracing::debug!("the failure detector runs without a better priority");
+            tracing::debug!("the failure detector runs without a higher priority");
         }
     }
 }
 
-/// Once when a peer is suspected, once when it is back.
-pub(super) fn report(peer: NodeId, news: News) {
-    match news {
-        News::Gone => tracing::warn!(
+/// Logs that a peer has become suspected, or is no longer suspected.
+pub(super) fn report(peer: NodeId, change: PeerChange) {
+    match change {
+        PeerChange::Gone => tracing::warn!(
             peer,
             "the process of a peer is gone: its connections were closed, and its port refuses"
         ),
-        News::Left => tracing::info!(peer, "a peer has stopped"),
-        News::Silent { silence, timeout } => tracing::warn!(
+        PeerChange::Left => tracing::info!(peer, "a peer has stopped"),
+        PeerChange::Silent { silence, timeout } => tracing::warn!(
             peer,
             ?silence,
             patience = ?timeout,
             "a peer is silent for longer than its link and the load of both machines explain"
         ),
-        News::Back { after } => tracing::info!(peer, ?after, "a peer gives signs of life again"),
+        PeerChange::Back { after } => {
+            tracing::info!(peer, ?after, "a peer gives signs of life again")
+        }
     }
 }

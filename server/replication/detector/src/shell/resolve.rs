@@ -8,10 +8,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::Bell;
+use super::Wakeup;
 use crate::{limits, peer::Failure, time::Time};
 
-/// The addresses of a peer that have not been tried yet, and what became of the others.
+/// The addresses of a peer that have not been tried yet, and the counts of failed and refused attempts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Addresses {
     left: Vec<SocketAddr>,
@@ -24,13 +24,14 @@ impl Addresses {
         self.left.pop()
     }
 
-    /// The address that was taken last was not reached.
+    /// Records that the connection to the last returned address has failed.
     pub fn failed(&mut self, error: &io::Error) {
         self.tried += 1;
         self.refused += usize::from(error.kind() == io::ErrorKind::ConnectionRefused);
     }
 
-    /// What that says of the peer: a process that is gone refuses at all of its addresses.
+    /// Classifies the failed dial. It counts as refused only if all addresses refused, as they do when the process is
+    /// gone.
     pub fn failure(&self) -> Failure {
         if self.tried > 0 && self.refused == self.tried {
             Failure::Refused
@@ -40,22 +41,22 @@ impl Addresses {
     }
 }
 
-/// What is looked up, and by whom.
+/// The state of a DNS look-up, shared with the thread that performs it.
 #[derive(Default)]
 struct Lookup {
-    /// A thread is at it.
+    /// Whether a look-up thread is running.
     under_way: bool,
     found: Vec<SocketAddr>,
 }
 
-/// The addresses of one peer.
+/// Resolves and caches the addresses of one peer.
 pub(super) struct Resolver {
     host: String,
     port: u16,
     fixed: Option<SocketAddr>,
     lookup: Arc<Mutex<Lookup>>,
     looked_up_at: Option<Time>,
-    /// The one that was reached last.
+    /// The address of the last successful connection.
     works: Option<SocketAddr>,
 }
 
@@ -64,7 +65,7 @@ impl Resolver {
         &self.host
     }
 
-    /// For a peer with this URL, if it is one.
+    /// Creates a resolver for a peer URL. Returns `None` if the URL is invalid.
     pub fn new(url: &str) -> Option<Self> {
         let uri: http::Uri = url.parse().ok()?;
         let host = uri.host()?.trim_matches(['[', ']']).to_string();
@@ -80,12 +81,13 @@ impl Resolver {
         })
     }
 
-    /// What is known, the address that was reached last first. Looks a name up for the next time.
-    pub fn addresses(&mut self, now: Time, bell: &Arc<Bell>) -> Addresses {
+    /// Returns the cached addresses, with the last successful one first. Starts a DNS look-up in the background for the
+    /// next call.
+    pub fn addresses(&mut self, now: Time, wakeup: &Arc<Wakeup>) -> Addresses {
         let mut left = match self.fixed {
             Some(address) => vec![address],
             None => {
-                self.look_up(now, bell);
+                self.look_up(now, wakeup);
                 let found = &self.lookup.lock().found;
                 found
                     .iter()
@@ -94,7 +96,7 @@ impl Resolver {
                     .collect()
             }
         };
-        // Taken from the end.
+        // `Addresses::next` pops from the end, so the last successful address sorts last.
         left.sort_by_key(|address| Some(*address) == self.works);
         Addresses {
             left,
@@ -102,12 +104,12 @@ impl Resolver {
         }
     }
 
-    /// It was reached at this address.
+    /// Records the address at which the peer was reached.
     pub fn works(&mut self, address: Option<SocketAddr>) {
         self.works = address;
     }
 
-    fn look_up(&mut self, now: Time, bell: &Arc<Bell>) {
+    fn look_up(&mut self, now: Time, wakeup: &Arc<Wakeup>) {
         let is_recent = self
             .looked_up_at
             .is_some_and(|at| now.since(at) < limits::LOOKUP_INTERVAL_MIN);
@@ -116,10 +118,10 @@ impl Resolver {
             return;
         }
         self.looked_up_at = Some(now);
-        let (name, shared, bell) = (
+        let (name, shared, wakeup) = (
             (self.host.clone(), self.port),
             self.lookup.clone(),
-            bell.clone(),
+            wakeup.clone(),
         );
         let thread = std::thread::Builder::new().name("detector-names".to_string());
         let spawned = thread.spawn(move || {
@@ -128,13 +130,13 @@ impl Resolver {
             lookup.under_way = false;
             match found {
                 Ok(found) => lookup.found = found.collect(),
-                // The addresses from before are as good as any.
+                // If the look-up fails, keep the earlier addresses.
                 Err(error) => {
-                    tracing::debug!(host = name.0, %error, "the name of a peer is not known");
+                    tracing::debug!(host = name.0, %error, "cannot resolve the host name of a peer");
                 }
             }
             drop(lookup);
-            bell.ring();
+            wakeup.wake();
         });
         lookup.under_way = spawned.is_ok();
     }

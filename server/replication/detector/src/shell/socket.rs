@@ -20,18 +20,18 @@ use crate::{
     time::Time,
 };
 
-/// How far a connection is.
+/// The phase of a connection: accepted, dialing or open.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Stage {
-    /// Somebody has connected and not greeted yet.
+    /// The connection was accepted, and its greeting has not arrived yet.
     Unverified { since: Time },
-    /// It is being made.
+    /// This node is establishing the connection.
     Dialing { id: ConnectionId, peer: NodeId },
-    /// Both ends know each other.
+    /// The peer is identified, and the connection carries heartbeats.
     Open { id: ConnectionId },
 }
 
-/// What a read gave.
+/// The result of a non-blocking read: some bytes, no bytes yet, or the end of the stream.
 pub(super) enum Read {
     Some,
     Nothing,
@@ -40,21 +40,21 @@ pub(super) enum Read {
 
 pub(super) struct Socket {
     pub stage: Stage,
-    /// Its other end.
+    /// The dialed address. `None` for an accepted connection.
     pub address: Option<SocketAddr>,
     stream: TcpStream,
-    /// Its TLS.
+    /// The TLS session, if the connection uses TLS.
     session: Option<Connection>,
-    /// What checks the peer that was dialed.
+    /// Verifies the certificate of the dialed peer.
     dialer: Dialer,
-    /// Other addresses of the peer, should this one not be reached.
+    /// The peer's other addresses, which are tried if this connection fails.
     left: Addresses,
     read: Vec<u8>,
     unsent: Vec<u8>,
 }
 
 impl Socket {
-    /// A connection that the peer has made.
+    /// Wraps a connection that a peer has dialed, and registers it with the poller.
     pub fn accepted(
         (stream, session): (std::net::TcpStream, Option<Connection>),
         poll: &Poll,
@@ -68,7 +68,7 @@ impl Socket {
         Ok(Self { session, ..socket })
     }
 
-    /// A connection that is being made to `address`.
+    /// Starts a non-blocking connection to `address`.
     pub fn dial(
         address: SocketAddr,
         (dialer, host): (Dialer, &str),
@@ -91,7 +91,7 @@ impl Socket {
     fn new(mut stream: TcpStream, poll: &Poll, token: Token, stage: Stage) -> io::Result<Self> {
         let interests = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(&mut stream, token, interests)?;
-        // One that is gone already fails at its first read.
+        // Ignore the error: if the connection has already closed, its first read fails.
         let _ = stream.set_nodelay(true);
         Ok(Self {
             stage,
@@ -105,16 +105,17 @@ impl Socket {
         })
     }
 
-    pub fn is_stranger(&self) -> bool {
+    pub fn is_unverified(&self) -> bool {
         matches!(self.stage, Stage::Unverified { .. })
     }
 
-    /// The certificate of the other end, if the connection has TLS.
+    /// Returns the certificate of the other end, if the connection uses TLS.
     pub fn certificate(&self) -> Option<Certificate> {
         Certificate::of_peer(self.session.as_ref()?)
     }
 
-    /// Whether it is made, with its handshake, or why it never will be.
+    /// Advances the TLS handshake, and returns whether the connection is established. Returns an error if the dial has
+    /// failed.
     pub fn is_connected(&mut self) -> Result<bool, Dialed> {
         let failed = |error| Dialed {
             error,
@@ -124,7 +125,8 @@ impl Socket {
             return Err(failed(error));
         }
         match self.stream.peer_addr() {
-            // The system may connect a socket to itself where nobody listens; that is a refusal.
+            // If no process listens on a local port, the kernel may connect a socket to itself. Treat that as a
+            // refusal.
             Ok(peer) if self.stream.local_addr().is_ok_and(|own| own == peer) => {
                 Err(failed(io::ErrorKind::ConnectionRefused.into()))
             }
@@ -143,7 +145,7 @@ impl Socket {
         }
     }
 
-    /// Reads once.
+    /// Performs one non-blocking read, and appends the bytes to the read buffer.
     pub fn read(&mut self) -> io::Result<Read> {
         let mut bytes = [0; 2 * LONGEST_MESSAGE_BYTES];
         loop {
@@ -186,14 +188,14 @@ impl Socket {
         self.unsent.extend_from_slice(bytes);
     }
 
-    /// Queues a message, or drops it if another one waits.
+    /// Queues a message, or drops it if another message is still queued.
     pub fn queue_message(&mut self, message: &Message) {
         if self.unsent.len() <= GREETING_BYTES {
             message.encode(&mut self.unsent);
         }
     }
 
-    /// Writes what waits, as far as it goes.
+    /// Writes the queued bytes until the socket would block.
     pub fn write(&mut self) -> io::Result<()> {
         while !self.unsent.is_empty() {
             let written = match &mut self.session {

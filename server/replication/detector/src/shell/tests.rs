@@ -1,4 +1,4 @@
-//! Detectors on the loopback interface, with the sockets of the system between them.
+//! Tests detectors with real sockets on the loopback interface.
 
 use std::{
     io::{Read as _, Write as _},
@@ -13,7 +13,7 @@ use crate::{Evidence, Report, State, Voters, message::LONGEST_MESSAGE_BYTES};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A detector with the port of its node.
+/// A running detector, with a listener that passes connections to it.
 struct Running {
     detector: Detector,
     stall_monitor: Arc<StallMonitor>,
@@ -55,21 +55,21 @@ impl Running {
         }
     }
 
-    /// Says goodbye and closes the port.
+    /// Stops the detector with a goodbye to its peers, and closes its port.
     fn stop(self) {
         let (address, closes, accepting) = (self.address, self.closes, self.accepting);
         self.detector.stop();
         close(address, &closes, accepting);
     }
 
-    /// As the system does when a process is killed: the port is closed, and all that was open.
+    /// Closes the port and all connections without a goodbye, as the kernel does for a killed process.
     fn kill(self) {
         let (address, closes, accepting) = (self.address, self.closes, self.accepting);
         close(address, &closes, accepting);
         drop(self.detector);
     }
 
-    /// Waits until what is known is as it should be.
+    /// Waits until the detector's suspicions satisfy `is`. Returns the time waited.
     fn until(&self, what: &str, is: impl Fn(&Suspicions) -> bool) -> Duration {
         let (begun, suspicions) = (Instant::now(), self.detector.views());
         while !is(&suspicions.borrow()) {
@@ -80,7 +80,7 @@ impl Running {
         begun.elapsed()
     }
 
-    /// Waits until what is reported, of the nodes by id, is as it should be.
+    /// Waits until the detector's reports, ordered by node id, satisfy `is`.
     fn until_reported(&self, what: &str, is: impl Fn(&[Report]) -> bool) {
         let (begun, reporter) = (Instant::now(), self.detector.reporter());
         while !is(&reporter.report()) {
@@ -97,8 +97,7 @@ fn close(address: SocketAddr, closes: &AtomicBool, accepting: JoinHandle<()>) {
     accepting.join().unwrap();
 }
 
-/// A proxy in front of `to` that goes on accepting, and keeps what it has accepted open, when nobody is
-/// there any more.
+/// Starts a TCP proxy to `to`. It keeps accepting connections and holds them open even when `to` is dead.
 fn proxy(to: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -148,7 +147,7 @@ fn detectors_meet_see_one_go_and_come_back() {
         node.until("all hear all", |suspicions| {
             (1..=3).all(|id| suspicions.session(id) == Some(10 + id))
         });
-        node.until_reported("all are alive, and it is known how far away", |reports| {
+        node.until_reported("all are alive and have a round trip", |reports| {
             reports.iter().all(|report| report.state == State::Alive)
                 && reports
                     .iter()
@@ -163,8 +162,8 @@ fn detectors_meet_see_one_go_and_come_back() {
         let after = node.until("3 is gone", |suspicions| {
             suspicions.is_suspected(3, &Voters::new(1..=3))
         });
-        println!("a majority holds 3 for gone after {after:?}");
-        node.until_reported("3 is told to be gone", |reports| {
+        println!("a majority suspects 3 after {after:?}");
+        node.until_reported("3 is reported as gone", |reports| {
             reports[2].node == 3 && reports[2].state == State::Suspected(Evidence::Gone)
         });
         assert!(
@@ -190,10 +189,10 @@ fn detectors_meet_see_one_go_and_come_back() {
                 .stalled(3)
                 .is_some_and(|stall| stall.part == Part::LogSync)
         });
-        running[0].until_reported("3 is told to be sick, and lives anew", |reports| {
+        running[0].until_reported("3 is reported as sick and recently heard", |reports| {
             reports[2].state == State::Sick(Part::LogSync) && reports[2].heard < reports[2].patience
         });
-        again.until_reported("it says so itself", |reports| {
+        again.until_reported("3 reports itself as sick", |reports| {
             reports[2].state == State::Sick(Part::LogSync) && reports[2].heard.is_none()
         });
     });
@@ -203,7 +202,7 @@ fn detectors_meet_see_one_go_and_come_back() {
 }
 
 #[test]
-fn who_stays_out_is_gone_also_for_those_who_meet_it_later() {
+fn a_node_that_stays_out_is_also_gone_for_peers_that_connect_later() {
     let (listeners, urls) = ports(3);
     let mut running: Vec<_> = listeners
         .into_iter()
@@ -223,17 +222,17 @@ fn who_stays_out_is_gone_also_for_those_who_meet_it_later() {
     running.remove(0).kill();
     let listener = TcpListener::bind(address).unwrap();
     running.insert(0, Running::start(1, 99, listener, &urls));
-    running[0].until("3 is gone for whoever meets it now", |suspicions| {
+    running[0].until("3 is gone for the restarted node", |suspicions| {
         evidence(suspicions, 3) == Some(Evidence::Gone)
     });
-    running[2].until("it knows who lives", |suspicions| {
+    running[2].until("3 still hears all nodes", |suspicions| {
         suspicions.session(1) == Some(99) && (1..=3).all(|id| suspicions.hears(id))
     });
     running.into_iter().for_each(Running::stop);
 }
 
 #[test]
-fn who_is_killed_is_gone_and_behind_a_proxy_that_accepts_for_it_silent() {
+fn a_killed_node_is_gone_but_behind_a_proxy_it_is_silent() {
     for proxied in [false, true] {
         let (listeners, mut urls) = ports(3);
         if proxied {
@@ -289,18 +288,18 @@ fn a_peer_whose_name_is_looked_up_is_met_too() {
     running.into_iter().for_each(Running::stop);
 }
 
-/// What a detector does with a stranger: how long the connection lives.
+/// Connects to a detector and sends `bytes`. Returns the time until the detector closes the connection.
 fn knock(address: SocketAddr, bytes: &[u8]) -> Duration {
     let begun = Instant::now();
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
-    // One that is closed meanwhile does not take everything.
+    // The write may fail, because the detector may close the connection first.
     let _ = stream.write_all(bytes);
     let mut answer = [0; 2 * LONGEST_MESSAGE_BYTES];
     loop {
         match stream.read(&mut answer) {
             Ok(0) => return begun.elapsed(),
-            Ok(_) => assert!(begun.elapsed() < WAIT_MAX, "it is kept"),
+            Ok(_) => assert!(begun.elapsed() < WAIT_MAX, "the connection is still open"),
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
                 return begun.elapsed();
             }
@@ -310,7 +309,7 @@ fn knock(address: SocketAddr, bytes: &[u8]) -> Duration {
 }
 
 #[test]
-fn strangers_are_shown_out() {
+fn connections_without_a_valid_greeting_are_closed() {
     let (mut listeners, urls) = ports(2);
     let silent = listeners.pop().unwrap();
     let node = Running::start(1, 11, listeners.pop().unwrap(), &urls);
@@ -349,10 +348,10 @@ fn strangers_are_shown_out() {
     }
     let mute = knock(node.address, &greeting.encode()[..20]);
     assert!(mute >= limits::DETECTOR_GREETING_MAX, "{mute:?}");
-    let many: Vec<_> = (0..4 * limits::DETECTOR_STRANGERS_MAX)
+    let many: Vec<_> = (0..4 * limits::DETECTOR_UNVERIFIED_MAX)
         .map(|_| TcpStream::connect(node.address).unwrap())
         .collect();
-    // None of it counts as the peer, which has only a port that accepts.
+    // None of these connections counts as node 2, whose port accepts connections but never answers.
     node.until("2 is silent", |suspicions| {
         evidence(suspicions, 2) == Some(Evidence::Silent)
     });

@@ -1,4 +1,4 @@
-//! TLS on a socket that never blocks, and the node's rules for it.
+//! TLS on non-blocking sockets, and the trait that verifies peers.
 
 use std::{
     fmt,
@@ -10,19 +10,19 @@ use mio::net::TcpStream;
 
 use crate::NodeId;
 
-/// How this node and its peers prove who they are.
+/// The rules by which the detector authenticates its peers.
 pub trait PeerTrust: fmt::Debug + Send + Sync {
-    /// How to connect to a peer at this URL.
+    /// Returns the TLS settings for dialing the peer at this URL.
     fn dialer(&self, peer: NodeId, url: &str) -> Dialer;
-    /// Whether a certificate of a trusted CA is that of this peer.
+    /// Returns whether a certificate from a trusted CA belongs to this peer.
     fn is_of(&self, certificate: &Certificate, peer: NodeId) -> bool;
-    /// Whether this session may speak for the peer. A copy of a running node must not.
+    /// Returns whether the process with this session is accepted as the peer. A copy of a running node must be refused.
     fn may_speak_for(&self, _session: u64, _peer: NodeId) -> bool {
         true
     }
 }
 
-/// Like a read of the socket.
+/// Reads decrypted bytes. Like a socket read, it returns 0 at the end of the stream and may fail with `WouldBlock`.
 pub(super) fn read(
     session: &mut Connection,
     stream: &mut TcpStream,
@@ -39,7 +39,7 @@ pub(super) fn read(
     }
 }
 
-/// Like a write to the socket. It takes no bytes while earlier ones wait, so old messages do not pile up.
+/// Writes bytes to the TLS session. Accepts none while earlier bytes are unsent, so old messages do not pile up.
 pub(super) fn write(
     session: &mut Connection,
     stream: &mut TcpStream,
@@ -49,7 +49,7 @@ pub(super) fn write(
     session.writer().write(bytes)
 }
 
-/// Sends what is encrypted. Fails with `WouldBlock` if the socket is full.
+/// Sends the buffered TLS records. Fails with `WouldBlock` if the socket is full.
 pub(super) fn flush(session: &mut Connection, stream: &mut TcpStream) -> io::Result<()> {
     while session.wants_write() {
         session.write_tls(stream)?;
@@ -57,7 +57,7 @@ pub(super) fn flush(session: &mut Connection, stream: &mut TcpStream) -> io::Res
     Ok(())
 }
 
-/// Takes the handshake as far as it goes. Fails with `WouldBlock` until it is done.
+/// Advances the TLS handshake. Fails with `WouldBlock` until it is complete.
 pub(super) fn shake_hands(session: &mut Connection, stream: &mut TcpStream) -> io::Result<()> {
     while session.is_handshaking() {
         flush(session, stream)?;

@@ -15,9 +15,9 @@ fn memory(sessions: Sessions, reach: Reach) -> Memory {
     }
 }
 
-/// Every message of a peer looks at what is on record, on a thread that serves others too.
+/// Every message from a peer reads the records, on a shared thread that must not block.
 #[test]
-fn nobody_waits_for_the_disk_to_look_at_what_is_known() {
+fn reading_the_records_does_not_wait_for_the_disk() {
     use std::{ffi::CString, io::Read as _, sync::mpsc, time::Duration};
 
     let dir = tempfile::tempdir().unwrap();
@@ -29,7 +29,7 @@ fn nobody_waits_for_the_disk_to_look_at_what_is_known() {
     // Opening a pipe for writing blocks until it has a reader.
     let pipe = dir.path().join(format!("{PEERS}.new"));
     let name = CString::new(pipe.to_str().unwrap()).unwrap();
-    // SAFETY: `name` is a string of C that outlives the call.
+    // SAFETY: `name` is a C string that outlives the call.
     assert_eq!(unsafe { libc::mkfifo(name.as_ptr(), 0o600) }, 0);
     std::thread::scope(|scope| {
         let saving = scope.spawn(|| data.save_promises());
@@ -47,13 +47,13 @@ fn nobody_waits_for_the_disk_to_look_at_what_is_known() {
                 .unwrap();
         });
         let seen = seen.recv_timeout(Duration::from_secs(10));
-        // Before anything is asserted: the pipe holds up the end of the test too.
+        // Drain the pipe before any assertion. Otherwise the blocked writer keeps the test from ending.
         let mut rest = String::new();
         std::fs::File::open(&pipe)
             .unwrap()
             .read_to_string(&mut rest)
             .unwrap();
-        // A pipe cannot be synced.
+        // The save fails, because a pipe cannot be synced.
         assert!(saving.join().unwrap().is_err());
         assert_eq!(seen.unwrap(), ((Some(9), 1), 9));
         assert!(rest.contains("promised"), "{rest}");
@@ -61,7 +61,7 @@ fn nobody_waits_for_the_disk_to_look_at_what_is_known() {
 }
 
 #[test]
-fn a_peer_is_remembered_across_restarts_with_session_and_promises() {
+fn a_peer_is_remembered_across_restarts_with_session_and_acknowledgements() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
     let first = Sessions::default().next(1);
@@ -72,7 +72,7 @@ fn a_peer_is_remembered_across_restarts_with_session_and_promises() {
     drop(data);
 
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
-    // The session that was met ran on, and then there was another.
+    // The peer acknowledged more entries in the recorded session, and then restarted.
     let second = first.next(2);
     let whole = memory(second.clone(), at(3, 12));
     let met = data.meet_peer(2, &whole, true).unwrap();
@@ -82,7 +82,7 @@ fn a_peer_is_remembered_across_restarts_with_session_and_promises() {
     );
     assert_eq!(whole.contradicts(&met), None);
 
-    // A copy of the first session, and one of the second that was taken while it ran.
+    // Two old copies of the peer's directory: one from the first session, and one taken during the second.
     let old = memory(first.next(3), at(3, 12));
     let met = data.meet_peer(2, &old, true).unwrap();
     assert_eq!(
@@ -101,7 +101,7 @@ fn a_peer_is_remembered_across_restarts_with_session_and_promises() {
         ),
         "{met:?}"
     );
-    // Neither took the place of the real one, nor does one that asks and is refused by others.
+    // Neither copy has changed the record. Nor does a peer that introduces itself but does not participate.
     data.meet_peer(2, &memory(second.next(6), at(4, 1)), false)
         .unwrap();
     let real = memory(second.next(5), at(4, 1));
@@ -112,31 +112,31 @@ fn a_peer_is_remembered_across_restarts_with_session_and_promises() {
     );
 }
 
-/// The answer to an introduction may be lost, or the member may restart before it is asked.
+/// A peer may introduce itself twice in one session: the answer may be lost, or this node may restart.
 #[test]
-fn what_is_promised_in_a_session_does_not_speak_against_it() {
+fn acknowledgements_of_the_current_session_cause_no_contradiction() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
     let sessions = Sessions::default().next(1);
-    let told = memory(sessions.clone(), at(1, 5));
+    let reported = memory(sessions.clone(), at(1, 5));
     data.promises().keep(2, 2, at(1, 5));
     assert_eq!(
-        told.contradicts(&data.meet_peer(2, &told, false).unwrap()),
+        reported.contradicts(&data.meet_peer(2, &reported, false).unwrap()),
         None
     );
     data.promises().keep(2, 2, at(2, 50));
     assert_eq!(
-        told.contradicts(&data.meet_peer(2, &told, true).unwrap()),
+        reported.contradicts(&data.meet_peer(2, &reported, true).unwrap()),
         None
     );
     data.save_promises().unwrap();
     drop(data);
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
     assert_eq!(
-        told.contradicts(&data.meet_peer(2, &told, true).unwrap()),
+        reported.contradicts(&data.meet_peer(2, &reported, true).unwrap()),
         None
     );
-    // The next session must know of it.
+    // The peer's next session must contain the acknowledged entries.
     let next = memory(sessions.next(2), at(1, 5));
     assert!(
         next.contradicts(&data.meet_peer(2, &next, false).unwrap())
@@ -144,22 +144,22 @@ fn what_is_promised_in_a_session_does_not_speak_against_it() {
     );
 }
 
-/// On one node a group may be gone while the others still know what was promised in it.
+/// A node may have dropped a group while its peers still record its acknowledgements in that group.
 #[test]
-fn a_dropped_group_needs_no_memory_and_a_forgotten_one_asks_for_none() {
+fn acknowledgements_in_a_dropped_group_are_not_checked() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
     data.promises().keep(2, 2, at(3, 10));
     data.promises().keep(2, 5, at(3, 10));
     let sessions = Sessions::default().next(1);
-    let mut told = memory(sessions.clone(), at(3, 10));
-    let met = data.meet_peer(2, &told, true).unwrap();
+    let mut reported = memory(sessions.clone(), at(3, 10));
+    let met = data.meet_peer(2, &reported, true).unwrap();
     assert!(matches!(
-        told.contradicts(&met),
+        reported.contradicts(&met),
         Some(Contradiction::Promise { group: 5, .. })
     ));
-    told.dropped.insert(5);
-    assert_eq!(told.contradicts(&met), None);
+    reported.dropped.insert(5);
+    assert_eq!(reported.contradicts(&met), None);
 
     data.forget_groups(&[5]).unwrap();
     drop(data);
@@ -176,9 +176,9 @@ fn records_of_versions_before_sessions_are_read() {
     std::fs::write(dir.path().join(PEERS), r#"{"2": 9}"#).unwrap();
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
     assert_eq!(data.known_peer(2), Some(9));
-    let told = memory(Sessions::default(), at(1, 1));
-    let met = data.meet_peer(2, &told, true).unwrap();
-    assert_eq!((told.contradicts(&met), met.session), (None, None));
+    let reported = memory(Sessions::default(), at(1, 1));
+    let met = data.meet_peer(2, &reported, true).unwrap();
+    assert_eq!((reported.contradicts(&met), met.session), (None, None));
 }
 
 #[test]
@@ -192,9 +192,9 @@ fn a_new_member_refuses_an_old_copy_of_a_peer_that_it_has_never_met() {
     crate::replace_identity(dir.path(), identity).unwrap();
     let data = DataDir::open(dir.path(), "c", 7, 0).unwrap();
     for (sessions, is_refused) in [(old.next(9), true), (old.next(2).next(3), false)] {
-        let told = memory(sessions.clone(), at(1, 1));
-        let met = data.meet_peer(2, &told, true).unwrap();
-        assert_eq!(told.contradicts(&met).is_some(), is_refused);
+        let reported = memory(sessions.clone(), at(1, 1));
+        let met = data.meet_peer(2, &reported, true).unwrap();
+        assert_eq!(reported.contradicts(&met).is_some(), is_refused);
         assert_eq!(data.check_peer(2, 9, sessions).is_some(), is_refused);
     }
 }
