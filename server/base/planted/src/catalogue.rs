@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::OnceLock};
 
-/// A mistake that can be planted. `Bug::breaks` says what is wrong with a node that makes it.
+/// A bug that can be planted to test the harness. `Bug::breaks` describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "`Bug::breaks` describes each")]
 pub enum Bug {
@@ -49,18 +49,18 @@ pub enum Bug {
     WipedVoterVotes,
 }
 
-/// Variable that names the mistake to make.
+/// The environment variable that names the active bug.
 const VARIABLE: &str = "HOLDFAST_PLANTED_BUG";
 
 static ACTIVE: OnceLock<Bug> = OnceLock::new();
 
-/// A name that no mistake has.
+/// The environment variable names a planted bug that does not exist.
 #[derive(Debug, thiserror::Error)]
 #[error("{VARIABLE}: there is no planted bug `{0}`; there are {list}", list = names().join(", "))]
 pub struct UnknownBug(String);
 
 impl Bug {
-    /// All of them, by name.
+    /// All bugs, sorted by name.
     const ALL: [Bug; 41] = [
         Bug::AckBeforeFsync,
         Bug::ApplySkippedOnRestart,
@@ -105,7 +105,7 @@ impl Bug {
         Bug::WipedVoterVotes,
     ];
 
-    /// Its name, as in the environment variable.
+    /// Returns the name that selects this bug in `HOLDFAST_PLANTED_BUG`.
     fn name(self) -> &'static str {
         match self {
             Bug::AckBeforeFsync => "ack-before-fsync",
@@ -152,12 +152,12 @@ impl Bug {
         }
     }
 
-    /// What is wrong with a node that makes it.
+    /// Describes the wrong behaviour that this bug causes.
     fn breaks(self) -> &'static str {
         match self {
             Bug::AckBeforeFsync => "entries are acknowledged before they are synced",
             Bug::ApplySkippedOnRestart => {
-                "the entry after the checkpoint is taken for applied after a restart"
+                "the entry after the checkpoint is treated as applied after a restart"
             }
             Bug::AuthorityFallsBack => {
                 "a host that names a keyspace which does not run on this node reaches `default`"
@@ -172,7 +172,7 @@ impl Bug {
                 "comparisons of a transaction are decided on local state, before replication"
             }
             Bug::DeposedLeaderReads => {
-                "who believes that it leads answers reads without asking a quorum"
+                "a node that believes it is the leader answers reads without asking a quorum"
             }
             Bug::DuplicateOnForwardTimeout => {
                 "a write of unknown outcome is proposed again without a retry id"
@@ -189,9 +189,9 @@ impl Bug {
             Bug::EventRepeatedOnResume => "a watch from a revision starts one revision early",
             Bug::EventsOutOfOrder => "revisions that are read together are sent newest first",
             Bug::LeaderReturnedLagging => {
-                "leadership goes home at once, to a node that lacks entries, and its log is taken for complete"
+                "leadership returns at once to a home node that lacks entries, and its log counts as complete"
             }
-            Bug::LeaseEndsEarly => "a new leader gives the leases that it finds no time",
+            Bug::LeaseEndsEarly => "a new leader gives existing leases no time to live",
             Bug::LeaseEndsLate => "a new leader gives each lease half a minute",
             Bug::LeaseRevived => {
                 "a new leader renews leases that have ended, as if it had not loaded them yet"
@@ -199,7 +199,7 @@ impl Bug {
             Bug::LockWithTwoHolders => "every waiter takes the lock when its holder leaves",
             Bug::LogPurgedPastDurable => "the log is purged up to what is applied, durable or not",
             Bug::OldVotersGoOn => {
-                "voters that are replaced are not told, and go on with the other old ones"
+                "replaced voters are not informed, and continue with the other old voters"
             }
             Bug::QuarantineIgnored => {
                 "a node that is told to quarantine its replica keeps serving it"
@@ -208,7 +208,7 @@ impl Bug {
             Bug::OnlyFirstOperationChecked => {
                 "only the first operation of a transaction needs a permission"
             }
-            Bug::WatchOutlivesPermission => "a watch goes on after its permission was revoked",
+            Bug::WatchOutlivesPermission => "a watch continues after its permission was revoked",
             Bug::RecoveryKeepsClusterId => "a recovered cluster keeps its former id",
             Bug::RestoreSetsRevisionsBack => {
                 "a restored keyspace continues at the revision of its backup"
@@ -224,7 +224,7 @@ impl Bug {
             Bug::StaleCachedValue => {
                 "a deletion leaves the old value in the cache of latest values"
             }
-            Bug::TornBatch => "the applied mark goes into the checkpoint before its data",
+            Bug::TornBatch => "the applied position is written to the checkpoint before its data",
             Bug::TruncateIgnored => "a follower keeps entries that conflict with the leader's",
             Bug::TwoReplacementsAtOnce => {
                 "all lost voters of a keyspace are replaced at the same time"
@@ -233,17 +233,17 @@ impl Bug {
                 "a compaction removes what a transaction wrote after its first write"
             }
             Bug::UnknownClientTrusted => {
-                "a request of a client that is not known is taken for a new client's"
+                "a request with an unknown client id is treated as a new client's request"
             }
             Bug::UnknownOperationSkipped => {
                 "one node of three does not know the operations of version 2 and skips them"
             }
             Bug::VoteNotPersisted => "votes and terms are not on disk",
             Bug::VoteWithLostLog => {
-                "a node takes part whatever log it finds, and whatever it had promised before"
+                "a node votes and serves with any log, even one that lacks what it has acknowledged"
             }
             Bug::VoterBeforeCaughtUp => {
-                "a node that joins counts as caught up when the head of the state has arrived"
+                "a node that joins counts as caught up when only the beginning of the state has arrived"
             }
             Bug::WipedVoterVotes => "a node with an empty data directory votes under its former id",
         }
@@ -258,14 +258,14 @@ fn names() -> [&'static str; Bug::ALL.len()] {
     Bug::ALL.map(Bug::name)
 }
 
-/// The name in the environment; an empty one counts as none.
+/// Returns the bug name from `HOLDFAST_PLANTED_BUG`. An empty value counts as unset.
 fn named(environment: &BTreeMap<String, String>) -> Option<&str> {
     let name = environment.get(VARIABLE)?.as_str();
     Some(name).filter(|name| !name.is_empty())
 }
 
-/// Makes the mistake active that the environment names, if it names one, for the rest of the
-/// process. Returns a warning to be logged.
+/// Activates the bug that `HOLDFAST_PLANTED_BUG` names, for the rest of the process. Returns a warning for the log, or
+/// `None` if no bug is named.
 pub fn plant(environment: &BTreeMap<String, String>) -> Result<Option<String>, UnknownBug> {
     let Some(name) = named(environment) else {
         return Ok(None);
@@ -274,18 +274,18 @@ pub fn plant(environment: &BTreeMap<String, String>) -> Result<Option<String>, U
     let active = *ACTIVE.get_or_init(|| bug);
     assert_eq!(active, bug, "one planted bug for each process");
     Ok(Some(format!(
-        "PLANTED BUG {name}: {}; this node breaks its promises on purpose and must hold no data \
-         that anybody needs",
+        "PLANTED BUG {name}: {}; this node violates its guarantees on purpose and must not hold \
+         real data",
         bug.breaks()
     )))
 }
 
-/// Whether this mistake is to be made.
+/// Returns whether `bug` is the active planted bug of this process.
 pub fn is(bug: Bug) -> bool {
     ACTIVE.get() == Some(&bug)
 }
 
-/// What a version says of planted bugs, with this environment.
+/// Returns the line about planted bugs for the output of `holdfast --version`.
 pub fn describe(environment: &BTreeMap<String, String>) -> String {
     let active = match named(environment) {
         None => "none".to_owned(),
@@ -314,7 +314,7 @@ mod tests {
         assert_eq!(breaks.len(), names.len());
     }
 
-    /// Nothing is planted in this process, so the other tests of this crate can run beside.
+    /// This test activates no bug, so the other tests of this crate can run in the same process.
     #[test]
     fn an_unknown_name_is_refused_with_the_list() {
         let error = plant(&environment("no-such-bug")).unwrap_err().to_string();

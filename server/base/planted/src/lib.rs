@@ -19,8 +19,8 @@ compile_error!(
      assertions; build it with `--profile planted`"
 );
 
-/// `planted!(Bug => what is done)`: makes a mistake here if it is the active one. Nothing at all without
-/// the feature.
+/// `planted!(Bug => expression)` evaluates the expression if that bug is active. Without the feature `planted-bugs`, it
+/// compiles to nothing.
 #[macro_export]
 macro_rules! planted {
     ($bug:ident => $mistake:expr) => {
@@ -31,14 +31,15 @@ macro_rules! planted {
     };
 }
 
-/// Whether voters that are replaced are not told, and keep what they have.
+/// Returns whether a planted bug leaves replaced voters uninformed, so that they keep their replicas.
 pub fn forgets_replaced_voters() -> bool {
     planted!(OldVotersGoOn => return true);
     false
 }
 
-/// Whether a node takes any memory for its own. Mistakes that lose memory are found by what is lost;
-/// with the checks at the start they would only show as nodes that stay out.
+/// Returns whether a planted bug disables the checks for lost data at the start of a node.
+///
+/// The harness must detect these bugs by the data that they lose. With the checks, the node would only refuse to vote.
 pub fn trusts_any_memory() -> bool {
     planted!(VoteWithLostLog => return true);
     planted!(AckBeforeFsync => return true);
@@ -46,13 +47,14 @@ pub fn trusts_any_memory() -> bool {
     false
 }
 
-/// The revision at which a watch starts that asks for this one.
+/// Returns the start revision of a watch: `asked`, or one less if the planted bug `event-repeated-on-resume` is active.
 pub fn start_revision(asked: i64) -> i64 {
     planted!(EventRepeatedOnResume => return asked - 1);
     asked
 }
 
-/// Whether a contender waits for the holder of a lock instead of its predecessor, and then does not check again.
+/// Returns whether a planted bug makes a lock contender wait only for the holder instead of its predecessor, and take
+/// the lock without checking again.
 pub fn waits_only_for_holder() -> bool {
     planted!(LockWithTwoHolders => return true);
     false

@@ -12,7 +12,7 @@
 //! wrote it last. This has three consequences:
 //!
 //! - Deletes and puts without a lease do no work for leases.
-//! - The keys of a lease can be read at a fixed revision beside `apply`, so snapshots stream them.
+//! - The keys of a lease can be read at a fixed revision during `apply`, so snapshots stream them.
 //! - A revocation that is written in steps destroys nothing that it needs after a crash.
 
 use std::ops::ControlFlow;
@@ -25,7 +25,7 @@ use crate::{
     live, record,
 };
 
-/// The family byte and the lease id.
+/// The length of an attachment key's prefix: one byte for the record family, and the lease id.
 const PREFIX_BYTES: usize = 9;
 
 fn record_key(lease: i64, user_key: &[u8]) -> Bytes {
@@ -36,10 +36,10 @@ fn record_key(lease: i64, user_key: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// The first record key after the attachments of a lease.
+/// Returns the first record key after the attachments of a lease.
 fn end_of(lease: i64) -> Bytes {
     match lease {
-        // Ids are ordered as unsigned numbers, so this one is the last.
+        // Lease ids sort as unsigned numbers, so -1 is the last.
         -1 => Bytes::from_static(key::family(key::ATTACHMENTS).1),
         _ => record_key(lease.wrapping_add(1), &[]),
     }
@@ -52,12 +52,13 @@ fn record_value(revision: Revision) -> Bytes {
     out.freeze()
 }
 
-/// The attachment for a put with a lease.
+/// Returns the write that adds a key to the index of a lease's keys.
 pub(crate) fn attach(lease: i64, user_key: &[u8], revision: Revision) -> Write {
     Write::put(record_key(lease, user_key), record_value(revision))
 }
 
-/// The revision of the version that is live at `at`, if that version has the attachment's lease.
+/// Checks an entry of the lease index. Returns the revision of the key's version at `at`, if that version has the
+/// entry's lease.
 fn confirm<R: Reader>(
     reader: &R,
     attachment: &[u8],
@@ -90,9 +91,9 @@ pub(crate) fn walk<R: Reader>(
     Ok(())
 }
 
-/// The keys of a lease at `revisions.current`, in order.
+/// Returns the keys of a lease at `revisions.current`, in order.
 ///
-/// May run beside `apply`, as long as nothing at or after `revisions.compact` is scrubbed meanwhile.
+/// May run concurrently with `apply`, if garbage collection meanwhile removes nothing at or after `revisions.compact`.
 pub fn lease_keys<R: Reader>(
     reader: &R,
     revisions: Revisions,
@@ -108,7 +109,7 @@ pub fn lease_keys<R: Reader>(
     Ok(keys)
 }
 
-/// Whether the attachments of a lease, outdated ones included, take at most `bytes_max`.
+/// Returns whether the index entries of a lease's keys, including outdated ones, take at most `bytes_max`.
 pub fn is_small_lease<R: Reader>(
     reader: &R,
     lease: i64,
@@ -125,7 +126,7 @@ pub fn is_small_lease<R: Reader>(
     Ok(true)
 }
 
-/// The attachments of the keys that are live at `at`, as they were at that revision.
+/// Returns the lease index entries of the keys that exist at revision `at`, as they were at that revision.
 pub(crate) fn snapshot<R: Reader>(
     reader: &R,
     at: i64,
@@ -139,7 +140,8 @@ pub(crate) fn snapshot<R: Reader>(
     confirmed.filter_map(Result::transpose)
 }
 
-/// For a version that garbage collection removes: the removal of its attachment, unless a later put uses it.
+/// Returns the write that deletes the lease index entry of a garbage-collected version, unless a later put uses that
+/// entry.
 pub(crate) fn collect<R: Reader>(
     reader: &R,
     version_key: &Bytes,

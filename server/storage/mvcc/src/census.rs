@@ -1,9 +1,11 @@
 //! Counts or estimates sizes by prefix, to show what fills a keyspace.
 //!
-//! Keys come in order, so the prefixes of the current key form a stack. A prefix is complete when it leaves the stack.
+//! Keys are scanned in order, so the prefixes of the current key form a stack. A prefix is complete when it leaves the
+//! stack.
 //!
-//! - One call reads a bounded part. The sizes of all parts add up.
-//! - Only the largest prefixes of a part are kept, and those that may continue in another part. So a counted size is exact.
+//! - One call reads a bounded part of the keys. The sizes of all parts add up.
+//! - A part reports only its largest prefixes, and the prefixes that may continue in another part. So a counted size is
+//!   exact.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -12,15 +14,15 @@ use holdfast_proto::v1::{PrefixSize, SizesRequest, SizesResponse};
 
 use crate::{Reader, error::StateError, key, record};
 
-/// The characters with which a prefix ends.
+/// The characters that end a key prefix.
 const SEPARATORS: [u8; 2] = [b'/', b':'];
-/// Levels of prefixes below the requested one.
+/// The most levels of prefixes that are reported below the requested prefix.
 const DEPTH_MAX: usize = 4;
-/// Bytes that a prefix may add to the requested one.
+/// The most bytes that a reported prefix may add to the requested prefix.
 const PREFIX_BYTES_MAX: usize = 256;
-/// Complete prefixes in one answer.
+/// The most completely counted prefixes in one response. The largest are kept.
 const PREFIXES_MAX: usize = 100;
-/// What a record costs besides its bytes.
+/// The fixed cost of reading one record, in bytes, which is added to its size.
 const RECORD_COST: usize = 512;
 /// The end of every escaped key.
 const TERMINATOR: [u8; 2] = [0, 1];
@@ -30,9 +32,9 @@ struct Size {
     bytes: u64,
     history_bytes: u64,
     keys: u64,
-    /// As in the key of a record: escaped, after the byte of the family.
+    /// The prefix as it is stored in a record key: the family byte, then the escaped bytes.
     prefix: Vec<u8>,
-    /// It contains the first record of this part.
+    /// Whether the prefix covers the first record of this call, so that an earlier call may have counted a part of it.
     may_be_partial: bool,
 }
 
@@ -56,7 +58,7 @@ impl Census {
         }
     }
 
-    /// Makes `open` the prefixes of this key.
+    /// Closes the prefixes that `key` does not have, and opens the new prefixes of `key`.
     fn move_to(&mut self, key: &[u8], is_first: bool) {
         while let Some(size) = self.open.pop_if(|size| !key.starts_with(&size.prefix)) {
             if size.may_be_partial {
@@ -96,7 +98,7 @@ impl Census {
     }
 }
 
-/// The range of the records of all keys with a prefix.
+/// Returns the range of record keys that holds all user keys with this prefix.
 pub fn prefix_span(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let mut start = key::prefix(prefix).to_vec();
     start.truncate(start.len() - TERMINATOR.len());
@@ -106,7 +108,8 @@ pub fn prefix_span(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
     (start, end)
 }
 
-/// Counts the next part. It ends after about `cost_max` bytes.
+/// Counts keys and bytes by prefix, starting at the request's cursor. Stops after reading about `cost_max` bytes, and
+/// returns the next cursor.
 pub fn sizes<R: Reader>(
     reader: &R,
     request: &SizesRequest,
@@ -114,7 +117,7 @@ pub fn sizes<R: Reader>(
 ) -> Result<SizesResponse, StateError<R::Error>> {
     let (first, end) = prefix_span(&request.prefix);
     let mut previous = request.from.clone();
-    // The cursor comes from a client, so it must not lead out of the prefix.
+    // The cursor comes from a client, so clamp it to the range of the prefix.
     let start = [&previous[..], &[0]].concat().clamp(first, end.clone());
     let mut census = Census::below(&request.prefix);
     let (mut cost, mut next) = (0, Bytes::new());
@@ -144,12 +147,12 @@ pub fn sizes<R: Reader>(
     })
 }
 
-/// A record that stands for some space.
+/// A sampled record key, with the amount of storage that the sample represents.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sample {
-    /// The record's key, or its beginning.
+    /// The record's key, which may be truncated.
     pub key: Vec<u8>,
-    /// The space that it stands for.
+    /// The bytes of storage that this sample represents.
     pub bytes: u64,
 }
 
@@ -158,7 +161,7 @@ pub fn estimate_sizes(prefix: &[u8], mut samples: Vec<Sample>) -> SizesResponse 
     samples.sort_unstable();
     let mut census = Census::below(prefix);
     for Sample { key, bytes } in samples {
-        // The revision behind the terminator can contain a separator.
+        // Cut off the revision after the key's terminator, because its bytes can look like a separator.
         let length = key.windows(2).position(|pair| pair == TERMINATOR);
         census.move_to(&key[..length.unwrap_or(key.len())], false);
         for size in &mut census.open {

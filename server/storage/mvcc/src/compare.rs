@@ -1,4 +1,4 @@
-//! Comparisons of a transaction.
+//! Evaluates the comparisons of a transaction.
 //!
 //! As in etcd, all comparisons of a transaction, those of nested transactions included, see the
 //! state before its first operation.
@@ -17,7 +17,7 @@ use crate::{
     record::Counters,
 };
 
-/// True if every comparison holds at the revision.
+/// Returns whether all comparisons are true at the revision `at`.
 pub(crate) fn hold<R: Reader>(
     reader: &R,
     at: i64,
@@ -63,7 +63,8 @@ fn holds<R: Reader>(reader: &R, at: i64, compare: &Compare) -> Result<bool, Stat
     )
 }
 
-/// The numbers of a missing key are 0. It has no value that could be compared, not even an empty one.
+/// The revisions and counters of a key that does not exist: all 0. A comparison of its value always fails, even with an
+/// empty value.
 const MISSING: (Revision, Counters) = (
     Revision { main: 0, sub: 0 },
     Counters {

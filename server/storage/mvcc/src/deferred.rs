@@ -23,12 +23,13 @@ use crate::{
 #[derive(Debug, Default)]
 pub struct Deferred(pub(crate) VecDeque<Deletion>);
 
-/// The part of a deletion that is not written yet.
+/// The remaining work of a range deletion or lease revocation that is written in steps.
 #[derive(Debug)]
 pub(crate) struct Deletion {
-    /// Records of the transaction's earlier operations. Stores need the versions of a key in order.
+    /// The records of the transaction's earlier operations. They are written first, because the store needs the
+    /// versions of a key in order.
     pub preceding: Vec<Write>,
-    /// The keys that are left.
+    /// The keys that still have to be deleted.
     pub keys: Keys,
     /// The revision of the next tombstone.
     pub next: Revision,
@@ -37,10 +38,10 @@ pub(crate) struct Deletion {
 /// The keys that a deletion has not reached yet.
 #[derive(Debug)]
 pub(crate) enum Keys {
-    /// The live keys of a span.
+    /// The existing keys in a range.
     Span {
         span: Span,
-        /// What the transaction had changed in the span before the deletion.
+        /// The transaction's earlier changes in this range.
         pending: Option<Pending>,
     },
     /// The keys of a lease, from the key `from` on.
@@ -48,15 +49,14 @@ pub(crate) enum Keys {
 }
 
 impl Deferred {
-    /// Whether all records have been produced.
+    /// Returns whether all records of the deletion have been produced.
     pub fn is_done(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Produces the next records: about `bytes_max` of tombstones, and at least one.
     ///
-    /// It does not matter whether `reader` shows the records of earlier steps. After an error the
-    /// machine must be stopped.
+    /// `reader` may or may not show the records of earlier steps. After an error, the state machine must be stopped.
     pub fn step<R: Reader>(
         &mut self,
         reader: &R,

@@ -1,6 +1,6 @@
 //! Hashes a range of the state as of a point in its history, so that replicas can be compared piece by piece.
 //!
-//! A range is given in keys of the store. These records count:
+//! A range is given in keys of the store. The hash covers these records:
 //!
 //! | family | records |
 //! | --- | --- |
@@ -9,8 +9,8 @@
 //! | leases | id, time to live and index of the grant, of leases granted up to the point |
 //! | attachments | those of the keys that were last written up to the point |
 //!
-//! The result does not depend on garbage collection, or on whether the replica came from a snapshot. Later commands
-//! only take records away: leases that have ended, and the attachments of keys that were written again.
+//! The result does not depend on garbage collection, or on whether the replica came from a snapshot. Later commands can
+//! only remove records from the hash: leases that have ended, and the attachments of keys that were written again.
 
 use std::ops::ControlFlow;
 
@@ -22,62 +22,62 @@ use crate::{
     live, record,
 };
 
-/// The family byte and the lease id.
+/// The length of a lease record's key prefix: one byte for the record family, and the lease id.
 const LEASE_PREFIX_BYTES: usize = 9;
-/// A description shows this many bytes of a key.
+/// The most bytes of a key that a printed key range shows.
 const SHOWN_KEY_BYTES: usize = 200;
 
 /// A point in the history of a keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Point {
-    /// The applied index.
+    /// The index of the last applied log entry.
     pub index: u64,
-    /// The revisions at that index.
+    /// The current and the compact revision at that log index.
     pub revisions: Revisions,
-    /// The revision that the hashed replica has published. A snapshot brings only the attachments that are in use, so
-    /// those of the point may be missing.
+    /// The latest revision of the replica that is hashed. Attachments are checked at this revision, because a snapshot
+    /// omits those that are no longer in use.
     pub published: i64,
 }
 
 /// Keys of the store from `start` to before `end`. An empty `end` means the end of the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyRange {
-    /// The first key.
+    /// The first record key of the range, inclusive.
     pub start: Bytes,
-    /// The key after the last.
+    /// The end of the range, exclusive. Empty means the end of the state.
     pub end: Bytes,
 }
 
 /// How much one call of [`digest`] may read.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
-    /// Records. At least one is read.
+    /// The most records to read. At least one record is always read.
     pub records: usize,
-    /// Bytes of their keys and values.
+    /// The most bytes of keys and values to read.
     pub bytes: usize,
 }
 
 impl Budget {
-    /// The whole range is read.
+    /// A budget that allows reading the whole range.
     pub const UNLIMITED: Self = Self {
         records: usize::MAX,
         bytes: usize::MAX,
     };
 }
 
-/// The hash of a range.
+/// The hash of a key range, for comparing replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Digest {
-    /// CRC32C of the records that count.
+    /// The CRC32C of the hashed records.
     pub hash: u32,
-    /// Records that were read, whether they count or not.
+    /// The number of records read, including those that were not hashed.
     pub records: usize,
-    /// Where the hashed range ends. It is before the end of the given range if the budget ran out.
+    /// The end of the hashed range. It is before the requested end if the budget ran out.
     pub end: Bytes,
 }
 
-/// Hashes a range as of `point`. Nothing that is visible from the point's compact revision on may be collected
-/// meanwhile.
+/// Hashes a range as of `point`. Meanwhile, garbage collection must keep everything that is visible from the point's
+/// compact revision on.
 pub fn digest<R: Reader>(
     reader: &R,
     point: Point,
@@ -166,8 +166,8 @@ impl std::fmt::Display for KeyRange {
     }
 }
 
-/// The write that gives the newest version of a key another value, without a new revision. It makes a replica differ,
-/// for tests. `None` if the key does not exist.
+/// Returns a write that changes the current value of a key without a new revision. Tests use it to make a replica
+/// diverge. Returns `None` if the key does not exist.
 pub fn altered<R: Reader>(
     reader: &R,
     user_key: &[u8],
@@ -218,12 +218,12 @@ fn index_entry_after(revision: i64) -> Bytes {
     key::index_in(&mut BytesMut::new(), Revision { main, sub: 0 })
 }
 
-/// A record that a walk has read.
+/// A record that was read while hashing a range.
 struct Seen {
     key: Bytes,
-    /// What is compared. `None` if the record does not count.
+    /// The bytes to hash. `None` if the record is not part of the hash.
     content: Option<Bytes>,
-    /// False for a version that a newer version at or before the compact revision hides.
+    /// Whether a hashed range may start at this record. It may not at a version that a compaction has made garbage.
     may_begin_range: bool,
 }
 
@@ -236,7 +236,7 @@ fn walk<R: Reader>(
     let Revisions { current, compact } = point.revisions;
     let from = first_needed(&range.start, compact);
     let history = (index_entry_after(compact), index_entry_after(current));
-    // The key whose newest version at or before the compact revision has passed.
+    // The last key whose version at the compact revision was seen. Its older versions are garbage.
     let mut settled = Bytes::new();
     for family in [key::VERSIONS, key::INDEX, key::LEASES, key::ATTACHMENTS] {
         let (start, mut end) = match family {
@@ -263,7 +263,7 @@ fn walk<R: Reader>(
                         None
                     } else {
                         settled = key.slice(..length);
-                        // A damaged record counts, so that it shows as a difference.
+                        // A damaged record is hashed too, so that the replicas differ.
                         let is_deleted = record::is_tombstone(&key, &value).unwrap_or(false);
                         (!is_deleted).then_some(value)
                     }
@@ -285,8 +285,9 @@ fn walk<R: Reader>(
     Ok(())
 }
 
-/// Where the walk of a range begins. A compaction may have passed the version at which the range begins. That version
-/// may be garbage now, which only some replicas still hold.
+/// Returns the record key at which hashing of a range starts. If a compaction has passed the version at `start`, that
+/// version may be garbage that only some replicas hold. Hashing then starts at the key's version at the compact
+/// revision.
 fn first_needed(start: &[u8], compact: i64) -> Vec<u8> {
     match key::split_version_key(start) {
         Some((prefix, revision)) if revision.main <= compact => key::visible_at(prefix, compact),
@@ -294,7 +295,8 @@ fn first_needed(start: &[u8], compact: i64) -> Vec<u8> {
     }
 }
 
-/// Checkpoints change the remaining time of a lease in place, so it is left out.
+/// Returns the hashed form of a lease, or `None` if it was granted after `index`. The remaining time is omitted,
+/// because checkpoints change it in place.
 fn lease_content(key: &[u8], value: Bytes, index: u64) -> Option<Bytes> {
     let Ok(lease) = Lease::decode(key, &value) else {
         return Some(value);
@@ -309,7 +311,7 @@ fn is_attached<R: Reader>(
     point: Point,
 ) -> Result<bool, StateError<R::Error>> {
     let Some((prefix, user_key)) = attachment.split_at_checked(LEASE_PREFIX_BYTES) else {
-        // A damaged record counts, so that it shows as a difference.
+        // A damaged record is hashed too, so that the replicas differ.
         return Ok(true);
     };
     let live = live::counters(reader, &key::prefix(user_key), point.published)?;

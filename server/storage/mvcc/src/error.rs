@@ -1,7 +1,7 @@
-//! Errors, told apart by who must act.
+//! The errors of the state machine.
 //!
-//! A bad request is an answer (`command::Error`) or a [`ReadError`]; a bad machine is a
-//! [`StateError`], after which the group must stop on this node before it can diverge.
+//! A bad request gives an error answer (`command::Error`) or a [`ReadError`]. A local failure gives a [`StateError`],
+//! after which the group must stop on this node before it can diverge.
 
 use std::fmt::Write as _;
 
@@ -9,13 +9,13 @@ use holdfast_proto::command;
 
 use crate::version::Unknown;
 
-/// A record that this crate cannot have written.
+/// A stored record with an invalid key or value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("corrupt record {key}: {what}")]
 pub struct Corrupt {
     /// Key of the record, in hexadecimal.
     pub key: String,
-    /// What is wrong with it.
+    /// A short description of the defect.
     pub what: &'static str,
 }
 
@@ -30,40 +30,40 @@ impl Corrupt {
     }
 }
 
-/// The store failed or holds garbage. Not retryable here: the machine is to be stopped.
+/// A local failure of the store or the state. It cannot be retried: the state machine must be stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError<E> {
     /// The store could not be read.
     #[error("reading the state: {0}")]
     Read(#[source] E),
-    /// The store could be read, but what it holds makes no sense.
+    /// The store holds an invalid record.
     #[error(transparent)]
     Corrupt(#[from] Corrupt),
-    /// The command or the state is of another program than this.
+    /// The command or the state is from a version that this program does not support.
     #[error(transparent)]
     Unknown(#[from] Unknown),
 }
 
-/// Why a read has no answer.
+/// Why a read has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError<E> {
-    /// The revision asked for has been compacted away.
+    /// The requested revision has been compacted.
     #[error("revision {requested} has been compacted; the oldest readable is {compact}")]
     Compacted {
-        /// Revision asked for.
+        /// The revision that the request names.
         requested: i64,
         /// Oldest revision that can be read.
         compact: i64,
     },
-    /// The revision asked for does not exist yet.
+    /// The requested revision does not exist yet.
     #[error("revision {requested} is in the future; the present one is {current}")]
     FutureRevision {
-        /// Revision asked for.
+        /// The revision that the request names.
         requested: i64,
-        /// Present revision.
+        /// The current revision of the keyspace.
         current: i64,
     },
-    /// A transaction that writes was given to [`crate::read_txn`]: a mistake of the caller.
+    /// The caller passed a transaction with writes to [`crate::read_txn`].
     #[error("the transaction writes")]
     NotReadOnly,
     /// The store failed.
@@ -71,7 +71,7 @@ pub enum ReadError<E> {
     State(#[from] StateError<E>),
 }
 
-/// Why an operation did not run. Refusals are the same on every replica.
+/// Why the state machine refused an operation. Every replica computes the same refusal.
 #[derive(Debug)]
 pub(crate) enum Refusal {
     KeyNotFound,
@@ -128,7 +128,7 @@ impl From<Refusal> for command::Error {
     }
 }
 
-/// Either a refusal, which is an answer, or a failure of the machine.
+/// The error of an operation: a refusal that is sent to the client, or a local failure that stops the state machine.
 #[derive(Debug)]
 pub(crate) enum Fail<E> {
     Refused(Refusal),
@@ -156,7 +156,7 @@ impl<E> From<Fail<E>> for ReadError<E> {
             Fail::Refused(Refusal::FutureRevision { requested, current }) => {
                 ReadError::FutureRevision { requested, current }
             }
-            // The other refusals belong to writes.
+            // Only writes can cause the other refusals.
             Fail::Refused(_) => ReadError::NotReadOnly,
             Fail::State(error) => ReadError::State(error),
         }

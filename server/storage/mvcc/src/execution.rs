@@ -1,6 +1,6 @@
 //! Runs operations against a fixed state and collects what they change.
 //!
-//! A command is one execution, whatever it nests:
+//! Each command runs in three phases, including its nested transactions:
 //!
 //! ```text
 //!   decide    all comparisons, nested ones too, on the state before    → a path of branches
@@ -8,8 +8,7 @@
 //!   run       in order; reads see the writes before them through `Pending`
 //! ```
 //!
-//! Nothing leaves an execution before it is complete, so an operation that is refused at any
-//! moment leaves no trace.
+//! No write leaves an execution before it is complete, so a refused operation has no effect.
 
 use std::ops::ControlFlow;
 
@@ -34,15 +33,15 @@ use crate::{
     record::{self, Counters, Version},
 };
 
-/// Levels of a transaction, the outermost one included. A command or answer with as many still
-/// decodes, for prost stops at 100 nested messages and each level takes two.
+/// The maximum nesting depth of a transaction, including the outermost level. prost decodes at most 100 nested
+/// messages, and each level takes two.
 pub const TXN_LEVELS_MAX: usize = 32;
 
-/// One command on its way.
+/// The state of one command while it runs.
 ///
-/// - `changes` counts the versions in `deferred` and `writes`; the position among them is the sub-revision.
-/// - In a transaction `pending` holds the last state of every key that is written. An operation that is alone
-///   has nobody after it who would look.
+/// - `changes` counts the versions in `deferred` and `writes`. A version's position among them is its sub-revision.
+/// - In a transaction, `pending` holds the latest state of each written key, for later operations to read. A single
+///   operation does not need it.
 pub(crate) struct Execution<'a, R> {
     reader: &'a R,
     begin: Revisions,
@@ -72,12 +71,12 @@ impl<'a, R: Reader> Execution<'a, R> {
         }
     }
 
-    /// The revision as the operations so far have left it.
+    /// Returns the revision after the operations so far: one higher than at the start if any key has changed.
     pub fn now(&self) -> i64 {
         self.begin.current + i64::from(self.changes > 0)
     }
 
-    /// The records to write, counters aside.
+    /// Returns the records to write, except the record of the keyspace's revisions.
     pub fn finish(self) -> Vec<Write> {
         self.writes
     }
@@ -92,10 +91,10 @@ impl<'a, R: Reader> Execution<'a, R> {
     pub fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Fail<R::Error>> {
         self.check_lease(request)?;
         let revision = self.next_revision();
-        let mut memory = record::memory(&request.key, request.value.len());
-        let version_key = key::version_in(&mut memory, &request.key, revision);
+        let mut buffer = record::buffer(&request.key, request.value.len());
+        let version_key = key::version_in(&mut buffer, &request.key, revision);
         let prefix = key::prefix_of(&version_key);
-        // Most need of the version before only what it counts.
+        // Most puts need only the counters of the previous version, not its value.
         let (before, previous) = if request.prev_kv || request.ignore_value {
             let previous = self.version(prefix)?;
             (
@@ -123,11 +122,11 @@ impl<'a, R: Reader> Execution<'a, R> {
                 _ => request.value.clone(),
             },
         };
-        let (record, version) = version.encode_in(&mut memory);
+        let (record, version) = version.encode_in(&mut buffer);
         let prev_kv = previous
             .filter(|_| request.prev_kv)
             .map(|previous| previous.into_key_value(request.key.clone()));
-        let entry = record::index_entry_in(&mut memory, revision, false, &request.key);
+        let entry = record::index_entry_in(&mut buffer, revision, false, &request.key);
         let lease = version.counters.lease;
         self.record([Write::put(version_key, record), entry], Some(version));
         if lease != 0 {
@@ -193,7 +192,8 @@ impl<'a, R: Reader> Execution<'a, R> {
         Ok(previous)
     }
 
-    /// Ends a lease and deletes its keys. If `granted_at` is given, only the lease of that grant counts.
+    /// Revokes a lease and deletes its keys. If `granted_at` is given, the lease must have been granted at that log
+    /// index.
     pub fn revoke(&mut self, id: i64, granted_at: Option<u64>) -> Result<(), Fail<R::Error>> {
         let found = lease::lease(self.reader, id)?;
         if found.is_none_or(|lease| granted_at.is_some_and(|at| at != lease.granted_at)) {
@@ -224,7 +224,7 @@ impl<'a, R: Reader> Execution<'a, R> {
         Ok(())
     }
 
-    /// Runs a transaction: decided and checked as a whole first.
+    /// Runs a transaction. All comparisons are evaluated and all operations are checked before the first one runs.
     pub fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Fail<R::Error>> {
         let path = self.decide(request, TXN_LEVELS_MAX)?;
         self.check(request, &path)?;
@@ -248,7 +248,7 @@ impl<'a, R: Reader> Execution<'a, R> {
         Ok(Path { succeeded, nested })
     }
 
-    /// Checks every operation on the path: as in etcd, first all puts, then all ranges.
+    /// Checks the operations of the chosen branches in etcd's order: first all puts, then all ranges.
     fn check(&self, request: &TxnRequest, path: &Path) -> Result<(), Fail<R::Error>> {
         self.check_each(request, path, &|op| match op {
             Request::RequestPut(request) => self.check_put(request),
@@ -280,8 +280,8 @@ impl<'a, R: Reader> Execution<'a, R> {
         Ok(())
     }
 
-    /// A range inside a transaction may not name the revision that the transaction makes, and a
-    /// negative revision counts as one, unlike outside: both as in etcd.
+    /// Checks the revision of a range inside a transaction. As in etcd, it must not be the transaction's new revision,
+    /// and a negative revision is taken literally instead of meaning the latest.
     fn check_range(&self, request: &RangeRequest) -> Result<(), Refusal> {
         let requested = request.revision;
         let Revisions { current, compact } = self.begin;
@@ -296,8 +296,8 @@ impl<'a, R: Reader> Execution<'a, R> {
         }
     }
 
-    /// Inside a transaction a missing key comes before a missing lease, unlike outside: both as in
-    /// etcd.
+    /// Checks a put inside a transaction. As in etcd, a missing key is reported before a missing lease. Outside a
+    /// transaction, the order is reversed.
     fn check_put(&self, request: &PutRequest) -> Result<(), Fail<R::Error>> {
         if request.ignore_value || request.ignore_lease {
             let prefix = key::prefix(&request.key);
@@ -368,7 +368,7 @@ impl<'a, R: Reader> Execution<'a, R> {
         self.pending.as_ref()?.get(prefix)
     }
 
-    /// The version of a key as the operations so far have left it.
+    /// Returns the current version of a key, including the earlier writes of this transaction.
     fn version(&self, prefix: &[u8]) -> Result<Option<Version>, Fail<R::Error>> {
         match self.pending(prefix) {
             Some(now) => Ok(now.clone()),
@@ -376,7 +376,7 @@ impl<'a, R: Reader> Execution<'a, R> {
         }
     }
 
-    /// What [`Self::version`] would give, without its value.
+    /// Returns the counters of a key's current version, including the earlier writes of this transaction.
     fn counters(&self, prefix: &[u8]) -> Result<Option<Counters>, Fail<R::Error>> {
         match self.pending(prefix) {
             Some(now) => Ok(now.as_ref().map(|now| now.counters)),
@@ -387,13 +387,13 @@ impl<'a, R: Reader> Execution<'a, R> {
         }
     }
 
-    /// Adds the record of a version and its entry in the index; `now` is the version, `None` for a deletion.
+    /// Adds a version record and its entry in the revision index. `now` is the new version, or `None` for a deletion.
     fn record(&mut self, [version, entry]: [Write; 2], now: Option<Version>) {
         if let Some(pending) = &mut self.pending {
             let prefix = version.key.slice(..key::prefix_of(&version.key).len());
             pending.insert(prefix, now);
         } else if self.changes == 0 {
-            // Most are alone: two records, and the counters.
+            // Most commands write one key: its version, its index entry and the record of the revisions.
             self.writes.reserve_exact(3);
         }
         self.writes.push(version);
@@ -410,7 +410,7 @@ fn branch(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     }
 }
 
-/// True if no branch of the transaction holds anything but ranges, so that it needs no proposal.
+/// Returns whether all branches of a transaction contain only range reads, so that it needs no Raft proposal.
 pub fn is_read_only(request: &TxnRequest) -> bool {
     request
         .success
@@ -425,7 +425,7 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
 
 /// Answers a transaction that [`is_read_only`] from the state at `revisions`.
 ///
-/// What [`crate::range`] says about running beside `apply` and scrubbing holds here too.
+/// The rules of [`crate::range`] for concurrent `apply` and garbage collection also apply here.
 pub fn read_txn<R: Reader>(
     reader: &R,
     revisions: Revisions,

@@ -1,8 +1,7 @@
-//! Removes from the store what a compaction has put out of reach.
+//! Garbage collection: removes the records that a compaction has made unreadable.
 //!
-//! It is local to a replica and invisible: answers, hashes and snapshots are the same before,
-//! between and after its steps. The revision index leads it, so it visits only what was written
-//! at or before the compact revision and not yet cleaned up:
+//! It is local to a replica, and changes no answer, hash or snapshot. It scans the revision index, so it visits only
+//! the keys that were written at or before the compact revision and are not collected yet:
 //!
 //! ```text
 //!   index   3→a  5→b  8→a  │ 12→b          compact revision 10
@@ -10,12 +9,12 @@
 //!                 b@5  a@8: newest at 10 → remove what is older (a@3), and itself if a deletion
 //! ```
 //!
-//! What was written at the compact revision itself stays, entries of the index and deletions
-//! included: a watch may begin exactly there, in etcd too. The next compaction visits it again.
+//! Everything written at the compact revision itself stays, including index entries and tombstones, because a watch may
+//! start there, as in etcd. The next compaction visits it again.
 //!
-//! An entry whose version is not the newest is dropped without more ado: the newest version's
-//! entry comes later in the index and clears all older ones. A deletion goes last, after every
-//! version that it hides. The attachment of a key to a lease goes with the version that wrote it last.
+//! If an index entry's version is not the newest, only the entry is removed. The newest version's entry comes later in
+//! the index, and removes all older versions. A tombstone is removed last, after every version that it hides. A key's
+//! attachment to a lease is removed with the version that wrote it last.
 
 use bytes::{Bytes, BytesMut};
 
@@ -25,24 +24,24 @@ use crate::{
     planted, record,
 };
 
-/// Where the next step of a scrub begins. The default is the beginning.
+/// The position at which the next step of garbage collection starts. The default is the beginning.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GcCursor {
-    /// Key of an index entry.
+    /// The key of the next revision index entry to visit.
     next: Bytes,
-    /// Set if the step ended among the versions of that entry's key: its compact revision, and the next
-    /// version to remove. Starting at the key again would walk over all deletions made so far.
+    /// Set if the step ended within the versions of one key: the compact revision, and the next version to remove.
+    /// Restarting at the key would scan all earlier deletions again.
     version: Option<(i64, Bytes)>,
 }
 
-/// The records to delete, in order, and where to go on; `None` when done.
+/// The result of one garbage collection step: the deletions in order, and the next position, or `None` when done.
 pub type GcStep = (Vec<Write>, Option<GcCursor>);
 
-/// Takes one step of a scrub.
+/// Runs one step of garbage collection, and returns the records to delete.
 ///
-/// `compact_revision` must be one that the keyspace has been compacted to, and no read or
-/// snapshot may still need an earlier one. `max_records` bounds the records looked at; fewer than
-/// 2 count as 2. The deletions must be made before the next step.
+/// The keyspace must have been compacted to `compact_revision`, and no read or snapshot may still need an earlier
+/// revision. The step visits at most `max_records` records, with a minimum of 2. The caller must write the deletions
+/// before the next step.
 pub fn collect_garbage<R: Reader>(
     reader: &R,
     cursor: GcCursor,

@@ -1,12 +1,12 @@
-//! The hash that replicas compare.
+//! Hashes the whole history of a keyspace, so that replicas can be compared.
 
 use crate::{ReadError, Reader, Revisions, range, retained};
 
-/// CRC32C over what can be read at or before a revision (0: the present one) and after the
-/// compact revision, and the revision hashed at.
+/// Returns the CRC32C of all versions that are readable from the compact revision up to `at_revision`, and the hashed
+/// revision. An `at_revision` of 0 means the current one.
 ///
-/// Two replicas with equal compact revisions and equal contents agree on it, wherever their
-/// scrubbers stand. Reads everything.
+/// Replicas with equal contents and compact revisions get the same hash, regardless of their garbage collection. The
+/// call reads the whole keyspace.
 pub fn hash<R: Reader>(
     reader: &R,
     revisions: Revisions,
@@ -16,7 +16,7 @@ pub fn hash<R: Reader>(
     let mut crc = 0;
     for item in retained::versions(reader, at, revisions.compact) {
         let (key, value) = item?;
-        // The key tells its own end; the length tells the value's.
+        // Record keys are self-delimiting, so only the value needs a length prefix.
         crc = crc32c::crc32c_append(crc, &key);
         crc = crc32c::crc32c_append(crc, &(value.len() as u64).to_be_bytes());
         crc = crc32c::crc32c_append(crc, &value);

@@ -1,7 +1,7 @@
 //! Reads past changes in the order in which they were made, for watchers.
 //!
-//! The revision index names the key of each change. So a reader can skip the changes that nobody
-//! watches without reading their values.
+//! The revision index names the key of each change. So a reader can skip the changes of unwatched keys without reading
+//! their values.
 
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::mvccpb::Event;
@@ -15,9 +15,9 @@ use crate::{
 /// One put or deletion of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// When it was made.
+    /// The revision and sub-revision of the change.
     pub revision: Revision,
-    /// The key of the user.
+    /// The changed key, as the client sees it.
     pub key: Bytes,
 }
 
@@ -29,7 +29,7 @@ pub struct History {
 }
 
 impl History {
-    /// The revisions `from..=to`. `to` must be published.
+    /// Selects the revisions `from..=to`. `to` must be visible to readers already.
     pub fn new(from: i64, to: i64) -> Self {
         let first_of = |main| key::index_in(&mut BytesMut::new(), Revision { main, sub: 0 });
         History {
@@ -38,14 +38,14 @@ impl History {
         }
     }
 
-    /// Skips the changes before this one.
+    /// Skips the changes before the revision and sub-revision `change`.
     #[must_use]
     pub fn starting_at(self, change: Revision) -> Self {
         let start = key::index_in(&mut BytesMut::new(), change);
         History { start, ..self }
     }
 
-    /// Their changes, in order. Those before the compact revision may be missing.
+    /// Returns the changes of these revisions, in order. Changes before the compact revision may be missing.
     pub fn changes<'a, R: Reader>(
         &'a self,
         reader: &'a R,
@@ -61,8 +61,8 @@ impl History {
 }
 
 impl Change {
-    /// The event for this change. With `prev_kv`, it has the key as it was one revision earlier. That
-    /// revision must still be readable.
+    /// Returns the watch event for this change. With `prev_kv`, it includes the key as it was one revision earlier.
+    /// That revision must still be readable.
     pub fn event<R: Reader>(
         &self,
         reader: &R,

@@ -1,4 +1,4 @@
-//! Keys of the records: families, the order-keeping escape, revisions.
+//! Encodes the keys of records: the family byte, the order-preserving escape of user keys, and revisions.
 //!
 //! ```text
 //!   20 │ escape(user key) 00 01 │ !main │ !sub        version of a key, newest first
@@ -20,16 +20,16 @@ pub(crate) const ATTACHMENTS: u8 = 0x60;
 /// Bytes of the revision at the end of a version's key.
 pub const REVISION_BYTES: usize = 16;
 
-/// A place in the history: revision, and operation within it.
+/// A position in the history of a keyspace: a revision, and a change within it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Revision {
     /// Revision of the keyspace.
     pub main: i64,
-    /// Number of the operation among those of the revision, from 0.
+    /// The sub-revision: the number of the change within its revision, from 0.
     pub sub: u64,
 }
 
-/// First key of a family and the key after its last.
+/// Returns the key range of a record family, with an exclusive end.
 pub(crate) fn family(byte: u8) -> (&'static [u8], &'static [u8]) {
     match byte {
         META => (&[META], &[META + 1]),
@@ -63,37 +63,37 @@ fn with_family(byte: u8, key: &[u8], spare: usize) -> BytesMut {
     out
 }
 
-/// What all versions of a user key begin with.
+/// Returns the prefix that the record keys of all versions of a user key share.
 pub(crate) fn prefix(user_key: &[u8]) -> BytesMut {
     with_family(VERSIONS, user_key, REVISION_BYTES)
 }
 
-/// The first key after all versions of the user key whose prefix is given.
+/// Returns the first record key after all versions of the user key with this prefix.
 pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     make_prefix_end(&mut end);
     end
 }
 
-/// [`prefix_end`] in place.
+/// Changes a user key's prefix in place into the first record key after all its versions.
 pub(crate) fn make_prefix_end(prefix: &mut [u8]) {
     *prefix
         .last_mut()
         .expect("a prefix ends with its terminator") = 0x02;
 }
 
-/// Key of a version: the prefix of its user key and the inverted revision.
+/// Returns the record key of a version: the prefix of its user key, then the inverted revision.
 pub(crate) fn version(mut prefix: BytesMut, revision: Revision) -> Bytes {
     put_inverted(&mut prefix, revision);
     prefix.freeze()
 }
 
-/// The same, written to the free part of `memory` and split off it.
-pub(crate) fn version_in(memory: &mut BytesMut, user_key: &[u8], revision: Revision) -> Bytes {
-    memory.put_u8(VERSIONS);
-    escape_into(memory, user_key);
-    put_inverted(memory, revision);
-    memory.split().freeze()
+/// Writes the record key of a version into `buffer`, and splits it off.
+pub(crate) fn version_in(buffer: &mut BytesMut, user_key: &[u8], revision: Revision) -> Bytes {
+    buffer.put_u8(VERSIONS);
+    escape_into(buffer, user_key);
+    put_inverted(buffer, revision);
+    buffer.split().freeze()
 }
 
 fn put_inverted(out: &mut BytesMut, revision: Revision) {
@@ -101,19 +101,19 @@ fn put_inverted(out: &mut BytesMut, revision: Revision) {
     out.put_u64(!revision.sub);
 }
 
-/// The prefix in the key of a version, which `version` made.
+/// Returns the record key of a version without its revision.
 pub(crate) fn prefix_of(version: &[u8]) -> &[u8] {
     &version[..version.len() - REVISION_BYTES]
 }
 
-/// A prefix with room for a revision.
+/// Copies a prefix into a buffer with spare capacity for a revision.
 pub(crate) fn copied(prefix: &[u8]) -> BytesMut {
     let mut out = BytesMut::with_capacity(prefix.len() + REVISION_BYTES);
     out.put_slice(prefix);
     out
 }
 
-/// Where the versions of a key that are visible at a revision begin.
+/// Returns the record key at which to seek for the version of a key that is visible at revision `main`.
 pub(crate) fn visible_at(prefix: &[u8], main: i64) -> Vec<u8> {
     let mut start = Vec::with_capacity(prefix.len() + REVISION_BYTES);
     start.extend_from_slice(prefix);
@@ -128,12 +128,13 @@ pub(crate) fn split_version(key: &[u8]) -> Result<(usize, Revision), Corrupt> {
     split.ok_or_else(|| Corrupt::new(key, "not the key of a version"))
 }
 
-/// First key of the versions of all keys, and the key after their last.
+/// Returns the range of record keys that holds the versions of all user keys, with an exclusive end.
 pub fn versions_span() -> (&'static [u8], &'static [u8]) {
     family(VERSIONS)
 }
 
-/// What all versions of a key begin with, of the key of one of them.
+/// Returns the prefix that a version's record key shares with all versions of its user key. Returns `None` for other
+/// records.
 pub fn version_prefix(key: &[u8]) -> Option<&[u8]> {
     try_split_version(key).map(|(length, _)| &key[..length])
 }
@@ -143,7 +144,7 @@ pub fn split_version_key(key: &[u8]) -> Option<(&[u8], Revision)> {
     try_split_version(key).map(|(length, revision)| (&key[..length], revision))
 }
 
-/// The range of the versions of one key up to the revision `main`. The newest comes first.
+/// Returns the range of record keys with the versions of one key up to the revision `main`. The newest comes first.
 pub fn versions_at(prefix: &[u8], main: i64) -> (Vec<u8>, Vec<u8>) {
     (visible_at(prefix, main), prefix_end(prefix))
 }
@@ -160,7 +161,7 @@ pub(crate) fn try_split_version(key: &[u8]) -> Option<(usize, Revision)> {
     Some((length, revision))
 }
 
-/// The user key of a prefix; shares the memory unless bytes were escaped.
+/// Decodes the user key from its prefix. It copies the bytes only if some were escaped.
 pub(crate) fn user_key(prefix: &Bytes) -> Bytes {
     unescape(prefix, 1, prefix.len() - 2)
 }
@@ -175,7 +176,7 @@ fn unescape(key: &Bytes, start: usize, end: usize) -> Bytes {
     while let Some(&byte) = bytes.next() {
         out.push(byte);
         if byte == 0 {
-            // The FF that stands after every zero byte.
+            // Skip the `FF` that follows every escaped zero byte.
             bytes.next();
         }
     }
@@ -190,20 +191,20 @@ fn read_revision(bytes: &[u8]) -> Revision {
     }
 }
 
-/// Key of an entry of the revision index, split off `memory`.
-pub(crate) fn index_in(memory: &mut BytesMut, revision: Revision) -> Bytes {
-    memory.put_u8(INDEX);
-    memory.put_i64(revision.main);
-    memory.put_u64(revision.sub);
-    memory.split().freeze()
+/// Writes the key of a revision index entry into `buffer`, and splits it off.
+pub(crate) fn index_in(buffer: &mut BytesMut, revision: Revision) -> Bytes {
+    buffer.put_u8(INDEX);
+    buffer.put_i64(revision.main);
+    buffer.put_u64(revision.sub);
+    buffer.split().freeze()
 }
 
-/// Bytes of the keys of a version and of its entry in the index, unless the user key holds zeros.
+/// Returns the total length of the version key and the index key for one write. Zero bytes in the user key need more.
 pub(crate) fn write_bytes(user_key: &[u8]) -> usize {
     1 + user_key.len() + 2 + REVISION_BYTES + 1 + REVISION_BYTES
 }
 
-/// The revision of an entry of the revision index.
+/// Decodes the revision from the key of a revision index entry.
 pub(crate) fn split_index(key: &[u8]) -> Result<Revision, Corrupt> {
     if key.len() != 1 + REVISION_BYTES || key[0] != INDEX {
         return Err(Corrupt::new(key, "not the key of an index entry"));
@@ -211,22 +212,22 @@ pub(crate) fn split_index(key: &[u8]) -> Result<Revision, Corrupt> {
     Ok(read_revision(&key[1..]))
 }
 
-/// What all slots of a client in the retry table begin with.
+/// Returns the prefix of all records of a client in the retry table.
 pub(crate) fn client(client_id: &[u8]) -> BytesMut {
     with_family(RETRIES, client_id, 1)
 }
 
-/// Stands where a record of the retry table has the number of a slot: the client's registration.
+/// The reserved slot number of a client's registration record in the retry table.
 pub(crate) const REGISTERED: u8 = 0xFF;
 
-/// Key of one slot of a client.
+/// Returns the record key of one slot of a client in the retry table.
 pub(crate) fn slot(client_id: &[u8], slot: u8) -> Bytes {
     let mut out = client(client_id);
     out.put_u8(slot);
     out.freeze()
 }
 
-/// The client id and slot of a record of the retry table.
+/// Decodes the client id and the slot number from a record key of the retry table.
 pub(crate) fn split_slot(key: &Bytes) -> Result<(Bytes, u8), Corrupt> {
     let length = key.len();
     if length < 4 || key[0] != RETRIES || key[length - 3..length - 1] != [0x00, 0x01] {
@@ -235,22 +236,22 @@ pub(crate) fn split_slot(key: &Bytes) -> Result<(Bytes, u8), Corrupt> {
     Ok((unescape(key, 1, length - 3), key[length - 1]))
 }
 
-/// The part of the versions that a request names.
+/// The range of version records that the `key` and `range_end` of a request select.
 ///
-/// Conventions of etcd: no range end means the key alone, one zero byte means every key from
-/// `key` on, and an end that is not after the key leaves nothing.
+/// As in etcd, an empty range end selects only `key`, and one zero byte selects every key from `key` on. An end that is
+/// not after the key selects nothing.
 #[derive(Debug)]
 pub(crate) struct Span {
-    /// Prefix of the first key.
+    /// The record key prefix of the first user key.
     pub start: Bytes,
-    /// First record key that is not part of it.
+    /// The end of the range of record keys, exclusive.
     pub end: Bytes,
-    /// It can hold one key at most.
+    /// Whether the request names a single key.
     pub single: bool,
 }
 
 impl Span {
-    /// `None` if the range is empty.
+    /// Converts the `key` and `range_end` of a request. Returns `None` if the range is empty.
     pub fn new(user_key: &[u8], range_end: &[u8]) -> Option<Span> {
         let start = prefix(user_key).freeze();
         let (end, single) = match range_end {

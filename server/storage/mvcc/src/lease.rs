@@ -13,9 +13,9 @@ use crate::{
     key,
 };
 
-/// A shorter time to live is raised to this one. etcd does the same with its default timings.
+/// The minimum time to live of a lease. A shorter one is raised to it, as etcd does with its default timings.
 pub const LEASE_TTL_SECONDS_MIN: u64 = 2;
-/// A longer time to live is refused, as in etcd.
+/// The maximum time to live of a lease. A longer one is refused, as in etcd.
 pub const LEASE_TTL_SECONDS_MAX: u64 = 9_000_000_000;
 
 /// The replicated state of a lease.
@@ -32,7 +32,8 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// `granted_at` of a restored lease that only runs out. A failed keep-alive tells its holder that history was cut.
+    /// The `granted_at` of a restored lease that cannot be renewed. The failed keep-alive tells its holder that the
+    /// keyspace was restored.
     pub const NOT_RENEWABLE: u64 = u64::MAX;
 
     pub(crate) fn write(self, id: i64) -> Write {
@@ -71,19 +72,20 @@ fn id_of(key: &[u8]) -> Option<i64> {
     Some(i64::from_be_bytes(id.try_into().ok()?))
 }
 
-/// First key of the lease records, and the key after their last.
+/// Returns the range of record keys that holds all leases, with an exclusive end.
 pub fn leases_span() -> (&'static [u8], &'static [u8]) {
     key::family(key::LEASES)
 }
 
-/// The lease with this id, if it exists.
+/// Reads the lease with this id, if it exists.
 pub fn lease<R: Reader>(reader: &R, id: i64) -> Result<Option<Lease>, StateError<R::Error>> {
     let key = record_key(id);
     let value = reader.get(&key).map_err(StateError::Read)?;
     Ok(value.map(|value| Lease::decode(&key, &value)).transpose()?)
 }
 
-/// All leases, ordered by their ids as unsigned numbers. Beside `apply` this is not one point in time.
+/// Returns all leases, ordered by their ids as unsigned numbers. During a concurrent `apply`, the result is not a
+/// consistent snapshot.
 pub fn leases<R: Reader>(
     reader: &R,
 ) -> impl Iterator<Item = Result<(i64, Lease), StateError<R::Error>>> + '_ {
@@ -95,7 +97,7 @@ pub fn leases<R: Reader>(
     })
 }
 
-/// The lease that a write changes, if any, and its new state: `None` if it has ended.
+/// If a write changes a lease, returns the lease's id and new state. The state is `None` if the lease has ended.
 pub fn lease_written(write: &Write) -> Option<(i64, Option<Lease>)> {
     let id = id_of(&write.key)?;
     match &write.value {
@@ -104,7 +106,7 @@ pub fn lease_written(write: &Write) -> Option<(i64, Option<Lease>)> {
     }
 }
 
-/// Creates a lease at the log index `index`. The checks have etcd's order.
+/// Creates a lease at the log index `index`. The checks run in the same order as in etcd.
 pub(crate) fn grant<R: Reader>(
     reader: &R,
     index: u64,

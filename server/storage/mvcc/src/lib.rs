@@ -1,22 +1,21 @@
 //! The pure state machine of a keyspace.
 //!
-//! Every replica of a keyspace applies the same commands in the same order to this machine, so
-//! everything it computes follows from the state and the command alone: there is no clock, no
-//! randomness and no I/O in this crate, and it knows neither consensus nor storage. It reads
-//! ordered bytes through [`Reader`] and returns what to write.
+//! Every replica of a keyspace applies the same commands in the same order to this machine. So every result must follow
+//! from the state and the command alone. This crate has no clock, randomness or I/O, and does not depend on consensus
+//! or storage. It reads ordered bytes through [`Reader`], and returns the records to write.
 //!
 //! ```text
 //!   Command ──▶ StateMachine::apply ──▶ Applied { answer, writes (events) }
 //!                      │ reads                               │ made readable by the caller
 //!                      ▼                                     ▼     before the next apply
 //!                   Reader ◀───────────────────────────── store
-//!                      ▲ reads beside apply, at the published Revisions
+//!                      ▲ reads during apply, at the published Revisions
 //!   range · read_txn · hash · snapshot_versions · collect_garbage
 //! ```
 //!
-//! The semantics are those of etcd v3: one revision for each transaction that changes something,
-//! numbered within it from sub-revision 0; deterministic errors are answers. Where etcd's
-//! documentation is silent, its source decided, and a comment says so.
+//! The semantics are those of etcd v3. Each transaction that changes data gets one revision, and its changes are
+//! numbered from sub-revision 0. Deterministic errors are answers. Where etcd's documentation is silent, this crate
+//! follows etcd's source, and a comment says so.
 //!
 //! # Byte layout
 //!

@@ -1,8 +1,8 @@
-//! Walks over the keys that live at a revision.
+//! Iterates over the keys that exist at a revision.
 //!
-//! Family `20` lies in key order, each key's versions newest first. For every key the first
-//! version at or before the wanted revision decides; the rest of the key is skipped, by stepping
-//! while it is short and by a new seek when it is long.
+//! The version records are sorted by key, and the versions of each key newest first. The first version at or before the
+//! requested revision is the visible one. The older versions are skipped: by stepping if they are few, and by a new
+//! seek otherwise.
 //!
 //! ```text
 //!   a@9  a@7  a@2 │ b@8(deleted)  b@3 │ c@4          read at 7
@@ -12,8 +12,8 @@
 //! A transaction reads its own writes through [`Pending`], merged by key. Long runs of deleted keys are
 //! skipped if the reader caches them ([`Reader::gaps`]).
 //!
-//! Where one key alone is asked for, a reader may know its newest version ([`Reader::remembered`]): then
-//! its value lies under a key that is known, and its counters need not be read at all.
+//! For a single key, a reader may have the newest version in a cache ([`Reader::remembered`]). Then the value is one
+//! point look-up, and the counters need no read.
 
 use std::ops::ControlFlow;
 
@@ -28,22 +28,22 @@ use crate::{
     record::{self, Counters, Version},
 };
 
-/// Versions that are stepped over before a new seek is cheaper.
+/// The most old versions that a scan steps over before it seeks instead.
 const STEPS_MAX: usize = 16;
-/// Bytes of a value that cost as much as one more step.
+/// A skipped value of this many bytes counts as one more step when deciding whether to seek.
 const STEP_BYTES: usize = 4096;
 
-/// A key that lives. Nothing of it is decoded or shared until it is read, so counting is cheap.
+/// A key that exists at the revision being read. It is decoded only on demand, so counting keys is cheap.
 pub(crate) enum Live<'a> {
     /// A record of the store.
     Stored {
-        /// Key of the record.
+        /// The record key: the prefix of the user key, then the revision.
         key: &'a Bytes,
         /// Length of the prefix in `key`.
         length: usize,
-        /// Revision in `key`.
+        /// The revision that is encoded in `key`.
         revision: Revision,
-        /// Value of the record: not a tombstone.
+        /// The encoded version. It is never a tombstone.
         record: &'a Bytes,
     },
     /// A write of the running transaction.
@@ -54,7 +54,7 @@ pub(crate) enum Live<'a> {
 }
 
 impl Live<'_> {
-    /// What all versions of the key begin with.
+    /// Returns the prefix that the record keys of all versions of this key share.
     pub fn prefix(&self) -> &[u8] {
         match *self {
             Live::Stored { key, length, .. } => &key[..length],
@@ -62,7 +62,7 @@ impl Live<'_> {
         }
     }
 
-    /// The prefix of the key, of which `key::user_key` makes the key itself, and the version.
+    /// Decodes the version, and returns it with the key's prefix. `key::user_key` turns the prefix into the user key.
     pub fn read(&self) -> Result<(Bytes, Version), Corrupt> {
         match *self {
             Live::Stored {
@@ -72,7 +72,7 @@ impl Live<'_> {
                 record,
             } => {
                 let version = record::decode(key, revision, record)?
-                    .ok_or_else(|| Corrupt::new(key, "a deletion where a value was"))?;
+                    .ok_or_else(|| Corrupt::new(key, "a tombstone where a value was expected"))?;
                 Ok((key.slice(..length), version))
             }
             Live::Pending { prefix, version } => Ok((prefix.clone(), version.clone())),
@@ -80,10 +80,10 @@ impl Live<'_> {
     }
 }
 
-/// Whether a walk goes on.
+/// The result of a callback during a scan of keys: continue, stop, or fail.
 pub(crate) type Walk<E> = Result<ControlFlow<()>, StateError<E>>;
 
-/// The version of one key at a revision.
+/// Returns the version of one key at the revision `at`, or `None` if the key does not exist then.
 pub(crate) fn get<R: Reader>(
     reader: &R,
     prefix: &[u8],
@@ -109,7 +109,8 @@ pub(crate) fn get<R: Reader>(
     Ok(record::decode(&key, revision, &value)?)
 }
 
-/// What [`get`] would find, without its value.
+/// Returns the revision and the counters of a key at the revision `at`. It avoids reading the value if the version is
+/// cached.
 pub(crate) fn counters<R: Reader>(
     reader: &R,
     prefix: &[u8],
@@ -123,8 +124,8 @@ pub(crate) fn counters<R: Reader>(
     }
 }
 
-/// Calls `each` for every key of the span that lives at the revision, in key order, with the
-/// pending writes laid over it, until it breaks.
+/// Calls `each` in key order for every key of the span that exists at the revision `at`, until it breaks. The
+/// transaction's `pending` writes override the store.
 pub(crate) fn walk<R: Reader>(
     reader: &R,
     span: &Span,
@@ -157,7 +158,8 @@ pub(crate) fn walk<R: Reader>(
             }
         }
         if pending.is_some_and(|pending| pending.get(prefix).is_some()) {
-            // The key was deleted, or its new version comes from the overlay on the next turn.
+            // The transaction has deleted or rewritten the key. A new version comes from `overlay` in the next
+            // iteration.
             return Ok(ControlFlow::Continue(()));
         }
         each(Live::Stored {
@@ -178,7 +180,8 @@ pub(crate) fn walk<R: Reader>(
     Ok(())
 }
 
-/// Calls `each` with key, length of the prefix, revision and value of the records that decide.
+/// Calls `each` for the stored version of every key that exists at `at`, with the record key, its prefix length, the
+/// revision and the value.
 fn walk_stored<R: Reader>(
     reader: &R,
     span: &Span,
@@ -203,7 +206,7 @@ fn walk_stored<R: Reader>(
     Ok(flow)
 }
 
-/// [`walk_stored`] for a part of the span without known gaps.
+/// Scans a part of a span that has no cached run of deleted keys, and calls `each` for every existing key.
 fn walk_between<R: Reader>(
     reader: &R,
     start: &[u8],
@@ -216,7 +219,7 @@ fn walk_between<R: Reader>(
         return Ok(ControlFlow::Continue(()));
     }
     let mut start = start.to_vec();
-    // Prefix of the key whose version is decided.
+    // The prefix of the last key whose visible version was found. Its older versions are skipped.
     let mut decided = Vec::new();
     loop {
         let mut steps = 0;
@@ -228,9 +231,10 @@ fn walk_between<R: Reader>(
             if same || revision.main > at {
                 steps += 1 + record.len() / STEP_BYTES;
                 if steps > STEPS_MAX {
-                    seek = Some(match same {
-                        true => key::prefix_end(&decided),
-                        false => key::visible_at(&key[..length], at),
+                    seek = Some(if same {
+                        key::prefix_end(&decided)
+                    } else {
+                        key::visible_at(&key[..length], at)
                     });
                     break;
                 }

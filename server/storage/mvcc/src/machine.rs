@@ -1,4 +1,4 @@
-//! Applies commands.
+//! Applies the commands of the Raft log to the state of a keyspace.
 
 use holdfast_proto::{
     command::{
@@ -21,23 +21,24 @@ use crate::{
     version::{self, REGISTRATION, Unknown},
 };
 
-/// What applying a command gives.
+/// The result of applying a command: its answer and the records to write.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
-    /// The same on every replica. Headers hold the revision only.
+    /// The answer for the client, which is the same on every replica. Its headers hold only the revision.
     pub answer: Answer,
-    /// To be made readable before the next `apply`, in order, together with the applied mark.
+    /// The records that the caller must make readable, in order and with the applied position, before the next `apply`.
     pub writes: Vec<Write>,
 }
 
-/// The counters of a keyspace and the index of its retry table; no data.
+/// The in-memory part of a keyspace's state: its revisions and the index of its retry table. It holds no keys or
+/// values.
 ///
-/// - It follows from the records: `load` after the writes of `apply` gives an equal machine.
-/// - A failed `apply` leaves it as it was.
+/// - It can be rebuilt from the records: `load` after the writes of `apply` gives an equal machine.
+/// - A failed `apply` leaves it unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateMachine {
     revisions: Revisions,
-    /// 1 for a state without settings.
+    /// The state machine version that the state was upgraded to. It is 1 for a state without settings.
     version: u32,
     retries: RetryTable,
     /// The revision at which an unfinished restore will continue.
@@ -45,7 +46,8 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// Reads the counters and scans the retry table. An empty store is a fresh keyspace.
+    /// Loads the state machine from the store: the revisions, the settings and the retry table. An empty store gives a
+    /// new keyspace.
     pub fn load<R: Reader>(reader: &R, limits: Limits) -> Result<Self, StateError<R::Error>> {
         let revisions = meta::load_revisions(reader)?;
         let settings = meta::load_settings(reader)?;
@@ -59,22 +61,22 @@ impl StateMachine {
         })
     }
 
-    /// Version that the state has been raised to.
+    /// Returns the state machine version that the state was upgraded to.
     pub fn version(&self) -> u32 {
         self.version
     }
 
-    /// The revisions after the last applied command.
+    /// Returns the current and the compact revision after the last applied command.
     pub fn revisions(&self) -> Revisions {
         self.revisions
     }
 
-    /// Whether a restore has begun and is not finished.
+    /// Returns whether a restore from a backup has started and is not finished.
     pub fn is_restoring(&self) -> bool {
         self.restoring.is_some()
     }
 
-    /// The revisions for [`crate::snapshot_versions`]. They include the keys of an unfinished restore.
+    /// Returns the revisions to pass to [`crate::snapshot_versions`]. They cover the keys of an unfinished restore.
     pub fn snapshot_revisions(&self) -> Revisions {
         Revisions {
             current: self.restoring.unwrap_or(self.revisions.current),
@@ -82,12 +84,11 @@ impl StateMachine {
         }
     }
 
-    /// Applies a command of the entry at a log index, which is not lower than any before it, and higher than
-    /// that of any client that registered.
+    /// Applies a command from the log entry at `index`. The index must not be lower than any earlier one, and must be
+    /// higher than that of every client registration.
     ///
-    /// Pure: reads through `reader`, which shows the writes of all earlier commands, and returns
-    /// what to write. A request that cannot be served is an answer; an error is one of the
-    /// machine.
+    /// The call writes nothing: it returns the records to write. `reader` must show the writes of all earlier commands.
+    /// A refused request gives `Ok` with an error answer. `Err` means a local failure.
     pub fn apply<R: Reader>(
         &mut self,
         reader: &R,
@@ -108,7 +109,7 @@ impl StateMachine {
         let mut deferred = Deferred::default();
         let applied = self.evaluate(reader, index, command, Some(&mut deferred))?;
         if matches!(applied.answer.result, Some(Outcome::Error(_))) {
-            // A transaction that is refused half way deletes nothing.
+            // A transaction that is refused after some of its operations must delete nothing.
             deferred = Deferred::default();
         }
         Ok((deferred, applied))
@@ -158,7 +159,7 @@ impl StateMachine {
         Ok(applied)
     }
 
-    /// Makes a client known.
+    /// Registers a client in the retry table, and answers with its new id.
     fn register(&mut self, index: u64, request: Register) -> Applied {
         let mut writes = Vec::new();
         let client_id = self.retries.register(index, request.nonce, &mut writes);
@@ -171,7 +172,7 @@ impl StateMachine {
         }
     }
 
-    /// Takes over the settings that a command names; the version never goes down.
+    /// Stores new settings in the state. The version never decreases.
     fn set(&mut self, asked: Settings) -> Applied {
         let mut writes = Vec::new();
         self.version = self.version.max(asked.version);
@@ -248,7 +249,7 @@ impl StateMachine {
                 let outcome = Outcome::LeaseCheckpoint(LeaseCheckpointed {});
                 return Ok((Applied::of(outcome, writes), self.revisions));
             }
-            // None is of the contents, and the caller has dealt with them.
+            // These operations do not change keys or leases, and the caller has handled them.
             Some(Op::Register(_) | Op::SetSettings(_) | Op::Batch(_) | Op::Restore(_)) | None => {
                 return Err(StateError::from(Unknown::Operation).into());
             }
@@ -260,7 +261,7 @@ impl StateMachine {
         Ok((Applied::of(outcome, execution.finish()), revisions))
     }
 
-    /// Moves the compact revision; `scrub` removes what it leaves behind.
+    /// Advances the compact revision. Garbage collection removes the compacted versions later.
     fn compact(&self, request: &CompactionRequest) -> Result<(Applied, Revisions), Refusal> {
         let Revisions { current, compact } = self.revisions;
         let requested = request.revision;
@@ -291,9 +292,8 @@ impl StateMachine {
 }
 
 impl Applied {
-    /// The changes in order, made of the records for whoever asks. None for repeats, refusals and
-    /// commands that change nothing. None has the version before it: whoever wants that reads it at the
-    /// revision before, as etcd does, so that a write does not have to.
+    /// Decodes the watch events of the command, in order. Repeated, refused and read-only commands have none. The
+    /// events lack `prev_kv`: as in etcd, a watcher reads it at the previous revision, so that writes need not.
     pub fn events(&self) -> Vec<Event> {
         self.writes.iter().filter_map(record::event).collect()
     }

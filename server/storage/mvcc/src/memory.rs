@@ -17,12 +17,12 @@ pub struct MemoryState {
 }
 
 impl MemoryState {
-    /// An empty store.
+    /// Creates an empty store.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Makes the writes readable.
+    /// Applies the writes in order.
     pub fn write(&mut self, writes: impl IntoIterator<Item = Write>) {
         for Write { key, value } in writes {
             match value {
@@ -32,7 +32,7 @@ impl MemoryState {
         }
     }
 
-    /// All records in key order.
+    /// Returns all records in key order.
     pub fn records(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.records.iter()
     }

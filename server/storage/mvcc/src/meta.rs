@@ -1,4 +1,4 @@
-//! The counters of a keyspace and their records.
+//! Stores and loads the metadata of a keyspace: its revisions, its count of evicted clients and its settings.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_proto::command::Settings;
@@ -11,15 +11,16 @@ use crate::{
     version::{Unknown, VERSION},
 };
 
-/// Key of the record of [`Revisions`]. Every change writes it, and nothing but loading reads it.
+/// The key of the record that stores [`Revisions`]. Every change writes it, and only `StateMachine::load` reads it.
 pub const REVISIONS: [u8; 2] = [key::META, 0x00];
 const EVICTIONS: [u8; 2] = [key::META, 0x01];
 const SETTINGS: [u8; 2] = [key::META, 0x02];
 const FORMAT: u8 = 1;
-/// The highest revision at which a restored keyspace may continue. It leaves room for all later writes.
+/// The highest revision at which a restored keyspace may continue. It leaves enough revisions for all later writes.
 pub const RESTORED_REVISION_MAX: i64 = 1 << 62;
 
-/// Where a keyspace stands: published by whoever applies, so that reads run beside it.
+/// The current and the compact revision of a keyspace. The apply loop publishes them, so that reads can run
+/// concurrently.
 ///
 /// - `compact <= current`.
 /// - A fresh keyspace is at revision 1 and has never been compacted, as in etcd.
@@ -62,9 +63,9 @@ pub(crate) fn load_revisions<R: Reader>(reader: &R) -> Result<Revisions, StateEr
             let (current, compact) = rest.split_at(8);
             let number = |bytes: &[u8]| i64::from_be_bytes(bytes.try_into().expect("eight bytes"));
             let (current, compact) = (number(current), number(compact));
-            // The last number of all has no successor.
+            // `i64::MAX` is invalid, because the next write could not increment it.
             if !(1..i64::MAX).contains(&current) || !(-1..=current).contains(&compact) {
-                return Err(Corrupt::new(&REVISIONS, "revisions that cannot be").into());
+                return Err(Corrupt::new(&REVISIONS, "revisions out of range").into());
             }
             Ok(Revisions { current, compact })
         }
@@ -96,7 +97,7 @@ pub(crate) fn write_settings(settings: &Settings) -> Write {
     Write::put(Bytes::from_static(&SETTINGS), value)
 }
 
-/// `None` in a state of version 1.
+/// Reads the settings of the state. Returns `None` for a state of version 1, which has none.
 pub(crate) fn load_settings<R: Reader>(
     reader: &R,
 ) -> Result<Option<Settings>, StateError<R::Error>> {

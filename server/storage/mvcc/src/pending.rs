@@ -1,4 +1,4 @@
-//! What a running transaction has changed, so that its later operations see it.
+//! Tracks the changes of a running transaction, so that its later operations see them.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,7 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    /// The state of a key, if the transaction has changed it.
+    /// Returns the state of a key if the transaction has changed it. `Some(None)` means that it was deleted.
     pub fn get(&self, prefix: &[u8]) -> Option<&Option<Version>> {
         let deleted = || self.deleted_span_start(prefix).map(|_| &None);
         self.keys.get(prefix).or_else(deleted)
@@ -32,7 +32,7 @@ impl Pending {
         self.keys.insert(prefix, now);
     }
 
-    /// The keys of the span that the transaction has put and not deleted since, in order.
+    /// Returns the keys of the span that the transaction has put and not deleted since, in order.
     pub fn live_in(&self, span: &Span) -> impl Iterator<Item = (&Bytes, &Version)> {
         let bounds = (Included(&span.start[..]), Excluded(&span.end[..]));
         let written = self.keys.range::<[u8], _>(bounds);
@@ -52,7 +52,7 @@ impl Pending {
         replaced
     }
 
-    /// The start of the deleted span that covers a key.
+    /// Returns the start of the deleted span that covers a key, if any.
     fn deleted_span_start(&self, prefix: &[u8]) -> Option<&Bytes> {
         let mut before = self.deleted.range::<[u8], _>((Unbounded, Included(prefix)));
         let (start, end) = before.next_back()?;

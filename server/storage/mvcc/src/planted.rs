@@ -2,25 +2,26 @@
 
 use holdfast_planted::planted;
 
-/// Whether snapshots leave out the retry table.
+/// Returns whether the planted bug is active that omits the retry table from snapshots.
 pub(crate) fn omits_retry_table() -> bool {
     planted!(RetryTableLostOnSnapshot => return true);
     false
 }
 
-/// Whether snapshots leave out deletions.
+/// Returns whether the planted bug is active that omits tombstones from snapshots.
 pub(crate) fn omits_tombstones() -> bool {
     planted!(SnapshotWithoutTombstones => return true);
     false
 }
 
-/// Whether garbage collection drops every write of a transaction except its first.
+/// Returns whether the planted bug is active in which garbage collection drops all but the first write of a
+/// transaction.
 pub(crate) fn splits_transactions() -> bool {
     planted!(TxnNotAtomic => return true);
     false
 }
 
-/// Whether a request with an unknown client id counts as the request of a new client.
+/// Returns whether the planted bug is active that treats an unknown client id as a new client.
 pub(crate) fn trusts_unknown_clients() -> bool {
     planted!(UnknownClientTrusted => return true);
     false

@@ -1,4 +1,4 @@
-//! Range requests: which revision, which keys, in which order, how many.
+//! Answers range requests: resolves the revision, then filters, sorts and limits the keys.
 
 mod count;
 mod listing;
@@ -24,13 +24,12 @@ use crate::{
 
 /// Answers a range request from the state at `revisions`.
 ///
-/// May run beside `apply`. If superseded versions are removed meanwhile, the caller must look at
-/// the published compact revision again afterwards: when it has passed the revision that was
-/// read, the answer may lack keys and the request is to be answered as compacted.
+/// May run concurrently with `apply`. If garbage collection can run meanwhile, the caller must check the compact
+/// revision again afterwards. If that has passed the read revision, keys may be missing, and the request must fail as
+/// compacted.
 ///
-/// `count` is the number of keys in the range before filters and limit. As in etcd, a sort target
-/// without an order sorts ascending, but only what the limit (and one more) let through; with an
-/// order or a filter the limit comes last.
+/// `count` is the number of keys in the range before filters and limit. As in etcd, a sort target without an order
+/// sorts only the first `limit + 1` keys, ascending. With an order or a filter, the limit applies after sorting.
 pub fn range<R: Reader>(
     reader: &R,
     revisions: Revisions,
@@ -40,7 +39,8 @@ pub fn range<R: Reader>(
     Ok(select(reader, request, at, revisions.current, None)?)
 }
 
-/// The revision that a request reads at: `now` unless it names one that can be read.
+/// Returns the revision that a request reads: `requested`, or `now` if that is 0 or negative. Fails for a compacted or
+/// future revision.
 pub(crate) fn resolve<E>(requested: i64, now: i64, revisions: Revisions) -> Result<i64, Fail<E>> {
     if requested > now {
         return Err(Refusal::FutureRevision {
@@ -60,7 +60,7 @@ pub(crate) fn resolve<E>(requested: i64, now: i64, revisions: Revisions) -> Resu
     Ok(at)
 }
 
-/// Reads the range at a revision that can be read. `now` goes into the header.
+/// Reads a range at the revision `at`, which must be readable. The response header gets the revision `now`.
 pub(crate) fn select<R: Reader>(
     reader: &R,
     request: &RangeRequest,
@@ -101,25 +101,25 @@ pub(crate) fn select<R: Reader>(
     Ok(response)
 }
 
-/// The keys that an answer keeps while the range is walked.
+/// Collects the keys for a range response during the scan.
 ///
-/// - With a limit, at most a few times as many keys are kept as it lets through, whatever the order:
-///   `more` needs one beyond it, and sorting now and then drops what cannot come first.
-/// - Values that the answer does not show are kept only for as long as they are sorted by.
+/// - With a limit, it holds only a small multiple of the limit, in any sort order. It sorts periodically and drops the
+///   excess, but keeps one extra key to compute `more`.
+/// - Values that the response omits are kept only while they are needed for sorting.
 struct Selection<'a, R> {
     reader: &'a R,
     request: &'a RangeRequest,
     filter: Filter,
-    /// Keys to keep: one more than the limit.
+    /// The number of keys to keep: one more than the limit, to compute `more`.
     keep_max: usize,
-    /// The order of the answer is not the one of the keys.
+    /// Whether the response needs an order other than ascending by key.
     sorts: bool,
-    /// The limit cuts what is sorted; else it cuts before.
+    /// Whether the limit applies after sorting rather than before.
     sorts_first: bool,
     kvs: Vec<KeyValue>,
 }
 
-/// Keys that are kept before it is worth sorting them to drop the last.
+/// The smallest batch of collected keys that is worth sorting in order to drop those beyond the limit.
 const SORT_AT_MIN: usize = 64;
 
 impl<'a, R: Reader> Selection<'a, R> {
@@ -144,7 +144,7 @@ impl<'a, R: Reader> Selection<'a, R> {
         }
     }
 
-    /// Whether a key that comes later can still be part of the answer.
+    /// Returns whether a later key of the scan can still be part of the response.
     fn wants_more(&self) -> bool {
         self.keep_max > 0 && (self.sorts_first || self.kvs.len() < self.keep_max)
     }
@@ -175,7 +175,7 @@ impl<'a, R: Reader> Selection<'a, R> {
         }
     }
 
-    /// The keys in their order, and whether there are more of them.
+    /// Returns the sorted keys up to the limit, and whether the limit has left keys out.
     fn finish(mut self) -> (Vec<KeyValue>, bool) {
         if self.sorts {
             self.sort();
@@ -189,7 +189,7 @@ impl<'a, R: Reader> Selection<'a, R> {
         (self.kvs, more)
     }
 
-    /// Ties keep key order, so that every replica and every page agrees.
+    /// Sorts the collected keys. Ties keep key order, so that all replicas and pages agree.
     fn sort(&mut self) {
         let target = self.request.sort_target();
         let compare = |a: &KeyValue, b: &KeyValue| -> Ordering {
@@ -208,7 +208,7 @@ impl<'a, R: Reader> Selection<'a, R> {
     }
 }
 
-/// What a key takes up in an answer.
+/// Returns the memory that one key and its value use in a response, in bytes.
 fn bytes(kv: &KeyValue) -> usize {
     size_of::<KeyValue>() + kv.key.len() + kv.value.len()
 }

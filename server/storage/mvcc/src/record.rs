@@ -1,4 +1,4 @@
-//! Values of version and index records.
+//! Encodes and decodes the values of version records and revision index entries.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_proto::mvccpb::{Event, KeyValue, event::EventType};
@@ -11,41 +11,41 @@ use crate::{
 };
 
 const TOMBSTONE: u8 = 1;
-/// One flag byte and three varints of at most ten bytes.
+/// The longest header of a version record: one flag byte and three varints of at most ten bytes.
 const HEADER_BYTES_MAX: usize = 31;
 
-/// What a living version of a key says beside its value and its revision.
+/// The metadata of a key's version, besides its revision: create revision, version number and lease.
 ///
-/// - `version >= 1`: writes since the key was created.
+/// - `version >= 1`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counters {
     /// Revision at which the key was created; not after that of the version.
     pub create_revision: i64,
-    /// Writes since then, the first one included.
+    /// The number of puts since the key was created, including the first.
     pub version: i64,
-    /// Lease that the key is bound to; 0 for none.
+    /// The id of the key's lease, or 0 if it has none.
     pub lease: i64,
 }
 
 /// The newest version of a key, without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Newest {
-    /// The one at which the key was written last.
+    /// The revision of the key's last put or deletion.
     pub revision: Revision,
-    /// `None` for a deletion.
+    /// The create revision, version number and lease. `None` if the key was deleted.
     pub counters: Option<Counters>,
 }
 
 impl Newest {
-    /// What is known of a key that was never written: nothing is there, at any revision.
+    /// The cache entry for a key that was never written, and so does not exist at any revision.
     pub const NEVER_WRITTEN: Newest = Newest {
         revision: Revision { main: 0, sub: 0 },
         counters: None,
     };
 }
 
-/// What all versions of a key begin with, and the version, if that is what is written here: from then
-/// on it is the newest of the key.
+/// If `write` stores a version of a key, returns the key's prefix and that version, for updating a cache of newest
+/// versions.
 pub fn version_written(write: &Write) -> Option<(&[u8], Newest)> {
     let (length, revision) = key::try_split_version(&write.key)?;
     let version = decode(&write.key, revision, write.value.as_ref()?).ok()?;
@@ -53,7 +53,7 @@ pub fn version_written(write: &Write) -> Option<(&[u8], Newest)> {
     Some((&write.key[..length], Newest { revision, counters }))
 }
 
-/// A living version of a key.
+/// A version of a key that is not a tombstone: its revision, counters and value.
 ///
 /// - `value` shares the memory of the stored record.
 #[derive(Clone, Debug)]
@@ -80,31 +80,32 @@ impl Version {
         }
     }
 
-    /// The record, split off `memory`, and the version again with its value inside the record.
-    pub fn encode_in(self, memory: &mut BytesMut) -> (Bytes, Version) {
-        memory.put_u8(0);
-        encode_varint(self.counters.create_revision as u64, memory);
-        encode_varint(self.counters.version as u64, memory);
-        encode_varint(self.counters.lease as u64, memory);
-        let header = memory.len();
-        memory.put_slice(&self.value);
-        let record = memory.split().freeze();
+    /// Encodes the version into `buffer`. Returns the record, and the version with its value pointing into
+    /// that record.
+    pub fn encode_in(self, buffer: &mut BytesMut) -> (Bytes, Version) {
+        buffer.put_u8(0);
+        encode_varint(self.counters.create_revision as u64, buffer);
+        encode_varint(self.counters.version as u64, buffer);
+        encode_varint(self.counters.lease as u64, buffer);
+        let header = buffer.len();
+        buffer.put_slice(&self.value);
+        let record = buffer.split().freeze();
         let value = record.slice(header..);
         (record, Version { value, ..self })
     }
 }
 
-/// The records that delete a key: its tombstone and the entry in the revision index.
+/// Returns the records that delete a key: its tombstone and its entry in the revision index.
 pub(crate) fn deletion(user_key: &[u8], revision: Revision) -> [Write; 2] {
-    let mut memory = memory(user_key, 0);
-    let version_key = key::version_in(&mut memory, user_key, revision);
+    let mut buffer = buffer(user_key, 0);
+    let version_key = key::version_in(&mut buffer, user_key, revision);
     [
         Write::put(version_key, Bytes::from_static(&[TOMBSTONE])),
-        index_entry_in(&mut memory, revision, true, user_key),
+        index_entry_in(&mut buffer, revision, true, user_key),
     ]
 }
 
-/// Tells a deletion from a value without decoding it.
+/// Returns whether a version record is a tombstone, without decoding the rest.
 pub(crate) fn is_tombstone(key: &[u8], record: &[u8]) -> Result<bool, Corrupt> {
     match record.first() {
         Some(0) => Ok(false),
@@ -138,27 +139,27 @@ pub(crate) fn decode(
     }))
 }
 
-/// An entry of the revision index, split off `memory`.
+/// Encodes an entry of the revision index into `buffer`, and splits it off.
 pub(crate) fn index_entry_in(
-    memory: &mut BytesMut,
+    buffer: &mut BytesMut,
     revision: Revision,
     deleted: bool,
     user_key: &[u8],
 ) -> Write {
-    let key = key::index_in(memory, revision);
-    memory.put_u8(deleted.into());
-    memory.put_slice(user_key);
-    Write::put(key, memory.split().freeze())
+    let key = key::index_in(buffer, revision);
+    buffer.put_u8(deleted.into());
+    buffer.put_slice(user_key);
+    Write::put(key, buffer.split().freeze())
 }
 
-/// Memory for all records of one write: its version and the entry of the index, keys and values. They are
-/// written together and go down to the disk together, so one allocation does for the four.
-pub(crate) fn memory(user_key: &[u8], value_bytes: usize) -> BytesMut {
+/// Allocates one buffer for the keys and values of a version record and its index entry. They are written and flushed
+/// together, so one allocation serves all four.
+pub(crate) fn buffer(user_key: &[u8], value_bytes: usize) -> BytesMut {
     let values = HEADER_BYTES_MAX + value_bytes + 1 + user_key.len();
     BytesMut::with_capacity(key::write_bytes(user_key) + values)
 }
 
-/// The change that a record makes, if it is a version: what watchers of its key are told.
+/// Decodes the watch event for a write, or returns `None` if the write is not a version of a key.
 pub(crate) fn event(write: &Write) -> Option<Event> {
     let (length, revision) = key::try_split_version(&write.key)?;
     let version = decode(&write.key, revision, write.value.as_ref()?).ok()?;
@@ -181,7 +182,7 @@ pub(crate) fn event(write: &Write) -> Option<Event> {
     })
 }
 
-/// The user key of an index entry.
+/// Returns the user key from the value of a revision index entry.
 pub(crate) fn indexed_key<'a>(key: &[u8], entry: &'a [u8]) -> Result<&'a [u8], Corrupt> {
     match entry {
         [0 | 1, user_key @ ..] => Ok(user_key),

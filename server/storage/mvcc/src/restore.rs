@@ -23,10 +23,10 @@ use crate::{
     record::{self, Counters, Version},
 };
 
-/// Exists while a restore is unfinished. Its value is the revision at which the keyspace will continue.
+/// The key of a record that exists during a restore. Its value is the revision at which the keyspace will continue.
 const UNFINISHED: [u8; 2] = [key::META, 0x10];
 
-/// The effect of one command.
+/// The result of one restore command: the records to write, the new revisions, and the target revision if unfinished.
 pub(crate) struct Step {
     pub writes: Vec<Write>,
     pub revisions: Revisions,
@@ -127,9 +127,9 @@ fn add_key(kv: &KeyValue, below: i64, writes: &mut Vec<Write>) -> Result<(), Ref
         },
         value: kv.value.clone(),
     };
-    let mut memory = record::memory(&kv.key, kv.value.len());
-    let version_key = key::version_in(&mut memory, &kv.key, revision);
-    writes.push(Write::put(version_key, version.encode_in(&mut memory).0));
+    let mut buffer = record::buffer(&kv.key, kv.value.len());
+    let version_key = key::version_in(&mut buffer, &kv.key, revision);
+    writes.push(Write::put(version_key, version.encode_in(&mut buffer).0));
     if kv.lease != 0 {
         writes.push(attachment::attach(kv.lease, &kv.key, revision));
     }

@@ -1,22 +1,21 @@
-//! The versions that a compaction leaves, whether or not they have been scrubbed.
+//! Selects the versions that survive a compaction, whether or not garbage collection has run.
 //!
-//! Every version at or after the compact revision counts, deletions too, because a watch may begin
-//! there; and of a key without one at it, the newest before it unless that is a deletion. What is
-//! compared or shipped goes through here, so replicas whose
-//! scrubbers stand at different places look the same.
+//! Every version at or after the compact revision is retained, including tombstones, because a watch may start there.
+//! If a key has no version at the compact revision, its newest earlier version is retained, unless it is a tombstone.
+//! Hashes and snapshots use this filter, so they do not depend on the progress of garbage collection.
 
 use bytes::Bytes;
 
 use crate::{Reader, Revisions, StateError, attachment, key, planted, record};
 
-/// Drops the records of a scan of versions that do not count.
+/// A filter for a scan of versions. It drops those that are compacted, or newer than the revision `at`.
 ///
-/// - The scan is in key order and complete: what decides about a version comes before it.
+/// - The scan must be complete and in key order, so that a version comes after the newer ones that hide it.
 struct Retained {
     compact: i64,
     at: i64,
-    /// Prefix of the key whose newest version at or before the compact revision has passed.
-    /// Another one at the compact revision itself still counts.
+    /// The prefix of the last key whose version at the compact revision was seen. Its older versions are dropped,
+    /// except those written at the compact revision itself.
     settled: Bytes,
 }
 
@@ -62,10 +61,10 @@ pub(crate) fn versions<R: Reader>(
     })
 }
 
-/// The versioned part of a snapshot at `revisions.current`, in key order: versions, index, attachments.
+/// Returns the versioned part of a snapshot at `revisions.current`, in key order: versions, index, attachments.
 ///
-/// May run beside `apply`, at revisions published when the [`unversioned`] part was copied, as
-/// long as nothing at or after `revisions.compact` is scrubbed meanwhile.
+/// `revisions` must be those at which the [`unversioned`] part was copied. May run concurrently with `apply`, if
+/// garbage collection meanwhile removes nothing at or after `revisions.compact`.
 pub fn snapshot_versions<R: Reader>(
     reader: &R,
     revisions: Revisions,
@@ -94,10 +93,10 @@ pub fn snapshot_versions<R: Reader>(
         .chain(attachment::snapshot(reader, current))
 }
 
-/// The part of a snapshot that has no versions: counters, retry table and leases, in key order.
+/// Returns the part of a snapshot that has no versions: metadata, retry table and leases, in key order.
 ///
-/// To be copied while nothing is applied. Together with [`snapshot_versions`] it is the whole
-/// state of a keyspace.
+/// No command may be applied during the call. Together with [`snapshot_versions`], the result is the whole state of a
+/// keyspace.
 pub fn unversioned<R: Reader>(reader: &R) -> Result<Vec<(Bytes, Bytes)>, StateError<R::Error>> {
     let mut records = Vec::new();
     for family in [key::META, key::RETRIES, key::LEASES] {

@@ -1,43 +1,43 @@
-//! The retry table: a write that is sent again takes effect once.
+//! The retry table, which makes a repeated write take effect only once.
 //!
-//! A client numbers its requests from 1. The answer to each is kept in the slot `seq % 128` of the
-//! client until a later request needs the slot, so a repeat finds its first answer.
+//! A client numbers its requests from 1. Each answer is kept in the client's slot `seq % 128` until a later request
+//! needs that slot. So a repeated request gets its first answer.
 //!
 //! ```text
-//!   client known? ──no──▶ unknown: refused, however early or late it comes
+//!   client known? ──no──▶ unknown: always refused
 //!       yes
 //!        ▼
 //!   slot holds   the same seq ──▶ the answer again, nothing written
 //!                a higher seq ──▶ forgotten
-//!                else         ──▶ apply, unless an earlier life may have done so ──▶ forgotten
+//!                else         ──▶ apply, unless possibly applied before an eviction ──▶ forgotten
 //! ```
 //!
-//! *Forgotten* and *unknown* are answers too: nothing happens, and the client learns that the table
-//! cannot tell whether an earlier sending of the request took effect.
+//! *Forgotten* and *unknown* are answers too. The request has no effect, and the client learns that the outcome of an
+//! earlier attempt is unknown.
 //!
-//! A client is known because it registered (Ongaro's thesis, section 6.3). Registering is a command,
-//! and the id is made of its place in the log: an id that gave way never comes back, so nothing that
-//! was sent under it and is still on its way can be taken for something new.
+//! A client must register first (Ongaro's thesis, section 6.3). Registration is a command, and the client id contains
+//! its log index. So an evicted id is never reused, and a delayed request with that id cannot be mistaken for a new
+//! one.
 //!
-//! What a client owes in return:
+//! The client must follow these rules:
 //!
-//! - it sends request `seq` only when `seq - 128` and all before it are answered, or given up for
-//!   good: [`SLOTS_PER_CLIENT`] numbers may be in the air;
-//! - a request is marked `retried` from its second sending on;
-//! - once it is told that it is not known, it registers again. It sends a request again under the new
-//!   id only if no sending under the old one may have taken effect.
+//! - It sends request `seq` only when all requests up to `seq - 128` are answered or abandoned. So at most
+//!   [`SLOTS_PER_CLIENT`] requests are in flight.
+//! - It marks a request as `retried` from the second attempt on.
+//! - If its id is unknown, it registers again. It repeats a request under the new id only if no attempt under the old
+//!   id may have taken effect.
 //!
-//! The table holds a bounded number of clients and of bytes; the client whose last request was applied
-//! first gives way, whole. Only one whose answer is being kept never does, so the bytes are bounded
-//! by the limit or by what one client can fill, whichever is more.
+//! The table has bounds on clients and bytes. At a bound, the client that has been idle for longest is evicted with all
+//! its slots. The client whose answer is being stored is never evicted. So the table's size is at most the limit, or
+//! one client's slots if those are larger.
 //!
 //! # Version 1 of the state
 //!
-//! Clients do not register there: one that is not known is trusted, unless it says that it has sent the
-//! request before and clients were evicted. An evicted client that comes back begins a new life whose
-//! first 128 requests may have been applied in the life before: `uncertain_through` remembers that.
-//! A first sending that was held up until its client was evicted takes effect a second time. Clients
-//! that are in the table when the state is raised to version 2 stay known until they give way.
+//! Clients do not register in version 1. An unknown client is accepted, unless its request is marked `retried` and
+//! clients have been evicted. When an evicted client returns, its next 128 requests may already have been applied
+//! before the eviction. `uncertain_through` records that. A first attempt that is delayed until after its client's
+//! eviction can take effect twice. Clients that are in the table at the upgrade to version 2 stay known until they are
+//! evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,20 +56,21 @@ use crate::{
 
 /// Answers kept for one client: the slot of a request is `seq % SLOTS_PER_CLIENT`.
 pub const SLOTS_PER_CLIENT: u64 = 128;
-/// Longest encoded answer that is kept, in bytes. A request whose answer is longer is remembered
-/// without it.
+/// The longest encoded answer that the retry table keeps, in bytes. For a longer answer, it records only that the
+/// request took effect.
 pub const ANSWER_BYTES_MAX: usize = 64 * 1024;
 /// Longest client id, in bytes; a command with a longer one is answered as malformed.
 pub const CLIENT_ID_BYTES_MAX: usize = 64;
 
-/// Bounds of a state that has no settings of its own: version 1. They shape the state, so they must be
-/// equal on all replicas of a group; from version 2 on they are part of it.
+/// The bounds of the retry table for a state of version 1. They affect the state, so they must be equal on all replicas
+/// of a group. From version 2 on, the state stores its own bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Clients in the retry table; the one idle for longest gives way. At least 1.
+    /// The most clients in the retry table, at least 1. At the bound, the client that has been idle for longest is
+    /// evicted.
     pub clients_max: usize,
-    /// Bytes of the retry table's records; the clients idle for longest give way, but never the one
-    /// whose answer is being kept. A full table of short answers needs about 40 MiB.
+    /// The most bytes of the retry table's records. At the bound, the longest-idle clients are evicted, but never the
+    /// one whose answer is being stored. A full table of short answers needs about 40 MiB.
     pub retry_bytes_max: u64,
 }
 
@@ -97,9 +98,9 @@ impl From<Settings> for Limits {
 const KEPT: u8 = 0;
 const NOT_KEPT: u8 = 1;
 
-/// Index of the records of the retry table.
+/// The in-memory index of the retry table's records.
 ///
-/// - It follows from the records alone, so a replica that loads a snapshot has the same one.
+/// - It is derived from the records alone, so a replica that loads a snapshot has the same one.
 /// - `oldest` holds one entry for every client in `clients`.
 /// - `bytes` is the sum of the lengths of all records, keys included.
 /// - After [`RetryTable::remember`] it is within both bounds, or holds one client.
@@ -114,16 +115,18 @@ pub(crate) struct RetryTable {
     bytes_max: u64,
 }
 
-/// - `seq_highest` always stands in its slot: only a higher seq may take the slot.
+/// The retry table's state for one client.
+///
+/// - The request `seq_highest` is always in its slot, because only a higher seq can replace it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Client {
     last_index: u64,
     seq_highest: u64,
-    /// Requests up to this one may have been applied in a life that is forgotten.
+    /// Requests up to this sequence number may have been applied before the client was evicted.
     uncertain_through: u64,
-    /// Length of the record of the registration, with its key; 0 for a client of version 1.
+    /// The length of the client's registration record, including its key. 0 for a client of version 1.
     registration_bytes: u32,
-    /// Length of the record in each slot, with its key; 0 where there is none.
+    /// The length of the record in each slot, including its key. 0 for an empty slot.
     record_bytes: Box<[u32; SLOTS_PER_CLIENT as usize]>,
 }
 
@@ -144,15 +147,15 @@ impl Client {
     }
 }
 
-/// What the table says of a command.
+/// The retry table's decision on whether a command is applied.
 pub(crate) enum Admission {
-    /// It carries no id: apply and do not remember.
+    /// The command has no retry id. Apply it, and do not store the answer.
     Untracked,
-    /// Apply, then remember the answer.
+    /// The command is new. Apply it, and store the answer.
     Fresh,
-    /// Answer without applying.
+    /// The command is a repeat. Return this stored answer without applying it.
     Known(Answer),
-    /// Refuse without applying and without remembering.
+    /// Refuse the command without applying it, and do not store the answer.
     Refused(Refusal),
 }
 
@@ -165,7 +168,7 @@ struct Slot {
 
 enum Outcome {
     Answered(Bytes),
-    /// The answer was too long; the revision it was given at.
+    /// The request took effect at this revision, but its answer was too long to store.
     TookEffectAt(i64),
 }
 
@@ -278,11 +281,11 @@ impl RetryTable {
         Ok(Admission::Fresh)
     }
 
-    /// Makes a client known, and gives its id: one that no client has had and none will have.
+    /// Adds a new client to the table, and returns its id. The id contains the log index, so it is never reused.
     pub fn register(&mut self, index: u64, nonce: u64, writes: &mut Vec<Write>) -> Bytes {
         let evictions_before = self.evictions;
         let id = Bytes::from(format!("{index:016x}{nonce:016x}"));
-        // A client of version 1 may have called itself so.
+        // A client of version 1 chose its own id, which may equal this one.
         if let Some(client) = self.clients.get(&id) {
             self.oldest.remove(&(client.last_index, id.clone()));
             self.evict(&id, writes);
@@ -309,7 +312,7 @@ impl RetryTable {
         id
     }
 
-    /// The bounds of the table.
+    /// Returns the table's current bounds on clients and bytes.
     pub fn limits(&self) -> Limits {
         Limits {
             clients_max: self.clients_max,
@@ -317,7 +320,7 @@ impl RetryTable {
         }
     }
 
-    /// Takes over the bounds that are given; 0 leaves one as it is.
+    /// Sets new bounds, and evicts clients until the table is within them. A value of 0 leaves that bound unchanged.
     pub fn set_limits(&mut self, asked: Settings, writes: &mut Vec<Write>) {
         let evictions_before = self.evictions;
         if asked.retry_clients_max > 0 {
@@ -337,7 +340,7 @@ impl RetryTable {
         }
     }
 
-    /// Keeps the answer to a fresh command. `revision` is the one after the command.
+    /// Stores the answer to a newly applied command. `revision` is the keyspace's revision after the command.
     pub fn remember(
         &mut self,
         index: u64,
@@ -358,7 +361,8 @@ impl RetryTable {
                 while self.clients.len() >= self.clients_max {
                     self.evict_oldest(writes);
                 }
-                // A life that begins with request 1 has no life before it; see the module's contract.
+                // A client that starts with request 1 was not evicted earlier; see the rules in the module's
+                // documentation.
                 Client::new(match self.evictions {
                     0 => 0,
                     _ if seq == 1 => 0,
@@ -384,7 +388,7 @@ impl RetryTable {
         self.bytes -= u64::from(*held);
         *held = record_bytes(&record.0, &record.1);
         self.bytes += u64::from(*held);
-        // The client itself is not in the order now, so it stays.
+        // This client is not in `oldest` now, so it cannot be evicted.
         while self.bytes > self.bytes_max && !self.oldest.is_empty() {
             self.evict_oldest(writes);
         }
@@ -403,15 +407,18 @@ impl RetryTable {
         );
     }
 
-    /// Forgets the client that has been idle for longest.
+    /// Evicts the client that has been idle for longest.
     fn evict_oldest(&mut self, writes: &mut Vec<Write>) {
         let (_, id) = self.oldest.pop_first().expect("a client to evict");
         self.evict(&id, writes);
     }
 
-    /// Forgets a client that is not in the order any more.
+    /// Deletes all records of a client. The caller has already removed it from `oldest`.
     fn evict(&mut self, id: &Bytes, writes: &mut Vec<Write>) {
-        let client = self.clients.remove(id).expect("it was in the order");
+        let client = self
+            .clients
+            .remove(id)
+            .expect("every client in `oldest` is in the table");
         for (slot, &bytes) in (0..).zip(client.record_bytes.iter()) {
             if bytes > 0 {
                 writes.push(Write::delete(key::slot(id, slot)));
@@ -425,7 +432,7 @@ impl RetryTable {
     }
 }
 
-/// What a record counts against the bound. An answer that is kept is not longer than
+/// Returns the size of a record for the table's byte bound. It fits in 32 bits, because answers have at most
 /// [`ANSWER_BYTES_MAX`].
 fn record_bytes(key: &[u8], value: &[u8]) -> u32 {
     u32::try_from(key.len() + value.len()).expect("records of the retry table are short")

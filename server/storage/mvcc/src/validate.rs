@@ -1,7 +1,7 @@
-//! Checks of a request that need no state, made before anything is proposed.
+//! Validates requests before they are proposed. The checks need no state.
 //!
-//! They are those of etcd's API layer. The state machine does not depend on them: it gives a
-//! deterministic answer to whatever the log holds.
+//! These are the checks of etcd's API layer. The state machine does not depend on them: it gives a deterministic answer
+//! to any command in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,22 +14,22 @@ use holdfast_proto::etcdserverpb::{
 
 use crate::{CLIENT_ID_BYTES_MAX, TXN_LEVELS_MAX};
 
-/// What is wrong with a request. The sender must change it: sending it again cannot help.
+/// Why a request is invalid. A retry cannot help: the client must change the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     /// A request or comparison names no key.
     #[error("key is not provided")]
     EmptyKey,
-    /// `ignore_value` with a value.
+    /// A put sets `ignore_value` and also has a value.
     #[error("value is provided together with ignore_value")]
     ValueProvided,
-    /// `ignore_lease` with a lease.
+    /// A put sets `ignore_lease` and also has a lease.
     #[error("lease is provided together with ignore_lease")]
     LeaseProvided,
     /// More comparisons or operations than a transaction may have.
     #[error("too many operations in the transaction; at most {max}")]
     TooManyOps {
-        /// The limit, counted along the nesting.
+        /// The most operations allowed, summed over nested transactions.
         max: usize,
     },
     /// Transactions are nested more than [`TXN_LEVELS_MAX`] levels deep. etcd has no such bound,
@@ -39,7 +39,7 @@ pub enum Invalid {
     /// A key is written twice on one path through a transaction.
     #[error("duplicate key in the transaction")]
     DuplicateKey,
-    /// Sort order or target out of range.
+    /// The sort order or sort target is not a known enum value.
     #[error("invalid sort option")]
     InvalidSortOption,
     /// An operation of a transaction is empty. etcd answers `key not found`.
@@ -48,23 +48,23 @@ pub enum Invalid {
     /// The encoded request is too large.
     #[error("request of {bytes} bytes is too large; at most {max}")]
     TooLarge {
-        /// Encoded size.
+        /// The encoded size of the request, in bytes.
         bytes: usize,
-        /// The limit.
+        /// The largest allowed request, in bytes.
         max: usize,
     },
     /// The client id of a retry-safe request is longer than [`CLIENT_ID_BYTES_MAX`].
     #[error("client id of {bytes} bytes is too long; at most {CLIENT_ID_BYTES_MAX}")]
     ClientIdTooLong {
-        /// Its length.
+        /// The length of the client id, in bytes.
         bytes: usize,
     },
-    /// A retry-safe request numbered 0: clients count from 1.
+    /// A request with a client id has the sequence number 0. Clients count from 1.
     #[error("request seq must be at least 1")]
     ZeroSeq,
 }
 
-/// Checks a range request.
+/// Checks that a range request has a key and valid sort options.
 pub fn range(request: &RangeRequest) -> Result<(), Invalid> {
     non_empty(&request.key)?;
     let order = SortOrder::try_from(request.sort_order);
@@ -75,7 +75,7 @@ pub fn range(request: &RangeRequest) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Checks a put request.
+/// Checks that a put has a key, and no value or lease that it asks to ignore.
 pub fn put(request: &PutRequest) -> Result<(), Invalid> {
     non_empty(&request.key)?;
     if request.ignore_value && !request.value.is_empty() {
@@ -87,18 +87,18 @@ pub fn put(request: &PutRequest) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Checks a delete request.
+/// Checks that a delete request has a key.
 pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Invalid> {
     non_empty(&request.key)
 }
 
-/// Checks a transaction with all that it nests.
+/// Checks a transaction and its nested transactions: their size, their operations, and duplicate keys.
 ///
-/// A level counts as its longest list (comparisons, success or failure); what it uses is taken
-/// from the allowance of the levels below it.
+/// Each level uses as much of `ops_max` as its longest list: comparisons, success or failure. Its nested levels get the
+/// rest.
 pub fn txn(request: &TxnRequest, ops_max: usize) -> Result<(), Invalid> {
     level(request, ops_max, ops_max, TXN_LEVELS_MAX)?;
-    // After the counts, which bound the work here.
+    // Check for duplicate keys last, because the limit on operations bounds this work.
     written(&request.success)?;
     written(&request.failure)?;
     Ok(())
@@ -168,7 +168,7 @@ fn level(
         })
 }
 
-/// What a list of operations may write.
+/// The keys that a list of operations may put, and the ranges that it may delete.
 #[derive(Default)]
 struct Written {
     puts: BTreeSet<Bytes>,
@@ -184,9 +184,9 @@ impl Written {
     }
 }
 
-/// Refuses a put that meets another put or a delete. In etcd's order: the deletes of this level
-/// first, then the nested transactions one by one, then the puts of this level. So a put in a
-/// nested transaction does not collide with a delete in a later one.
+/// Collects the writes of a list of operations, and refuses a put that overlaps another put or a delete. The order is
+/// etcd's: this level's deletes, then each nested transaction, then this level's puts. So a put in a nested transaction
+/// does not conflict with a delete in a later one.
 fn written(ops: &[RequestOp]) -> Result<Written, Invalid> {
     let mut all = Written::default();
     for op in ops {
@@ -222,15 +222,15 @@ impl Intervals {
     /// Adds the keys of a delete request.
     fn insert(&mut self, key: &Bytes, range_end: &Bytes) {
         let end = if range_end.is_empty() {
-            // The key alone: up to its immediate successor.
+            // A single key is the interval up to its immediate successor.
             let mut end = key.to_vec();
             end.push(0);
             end.into()
         } else {
             range_end.clone()
         };
-        // etcd takes the range end as it stands here, so one zero byte ("and all later keys")
-        // makes an inverted interval that collides with nothing.
+        // etcd uses the range end literally here. So one zero byte, which means all later keys, gives an inverted
+        // interval that conflicts with nothing.
         if *key < end {
             self.merge(key.clone(), end);
         }

@@ -1,11 +1,11 @@
-//! Versions of the state machine: which node may apply what.
+//! Versions of the state machine, which decide whether a node may apply a command.
 //!
-//! Replicas stay equal only while they compute the same from the same command. A node that does not
-//! know a command would have to skip it, and would differ from then on; so it stops instead, and
-//! nobody proposes what a member has not said that it knows:
+//! Replicas stay equal only if they compute the same result for each command. A node that skipped an unknown command
+//! would diverge, so it stops instead. A new command is proposed only after every member has reported that it supports
+//! it:
 //!
 //! ```text
-//!   every member says its VERSION ─▶ the leader raises the version of the state ─▶ SetSettings
+//!   each member sends its VERSION ─▶ the leader raises the version of the state ─▶ SetSettings
 //!                                                                                      │
 //!   a command of a version needs a state that has been raised to it ◀──────────────────┘
 //!   a node of a lower version meets SetSettings, or a command, of a higher one ─▶ it stops there
@@ -19,8 +19,8 @@
 //! | 4 | leases |
 //! | 5 | restoring a backup |
 //!
-//! What applying depends on is either in the state, as [`Settings`](holdfast_proto::command::Settings),
-//! or a constant of this crate. To change such a constant is to make a new version.
+//! Applying depends only on the state, including its [`Settings`](holdfast_proto::command::Settings), and on the
+//! constants of this crate. Changing such a constant requires a new version.
 
 use bytes::Bytes;
 use holdfast_proto::{
@@ -31,50 +31,49 @@ use prost::Message;
 
 /// The version of the state machine in this program.
 pub const VERSION: u32 = 5;
-/// From this version of the state on, clients are known because they registered.
+/// The first state machine version in which clients must register to use retry ids.
 pub const REGISTRATION: u32 = 2;
-/// From this version of the state on, commands share entries of the log.
+/// The first state machine version in which several commands can share one log entry.
 pub const BATCHES: u32 = 3;
-/// From this version of the state on, there are leases.
+/// The first state machine version that supports leases.
 pub const LEASES: u32 = 4;
-/// From this version of the state on, a backup can be restored.
+/// The first state machine version that can restore a backup.
 pub const RESTORE: u32 = 5;
 
-/// A command, or a state, that this program does not know. It must not be skipped: the group stops
-/// on this node.
+/// A command or a state that this program does not support. It must not be skipped, so the group stops on this node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unknown {
-    /// It is of a later version.
+    /// The command or the state needs a later version of the state machine.
     #[error(
         "{what} needs version {needs} of the state machine and this node has {VERSION}; \
          start this node with a program of version {needs} or later"
     )]
     Later {
-        /// What is of that version.
+        /// The item that needs the later version: "a command" or "the state".
         what: &'static str,
-        /// That version.
+        /// The state machine version that is required.
         needs: u32,
     },
-    /// It names no operation that this version has.
+    /// The command contains no operation that this version knows.
     #[error(
         "a command has no operation that version {VERSION} of the state machine knows; start this \
          node with the program that the other nodes run"
     )]
     Operation,
-    /// A batch stands where a single command belongs, or holds what may not share an entry.
+    /// A batch appears in place of a single command, or contains a command that needs its own log entry.
     #[error(
-        "a batch of commands is where none may be, or holds a command that must stand alone; the log of \
-         this node is damaged or of another program"
+        "a batch of commands is not allowed here, or holds a command that needs its own entry; the log of \
+         this node is damaged or was written by another program"
     )]
     Batch,
-    /// It does not decode.
+    /// The command is not valid protobuf.
     #[error(
-        "a command does not decode: {0}; the log of this node is damaged or of another program"
+        "a command does not decode: {0}; the log of this node is damaged or was written by another program"
     )]
     Undecodable(String),
 }
 
-/// The lowest version that may apply an operation.
+/// Returns the lowest state machine version that may apply an operation.
 pub fn needed(op: &Op) -> u32 {
     match op {
         Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compact(_) => 1,
@@ -88,7 +87,7 @@ pub fn needed(op: &Op) -> u32 {
     }
 }
 
-/// Reads one command, and checks that this program knows it.
+/// Decodes one command, and checks that this program supports it.
 pub fn decode(bytes: Bytes) -> Result<Command, Unknown> {
     let command = decode_any(bytes)?;
     match command.op {
@@ -97,7 +96,7 @@ pub fn decode(bytes: Bytes) -> Result<Command, Unknown> {
     }
 }
 
-/// Reads the commands of an entry of the log, in order, and checks that this program knows all of them.
+/// Decodes the commands of a log entry, in order, and checks that this program supports all of them.
 pub fn decode_entry(bytes: Bytes) -> Result<Vec<Command>, Unknown> {
     let command = decode_any(bytes)?;
     match command.op {
@@ -106,16 +105,17 @@ pub fn decode_entry(bytes: Bytes) -> Result<Vec<Command>, Unknown> {
     }
 }
 
-/// Reads a command of a batch.
+/// Decodes one command of a batch, and checks that it may share a log entry.
 fn decode_member(bytes: Bytes) -> Result<Command, Unknown> {
     let command = decode(bytes)?;
-    match command.op.as_ref().is_some_and(may_share) {
-        true => Ok(command),
-        false => Err(Unknown::Batch),
+    if command.op.as_ref().is_some_and(may_share) {
+        Ok(command)
+    } else {
+        Err(Unknown::Batch)
     }
 }
 
-/// One entry for commands that arrived together, as [`decode_entry`] reads it.
+/// Packs encoded commands into one log entry. [`decode_entry`] unpacks it.
 pub fn encode_entry(commands: Vec<Bytes>) -> Bytes {
     let command = Command {
         min_version: BATCHES,
@@ -125,8 +125,8 @@ pub fn encode_entry(commands: Vec<Bytes>) -> Bytes {
     command.encode_to_vec().into()
 }
 
-/// Whether a command may share an entry with others. What registers a client makes an id of the index of its
-/// entry, and what changes the version decides how those after it are read.
+/// Returns whether a command may share a log entry with others. A registration may not, because the client id contains
+/// the entry's index. A change of version may not, because it affects how later commands are read.
 fn may_share(op: &Op) -> bool {
     match op {
         Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compact(_) => true,
@@ -137,13 +137,14 @@ fn may_share(op: &Op) -> bool {
     }
 }
 
-/// Whether a leader should let a command share an entry. The answers and records of an entry are in memory
-/// together, so a command that can be large gets its own.
+/// Returns whether a leader should batch a command with others. The answers and records of an entry are in memory
+/// together, so a command that can be large gets its own entry.
 pub fn should_share(op: &Op) -> bool {
     may_share(op) && !has_ranges(op)
 }
 
-/// Whether a write returns or deletes ranges of keys, so that its answer or its records can be as large as the state.
+/// Returns whether a write returns or deletes ranges of keys, so that its answer or its records can be as large as the
+/// state.
 fn has_ranges(op: &Op) -> bool {
     match op {
         Op::DeleteRange(request) => !request.range_end.is_empty(),
@@ -169,10 +170,10 @@ fn decode_any(bytes: Bytes) -> Result<Command, Unknown> {
     Ok(command)
 }
 
-/// Whether this program may apply the command.
+/// Fails if the command needs a later version, or has no known operation.
 pub(crate) fn check(command: &Command) -> Result<(), Unknown> {
     let op = command.op.as_ref();
-    // What is missing may be what a later version has, so the version is looked at first.
+    // Check the version first, because an operation of a later version decodes as missing.
     let needs = command.min_version.max(op.map_or(0, needed));
     if needs > VERSION {
         let what = "a command";
@@ -200,9 +201,12 @@ mod tests {
     }
 
     #[test]
-    fn what_this_version_does_not_know_is_told_apart_from_what_it_does() {
+    fn unknown_commands_are_refused_and_known_ones_decode() {
         let put = || Some(Op::Put(PutRequest::default()));
-        assert!(decode(encoded(0, put())).is_ok(), "none stands for 1");
+        assert!(
+            decode(encoded(0, put())).is_ok(),
+            "an unset version means 1"
+        );
         assert!(decode(encoded(VERSION, put())).is_ok());
         let (what, needs) = ("a command", VERSION + 1);
         let later = Err(Unknown::Later { what, needs });

@@ -2,18 +2,18 @@
 
 use bytes::Bytes;
 
-/// One record to write. Within a list of writes the order counts: readers beside the writer must
-/// never see a later one without the earlier ones.
+/// One record to put or delete. The order of a list of writes matters: concurrent readers must never see a later write
+/// without the earlier ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// Key with its family byte.
+    /// The record key, starting with the byte that names its record family.
     pub key: Bytes,
     /// The new value; `None` deletes the record.
     pub value: Option<Bytes>,
 }
 
 impl Write {
-    /// Bytes of the key and the value.
+    /// Returns the total length of the key and the value.
     pub fn bytes(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
     }

@@ -8,7 +8,8 @@ use holdfast_proto::{
 
 use crate::key;
 
-/// The prefixes of the single keys that a command is likely to write. It expects a transaction to succeed.
+/// Returns the record key prefixes of the single keys that a command is likely to write. A transaction is assumed to
+/// succeed.
 pub fn likely_written(command: &Command) -> impl Iterator<Item = Bytes> {
     let (own, steps) = match &command.op {
         Some(Op::Put(put)) => (Some(&put.key), &[][..]),

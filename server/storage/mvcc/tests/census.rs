@@ -1,4 +1,4 @@
-//! Sizes by prefix are exact, in however many parts they are counted. An estimate finds the same prefixes.
+//! Tests that sizes by prefix are exact for any number of calls, and that an estimate finds the same prefixes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The work of reads and of garbage collection, counted in records.
+//! Tests the cost of reads and of garbage collection, measured in scanned records.
 
 #![allow(
     clippy::unwrap_used,
@@ -16,7 +16,8 @@ use holdfast_proto::{
     etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest},
 };
 
-/// Like a log-structured store, it keeps removed records as markers that scans must pass.
+/// A store that counts scanned records. Like a log-structured store, it keeps removed records as markers that scans
+/// must pass.
 #[derive(Default)]
 struct Store {
     records: BTreeMap<Bytes, Option<Bytes>>,
@@ -141,7 +142,7 @@ impl Store {
         }));
     }
 
-    /// A store in which 1,000 keys under `q/` were put, deleted and read once.
+    /// Creates a store in which 1,000 keys under `q/` were put and deleted, and the prefix was read once.
     fn with_emptied_queue() -> Store {
         let mut store = Store::default();
         (0..1000).for_each(|n| store.put(format!("q/{n:04}")));

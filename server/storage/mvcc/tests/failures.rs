@@ -1,6 +1,5 @@
-//! Failures of the machine: they leave the state machine as it was, and garbage is named.
+//! Tests that a store failure leaves the state machine unchanged, and that corrupt records are reported with their key.
 
-// A failed unwrap is a failed test, in the helpers of a test as well.
 #![allow(
     clippy::unwrap_used,
     reason = "clippy knows test functions, not the functions that they share"
@@ -36,7 +35,7 @@ const fn clients(clients_max: usize) -> Limits {
 #[error("the disk is on fire")]
 struct OnFire;
 
-/// Fails every read from the n-th on; an item of a scan counts as one.
+/// A reader that fails after `left` reads. Each item of a scan counts as one read.
 struct Failing<'a> {
     inner: &'a MemoryState,
     left: Cell<usize>,
@@ -96,7 +95,7 @@ fn all() -> RangeRequest {
     }
 }
 
-/// A keyspace with a history, a client, and something to compact.
+/// Creates a keyspace with several revisions, one client in the retry table, and compacted versions.
 fn keyspace() -> (MemoryState, StateMachine) {
     let mut state = MemoryState::new();
     let mut machine = StateMachine::load(&state, LIMITS).unwrap();
@@ -141,11 +140,11 @@ fn a_failed_apply_leaves_the_machine_as_it_was() {
         ..Default::default()
     };
     let commands = [
-        // A new client: another one is evicted.
+        // A new client, which evicts the existing one from the retry table.
         command("second", 1, Op::Put(put("a", "3"))),
         command("second", 1, Op::DeleteRange(everything)),
         command("second", 1, Op::Txn(txn)),
-        // A repeat.
+        // A repeated request, which is answered from the retry table.
         command("first", 1, Op::Put(put("a", "1"))),
     ];
     for command in commands {
@@ -203,7 +202,7 @@ fn reads_pass_a_failure_on() {
 }
 
 #[test]
-fn garbage_is_named() {
+fn a_corrupt_record_is_reported_with_its_key() {
     let (state, machine) = keyspace();
     let revisions = machine.revisions();
     let version = |suffix: &[u8]| [b"\x20x\0\x01", suffix].concat();
@@ -279,7 +278,7 @@ fn a_lowered_bound_evicts_with_the_next_new_client() {
     assert_eq!(StateMachine::load(&state, clients(2)).unwrap(), machine);
 }
 
-/// A program of an earlier version must not go on with it: it does not know what holds there.
+/// An older program must refuse a newer state, because it does not know that version's rules.
 #[test]
 fn a_state_of_a_later_version_is_not_loaded() {
     let settings = Settings {
@@ -298,10 +297,10 @@ fn a_state_of_a_later_version_is_not_loaded() {
     );
 }
 
-/// Knows of a version that the store has lost.
-struct Bereft(MemoryState);
+/// A reader whose cache has a version that is missing from the store.
+struct StaleCache(MemoryState);
 
-impl Reader for Bereft {
+impl Reader for StaleCache {
     type Error = OnFire;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, OnFire> {
@@ -334,7 +333,7 @@ fn a_version_that_is_remembered_and_gone_is_damage_and_not_a_key_that_does_not_e
     let versions = state.scan(&[0x20], &[0x21]).map(|item| item.unwrap().0);
     let lost: Vec<_> = versions.map(|key| Write { key, value: None }).collect();
     state.write(lost);
-    let reader = Bereft(state);
+    let reader = StaleCache(state);
     let with_previous = PutRequest {
         prev_kv: true,
         ..put("a", "3")
@@ -344,7 +343,7 @@ fn a_version_that_is_remembered_and_gone_is_damage_and_not_a_key_that_does_not_e
         matches!(applied, Err(StateError::Corrupt(_))),
         "{applied:?}"
     );
-    // What counts is known.
+    // A put without `prev_kv` succeeds, because it needs only the cached counters.
     let applied = machine.apply(&reader, 9, &command("first", 9, Op::Put(put("a", "3"))));
     let kv = applied.unwrap().events()[0].kv.clone().unwrap();
     assert_eq!((kv.create_revision, kv.version), (2, 3));

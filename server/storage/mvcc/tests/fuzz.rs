@@ -1,5 +1,5 @@
-//! Commands from the log and records of a state that nobody meant to write: whatever they are, applying
-//! and reading them ends in an answer or an error.
+//! Fuzzes log commands and stored records. Applying and reading any bytes must give an answer or an error, never a
+//! panic.
 
 #![allow(
     clippy::unwrap_used,
@@ -83,7 +83,7 @@ fn fuzz_commands() {
     });
 }
 
-/// All records, each with the lengths of its key and value before it.
+/// Encodes all records as fuzzer input. Each key and each value has a one-byte length prefix.
 fn encode(state: &MemoryState) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (key, value) in state.records() {

@@ -1,6 +1,5 @@
-//! Transactions are nested so deep and no deeper.
+//! Tests the limit on the nesting depth of transactions.
 
-// A failed unwrap is a failed test, in the helpers of a test as well.
 #![allow(
     clippy::unwrap_used,
     reason = "clippy knows test functions, not the functions that they share"

@@ -1,4 +1,5 @@
-//! A restore loads keys and leases unseen, and then continues at its revision.
+//! Tests that a restore loads keys and leases invisibly, and that the keyspace then continues at the restore's
+//! revision.
 
 #![allow(clippy::unwrap_used, reason = "all of this file is a test")]
 
@@ -24,7 +25,7 @@ impl Replica {
         Self { state, machine }
     }
 
-    /// Returns whether the command was accepted.
+    /// Applies a command, and returns whether it was accepted.
     fn apply(&mut self, op: Op) -> bool {
         let command = Command {
             op: Some(op),

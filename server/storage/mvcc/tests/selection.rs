@@ -1,4 +1,4 @@
-//! What a range keeps while it walks: the right keys in every order, and few more than its limit.
+//! Tests that a range read returns the right keys in every sort order, and holds only a few more keys than its limit.
 
 use std::{cell::Cell, cmp::Ordering};
 
@@ -18,7 +18,7 @@ use proptest::prelude::*;
 
 const KEYS: usize = 1_000;
 
-/// A store that bounds what an answer keeps.
+/// A store that tracks and limits the memory that a response reserves.
 struct Bounded {
     state: MemoryState,
     bytes_max: usize,
@@ -61,7 +61,7 @@ impl Reader for Bounded {
     }
 }
 
-/// Keys written in an order that is not theirs, some of them twice, with values that repeat.
+/// Creates a keyspace whose keys are written out of order, some of them twice, with repeated values.
 fn written() -> (MemoryState, StateMachine) {
     let mut state = MemoryState::new();
     let mut machine = StateMachine::load(&state, Limits::default()).expect("an empty store");
@@ -101,7 +101,7 @@ fn compare(target: SortTarget, a: &KeyValue, b: &KeyValue) -> Ordering {
     }
 }
 
-/// The same answer from all keys at once.
+/// Computes the expected keys and `more` flag of a response naively, from all keys.
 fn expected(mut kvs: Vec<KeyValue>, request: &RangeRequest) -> (Vec<KeyValue>, bool) {
     let (order, target) = (request.sort_order(), request.sort_target());
     let limit = match request.limit {
@@ -111,7 +111,7 @@ fn expected(mut kvs: Vec<KeyValue>, request: &RangeRequest) -> (Vec<KeyValue>, b
     let filtered = request.min_mod_revision != 0;
     kvs.retain(|kv| kv.mod_revision >= request.min_mod_revision);
     if order == SortOrder::None && !filtered {
-        // etcd sorts what the limit and one more let through.
+        // etcd sorts only the first `limit + 1` keys.
         kvs.truncate(limit.saturating_add(1));
     }
     match order {
@@ -193,7 +193,8 @@ proptest! {
             prop_assert_eq!((answer.more, answer.kvs.len()), (more, kvs.len()));
             prop_assert_eq!(answer.kvs, kvs);
             if limit > 0 {
-                // Twice the limit and one, or a small number of keys; each with less than 300 bytes.
+                // The read holds at most about twice the limit, or a small fixed number of keys. Each key takes less
+                // than 300 bytes.
                 let keys_max = 2 * (limit as usize + 2).max(64);
                 prop_assert!(reader.most.get() <= keys_max * 300, "{}", reader.most.get());
             }

@@ -18,7 +18,7 @@ struct Replica {
 }
 
 impl Replica {
-    /// A replica with the leases 1 and 2.
+    /// Creates a replica that has the leases 1 and 2.
     fn new() -> Self {
         let state = MemoryState::new();
         let machine = StateMachine::load(&state, Limits::default()).unwrap();
@@ -110,7 +110,7 @@ fn changes(kinds: u8) -> impl Strategy<Value = Vec<(u8, u8)>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, rng_seed: prop::test_runner::RngSeed::Fixed(5), ..Default::default() })]
 
-    /// A range may begin at any record, also at one that a compaction has made garbage since.
+    /// A hashed range may start at any record, even one that a later compaction has made garbage.
     #[test]
     fn replicas_agree_whatever_they_have_collected_or_applied_since(past in changes(5), future in changes(4)) {
         let mut leader = Replica::new();
@@ -124,7 +124,7 @@ proptest! {
             let mut range = KeyRange { start: start.clone(), end: Bytes::new() };
             let budget = Budget { records: 3, ..Budget::UNLIMITED };
             let found = digest(&leader.state, point, &range, budget).unwrap();
-            prop_assert!(found.end.is_empty() || found.end > range.start, "the pass gets on");
+            prop_assert!(found.end.is_empty() || found.end > range.start, "the pass makes progress");
             range.end = found.end;
             for other in [leader.collected(), leader.snapshot()] {
                 prop_assert_eq!(hash(&other, point, &range), found.hash, "{}", range);

@@ -12,12 +12,12 @@ use crate::{
     record,
 };
 
-/// Buckets of one range. At the bound, neighbours are joined.
+/// The most buckets for counting the keys of one range. At the bound, neighbouring buckets are merged.
 const BUCKETS_MAX: usize = 4096;
-/// Bytes of a boundary. A longer key is not used as one.
+/// The longest key, in bytes, that may be a boundary between two buckets.
 const BOUNDARY_BYTES_MAX: usize = 512;
 
-/// The number of keys in `span` at a published revision.
+/// Returns the number of keys in `span` at `revision`, and updates the cache. The revision must be visible to readers.
 pub(super) fn count<R: Reader>(
     cache: &KeyCounts,
     reader: &R,
@@ -42,7 +42,7 @@ pub(super) fn count<R: Reader>(
 }
 
 impl Counted {
-    /// Walks the whole span.
+    /// Scans the whole span, and counts its keys in buckets of about `bucket_keys`.
     fn walk<R: Reader>(
         reader: &R,
         span: &Span,
@@ -75,7 +75,8 @@ impl Counted {
         })
     }
 
-    /// The same range at another revision. `None` if the history in between is gone, or a walk is cheaper.
+    /// Derives the key counts at another revision from the changes in between. Returns `None` if those are
+    /// garbage-collected, or if a new scan is cheaper.
     fn at<R: Reader>(
         &self,
         reader: &R,
@@ -122,7 +123,7 @@ impl Counted {
         }))
     }
 
-    /// Counts a span that this range contains. It walks only the buckets that the span cuts.
+    /// Counts the keys of a span within this cached range. It scans only the buckets that the span covers partly.
     fn count<R: Reader>(&self, reader: &R, span: &Span) -> Result<i64, StateError<R::Error>> {
         let walk = |start: &Bytes, end: &Bytes| {
             let (start, end, single) = (start.clone(), end.clone(), false);

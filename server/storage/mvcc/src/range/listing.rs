@@ -1,7 +1,7 @@
-//! A range that is read in chunks, all at one revision.
+//! Reads a range in chunks, all at one revision.
 //!
-//! The chunks together are the answer of [`super::range`]. Between two chunks only the next key is remembered, so the
-//! caller may take a new view of the state for each. It must keep the revision from being garbage collected.
+//! Together, the chunks equal the answer of [`super::range`]. Only the next key is kept between two chunks, so the
+//! caller may use a new view of the state for each. The caller must protect the revision from garbage collection.
 
 use std::ops::ControlFlow;
 
@@ -22,17 +22,17 @@ use crate::{
     live,
 };
 
-/// The position in a range.
+/// A cursor that reads a range of keys in chunks.
 ///
-/// - `request.key` is the first key that was not looked at, unless `done`.
+/// - Until `done`, `request.key` is the first key that was not read yet.
 /// - `count` and `more` are final once `done`.
 #[derive(Clone, Debug)]
 pub struct Listing {
     request: RangeRequest,
     revision: i64,
-    /// Keys that the limit still allows.
+    /// The number of keys that may still be returned within the limit.
     allowed: u64,
-    /// Whether the keys beyond the limit are walked.
+    /// Whether the keys beyond the limit are counted.
     counts: bool,
     count: i64,
     more: bool,
@@ -40,7 +40,7 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Whether a request asks for several keys in the order in which they are stored.
+    /// Returns whether a request can be read in chunks: it asks for a range of keys in ascending key order.
     pub fn is_possible(request: &RangeRequest) -> bool {
         request.sort_target() == SortTarget::Key
             && request.sort_order() != SortOrder::Descend
@@ -63,7 +63,7 @@ impl Listing {
         })
     }
 
-    /// Makes the listing end at its limit. `count` and `more` then mean nothing.
+    /// Stops the listing at its limit, without counting the remaining keys. `count` and `more` are then invalid.
     #[must_use]
     pub fn without_count(self) -> Self {
         Self {
@@ -72,22 +72,22 @@ impl Listing {
         }
     }
 
-    /// The revision that is read.
+    /// Returns the revision at which all chunks are read.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// Whether the last chunk was read.
+    /// Returns whether the last chunk has been read.
     pub fn is_done(&self) -> bool {
         self.done
     }
 
-    /// Keys in the range, before filters and limit.
+    /// Returns the number of keys in the range, before filters and limit. It is final once the listing is done.
     pub fn count(&self) -> i64 {
         self.count
     }
 
-    /// Whether the limit left keys out.
+    /// Returns whether the limit has left keys out. It is final once the listing is done.
     pub fn more(&self) -> bool {
         self.more
     }
@@ -109,7 +109,7 @@ impl Listing {
         Ok(kvs)
     }
 
-    /// Shows every remaining key to `each`, and keeps none.
+    /// Calls `each` for every remaining key, without collecting the keys.
     pub fn for_each<R: Reader>(
         &mut self,
         reader: &R,
@@ -121,7 +121,7 @@ impl Listing {
         })
     }
 
-    /// Gives keys to `take` until it says that it is full.
+    /// Passes keys to `take` until it returns `true`, which means that the chunk is full.
     fn walk<R: Reader>(
         &mut self,
         reader: &R,
@@ -145,7 +145,7 @@ impl Listing {
                 return Ok(ControlFlow::Break(()));
             }
             if is_full && self.allowed > 0 {
-                // A slice would keep the whole block of the store in memory.
+                // Copy the key, because a slice would keep the store's whole block in memory.
                 self.request.key = Bytes::copy_from_slice(&key::user_key(&prefix));
                 self.done = false;
                 return Ok(ControlFlow::Break(()));

@@ -3,9 +3,9 @@
 //! Deleted keys stay in the store until a compaction. Without this cache, every read of an emptied
 //! prefix or of the head of a queue would walk over all of them.
 //!
-//! A gap is a fact about history: no key of a span was alive between two revisions. So writes never
-//! have to update the cache. A read at a later revision first checks in the revision index that
-//! nothing was put into the gap since. The cache changes no answer.
+//! A gap records that no key of a span existed between two revisions. That stays true, so writes never update the
+//! cache. A read at a later revision first checks in the revision index that no key in the gap has changed since. The
+//! cache changes no answer.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -18,21 +18,22 @@ use crate::{
     record,
 };
 
-/// Walking fewer deleted keys costs about as much as checking a gap.
+/// The fewest consecutive deleted keys that are cached as a gap. Scanning fewer costs about as much as validating a
+/// gap.
 const KEYS_MIN: usize = 256;
-/// Gaps of one keyspace. At the bound, the one that was used longest ago is forgotten.
+/// The most cached runs of deleted keys for one keyspace. At the bound, the least recently used one is evicted.
 const GAPS_MAX: usize = 64;
-/// Bytes of the two ends of a gap. A gap with longer ones is not cached.
+/// The most bytes of a gap's start key and end key together. A gap with longer keys is not cached.
 const ENDS_BYTES_MAX: usize = 2048;
 
-/// No key in `start..end` is alive at the revisions `since..=through`.
+/// A run of deleted keys: no key in `start..end` exists at the revisions `since..=through`.
 #[derive(Clone, Debug)]
 pub(crate) struct Gap {
     pub start: Bytes,
     pub end: Bytes,
     since: i64,
     through: i64,
-    /// Deleted keys in it: the work that skipping it saves.
+    /// The number of deleted keys in the gap, which is the work that skipping it saves.
     keys: usize,
 }
 
@@ -41,7 +42,8 @@ impl Gap {
         self.start < *end && *start < self.end
     }
 
-    /// Whether the gap is still empty at `at`. False also if a walk is cheaper than the proof.
+    /// Returns whether the gap is still empty at the revision `at`. Also returns `false` if scanning the gap is cheaper
+    /// than this check.
     fn holds_at<R: Reader>(&self, reader: &R, at: i64) -> Result<bool, StateError<R::Error>> {
         if at <= self.through {
             return Ok(true);
@@ -64,9 +66,9 @@ impl Gap {
     }
 }
 
-/// The known gaps of one keyspace.
+/// A cache of the long runs of deleted keys in one keyspace, which range reads skip.
 ///
-/// - They do not overlap, and the one that was used last comes last.
+/// - The runs do not overlap. The most recently used one comes last.
 #[derive(Debug)]
 pub struct Gaps {
     known: Mutex<Vec<Gap>>,
@@ -80,7 +82,7 @@ impl Default for Gaps {
 }
 
 impl Gaps {
-    /// A cache of runs of at least `keys_min` deleted keys.
+    /// Creates a cache for runs of at least `keys_min` deleted keys.
     pub fn of_at_least(keys_min: usize) -> Self {
         Gaps {
             known: Mutex::default(),
@@ -88,7 +90,7 @@ impl Gaps {
         }
     }
 
-    /// Records that `request`, the only operation of `revision`, deleted so many keys.
+    /// Records that `request`, the only operation of `revision`, deleted `keys` keys.
     pub fn deleted(&self, request: &DeleteRangeRequest, revision: i64, keys: usize) {
         if let Some(span) = Span::new(&request.key, &request.range_end) {
             self.insert(Gap {
@@ -101,7 +103,7 @@ impl Gaps {
         }
     }
 
-    /// The gaps that overlap `span` and are empty at the revision `at`, in key order.
+    /// Returns the cached gaps that overlap `span` and are empty at the revision `at`, in key order.
     pub(crate) fn within<R: Reader>(
         &self,
         reader: &R,
@@ -131,7 +133,7 @@ impl Gaps {
         }
         let mut known = self.lock();
         let overlaps = |other: &Gap| other.overlaps(&gap.start, &gap.end);
-        // A read of the past must not displace what reads of the present use.
+        // A read at an old revision must not replace a gap that is valid at a newer revision.
         if known
             .iter()
             .any(|other| overlaps(other) && other.through > gap.through)
@@ -146,20 +148,20 @@ impl Gaps {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Gap>> {
-        // Each gap is true by itself, so a panic cannot leave the list wrong.
+        // Ignore poisoning: each gap is valid on its own, so a panic cannot corrupt the list.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Follows a walk in key order and caches the gaps that it passes.
+/// Observes a scan in key order, and caches the long runs of deleted keys that it passes.
 #[derive(Default)]
 pub(crate) struct GapFinder<'a> {
     gaps: Option<&'a Gaps>,
     at: i64,
-    /// The current run of deleted keys.
+    /// The start and the end of the current run of deleted keys.
     start: Vec<u8>,
     end: Vec<u8>,
-    /// Its keys that were walked over, and those in known gaps.
+    /// The numbers of deleted keys in the current run that were scanned, and that were skipped as cached gaps.
     walked: usize,
     skipped: usize,
 }
@@ -173,20 +175,20 @@ impl<'a> GapFinder<'a> {
         }
     }
 
-    /// The walk passed a deleted key.
+    /// Extends the current run of deleted keys by one scanned key.
     pub fn deleted_key(&mut self, prefix: &[u8]) {
         self.extend(prefix, prefix);
         key::make_prefix_end(&mut self.end);
         self.walked += 1;
     }
 
-    /// The walk skipped a known gap.
+    /// Extends the current run of deleted keys by a cached gap that the scan skipped.
     pub fn known_gap(&mut self, gap: &Gap) {
         self.extend(&gap.start, &gap.end);
         self.skipped += gap.keys;
     }
 
-    /// The walk reached a live key or its end.
+    /// Ends the current run of deleted keys, and caches it if it is long enough.
     pub fn end_run(&mut self) {
         if let Some(gaps) = self.gaps.filter(|gaps| self.walked >= gaps.keys_min) {
             gaps.insert(Gap {

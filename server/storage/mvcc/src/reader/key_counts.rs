@@ -1,7 +1,7 @@
 //! A cache of key counts, so that a page of a large range does not walk the rest of the range.
 //!
-//! A range response has the number of all keys in the range, whatever its limit. The first count of a large range
-//! walks it and records how many keys lie between some boundaries. Later counts walk only to the nearest boundary.
+//! A range response includes the number of all keys in the range, regardless of its limit. The first count of a large
+//! range scans it, and records the number of keys between boundaries. Later counts scan only to the nearest boundary.
 //!
 //! ```text
 //!   boundaries   a        f        m        t        end
@@ -9,9 +9,9 @@
 //!   count(h, end)            h─walk─┘ + 32   +  17
 //! ```
 //!
-//! A count is a fact about one revision, so writes never have to update the cache. A read at another revision adds
-//! the creations and deletions in between, which it finds in the revision index. The cache changes no answer.
-//! `range/count.rs` fills and uses it.
+//! A count belongs to one revision, so writes never update the cache. A read at another revision applies the creations
+//! and deletions in between, which it finds in the revision index. The cache changes no answer. `range/count.rs` fills
+//! and uses it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -19,15 +19,16 @@ use bytes::Bytes;
 
 use crate::key::Span;
 
-/// Keys between two boundaries, unless the range is very large.
+/// The number of keys per bucket of a cached count. Very large ranges use larger buckets.
 const BUCKET_KEYS: i64 = 32;
-/// Revisions at which one range is kept. Listings that run at the same time each use their own.
+/// The most revisions at which the counts of one range are cached. Concurrent listings each use their own revision.
 const REVISIONS_MAX: usize = 4;
-/// Entries of one keyspace, and their bytes. At either bound, the one that was used longest ago is forgotten.
+/// The most cached ranges of one keyspace, and their most bytes. At either bound, the least recently used one is
+/// evicted.
 const ENTRIES_MAX: usize = 128;
 const BYTES_MAX: usize = 4 << 20;
 
-/// The keys of one range at one revision.
+/// The number of keys of one range at one revision, split into buckets.
 ///
 /// - `boundaries` ascend. The first and the last are the ends of the range.
 /// - `counts[i]` keys are alive in `boundaries[i]..boundaries[i + 1]`.
@@ -57,7 +58,7 @@ impl Counted {
     }
 }
 
-/// The counted ranges of one keyspace. The one that was used last comes last.
+/// A cache of the key counts of large ranges in one keyspace. The least recently used range is evicted first.
 #[derive(Debug)]
 pub struct KeyCounts {
     known: Mutex<Vec<Arc<Counted>>>,
@@ -71,7 +72,7 @@ impl Default for KeyCounts {
 }
 
 impl KeyCounts {
-    /// A cache with a boundary every `bucket_keys` keys. A range with fewer keys is not cached.
+    /// Creates a cache with a bucket boundary every `bucket_keys` keys. A range with fewer keys is not cached.
     pub fn in_buckets_of(bucket_keys: i64) -> Self {
         KeyCounts {
             known: Mutex::default(),
@@ -79,7 +80,7 @@ impl KeyCounts {
         }
     }
 
-    /// The entry that contains `span` and is nearest to `revision`.
+    /// Returns the cached range that contains `span` and whose revision is nearest to `revision`.
     pub(crate) fn nearest(&self, span: &Span, revision: i64) -> Option<Arc<Counted>> {
         let known = self.lock();
         let containing = known
@@ -97,7 +98,7 @@ impl KeyCounts {
         self.insert(Arc::new(new));
     }
 
-    /// Adds an entry, or marks it as the one used last.
+    /// Adds a counted range to the cache, or marks it as the most recently used.
     pub(crate) fn insert(&self, new: Arc<Counted>) {
         let mut known = self.lock();
         let is_same_range = |old: &Arc<Counted>| Arc::ptr_eq(&old.boundaries, &new.boundaries);
@@ -115,7 +116,7 @@ impl KeyCounts {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<Counted>>> {
-        // Each entry is true by itself, so a panic cannot leave the list wrong.
+        // Ignore poisoning: each entry is valid on its own, so a panic cannot corrupt the list.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! Random requests over few keys, so that they meet.
+//! Generates random requests over a few keys, so that they often touch the same key.
 
 use bytes::Bytes;
 use holdfast_proto::{
@@ -28,7 +28,7 @@ fn value() -> impl Strategy<Value = Bytes> {
     select(vec!["", "1", "2", "22"]).prop_map(|value| Bytes::from_static(value.as_bytes()))
 }
 
-/// A revision in reach, rarely beyond.
+/// Generates a revision in the range that a test history usually reaches, or slightly beyond.
 fn revision() -> impl Strategy<Value = i64> {
     -1i64..35
 }
@@ -67,7 +67,7 @@ pub fn range() -> impl Strategy<Value = RangeRequest> {
     )
 }
 
-/// Neighbours in the store, and the id that is stored last.
+/// The lease ids of the tests: two that are adjacent in the store, and -1, which sorts last.
 pub const LEASE_IDS: [i64; 3] = [1, 2, -1];
 
 fn lease_id() -> impl Strategy<Value = i64> {

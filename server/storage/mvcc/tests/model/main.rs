@@ -1,14 +1,12 @@
-//! The state machine against a naive model, on random histories.
+//! Compares the state machine with a naive model, on random histories.
 //!
-//! Two replicas apply every command. One is left alone; the other is scrubbed, loaded again and
-//! rebuilt from snapshots between the commands, and remembers the newest versions of keys in between.
-//! It also deletes in steps, and starts each command again after its first step, as after a crash.
-//! Both must answer as the model does, agree on events, counters and hashes, and no request with an id
-//! may take effect twice.
+//! Two replicas apply every command. The first does nothing else. The second also runs garbage collection, reloads, is
+//! rebuilt from snapshots, and caches the newest versions. It deletes in steps, and restarts each command after its
+//! first step, as after a crash. Both must answer as the model does, and agree on events, counters and hashes. No
+//! request with a retry id may take effect twice.
 //!
 //! `HOLDFAST_TEST_SEED=n` chooses other histories, `PROPTEST_CASES=n` more of them.
 
-// A failed unwrap is a failed test, in the helpers of a test as well.
 #![allow(
     clippy::unwrap_used,
     reason = "clippy knows test functions, not the functions that they share"
@@ -38,7 +36,7 @@ use proptest::{
 use prost::Message;
 use remembering::Remembered;
 
-/// Four clients send: either bound makes them give way to each other.
+/// Two sets of bounds for the retry table. With four clients, one set evicts by client count and the other by bytes.
 const LIMITS: [Limits; 2] = [
     Limits {
         clients_max: 2,
@@ -50,17 +48,17 @@ const LIMITS: [Limits; 2] = [
     },
 ];
 
-/// How a command is sent.
+/// How a simulated client sends a command: as a new, lost or repeated request.
 #[derive(Clone, Debug)]
 enum Sending {
     Untracked,
     /// The client's next request arrives.
     Next(u8),
-    /// The client's next request is lost on its way; it may be repeated.
+    /// The client's next request is lost in the network. It may be repeated later.
     Lost(u8),
-    /// Everything so far is answered and the client goes on a hundred requests later.
+    /// All earlier requests are answered, and the client's sequence number advances by 100.
     Jump(u8),
-    /// A request that was sent before comes again: that many back.
+    /// The client repeats an earlier request. The number says how many requests back.
     Again(u8, u64),
 }
 
@@ -70,7 +68,7 @@ enum Step {
     Range(RangeRequest),
     Hash(i64),
     Scrub(usize),
-    /// Some of what is remembered is forgotten.
+    /// Evicts a third of the cached versions.
     Forget(usize),
     Reload,
     Snapshot,
@@ -104,7 +102,7 @@ struct Replica {
     state: MemoryState,
     machine: StateMachine,
     cursor: Option<GcCursor>,
-    /// `None` for a replica that remembers nothing.
+    /// The cache of newest versions. `None` for a replica without one.
     remembered: Option<Remembered>,
 }
 
@@ -157,14 +155,14 @@ impl Replica {
         }
     }
 
-    /// Begins anew from its records.
+    /// Reloads the state machine from its records, as after a restart.
     fn reload(&mut self, limits: Limits) {
         self.machine = StateMachine::load(&self.state, limits).unwrap();
         self.cursor = None;
         self.remembered = self.remembered.take().map(|_| Remembered::default());
     }
 
-    /// Bytes of the records of the retry table.
+    /// Returns the total size of the retry table's records, in bytes.
     fn retry_bytes(&self) -> u64 {
         let records = self.state.records();
         let retries = records.filter(|(key, _)| key[0] == 0x40);
@@ -201,15 +199,15 @@ fn kind<E: std::fmt::Debug>(error: ReadError<E>) -> Kind {
     }
 }
 
-/// The model says what kind of error it is, not in which words.
-fn without_words(mut answer: Answer) -> Answer {
+/// Clears the message of an error answer, because the model predicts only the kind of error.
+fn without_message(mut answer: Answer) -> Answer {
     if let Some(Outcome::Error(error)) = &mut answer.result {
         error.message.clear();
     }
     answer
 }
 
-/// What the clients have sent, and what of it has taken effect.
+/// Tracks the requests that the simulated clients have sent, and which of them took effect.
 #[derive(Default)]
 struct Clients {
     sent: BTreeMap<u8, BTreeSet<u64>>,
@@ -217,7 +215,7 @@ struct Clients {
 }
 
 impl Clients {
-    /// The client, number and mark of a sending; `None` if nothing arrives.
+    /// Returns the client, the sequence number and the `retried` flag of a request, or `None` if no request arrives.
     fn send(&mut self, sending: &Sending) -> Option<(Option<u8>, u64, bool)> {
         let (client, skip, arrives) = match *sending {
             Sending::Untracked => return Some((None, 0, false)),
@@ -232,12 +230,12 @@ impl Clients {
         };
         let sent = self.sent.entry(client).or_default();
         let (seq, arrives) = match sent.last() {
-            // A client has the answer to its first request before it goes on.
+            // A client waits for the answer to its first request, so that request is never lost.
             None => (1, true),
             Some(last) => (last + skip, arrives),
         };
         if skip > 1 {
-            // What is answered is not sent again.
+            // The earlier requests are answered, so the client never repeats them.
             sent.clear();
         }
         sent.insert(seq);
@@ -289,7 +287,7 @@ fn run(steps: &[Step], limits: Limits) {
                 let again = busy.apply(index, &command);
                 assert_eq!(applied, again, "replicas differ");
                 assert_eq!(applied.events(), events);
-                assert_eq!(without_words(applied.answer), answer);
+                assert_eq!(without_message(applied.answer), answer);
                 if let Some(client) = client
                     && !events.is_empty()
                 {
@@ -346,7 +344,7 @@ fn run(steps: &[Step], limits: Limits) {
     }
     assert_eq!(plain.hash(0), busy.hash(0));
     assert_eq!(plain.snapshot(), busy.snapshot());
-    // When everything is scrubbed, only the snapshot is left, and attachments of the versions in it.
+    // After full garbage collection, the store holds only the snapshot's records, and the attachments of its versions.
     busy.cursor = None;
     loop {
         busy.collect_garbage(50);
@@ -365,7 +363,7 @@ fn run(steps: &[Step], limits: Limits) {
     assert_eq!(plain.hash(0), busy.hash(0));
 }
 
-/// The lease and the revision of a version, as they are encoded in its attachment.
+/// Returns the lease id and the revision of a version record, encoded as in its lease attachment.
 fn attachment_of((key, value): (&Bytes, &Bytes)) -> Option<Vec<u8>> {
     let write = Write {
         key: key.clone(),

@@ -1,5 +1,5 @@
-//! The semantics written a second time, as simply as they can be: every revision is a whole map,
-//! a read is a filter over a map, and nothing is ever encoded, indexed or removed.
+//! A second, naive implementation of the store's semantics. Every revision is a whole map, and a read filters a map.
+//! Nothing is encoded, indexed or removed.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
@@ -25,8 +25,8 @@ use holdfast_proto::{
 type Map = BTreeMap<Bytes, KeyValue>;
 
 #[derive(Clone, Debug)]
-struct Life {
-    /// slot → (seq, answer, bytes of the record)
+struct RetryClient {
+    /// Maps each retry slot to its sequence number, its answer and the size of its record.
     slots: BTreeMap<u64, (u64, Answer, usize)>,
     last_index: u64,
     uncertain_through: u64,
@@ -38,7 +38,7 @@ pub struct Model {
     history: Vec<Map>,
     pub compact: i64,
     pub leases: BTreeMap<i64, Lease>,
-    clients: BTreeMap<Bytes, Life>,
+    clients: BTreeMap<Bytes, RetryClient>,
     limits: Limits,
     evicted: bool,
 }
@@ -47,7 +47,7 @@ fn varint(number: u64) -> usize {
     (64 - number.max(1).leading_zeros() as usize).div_ceil(7)
 }
 
-/// A command at work on a copy of the newest map.
+/// The state of one command while it runs on a copy of the latest map.
 struct Work<'a> {
     before: &'a Map,
     now: Map,
@@ -94,7 +94,7 @@ pub fn range_of(map: &Map, request: &RangeRequest, revision: i64) -> RangeRespon
         request.min_create_revision,
         request.max_create_revision,
     ];
-    // etcd's oddity: without an order and filters the limit (and one) cuts before the sort.
+    // As in etcd: without a sort order and filters, only the first `limit + 1` keys are sorted.
     if request.sort_order() == SortOrder::None && filters == [0; 4] && request.limit > 0 {
         kvs.truncate(request.limit as usize + 1);
     }
@@ -280,7 +280,8 @@ impl Work<'_> {
         )
     }
 
-    /// All puts, then all ranges; of a put the key, then the lease.
+    /// Checks a transaction in etcd's order: all puts, then all ranges. For each put, the key is checked before the
+    /// lease.
     fn check(&self, request: &TxnRequest) -> Result<(), Kind> {
         let mut ops = vec![];
         self.flatten(request, &mut ops)?;
@@ -308,7 +309,7 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// The operations on the path, without the transactions around them.
+    /// Collects the operations of the chosen branches, including those of nested transactions.
     fn flatten<'b>(&self, request: &'b TxnRequest, ops: &mut Vec<&'b Request>) -> Result<(), Kind> {
         for op in self.branch(request).1 {
             match op.request.as_ref().ok_or(Kind::Malformed)? {
@@ -391,19 +392,20 @@ impl Model {
 
     fn evict_oldest_but(&mut self, spared: &Bytes) {
         let others = self.clients.iter().filter(|(id, _)| *id != spared);
-        let oldest = others.min_by_key(|(_, life)| life.last_index);
+        let oldest = others.min_by_key(|(_, client)| client.last_index);
         let oldest = oldest.unwrap().0.clone();
         self.clients.remove(&oldest);
         self.evicted = true;
     }
 
     pub fn retry_bytes(&self) -> u64 {
-        let lives = self.clients.values();
-        let records = lives.flat_map(|life| life.slots.values());
+        let clients = self.clients.values();
+        let records = clients.flat_map(|client| client.slots.values());
         records.map(|(_, _, bytes)| *bytes as u64).sum()
     }
 
-    /// `answer_bytes` is the length of the encoded answer: the words of an error are the machine's.
+    /// Applies a command to the model. The caller passes `answer_bytes`, the length of the real encoded answer, because
+    /// the model does not know the error messages.
     pub fn apply(
         &mut self,
         index: u64,
@@ -418,12 +420,12 @@ impl Model {
                     return (error(Kind::RetryForgotten), vec![]);
                 }
                 None => {}
-                Some(life) => match life.slots.get(&slot) {
+                Some(client) => match client.slots.get(&slot) {
                     Some((held, answer, _)) if *held == seq => return (answer.clone(), vec![]),
                     Some((held, ..)) if *held > seq => {
                         return (error(Kind::RetryForgotten), vec![]);
                     }
-                    _ if command.retried && seq <= life.uncertain_through => {
+                    _ if command.retried && seq <= client.uncertain_through => {
                         return (error(Kind::RetryForgotten), vec![]);
                     }
                     _ => {}
@@ -441,21 +443,22 @@ impl Model {
                 } else {
                     0
                 };
-                let life = Life {
+                let client = RetryClient {
                     slots: BTreeMap::new(),
                     last_index: 0,
                     uncertain_through,
                 };
-                self.clients.insert(id.clone(), life);
+                self.clients.insert(id.clone(), client);
             }
-            let life = self.clients.get_mut(id).unwrap();
-            life.last_index = index;
-            // The first byte, the id with its end, the slot; three numbers, the kind, the answer.
+            let client = self.clients.get_mut(id).unwrap();
+            client.last_index = index;
+            // The record key is the family byte, the escaped id and the slot. The value is three varints, the kind and
+            // the answer.
             let zeros = id.iter().filter(|byte| **byte == 0).count();
             let key_bytes = 1 + id.len() + zeros + 2 + 1;
-            let numbers = [seq, index, life.uncertain_through].map(varint);
+            let numbers = [seq, index, client.uncertain_through].map(varint);
             let bytes = key_bytes + numbers.iter().sum::<usize>() + 1 + answer_bytes;
-            life.slots.insert(slot, (seq, answer.clone(), bytes));
+            client.slots.insert(slot, (seq, answer.clone(), bytes));
             while self.retry_bytes() > self.limits.retry_bytes_max && self.clients.len() > 1 {
                 self.evict_oldest_but(id);
             }

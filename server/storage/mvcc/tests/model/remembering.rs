@@ -1,11 +1,11 @@
-//! A store beside which the newest versions of keys are remembered, as whoever applies may do.
+//! A test reader with a cache of the newest version of each key, like the server's version cache.
 
 use std::{collections::BTreeMap, convert::Infallible};
 
 use bytes::Bytes;
 use holdfast_mvcc::{Gaps, KeyCounts, Newest, Reader, Write, memory::MemoryState, version_written};
 
-/// The newest versions of keys, by what all versions of a key begin with.
+/// A cache of the newest version of each key, by the key's record prefix.
 #[derive(Default)]
 pub struct Remembered(BTreeMap<Bytes, Newest>);
 
@@ -16,7 +16,7 @@ impl Remembered {
             .extend(versions.map(|(prefix, newest)| (Bytes::copy_from_slice(prefix), newest)));
     }
 
-    /// Forgets every third key, beginning with one of the first three.
+    /// Evicts every third key from the cache. `first` selects which third.
     pub fn forget(&mut self, first: usize) {
         let mut number = 0;
         self.0.retain(|_, _| {

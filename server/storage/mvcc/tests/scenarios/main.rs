@@ -1,9 +1,9 @@
-//! Runs the scenarios under `tests/scripts`: one a file, the name is the claim.
+//! Runs the golden scripts under `tests/scripts`. Each file is one scenario, and its name states the expected
+//! behaviour.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test -p holdfast-mvcc --test scenarios` writes the outputs anew;
-//! they are then read before they are kept. What the words of a script do is in `runner.rs`.
+//! `UPDATE_GOLDENFILES=1 cargo test -p holdfast-mvcc --test scenarios` rewrites the expected outputs. Review them
+//! before you commit. `runner.rs` lists the commands of a script.
 
-// A failed unwrap is a failed test, in the helpers of a test as well.
 #![allow(
     clippy::unwrap_used,
     reason = "clippy knows test functions, not the functions that they share"

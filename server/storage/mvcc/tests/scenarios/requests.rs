@@ -1,4 +1,4 @@
-//! Requests from the words of a script.
+//! Parses the commands of a golden script into requests.
 
 use std::error::Error;
 
@@ -29,8 +29,8 @@ pub fn number(args: &mut ArgumentConsumer<'_>, key: &str) -> Result<i64> {
     Ok(args.take_key(key).map(str::parse).transpose()?.unwrap_or(0))
 }
 
-/// `put KEY VALUE [lease=N]`, tags `prev_kv`, `ignore_value`, `ignore_lease`. `big=N` instead of
-/// a value makes one of N bytes.
+/// Parses `put KEY VALUE [lease=N]`, with the tags `prev_kv`, `ignore_value` and `ignore_lease`. `big=N` generates a
+/// value of N bytes.
 pub fn put(args: &mut ArgumentConsumer<'_>, context: &Context) -> Result<PutRequest> {
     let (key, mut value) = (next(args), next(args));
     if let big @ 1.. = number(args, "big")? {
@@ -46,8 +46,8 @@ pub fn put(args: &mut ArgumentConsumer<'_>, context: &Context) -> Result<PutRequ
     })
 }
 
-/// `get KEY [END] [rev= limit= sort= order= min_mod= max_mod= min_create= max_create=]`, tags
-/// `keys_only`, `count_only`.
+/// Parses `get KEY [END] [rev= limit= sort= order= min_mod= max_mod= min_create= max_create=]`, with the tags
+/// `keys_only` and `count_only`.
 pub fn get(args: &mut ArgumentConsumer<'_>, context: &Context) -> Result<RangeRequest> {
     let sort_target = match args.take_key("sort") {
         None | Some("key") => SortTarget::Key as i32,
@@ -80,7 +80,7 @@ pub fn get(args: &mut ArgumentConsumer<'_>, context: &Context) -> Result<RangeRe
     })
 }
 
-/// `del KEY [END]`, tag `prev_kv`.
+/// Parses `del KEY [END]`, with the tag `prev_kv`.
 pub fn del(args: &mut ArgumentConsumer<'_>, context: &Context) -> Result<DeleteRangeRequest> {
     let prev_kv = context.tags.contains("prev_kv");
     Ok(DeleteRangeRequest {
@@ -90,7 +90,7 @@ pub fn del(args: &mut ArgumentConsumer<'_>, context: &Context) -> Result<DeleteR
     })
 }
 
-/// `grant id= ttl=`, `revoke id=`, `expire id= granted_at=`, `checkpoint id= granted_at= remaining=`.
+/// Parses `grant id= ttl=`, `revoke id=`, `expire id= granted_at=` or `checkpoint id= granted_at= remaining=`.
 pub fn lease(word: &str, args: &mut ArgumentConsumer<'_>) -> Result<Op> {
     let id = number(args, "id")?;
     let granted_at = number(args, "granted_at")?.try_into()?;
@@ -113,7 +113,7 @@ pub fn lease(word: &str, args: &mut ArgumentConsumer<'_>) -> Result<Op> {
     })
 }
 
-/// `compact REVISION`.
+/// Parses `compact REVISION`.
 pub fn compact(args: &mut ArgumentConsumer<'_>) -> Result<CompactionRequest> {
     let revision = args.next_pos().ok_or("compact needs a revision")?.parse()?;
     Ok(CompactionRequest {
@@ -122,8 +122,8 @@ pub fn compact(args: &mut ArgumentConsumer<'_>) -> Result<CompactionRequest> {
     })
 }
 
-/// `version|create|mod|value|lease KEY eq|ne|gt|lt OPERAND [end=KEY]`; an operand `none` is left
-/// out.
+/// Parses `version|create|mod|value|lease KEY eq|ne|gt|lt OPERAND [end=KEY]`. The operand `none` gives a comparison
+/// without an operand.
 pub fn compare(args: &mut ArgumentConsumer<'_>) -> Result<Compare> {
     let target = args.next_pos().ok_or("a comparison needs a target")?;
     let key = next(args);
@@ -168,7 +168,7 @@ pub fn compare(args: &mut ArgumentConsumer<'_>) -> Result<Compare> {
     })
 }
 
-/// The operation that a `then` or `else` line names; `nothing` makes an empty one.
+/// Parses the operation of a `then` or `else` line. `nothing` gives an empty operation.
 pub fn operation(args: &mut ArgumentConsumer<'_>, context: &Context) -> Result<Option<Request>> {
     Ok(match args.next_pos() {
         Some("put") => Some(Request::RequestPut(put(args, context)?)),

@@ -1,24 +1,25 @@
-//! The words of a script.
+//! Executes the commands of a golden script.
 //!
-//! | word | does |
+//! | command | effect |
 //! | --- | --- |
 //! | `put` `del` `compact` | applies a command; `client= seq=` and tag `retried` give it a retry id |
 //! | `grant` `revoke` `expire` `checkpoint` | applies a command on a lease |
 //! | `leases` | shows the leases and their keys |
 //! | `get` | reads a range |
 //! | `begin`, `if`, `then`, `else`, `commit` | builds and applies a transaction; `then_txn` / `else_txn` … `end` nests one |
-//! | `read` | ends the building like `commit`, but reads it without applying |
-//! | `check` | ends the building like `commit`, or takes a `put`, `get`, `del`: validates only |
+//! | `read` | ends a transaction like `commit`, but runs it as a read |
+//! | `check` | only validates the open transaction, or a `put`, `get` or `del` |
 //! | `noop` | applies a command without an operation |
-//! | `register [nonce=N]` | makes a client known, and shows its id |
-//! | `settings [version=N] [clients=N] [bytes=N]` | gives the state settings of its own |
-//! | `scrub [max=N]` | one step; without `max` all of them |
-//! | `reload` | loads the machine again and demands an equal one |
-//! | `snapshot` | goes on from a copy made of a snapshot |
+//! | `register [nonce=N]` | registers a client, and shows its id |
+//! | `settings [version=N] [clients=N] [bytes=N]` | stores settings in the state |
+//! | `scrub [max=N]` | runs one step of garbage collection, or all steps without `max` |
+//! | `reload` | loads the state machine again, and asserts that it is unchanged |
+//! | `snapshot` | replaces the state with its snapshot |
 //! | `limits [clients=N] [bytes=N]` | loads the machine with other bounds of the retry table |
 //! | `hash`, `revisions`, `records` | shows the state |
 //!
-//! `needs=N` gives a command the lowest version that may apply it. Tags `events` and `writes` show what a command gives besides its answer.
+//! `needs=N` sets the lowest version that may apply a command. The tags `events` and `writes` also print the command's
+//! events and records.
 
 use std::{collections::BTreeSet, error::Error, fmt::Write as _};
 
@@ -42,7 +43,7 @@ pub struct Runner {
     limits: Limits,
     index: u64,
     cursor: Option<GcCursor>,
-    /// Transactions under construction, outermost first, each with the branch it stands in.
+    /// The transactions being built, outermost first. The flag tells whether each is in its parent's success branch.
     building: Vec<(TxnRequest, bool)>,
 }
 

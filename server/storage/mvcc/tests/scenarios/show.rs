@@ -1,4 +1,4 @@
-//! Answers as one line each, nested ones indented.
+//! Formats answers for golden scripts: one line each, with nested answers indented.
 
 use std::fmt::Write;
 
@@ -18,7 +18,7 @@ fn revision(header: &Option<ResponseHeader>) -> i64 {
         .revision
 }
 
-/// `key=value c(create) m(mod) v(version)`, and the lease if there is one.
+/// Formats a key as `key=value c(create) m(mod) v(version)`, followed by its lease if it has one.
 pub fn kv(kv: &KeyValue) -> String {
     let mut out = format!("{}=", kv.key.escape_ascii());
     match kv.value.len() {
@@ -131,6 +131,6 @@ pub fn event(event: &Event) -> String {
         .expect("a known type")
         .as_str_name();
     let changed = kv(event.kv.as_ref().expect("an event has its key"));
-    assert_eq!(event.prev_kv, None, "who wants it reads it");
+    assert_eq!(event.prev_kv, None, "applying never sets prev_kv");
     format!("event {kind} {changed}\n")
 }
