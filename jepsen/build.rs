@@ -1,7 +1,7 @@
-//! Builds the shim that is loaded into the nodes of a cluster, for the harness to carry with it.
+//! Builds the shim, the library that is preloaded into the nodes under test. The harness embeds the result.
 //!
-//! The compiler is called directly: a shared library of its own, without dependencies, from one
-//! command, needs no package. Where nodes cannot load it, an empty file takes its place.
+//! The script calls `rustc` directly, because a shared library without dependencies needs no Cargo package. On targets
+//! that cannot load the shim, it writes an empty file instead.
 
 use std::env;
 use std::path::PathBuf;

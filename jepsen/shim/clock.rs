@@ -1,5 +1,5 @@
-//! The wall clock, off by what the settings say. Other clocks are left alone, so timeouts and the
-//! machine's scheduling are as they were.
+//! Shifts the node's wall clock by the configured offset and drift. Other clocks are unchanged, so timeouts and
+//! scheduling are not affected.
 
 use std::ffi::{c_int, c_void};
 use std::sync::atomic::Ordering;
@@ -8,13 +8,14 @@ use crate::control::control;
 use crate::sys::{self, Timespec};
 use crate::true_clock::{NANOS, monotonic_ns, true_time};
 
-/// How far the clock is off now, in nanoseconds; `None` if it is right.
+/// Returns the current offset of the wall clock in nanoseconds, or `None` if there is no clock fault.
 fn off_by() -> Option<i128> {
     let control = control()?;
     if control.clock_read.load(Ordering::Relaxed) == 0 {
         control.clock_read.store(1, Ordering::Relaxed);
     }
-    // The harness sets the values in less time than a few rounds take, unless it dies meanwhile.
+    // Retry while the harness updates the values. The retries are bounded, because the harness may die during an
+    // update.
     for round in 0.. {
         let version = control.clock_version.load(Ordering::Acquire);
         let faulty = control.clock_faulty.load(Ordering::Acquire) != 0;
@@ -36,25 +37,25 @@ fn off_by() -> Option<i128> {
 }
 
 /// # Safety
-/// As for `clock_gettime`.
+/// The requirements of the C library's `clock_gettime` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     let result = unsafe { true_time(clock, time) };
     if result == 0
         && matches!(clock, sys::CLOCK_REALTIME | sys::CLOCK_REALTIME_COARSE)
         && let Some(off) = off_by()
     {
-        // SAFETY: the call succeeded, so there is a timespec.
+        // SAFETY: the call succeeded, so `time` points to a valid timespec.
         let time = unsafe { &mut *time };
-        // The time before 1970 is nothing that programs expect of a clock.
+        // Programs do not expect a time before 1970, so stop at zero.
         let shown = (i128::from(time.sec) * NANOS + i128::from(time.nsec) + off).max(0);
         (time.sec, time.nsec) = ((shown / NANOS) as i64, (shown % NANOS) as i64);
     }
     result
 }
 
-/// `struct timeval`.
+/// The C library's `struct timeval`.
 #[repr(C)]
 pub struct Timeval {
     sec: i64,
@@ -62,11 +63,11 @@ pub struct Timeval {
 }
 
 /// # Safety
-/// As for `gettimeofday`.
+/// The requirements of the C library's `gettimeofday` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn gettimeofday(time: *mut Timeval, zone: *mut c_void) -> c_int {
     let mut now = Timespec::default();
-    // SAFETY: the caller's promise; a time zone, which nobody asks for any more, is two integers.
+    // SAFETY: the caller passes valid or null pointers. The obsolete time zone structure is two integers.
     unsafe {
         let result = clock_gettime(sys::CLOCK_REALTIME, &mut now);
         if !time.is_null() {
@@ -83,11 +84,11 @@ pub unsafe extern "C" fn gettimeofday(time: *mut Timeval, zone: *mut c_void) -> 
 }
 
 /// # Safety
-/// As for `time`.
+/// The requirements of the C library's `time` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn time(into: *mut i64) -> i64 {
     let mut now = Timespec::default();
-    // SAFETY: a timespec of this function's own; the caller's promise.
+    // SAFETY: `now` is a local timespec, and the caller passes a valid or null `into`.
     unsafe {
         clock_gettime(sys::CLOCK_REALTIME, &mut now);
         if !into.is_null() {
@@ -98,11 +99,11 @@ pub unsafe extern "C" fn time(into: *mut i64) -> i64 {
 }
 
 /// # Safety
-/// As for `timespec_get`.
+/// The requirements of the C library's `timespec_get` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn timespec_get(time: *mut Timespec, base: c_int) -> c_int {
     const TIME_UTC: c_int = 1;
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     if base != TIME_UTC || unsafe { clock_gettime(sys::CLOCK_REALTIME, time) } != 0 {
         return 0;
     }

@@ -1,4 +1,4 @@
-//! The mapping of the shared file, made once when the shim is loaded.
+//! Maps the control file that the shim shares with the harness. This happens once, when the shim is loaded.
 
 use std::ffi::{c_char, c_int, c_void};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, Ordering};
@@ -9,12 +9,12 @@ use crate::layout::{
 use crate::{sys, true_clock};
 
 static HEAD: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
-/// Path of the shared file and the directory with the files of the node; of the process' environment.
+/// Path of the control file. Like `DATA_DIR`, it is copied from the environment of the process.
 static CONTROL_PATH: AtomicPtr<c_char> = AtomicPtr::new(std::ptr::null_mut());
 static DATA_DIR: AtomicPtr<c_char> = AtomicPtr::new(std::ptr::null_mut());
-/// This process is a fork of one that keeps the journal.
+/// Set in a forked child process, which must not write to its parent's journal.
 static FORKED: AtomicBool = AtomicBool::new(false);
-/// The shared file, opened and locked when the process first changes a file of the node; -1 before.
+/// Descriptor of the control file, for writing the journal. It is -1 until the process first changes a data file.
 static JOURNAL: AtomicI32 = AtomicI32::new(-1);
 
 #[used]
@@ -25,12 +25,12 @@ extern "C" fn forked() {
     FORKED.store(true, Ordering::Relaxed);
 }
 
-/// A copy of an environment variable that lives as long as the process: programs may change theirs.
+/// Returns a copy of an environment variable that is never freed. The program may change the original.
 fn variable(name: &str) -> *mut c_char {
     let mut key = [0u8; 64];
     key[..name.len()].copy_from_slice(name.as_bytes());
-    // SAFETY: `key` is longer than any name, so it ends in a zero byte; a value that is found is a C
-    // string, and nobody changes the environment while libraries are being loaded.
+    // SAFETY: `key` is longer than any name, so it ends in a zero byte. A value that is found is a C string. No thread
+    // changes the environment while libraries are being loaded.
     unsafe {
         let value = sys::getenv(key.as_ptr().cast());
         if value.is_null() {
@@ -50,8 +50,8 @@ extern "C" fn load() {
     if fd < 0 {
         return;
     }
-    // SAFETY: a new mapping of a file that the harness has made as long as this; the descriptor is
-    // this function's own.
+    // SAFETY: this creates a new mapping of a file that is at least `HEAD_BYTES` long. This function owns the
+    // descriptor.
     let head = unsafe {
         let protection = sys::PROT_READ | sys::PROT_WRITE;
         let head = sys::mmap(
@@ -68,7 +68,7 @@ extern "C" fn load() {
     if head as isize == -1 {
         return;
     }
-    // SAFETY: the mapping is that long, aligned to a page, and never unmapped.
+    // SAFETY: the mapping is large enough for `Control`, is aligned to a page, and is never unmapped.
     let control = unsafe { &*head.cast::<Control>() };
     if control.magic.load(Ordering::Relaxed) != MAGIC {
         return;
@@ -81,32 +81,32 @@ extern "C" fn load() {
     HEAD.store(head, Ordering::Release);
 }
 
-/// The settings, if this process has any.
+/// Returns the fault settings, or `None` if this process has no control file.
 pub fn control() -> Option<&'static Control> {
     let head = HEAD.load(Ordering::Acquire);
-    // SAFETY: not null means mapped, for as long as the process lives, and long enough.
+    // SAFETY: a non-null `HEAD` is a mapping that is large enough and lasts as long as the process.
     (!head.is_null()).then(|| unsafe { &*head.cast::<Control>() })
 }
 
-/// The slots; only where [`control`] is something.
+/// Returns the journal's slots, one per file with unsynced changes. Panics if [`control`] returns `None`.
 pub fn slots() -> &'static [Slot] {
     let head = HEAD.load(Ordering::Acquire);
     assert!(
         !head.is_null(),
-        "slots are asked for after the settings were found"
+        "the control file must be mapped before its slots are used"
     );
-    // SAFETY: the mapping holds that many from there on; their fields are atomic.
+    // SAFETY: the mapping holds `SLOTS` slots at this offset, and their fields are atomic.
     unsafe { std::slice::from_raw_parts(head.byte_add(SLOTS_AT).cast::<Slot>(), SLOTS) }
 }
 
-/// The directory whose files are journalled.
+/// Returns the directory whose files are journalled.
 pub fn data_dir() -> Option<&'static [u8]> {
     let dir = DATA_DIR.load(Ordering::Relaxed);
-    // SAFETY: not null means a C string that is never freed.
+    // SAFETY: a non-null `DATA_DIR` is a C string that is never freed.
     (!dir.is_null()).then(|| unsafe { std::ffi::CStr::from_ptr(dir) }.to_bytes())
 }
 
-/// The shared file for the records, if this process is the one that writes them.
+/// Returns the descriptor for writing undo records, if this process has claimed the journal.
 pub fn journal() -> Option<c_int> {
     if FORKED.load(Ordering::Relaxed) {
         return None;
@@ -115,8 +115,8 @@ pub fn journal() -> Option<c_int> {
     (fd >= 0).then_some(fd)
 }
 
-/// Opens the shared file and makes this process the one that writes records, unless another one is.
-/// One caller at a time.
+/// Opens and locks the control file, so that only this process writes undo records. Returns `None` if another process
+/// holds the lock. Calls must not be concurrent.
 pub fn claim_journal() -> Option<c_int> {
     if FORKED.load(Ordering::Relaxed) || journal().is_some() {
         return journal();
@@ -128,8 +128,8 @@ pub fn claim_journal() -> Option<c_int> {
     if fd < 0 {
         return None;
     }
-    // SAFETY: descriptors of this function's own. Out of the way of the low numbers, which some
-    // programs take for theirs.
+    // SAFETY: this function owns both descriptors. The descriptor moves to a high number, because some programs assume
+    // that the low numbers are theirs.
     let fd = unsafe {
         match sys::fcntl(fd, sys::F_DUPFD_CLOEXEC, 500 as c_int) {
             high if high >= 0 => {
@@ -139,9 +139,9 @@ pub fn claim_journal() -> Option<c_int> {
             _ => fd,
         }
     };
-    // SAFETY: as above.
+    // SAFETY: this function owns the descriptor.
     if unsafe { sys::flock(fd, sys::LOCK_EX | sys::LOCK_NB) } != 0 {
-        // SAFETY: as above.
+        // SAFETY: this function owns the descriptor.
         unsafe { sys::close(fd) };
         return None;
     }

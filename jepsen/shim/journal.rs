@@ -1,22 +1,22 @@
-//! The undo journal: before a file of the node changes, what was there is written down; a sync of the
-//! file forgets what was written down before the sync began.
+//! The undo journal for simulated power cuts. Before a data file changes, the journal records its old bytes. A sync of
+//! the file drops the records that were made before the sync began.
 //!
 //! ```text
 //!   change   lock of the file ─▶ record at `end` ─▶ end += its length ─▶ the change itself ─▶ unlock
 //!   sync     mark = end ─▶ the sync itself ─▶ start = mark
 //! ```
 //!
-//! What holds:
+//! Guarantees:
 //!
-//! - A change and its record are one step for other changes and for syncs of the same file, so undoing
-//!   the records from the last to the first gives exactly what the sync saw.
-//! - Killed anywhere, the process leaves a journal that can be undone: a record whose change was not
-//!   made puts back what is there.
-//! - When the journal cannot be kept it says so (`Control::broken`), and the program goes on.
+//! - A change and its record are atomic for other changes and syncs of the same file. So undoing the records in reverse
+//!   order restores exactly the synced contents.
+//! - The journal can be undone wherever the process is killed. A record whose change was not made restores the same
+//!   bytes.
+//! - If journalling fails, the shim sets `Control::broken` and the program continues.
 //!
-//! What it does not see: writes through mappings, C's buffered streams, io_uring. Names (files created,
-//! renamed and removed) count as durable at once. An injected failure of a sync leaves the changes
-//! as unsynced as they were: a later sync makes them durable.
+//! The journal misses writes through memory mappings, C's buffered streams and io_uring. Creating, renaming and
+//! removing a file count as durable at once. After an injected sync failure the changes stay unsynced, and a later sync
+//! makes them durable.
 
 use std::ffi::{c_char, c_int};
 use std::sync::atomic::Ordering;
@@ -30,36 +30,37 @@ use crate::layout::{
 };
 use crate::sys;
 
-/// Old bytes are copied in pieces of this size.
+/// Size of the buffer through which old bytes are copied to the journal.
 const COPY_BYTES: usize = 64 * 1024;
-/// Files share this many locks.
+/// Number of locks that the journalled files are spread over.
 const LOCKS: usize = 16;
-/// How far from its place by hash a file's slot may be.
+/// The most slots that a lookup in the hash table of files tries.
 const PROBES: usize = 64;
-/// Space of a ring is given back in steps of at least this.
+/// The disk space of dropped records is freed in steps of at least this size.
 const FREE_BYTES: u64 = 8 << 20;
-/// Files outside the directory that are remembered as such.
+/// Size of the cache of files that are known to be outside the data directory.
 const OUTSIDE: usize = 64;
 
-/// Held while a file changes; also what old bytes are copied through.
+/// Locks that are held while a file changes. Each also guards a buffer for copying old bytes.
 static CHANGING: [Mutex<[u8; COPY_BYTES]>; LOCKS] = [const { Mutex::new([0; COPY_BYTES]) }; LOCKS];
-/// Held while slots get files, before [`CHANGING`] and never while waiting for it.
+/// Cache of files outside the data directory. Its lock is held while a slot is assigned to a file. Take it before
+/// [`CHANGING`], and never block on [`CHANGING`] while holding it.
 static OUTSIDERS: Mutex<[Id; OUTSIDE]> = Mutex::new([Id::NONE; OUTSIDE]);
 
 /// A change that is about to be made to an open file.
 #[derive(Clone, Copy)]
 pub enum Change {
-    /// Bytes are written where the file's position is.
+    /// A write at the current position of the file.
     Write { bytes: u64, flags: c_int },
-    /// Bytes are written at an offset.
+    /// A write at the offset `at`.
     WriteAt { at: i64, bytes: u64, flags: c_int },
-    /// The file gets another length.
+    /// The file is truncated or extended to the length `to`.
     Resize { to: i64 },
-    /// `fallocate`.
+    /// A call of `fallocate` with these arguments.
     Allocate { mode: c_int, at: i64, bytes: i64 },
 }
 
-/// Which file it is, whatever its name is.
+/// Identifies a file independently of its name.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Id {
     dev: u64,
@@ -74,7 +75,7 @@ impl Id {
         born_ns: 0,
     };
 
-    /// A regular file and its length.
+    /// Returns the id and the length of an open file, or `None` if it is not a regular file.
     fn of(fd: c_int) -> Option<(Id, u64)> {
         let found = sys::stat(fd)?;
         if found.mode & sys::S_IFMT != sys::S_IFREG {
@@ -86,7 +87,7 @@ impl Id {
             _ => found.btime.sec as u64 * 1_000_000_000 + u64::from(found.btime.nsec),
         };
         let id = Id {
-            // As the C library composes it.
+            // Encode the device number as the C library's `makedev` does.
             dev: (minor & 0xff)
                 | (major & 0xfff) << 8
                 | (minor & !0xff) << 12
@@ -114,13 +115,13 @@ fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
     lock.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
-/// Whether an open file lies below the node's directory.
+/// Returns whether an open file is inside the node's data directory.
 fn is_below(fd: c_int) -> bool {
     let Some(dir) = control::data_dir() else {
         return false;
     };
     let mut target = [0u8; 4096];
-    // SAFETY: a C string, and a buffer with its length.
+    // SAFETY: the path is a C string. The pointer and the length come from one buffer.
     let len = unsafe {
         sys::readlink(
             sys::descriptor_path(fd).as_ptr().cast(),
@@ -136,12 +137,12 @@ fn is_empty(slot: &Slot) -> bool {
     slot.start.load(Ordering::Acquire) >= slot.end.load(Ordering::Acquire)
 }
 
-/// Whether a slot is needed: by this journal, or by one that was begun since.
+/// Returns whether a slot holds records of the journal `epoch` or of a later journal.
 fn is_taken(slot: &Slot, epoch: u64) -> bool {
     slot.epoch.load(Ordering::Acquire) >= epoch && !is_empty(slot)
 }
 
-/// The slot of a file that has one.
+/// Returns the index of the file's slot, if it has one.
 fn find(id: Id, epoch: u64) -> Option<usize> {
     let slots = control::slots();
     (0..PROBES)
@@ -149,7 +150,7 @@ fn find(id: Id, epoch: u64) -> Option<usize> {
         .find(|&at| id.is_in(&slots[at], epoch))
 }
 
-/// The slot of a file, a new one if need be; `None` if the file is no business of ours.
+/// Returns the file's slot, and assigns one if needed. Returns `None` for a file outside the data directory.
 fn find_or_claim(fd: c_int, id: Id, epoch: u64) -> Result<Option<usize>, u64> {
     let found = find(id, epoch);
     if found.is_some() && control::journal().is_some() {
@@ -157,7 +158,7 @@ fn find_or_claim(fd: c_int, id: Id, epoch: u64) -> Result<Option<usize>, u64> {
     }
     let mut outsiders = locked(&OUTSIDERS);
     if let Some(at) = find(id, epoch) {
-        // Of an earlier process, or of another thread that was quicker.
+        // An earlier process or a faster thread has assigned the slot.
         control::claim_journal().ok_or(BROKEN_PROCESSES)?;
         return Ok(Some(at));
     }
@@ -176,7 +177,7 @@ fn find_or_claim(fd: c_int, id: Id, epoch: u64) -> Result<Option<usize>, u64> {
         if is_taken(slot, epoch) {
             continue;
         }
-        // Whoever changes the file that had the slot looks at it again once it has this lock.
+        // A writer of the slot's previous file checks the slot again after it takes this lock.
         let Ok(_unused) = CHANGING[at % LOCKS].try_lock() else {
             continue;
         };
@@ -201,20 +202,20 @@ fn reset(slot: &Slot) {
     slot.freed.store(0, Ordering::Relaxed);
 }
 
-/// Says that the journal is not whole.
+/// Marks the journal as incomplete. `why` is one of the `BROKEN_` codes.
 fn give_up(control: &Control, epoch: u64, why: u64) {
     if control.journal.load(Ordering::Acquire) == epoch {
         control.broken.store(why, Ordering::Release);
     }
 }
 
-/// The journal that is being kept, if one is.
+/// Returns the number of the active journal, or `None` if journalling is off or has failed.
 fn epoch(control: &Control) -> Option<u64> {
     let epoch = control.journal.load(Ordering::Acquire);
     (epoch != 0 && control.broken.load(Ordering::Relaxed) == 0).then_some(epoch)
 }
 
-/// Makes a change, having written down what it replaces.
+/// Records the bytes that `change` replaces, and then calls `make` to perform the change.
 pub fn change<T>(fd: c_int, change: Change, make: impl FnOnce() -> T) -> T {
     let Some(control) = control() else {
         return make();
@@ -254,7 +255,7 @@ pub fn change<T>(fd: c_int, change: Change, make: impl FnOnce() -> T) -> T {
         let made = make();
         let error = sys::errno();
         if matches!(mark, Ok(true)) {
-            // Durable on return, and taken for a sync of the whole file.
+            // A synchronous write is durable when it returns. Treat it as a sync of the whole file.
             forget(slot, at, slot.end.load(Ordering::Relaxed));
         }
         drop(buffer);
@@ -263,7 +264,7 @@ pub fn change<T>(fd: c_int, change: Change, make: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Syncs, and forgets what was written down before if that succeeds.
+/// Calls `make` to sync the file. On success, drops the file's records from before the sync.
 pub fn sync(fd: c_int, make: impl FnOnce() -> c_int) -> c_int {
     let Some(control) = control() else {
         return make();
@@ -283,7 +284,7 @@ pub fn sync(fd: c_int, make: impl FnOnce() -> c_int) -> c_int {
         && let Some((at, slot, resets, mark)) = marked
     {
         let _still = locked(&CHANGING[at % LOCKS]);
-        // Else all that the mark covers was forgotten meanwhile.
+        // After a reset of the slot, the records before `mark` are already gone.
         if slot.resets.load(Ordering::Relaxed) == resets {
             forget(slot, at, mark);
         }
@@ -291,7 +292,7 @@ pub fn sync(fd: c_int, make: impl FnOnce() -> c_int) -> c_int {
     result
 }
 
-/// Forgets the records before `mark`. The file's lock is held.
+/// Drops the records before `mark`. The caller holds the file's lock.
 fn forget(slot: &Slot, at: usize, mark: u64) {
     let freed = slot.freed.load(Ordering::Relaxed);
     if mark <= slot.start.load(Ordering::Relaxed) {
@@ -301,10 +302,10 @@ fn forget(slot: &Slot, at: usize, mark: u64) {
     if mark - freed >= FREE_BYTES
         && let Some(fd) = control::journal()
     {
-        // Where this fails the space stays taken until the run is over.
+        // If punching the hole fails, the disk space stays in use until the run ends.
         in_ring(at, freed, mark - freed, |offset, len| {
             let mode = sys::FALLOC_PUNCH_HOLE | sys::FALLOC_KEEP_SIZE;
-            // SAFETY: no memory is touched.
+            // SAFETY: the call takes no pointers.
             unsafe { sys::syscall(sys::nr::FALLOCATE, fd, mode, offset as i64, len as i64) };
         });
         slot.freed.store(mark, Ordering::Relaxed);
@@ -314,7 +315,7 @@ fn forget(slot: &Slot, at: usize, mark: u64) {
     }
 }
 
-/// Where in the shared file a part of a ring is: one piece, or two if it goes over the end.
+/// Calls `piece` with the file offset and the length of a range of a ring. A range that wraps around has two pieces.
 fn in_ring(at: usize, position: u64, bytes: u64, mut piece: impl FnMut(u64, u64)) {
     let from = position % RING_BYTES;
     let first = bytes.min(RING_BYTES - from);
@@ -332,7 +333,7 @@ struct Recorder<'a> {
 }
 
 impl Recorder<'_> {
-    /// Writes a change down; whether it will be durable by itself.
+    /// Writes the undo record of a change. Returns whether the change is a synchronous write, which needs no sync.
     fn record(&mut self, change: Change) -> Result<bool, u64> {
         let (_, size) = Id::of(self.fd).ok_or(BROKEN_READ)?;
         let header = |kind, old: std::ops::Range<u64>, change_at: u64, change_bytes| RecordHeader {
@@ -346,7 +347,7 @@ impl Recorder<'_> {
         let whole = |from: u64, bytes: u64| from..from.saturating_add(bytes).min(size);
         match change {
             Change::Write { flags, .. } | Change::WriteAt { flags, .. } => {
-                // SAFETY: no memory is touched.
+                // SAFETY: the call takes no pointers.
                 let (mode, position) = unsafe {
                     (
                         sys::fcntl(self.fd, sys::F_GETFL),
@@ -358,10 +359,11 @@ impl Recorder<'_> {
                     Change::Write { bytes, .. } => (position, bytes),
                     _ => return Ok(false),
                 };
-                // Appending ignores the offset, even one that is given.
-                let at = match mode & sys::O_APPEND != 0 || flags & sys::RWF_APPEND != 0 {
-                    true => size,
-                    false => at.max(0) as u64,
+                // An append ignores the offset, even an explicit one.
+                let at = if mode & sys::O_APPEND != 0 || flags & sys::RWF_APPEND != 0 {
+                    size
+                } else {
+                    at.max(0) as u64
                 };
                 if bytes > 0 {
                     self.put(header(KIND_WRITE, whole(at, bytes), at, bytes))?;
@@ -380,7 +382,7 @@ impl Recorder<'_> {
                 let (at, bytes) = (at.max(0) as u64, bytes.max(0) as u64);
                 let moves = mode & (sys::FALLOC_COLLAPSE_RANGE | sys::FALLOC_INSERT_RANGE) != 0;
                 if mode == sys::FALLOC_KEEP_SIZE {
-                    // Reserves space; there is nothing to see of it.
+                    // This mode only reserves space. The contents and the length do not change.
                 } else if mode == 0 {
                     if at.saturating_add(bytes) > size {
                         self.put(header(KIND_RESIZE, size..size, size, at + bytes - size))?;
@@ -395,7 +397,7 @@ impl Recorder<'_> {
         }
     }
 
-    /// Adds a record with the old bytes that it names.
+    /// Appends a record to the file's ring: the header, then the old bytes that the header describes.
     fn put(&mut self, mut header: RecordHeader) -> Result<(), u64> {
         if header.old_at >= header.old_len {
             (header.old_at, header.old_bytes) = (header.old_len, 0);
@@ -407,7 +409,7 @@ impl Recorder<'_> {
         if end - start + bytes > RING_BYTES {
             return Err(BROKEN_FULL);
         }
-        // All files together are looked at now and then only.
+        // Check the limit for all files only once per MiB of records.
         if (end + bytes) >> 20 != end >> 20 && unsynced_bytes() + bytes > RECORDS_BYTES_MAX {
             return Err(BROKEN_FULL);
         }
@@ -430,19 +432,19 @@ impl Recorder<'_> {
         Ok(())
     }
 
-    /// Reads old bytes of the file into the buffer, from `into` on.
+    /// Reads old bytes of the file into the buffer, starting at the index `into`.
     fn read_old(&mut self, offset: u64, into: usize, bytes: usize) -> Result<(), u64> {
         let buffer = &mut self.buffer[into..into + bytes];
         match sys::read_fully(self.fd, buffer, offset) {
             Err(sys::EBADF) => {
-                // Opened for writing only.
+                // The descriptor is write-only, so open the file again for reading.
                 let path = sys::descriptor_path(self.fd);
                 let fd = sys::open(path.as_ptr().cast(), sys::O_RDONLY | sys::O_CLOEXEC);
                 if fd < 0 {
                     return Err(BROKEN_READ);
                 }
                 let result = sys::read_fully(fd, buffer, offset);
-                // SAFETY: a descriptor of this function's own.
+                // SAFETY: this function owns the descriptor.
                 unsafe { sys::close(fd) };
                 result.map_err(|_| BROKEN_READ)
             }
@@ -450,7 +452,7 @@ impl Recorder<'_> {
         }
     }
 
-    /// Writes the first bytes of the buffer into the ring.
+    /// Writes the first `bytes` bytes of the buffer to the ring at `position`.
     fn append(&self, fd: c_int, position: u64, bytes: usize) -> Result<(), u64> {
         let (mut done, mut whole) = (0, true);
         in_ring(self.at, position, bytes as u64, |offset, len| {
@@ -462,7 +464,7 @@ impl Recorder<'_> {
     }
 }
 
-/// Length of all records.
+/// Returns the total size of the undo records of all files.
 fn unsynced_bytes() -> u64 {
     let slots = control::slots().iter();
     slots
@@ -474,8 +476,8 @@ fn unsynced_bytes() -> u64 {
         .sum()
 }
 
-/// Whether an open file is one whose changes are being journalled, so that calls that copy into it
-/// inside the kernel are refused, and their callers read and write instead.
+/// Returns whether changes to an open file are journalled. The shim refuses in-kernel copies into such a file, so that
+/// callers fall back to read and write.
 pub fn is_journalled(fd: c_int) -> bool {
     let Some(epoch) = control().and_then(epoch) else {
         return false;
@@ -483,7 +485,7 @@ pub fn is_journalled(fd: c_int) -> bool {
     Id::of(fd).is_some_and(|(id, _)| find(id, epoch).is_some() || is_below(fd))
 }
 
-/// Whether changes are being journalled at all.
+/// Returns whether journalling is on and has not failed.
 pub fn is_on() -> bool {
     control().and_then(epoch).is_some()
 }

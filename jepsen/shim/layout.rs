@@ -1,8 +1,8 @@
-//! The file that the harness and the shim share, one for each node: what is wrong, and what a power
-//! cut would take back.
+//! The layout of the control file, which the harness shares with the shim of one node. The file holds the fault
+//! settings and the undo records for a power cut.
 //!
-//! Compiled into both. Both map the head; the rings are read and written at offsets, because what is
-//! in the page cache survives the death of a process as a mapping does.
+//! The harness and the shim both compile this module and map the head of the file. They access the rings with `pread`
+//! and `pwrite`, because the page cache survives the death of a process just as a mapping does.
 //!
 //! ```text
 //!   0         4096          128 KiB                   + RING_BYTES              …
@@ -14,133 +14,133 @@
 //!                                   24  8  length of the file before       48  …  the old bytes
 //! ```
 //!
-//! A ring is a queue: a change adds a record at `end` before it is made; a sync moves `start` to where
-//! `end` was when it began.
+//! A ring is a queue. Before each change, a record is appended at `end`. A sync moves `start` to the value that `end`
+//! had when the sync began.
 
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
-/// Names the variable with the path of the shared file.
+/// The environment variable that holds the path of the control file.
 pub const CONTROL_VARIABLE: &str = "JEPSEN_SHIM_CONTROL";
-/// Names the variable with the directory, without symbolic links, whose files are journalled.
+/// The environment variable that names the directory whose files are journalled. The path has no symbolic links.
 pub const DATA_DIR_VARIABLE: &str = "JEPSEN_SHIM_DATA_DIR";
 
-/// "jepshim" and the version of the layout.
+/// The first bytes of the control file: "jepshim" and the version of the layout.
 pub const MAGIC: u64 = u64::from_le_bytes(*b"jepshim\x01");
-/// Files that can have unsynced changes at the same time.
+/// The most files that can have unsynced changes at the same time.
 pub const SLOTS: usize = 1024;
-/// Offset of the slots in the file.
+/// Offset of the slot table in the control file.
 pub const SLOTS_AT: usize = 4096;
-/// Bytes that are mapped.
+/// Size of the part of the control file that is mapped into memory.
 pub const HEAD_BYTES: usize = 128 * 1024;
-/// Records that one file can have, in bytes. The file is sparse: space is taken by records only.
+/// The most bytes of undo records for one data file. The control file is sparse, so only records use disk space.
 pub const RING_BYTES: u64 = 256 << 20;
-/// Records that all files of a node can have, in bytes.
+/// The most bytes of undo records for all files of a node together.
 pub const RECORDS_BYTES_MAX: u64 = 1 << 30;
 
-/// What the harness sets and the shim tells.
+/// The header of the control file. The harness writes the fault settings, and the shim writes its counters and status.
 #[repr(C)]
 pub struct Control {
-    /// [`MAGIC`].
+    /// Equals [`MAGIC`] in a valid control file.
     pub magic: AtomicU64,
-    /// By how much a sync is delayed.
+    /// Microseconds that are added to every sync.
     pub sync_delay_us: AtomicU64,
     /// 1: every sync fails with `EIO`.
     pub sync_fails: AtomicU64,
-    /// 0: changes are not journalled. Else the journal that is kept; slots of another are empty.
+    /// The number (epoch) of the active journal, or 0 if journalling is off. Slots of other epochs count as empty.
     pub journal: AtomicU64,
-    /// Why the journal is not whole, one of the `BROKEN_` values; 0 if it is.
+    /// 0 while the journal is complete. Otherwise the `BROKEN_` code of its failure.
     pub broken: AtomicU64,
-    /// Even when the four values of the clock are consistent.
+    /// Sequence lock for the four other clock settings. It is odd while the harness updates them.
     pub clock_version: AtomicU64,
-    /// 1: the clock is off.
+    /// 1 while a clock fault is active, otherwise 0.
     pub clock_faulty: AtomicU64,
-    /// By how much it is off at `clock_since_ns`.
+    /// Offset of the wall clock at the time `clock_since_ns`.
     pub clock_offset_ns: AtomicI64,
-    /// Nanoseconds that it gains in a second.
+    /// Nanoseconds that the wall clock gains per second.
     pub clock_drift_ppb: AtomicI64,
-    /// `CLOCK_MONOTONIC` when it was set.
+    /// The value of `CLOCK_MONOTONIC` when the clock fault was set.
     pub clock_since_ns: AtomicU64,
-    /// Processes that have loaded the shim.
+    /// Number of processes that have loaded the shim.
     pub loads: AtomicU64,
-    /// Calls of `fsync` and `fdatasync`.
+    /// Number of calls of `fsync` and `fdatasync`.
     pub syncs: AtomicU64,
-    /// Changes that were journalled.
+    /// Number of file changes that were journalled.
     pub changes: AtomicU64,
-    /// 1: the wall clock was read.
+    /// The shim sets this to 1 when the program reads the wall clock.
     pub clock_read: AtomicU64,
 }
 
-/// More was unsynced than the journal holds.
+/// Journal failure: the unsynced changes exceeded the capacity of the journal.
 pub const BROKEN_FULL: u64 = 1;
-/// The bytes that a change was about to replace could not be read.
+/// Journal failure: the bytes that a change was about to replace could not be read.
 pub const BROKEN_READ: u64 = 2;
-/// A record could not be written.
+/// Journal failure: an undo record could not be written.
 pub const BROKEN_WRITE: u64 = 3;
-/// More files had unsynced changes than there are slots.
+/// Journal failure: more files had unsynced changes than there are slots.
 pub const BROKEN_SLOTS: u64 = 4;
-/// A second process wrote to the files of the node.
+/// Journal failure: a second process wrote to the node's files.
 pub const BROKEN_PROCESSES: u64 = 5;
 
-/// A file with unsynced changes, and its ring.
+/// Identifies one file with unsynced changes, and locates its undo records in its ring buffer.
 ///
-/// - `start == end`, or past it while the two are being set to 0: nothing is unsynced.
-/// - `epoch` is set last, so a slot that has one names a file.
+/// - The file has no unsynced changes if `start >= end`. `start` exceeds `end` only while both are being reset to 0.
+/// - `epoch` is written last, so the file's identity is valid whenever `epoch` is set.
 #[repr(C)]
 pub struct Slot {
-    /// The journal that the slot belongs to.
+    /// The number of the journal that the slot belongs to.
     pub epoch: AtomicU64,
-    /// Device of the file.
+    /// Device number of the file.
     pub dev: AtomicU64,
-    /// Number of its inode.
+    /// Inode number of the file.
     pub ino: AtomicU64,
-    /// When it was created, in nanoseconds: inode numbers are used again.
+    /// Creation time of the file in nanoseconds. It is needed because inode numbers are reused.
     pub born_ns: AtomicU64,
-    /// Position of the first record.
+    /// Position of the first undo record in the ring.
     pub start: AtomicU64,
-    /// Position behind the last record.
+    /// Position after the last undo record in the ring.
     pub end: AtomicU64,
-    /// How many times `start` and `end` went back to 0.
+    /// How many times `start` and `end` were reset to 0.
     pub resets: AtomicU64,
-    /// Position up to which the space of the ring was given back.
+    /// Position up to which the disk space of the ring has been freed.
     pub freed: AtomicU64,
 }
 
 const _: () = assert!(size_of::<Control>() <= SLOTS_AT);
 const _: () = assert!(SLOTS_AT + SLOTS * size_of::<Slot>() <= HEAD_BYTES);
 
-/// Offset in the file of the ring of a slot.
+/// Returns the offset of a slot's ring buffer in the control file.
 pub const fn ring_at(slot: usize) -> u64 {
     HEAD_BYTES as u64 + slot as u64 * RING_BYTES
 }
 
-/// Begins every record.
+/// The first four bytes of every undo record.
 pub const RECORD_MAGIC: u32 = u32::from_le_bytes(*b"undo");
-/// Length of a record without the old bytes.
+/// Length of an undo record without the old bytes.
 pub const RECORD_HEADER_BYTES: usize = 48;
-/// Bytes were overwritten or added: the medium may have any of its sectors.
+/// Record kind: bytes were overwritten or appended. Any subset of their sectors may survive a power cut.
 pub const KIND_WRITE: u32 = 1;
-/// The file got another length, or its contents moved: the medium has that or has it not.
+/// Record kind: the file's length changed or its contents moved. A power cut keeps all of this change or none.
 pub const KIND_RESIZE: u32 = 2;
 
-/// The head of a record.
+/// Describes one change to a file. In an undo record, the replaced bytes follow this header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordHeader {
     /// [`KIND_WRITE`] or [`KIND_RESIZE`].
     pub kind: u32,
-    /// Where in the file the old bytes were.
+    /// File offset of the replaced bytes.
     pub old_at: u64,
-    /// How many there are.
+    /// Number of replaced bytes.
     pub old_bytes: u64,
-    /// Length of the file before.
+    /// Length of the file before the change.
     pub old_len: u64,
-    /// Where the change began.
+    /// File offset at which the change began.
     pub change_at: u64,
-    /// How many bytes it was to change.
+    /// Number of bytes that the call asked to change.
     pub change_bytes: u64,
 }
 
 impl RecordHeader {
-    /// As it is written.
+    /// Serializes the header in little-endian byte order.
     pub fn encode(&self) -> [u8; RECORD_HEADER_BYTES] {
         let mut bytes = [0; RECORD_HEADER_BYTES];
         bytes[..4].copy_from_slice(&RECORD_MAGIC.to_le_bytes());
@@ -158,7 +158,7 @@ impl RecordHeader {
         bytes
     }
 
-    /// As it is read; `None` if it is not one.
+    /// Parses a header. Returns `None` if the magic number or the kind is invalid.
     #[allow(dead_code, reason = "the shim only writes records")]
     pub fn decode(bytes: &[u8; RECORD_HEADER_BYTES]) -> Option<Self> {
         let (head, words) = bytes.split_first_chunk::<8>()?;

@@ -1,6 +1,5 @@
-//! Loaded into the nodes of a cluster under test by `LD_PRELOAD`: stands between an unmodified program
-//! and the C library to slow down and fail its syncs, to note what it has written and not synced, and
-//! to set its wall clock.
+//! A library that `LD_PRELOAD` loads into the nodes under test. It intercepts an unmodified program's calls to the C
+//! library. It delays or fails syncs, records unsynced writes, and shifts the wall clock.
 //!
 //! ```text
 //!   program ──▶ fsync, fdatasync ────────────▶ delay, EIO ─┐
@@ -8,13 +7,12 @@
 //!           ──▶ clock_gettime, gettimeofday, time ──▶ clock ──▶ C library
 //! ```
 //!
-//! What is wrong is read from a file that the harness shares with the process (see `layout`), so it
-//! takes effect at once. While nothing is, a call costs a few loads more. A program that was not given
-//! the file is left alone. Programs that make system calls themselves, as those in Go do, are out of
-//! reach.
+//! The shim reads the faults from a control file that it shares with the harness (see `layout`), so they take effect at
+//! once. Without a fault, a call costs only a few more memory loads. A program without a control file is not affected.
+//! Neither is a program that makes system calls directly, as Go programs do.
 //!
-//! Nothing here allocates, and no lock is held across a call that can wait for another process. A
-//! signal handler must not write to a file of the node: it could interrupt a write to the same one.
+//! The intercepted calls do not allocate, and hold no lock across a call that can wait for another process. A signal
+//! handler must not write to a data file, because it could interrupt a write to the same file.
 
 mod clock;
 mod control;
@@ -30,7 +28,7 @@ use std::sync::atomic::Ordering;
 use journal::Change;
 use sys::{Iovec, Timespec, nr};
 
-/// How often a sync that is being delayed looks whether it still is.
+/// Interval at which a delayed sync checks whether the delay is still set.
 const SLICE_US: u64 = 5_000;
 
 fn delayed_and_failed() -> bool {
@@ -50,7 +48,7 @@ fn delayed_and_failed() -> bool {
                 break;
             }
             let nsec = left_us.min(SLICE_US) as i64 * 1000;
-            // SAFETY: a timespec of this function's own. Interrupted, it is asked again.
+            // SAFETY: the timespec is a local value. If the sleep is interrupted, the loop repeats it.
             unsafe { sys::nanosleep(&Timespec { sec: 0, nsec }, std::ptr::null_mut()) };
         }
     }
@@ -62,40 +60,40 @@ fn sync(fd: c_int, call: c_long) -> c_int {
         sys::set_errno(sys::EIO);
         return -1;
     }
-    // SAFETY: no memory is touched.
+    // SAFETY: the call takes no pointers.
     journal::sync(fd, || unsafe { sys::syscall(call, fd) as c_int })
 }
 
 /// # Safety
-/// None needed; as for `fsync`.
+/// There are no requirements. This replaces the C library's `fsync`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fsync(fd: c_int) -> c_int {
     sync(fd, nr::FSYNC)
 }
 
 /// # Safety
-/// None needed; as for `fdatasync`.
+/// There are no requirements. This replaces the C library's `fdatasync`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fdatasync(fd: c_int) -> c_int {
     sync(fd, nr::FDATASYNC)
 }
 
 /// # Safety
-/// As for `write`.
+/// The requirements of the C library's `write` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, count: usize) -> isize {
     let change = Change::Write {
         bytes: count as u64,
         flags: 0,
     };
-    // SAFETY: the caller's promise; the kernel checks the addresses.
+    // SAFETY: the caller passes valid arguments, and the kernel checks the addresses.
     journal::change(fd, change, || unsafe {
         sys::syscall(nr::WRITE, fd, bytes, count) as isize
     })
 }
 
 /// # Safety
-/// As for `pwrite`.
+/// The requirements of the C library's `pwrite` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pwrite(fd: c_int, bytes: *const c_void, count: usize, at: i64) -> isize {
     let change = Change::WriteAt {
@@ -103,53 +101,53 @@ pub unsafe extern "C" fn pwrite(fd: c_int, bytes: *const c_void, count: usize, a
         bytes: count as u64,
         flags: 0,
     };
-    // SAFETY: as for `write`.
+    // SAFETY: the caller passes valid arguments, and the kernel checks the addresses.
     journal::change(fd, change, || unsafe {
         sys::syscall(nr::PWRITE64, fd, bytes, count, at) as isize
     })
 }
 
 /// # Safety
-/// As for `pwrite`.
+/// The requirements of the C library's `pwrite` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pwrite64(fd: c_int, bytes: *const c_void, count: usize, at: i64) -> isize {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     unsafe { pwrite(fd, bytes, count, at) }
 }
 
-/// Length of a vector of buffers; only looked at when something depends on it, because the kernel
-/// tolerates a bad address and this does not.
+/// Returns the total length of the buffers, or 0 if journalling is off. They are read only when needed, because a bad
+/// address would crash here, while the kernel returns an error.
 ///
 /// # Safety
-/// `buffers` points to that many.
+/// `buffers` must point to `count` valid `Iovec`s.
 unsafe fn total(buffers: *const Iovec, count: c_int) -> u64 {
     if !journal::is_on() || buffers.is_null() || count <= 0 {
         return 0;
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     let buffers = unsafe { std::slice::from_raw_parts(buffers, count as usize) };
     buffers.iter().map(|buffer| buffer.len as u64).sum()
 }
 
 /// # Safety
-/// As for `writev`.
+/// The requirements of the C library's `writev` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn writev(fd: c_int, buffers: *const Iovec, count: c_int) -> isize {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     let bytes = unsafe { total(buffers, count) };
-    // SAFETY: as for `write`.
+    // SAFETY: the caller passes valid arguments, and the kernel checks the addresses.
     journal::change(fd, Change::Write { bytes, flags: 0 }, || unsafe {
         sys::syscall(nr::WRITEV, fd, buffers, count) as isize
     })
 }
 
 /// # Safety
-/// As for `pwritev`.
+/// The requirements of the C library's `pwritev` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pwritev(fd: c_int, buffers: *const Iovec, count: c_int, at: i64) -> isize {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     let bytes = unsafe { total(buffers, count) };
-    // SAFETY: as for `write`. The offset is one word, and the high half that follows it unused.
+    // SAFETY: the kernel checks the addresses. The offset fits in one word, so its high half is unused.
     journal::change(
         fd,
         Change::WriteAt {
@@ -162,7 +160,7 @@ pub unsafe extern "C" fn pwritev(fd: c_int, buffers: *const Iovec, count: c_int,
 }
 
 /// # Safety
-/// As for `pwritev`.
+/// The requirements of the C library's `pwritev` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pwritev64(
     fd: c_int,
@@ -170,12 +168,12 @@ pub unsafe extern "C" fn pwritev64(
     count: c_int,
     at: i64,
 ) -> isize {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     unsafe { pwritev(fd, buffers, count, at) }
 }
 
 /// # Safety
-/// As for `pwritev2`.
+/// The requirements of the C library's `pwritev2` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pwritev2(
     fd: c_int,
@@ -184,21 +182,21 @@ pub unsafe extern "C" fn pwritev2(
     at: i64,
     flags: c_int,
 ) -> isize {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     let bytes = unsafe { total(buffers, count) };
     let change = match at {
-        // The file's own position.
+        // An offset of -1 means the current position of the file.
         -1 => Change::Write { bytes, flags },
         _ => Change::WriteAt { at, bytes, flags },
     };
-    // SAFETY: as for `pwritev`.
+    // SAFETY: the kernel checks the addresses. The offset fits in one word, so its high half is unused.
     journal::change(fd, change, || unsafe {
         sys::syscall(nr::PWRITEV2, fd, buffers, count, at, 0 as c_long, flags) as isize
     })
 }
 
 /// # Safety
-/// As for `pwritev2`.
+/// The requirements of the C library's `pwritev2` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pwritev64v2(
     fd: c_int,
@@ -207,37 +205,37 @@ pub unsafe extern "C" fn pwritev64v2(
     at: i64,
     flags: c_int,
 ) -> isize {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     unsafe { pwritev2(fd, buffers, count, at, flags) }
 }
 
 /// # Safety
-/// None needed; as for `ftruncate`.
+/// There are no requirements. This replaces the C library's `ftruncate`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ftruncate(fd: c_int, to: i64) -> c_int {
-    // SAFETY: no memory is touched.
+    // SAFETY: the call takes no pointers.
     journal::change(fd, Change::Resize { to }, || unsafe {
         sys::syscall(nr::FTRUNCATE, fd, to) as c_int
     })
 }
 
 /// # Safety
-/// None needed; as for `ftruncate`.
+/// There are no requirements. This replaces the C library's `ftruncate`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ftruncate64(fd: c_int, to: i64) -> c_int {
-    // SAFETY: as there.
+    // SAFETY: the call takes no pointers.
     unsafe { ftruncate(fd, to) }
 }
 
 /// # Safety
-/// As for `truncate`.
+/// The requirements of the C library's `truncate` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn truncate(path: *const c_char, to: i64) -> c_int {
     let fd = sys::open(path, sys::O_WRONLY | sys::O_CLOEXEC);
     if fd < 0 {
         return -1;
     }
-    // SAFETY: a descriptor of this function's own.
+    // SAFETY: this function owns the descriptor.
     unsafe {
         let result = ftruncate(fd, to);
         let error = sys::errno();
@@ -248,39 +246,39 @@ pub unsafe extern "C" fn truncate(path: *const c_char, to: i64) -> c_int {
 }
 
 /// # Safety
-/// As for `truncate`.
+/// The requirements of the C library's `truncate` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn truncate64(path: *const c_char, to: i64) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     unsafe { truncate(path, to) }
 }
 
 /// # Safety
-/// None needed; as for `fallocate`.
+/// There are no requirements. This replaces the C library's `fallocate`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fallocate(fd: c_int, mode: c_int, at: i64, bytes: i64) -> c_int {
-    // SAFETY: no memory is touched.
+    // SAFETY: the call takes no pointers.
     journal::change(fd, Change::Allocate { mode, at, bytes }, || unsafe {
         sys::syscall(nr::FALLOCATE, fd, mode, at, bytes) as c_int
     })
 }
 
 /// # Safety
-/// None needed; as for `fallocate`.
+/// There are no requirements. This replaces the C library's `fallocate`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fallocate64(fd: c_int, mode: c_int, at: i64, bytes: i64) -> c_int {
-    // SAFETY: as there.
+    // SAFETY: the call takes no pointers.
     unsafe { fallocate(fd, mode, at, bytes) }
 }
 
-/// Where the file system cannot allocate this says so, as musl's does, and writes nothing.
+/// Allocates space. If the file system cannot, this returns the error and writes nothing, as musl does.
 ///
 /// # Safety
-/// None needed; as for `posix_fallocate`.
+/// There are no requirements. This replaces the C library's `posix_fallocate`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn posix_fallocate(fd: c_int, at: i64, bytes: i64) -> c_int {
     let before = sys::errno();
-    // SAFETY: as for `fallocate`.
+    // SAFETY: the call takes no pointers.
     let result = match unsafe { fallocate(fd, 0, at, bytes) } {
         0 => 0,
         _ => sys::errno(),
@@ -290,16 +288,16 @@ pub unsafe extern "C" fn posix_fallocate(fd: c_int, at: i64, bytes: i64) -> c_in
 }
 
 /// # Safety
-/// None needed; as for `posix_fallocate`.
+/// There are no requirements. This replaces the C library's `posix_fallocate`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn posix_fallocate64(fd: c_int, at: i64, bytes: i64) -> c_int {
-    // SAFETY: as there.
+    // SAFETY: the call takes no pointers.
     unsafe { posix_fallocate(fd, at, bytes) }
 }
 
 /// # Safety
-/// As for `openat`. The mode is passed as a variable argument, which is the same on the machines that
-/// the shim is built for.
+/// The requirements of the C library's `openat` apply. Callers pass `mode` as a variadic argument. On the supported
+/// architectures, that is the same as a fixed argument.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn openat(
     dir: c_int,
@@ -307,7 +305,7 @@ pub unsafe extern "C" fn openat(
     flags: c_int,
     mode: c_uint,
 ) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     let open = |flags: c_int| unsafe { sys::syscall(nr::OPENAT, dir, path, flags, mode) as c_int };
     let truncates = flags & sys::O_TRUNC != 0 && flags & sys::O_ACCMODE != sys::O_RDONLY;
     if !truncates || !journal::is_on() {
@@ -315,7 +313,7 @@ pub unsafe extern "C" fn openat(
     }
     let fd = open(flags & !sys::O_TRUNC);
     if fd >= 0 && sys::stat(fd).is_some_and(|file| file.mode & sys::S_IFMT == sys::S_IFREG) {
-        // SAFETY: the descriptor just opened; it fails as the opening would have.
+        // SAFETY: this function has just opened the descriptor. If truncating fails, the open fails too.
         unsafe {
             if ftruncate(fd, 0) != 0 {
                 let error = sys::errno();
@@ -329,7 +327,7 @@ pub unsafe extern "C" fn openat(
 }
 
 /// # Safety
-/// As for `openat`.
+/// The requirements of the C library's `openat` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn openat64(
     dir: c_int,
@@ -337,39 +335,39 @@ pub unsafe extern "C" fn openat64(
     flags: c_int,
     mode: c_uint,
 ) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     unsafe { openat(dir, path, flags, mode) }
 }
 
 /// # Safety
-/// As for `openat`.
+/// The requirements of the C library's `openat` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: c_uint) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     unsafe { openat(sys::AT_FDCWD, path, flags, mode) }
 }
 
 /// # Safety
-/// As for `openat`.
+/// The requirements of the C library's `openat` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: c_uint) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     unsafe { openat(sys::AT_FDCWD, path, flags, mode) }
 }
 
 /// # Safety
-/// As for `creat`.
+/// The requirements of the C library's `creat` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn creat(path: *const c_char, mode: c_uint) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     unsafe { open(path, sys::O_CREAT | sys::O_WRONLY | sys::O_TRUNC, mode) }
 }
 
 /// # Safety
-/// As for `creat`.
+/// The requirements of the C library's `creat` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn creat64(path: *const c_char, mode: c_uint) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     unsafe { creat(path, mode) }
 }
 
@@ -379,7 +377,7 @@ fn refused<T: From<i8>>(error: c_int) -> T {
 }
 
 /// # Safety
-/// As for `copy_file_range`.
+/// The requirements of the C library's `copy_file_range` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn copy_file_range(
     from: c_int,
@@ -392,31 +390,31 @@ pub unsafe extern "C" fn copy_file_range(
     if journal::is_journalled(to) {
         return refused(sys::ENOSYS);
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     unsafe { sys::syscall(nr::COPY_FILE_RANGE, from, from_at, to, to_at, count, flags) as isize }
 }
 
 /// # Safety
-/// As for `sendfile`.
+/// The requirements of the C library's `sendfile` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn sendfile(to: c_int, from: c_int, at: *mut i64, count: usize) -> isize {
     if journal::is_journalled(to) {
         return refused(sys::EINVAL);
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     unsafe { sys::syscall(nr::SENDFILE, to, from, at, count) as isize }
 }
 
 /// # Safety
-/// As for `sendfile`.
+/// The requirements of the C library's `sendfile` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn sendfile64(to: c_int, from: c_int, at: *mut i64, count: usize) -> isize {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     unsafe { sendfile(to, from, at, count) }
 }
 
 /// # Safety
-/// As for `splice`.
+/// The requirements of the C library's `splice` apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn splice(
     from: c_int,
@@ -429,6 +427,6 @@ pub unsafe extern "C" fn splice(
     if journal::is_journalled(to) {
         return refused(sys::EINVAL);
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes valid arguments.
     unsafe { sys::syscall(nr::SPLICE, from, from_at, to, to_at, count, flags) as isize }
 }

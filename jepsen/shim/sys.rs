@@ -1,7 +1,7 @@
-//! What the shim needs of the system, by hand: it is built with nothing but a toolchain.
+//! Hand-written bindings to Linux and the C library, because the shim is built without dependencies.
 //!
-//! Calls that the shim replaces are made as system calls, so the shim never comes back to itself, and
-//! nothing needs to be looked up before the first of them.
+//! The shim makes the intercepted calls as raw system calls. So it never calls itself, and needs no symbol lookup
+//! before the first call.
 
 use std::ffi::{c_char, c_int, c_long, c_uint, c_void};
 
@@ -77,7 +77,7 @@ pub const FALLOC_INSERT_RANGE: c_int = 0x20;
 pub const CLOCK_REALTIME: c_int = 0;
 pub const CLOCK_MONOTONIC: c_int = 1;
 pub const CLOCK_REALTIME_COARSE: c_int = 5;
-/// Type, inode, size and time of creation.
+/// The `statx` mask for file type, inode, size and creation time.
 pub const STATX_WANTED: c_uint = 0x1 | 0x100 | 0x200 | 0x800;
 pub const S_IFMT: u16 = 0o170000;
 pub const S_IFREG: u16 = 0o100000;
@@ -105,7 +105,7 @@ pub struct StatxTime {
     pub reserved: i32,
 }
 
-/// `struct statx`.
+/// The kernel's `struct statx`.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 pub struct Statx {
@@ -178,17 +178,17 @@ pub fn errno() -> c_int {
 }
 
 pub fn set_errno(value: c_int) {
-    // SAFETY: as above.
+    // SAFETY: the address of this thread's errno is always valid.
     unsafe { *__errno_location() = value }
 }
 
-/// Opens a file without the shim's attention.
+/// Opens a file with a raw system call, which the shim does not intercept.
 pub fn open(path: *const c_char, flags: c_int) -> c_int {
     // SAFETY: the caller's path ends in a zero byte; the kernel checks the rest.
     unsafe { syscall(nr::OPENAT, AT_FDCWD, path, flags, 0 as c_uint) as c_int }
 }
 
-/// What an open file is; `None` if the system does not say.
+/// Returns the metadata of an open file, or `None` if `statx` fails.
 pub fn stat(fd: c_int) -> Option<Statx> {
     let mut found = Statx::default();
     // SAFETY: `found` is a whole `struct statx`, and the path an empty C string.
@@ -196,7 +196,7 @@ pub fn stat(fd: c_int) -> Option<Statx> {
     (result == 0).then_some(found)
 }
 
-/// `/proc/self/fd/N` as a C string.
+/// Returns `/proc/self/fd/N` as a C string.
 pub fn descriptor_path(fd: c_int) -> [u8; 32] {
     let mut path = [0; 32];
     let prefix = b"/proc/self/fd/";
@@ -213,10 +213,10 @@ pub fn descriptor_path(fd: c_int) -> [u8; 32] {
     path
 }
 
-/// Reads all of a range of a file; the error of the system, or `EIO` where the file ends.
+/// Fills `buffer` from `offset`. Returns the errno on failure, or `EIO` if the file is too short.
 pub fn read_fully(fd: c_int, mut buffer: &mut [u8], mut offset: u64) -> Result<(), c_int> {
     while !buffer.is_empty() {
-        // SAFETY: a buffer with its length.
+        // SAFETY: the pointer and the length come from one slice.
         let read = unsafe {
             pread64(
                 fd,
@@ -238,10 +238,10 @@ pub fn read_fully(fd: c_int, mut buffer: &mut [u8], mut offset: u64) -> Result<(
     Ok(())
 }
 
-/// Writes all of some bytes to a range of a file, without the shim's attention; whether it could.
+/// Writes all `bytes` at `offset` without journalling them. Returns whether it succeeded.
 pub fn write_fully(fd: c_int, mut bytes: &[u8], mut offset: u64) -> bool {
     while !bytes.is_empty() {
-        // SAFETY: a buffer with its length.
+        // SAFETY: the pointer and the length come from one slice.
         let written: c_long =
             unsafe { syscall(nr::PWRITE64, fd, bytes.as_ptr(), bytes.len(), offset as i64) };
         match written {

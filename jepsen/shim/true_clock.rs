@@ -13,7 +13,7 @@ static NEXT: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
 
 /// Finds the C library's `clock_gettime`.
 pub fn find_next() {
-    // SAFETY: a C string and the handle that means "behind this library".
+    // SAFETY: the name is a C string, and `RTLD_NEXT` is a valid handle.
     let found = unsafe { sys::dlsym(sys::RTLD_NEXT, c"clock_gettime".as_ptr()) };
     NEXT.store(found, Ordering::Relaxed);
 }
@@ -26,17 +26,17 @@ pub unsafe fn true_time(clock: c_int, time: *mut Timespec) -> c_int {
         // SAFETY: the kernel checks the address.
         return unsafe { sys::syscall(sys::nr::CLOCK_GETTIME, clock, time) as c_int };
     }
-    // SAFETY: what `dlsym` found under that name is that function.
+    // SAFETY: `dlsym` returned this address for `clock_gettime`, which has this signature.
     unsafe {
         let next: unsafe extern "C" fn(c_int, *mut Timespec) -> c_int = std::mem::transmute(next);
         next(clock, time)
     }
 }
 
-/// Nanoseconds of `CLOCK_MONOTONIC`.
+/// Returns `CLOCK_MONOTONIC` in nanoseconds.
 pub fn monotonic_ns() -> u64 {
     let mut now = Timespec::default();
-    // SAFETY: a timespec of this function's own.
+    // SAFETY: the pointer refers to a local timespec.
     unsafe { true_time(sys::CLOCK_MONOTONIC, &mut now) };
     now.sec as u64 * NANOS as u64 + now.nsec as u64
 }

@@ -1,8 +1,8 @@
-//! Clusters under test: what a run may do to one.
+//! The [`Cluster`] trait: the operations and faults that a run can apply to the system under test.
 //!
-//! Three kinds: [`local`] processes behind user-space proxies, processes in network namespaces of
-//! their own, and clusters that exist already and are driven by commands. A kind that cannot make a
-//! fault refuses it with [`FaultError::Skipped`] and does nothing.
+//! There are three kinds of cluster: [`local`] processes behind user-space proxies, processes in separate network
+//! namespaces, and existing clusters that are controlled by commands. If a kind cannot inject a fault, it returns
+//! [`FaultError::Skipped`] and does nothing.
 
 pub mod attribution;
 pub mod damage;
@@ -21,7 +21,7 @@ pub mod target;
 use std::{net::SocketAddr, path::PathBuf, process::ExitStatus, time::Duration};
 
 use async_trait::async_trait;
-/// What is wrong with a [`Link`].
+/// The faults of a [`Link`].
 pub use holdfast_links::LinkFault;
 use serde::{Deserialize, Serialize};
 
@@ -30,18 +30,18 @@ use crate::history::NodeId;
 /// A node of a cluster under test.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// 1 and up.
+    /// The node's number, starting at 1.
     pub id: NodeId,
-    /// Its failure domain.
+    /// The node's failure domain.
     pub zone: String,
-    /// Where the workload's clients reach it: `host:port`, subject to the faults of client links.
+    /// The `host:port` that the workload's clients use. Faults of client links affect it.
     pub endpoint: String,
-    /// Where the harness asks it about its state: `host:port`, untouched by those faults where the
-    /// cluster allows, else the same as `endpoint`.
+    /// The `host:port` at which the harness queries the node's state. It bypasses link faults if the cluster allows
+    /// that, and otherwise equals `endpoint`.
     pub direct: String,
 }
 
-/// Zones of a cluster, in order.
+/// Returns the distinct zones of the nodes, sorted by name.
 pub fn zones(nodes: &[Node]) -> Vec<&str> {
     let mut zones: Vec<&str> = nodes.iter().map(|node| node.zone.as_str()).collect();
     zones.sort_unstable();
@@ -49,182 +49,178 @@ pub fn zones(nodes: &[Node]) -> Vec<&str> {
     zones
 }
 
-/// What the cluster is, for the report.
+/// Describes the cluster under test for the report.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Description {
     /// `local`, `netns` or `existing`.
     pub kind: String,
-    /// `holdfast`, `etcd`, or what the file says.
+    /// The system under test: `holdfast`, `etcd`, or the name in the cluster file.
     pub target: String,
-    /// What the program says of itself with `--version`; empty if it was not asked.
+    /// The program's output for `--version`. Empty if the harness did not run the program.
     pub version: String,
 }
 
-/// An end of a link.
+/// One end of a network link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum End {
-    /// A node.
+    /// The node with this id.
     Node(NodeId),
     /// All clients of the workload.
     Clients,
 }
 
-/// One direction of the traffic between two ends: the bytes that `from` sends to `to`, whoever
+/// One direction of the traffic between two ends: the bytes that `from` sends to `to`. It does not matter which end
 /// opened the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Link {
-    /// Sends.
+    /// The sending end.
     pub from: End,
-    /// Receives.
+    /// The receiving end.
     pub to: End,
 }
 
-/// What is wrong with the syncs of a node's files; by default nothing is.
+/// A fault of the `fsync` calls of a node. The default is no fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncFault {
-    /// Every `fsync` and `fdatasync` takes this much longer.
+    /// Time that is added to every `fsync` and `fdatasync`.
     pub delay: Duration,
     /// Every `fsync` and `fdatasync` fails with `EIO`.
     pub fail: bool,
 }
 
-/// What is wrong with the wall clock of a node; by default nothing is.
+/// A fault of the wall clock of a node. The default is no fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClockFault {
-    /// Seconds by which it is off.
+    /// Seconds that are added to the wall clock. May be negative.
     pub offset_seconds: f64,
-    /// How much faster than time it runs: 0 for not at all, 0.1 for 10 %.
+    /// Relative error of the clock's rate: 0 is exact, 0.1 is 10 % too fast.
     pub drift: f64,
 }
 
-/// Why a fault was not made.
+/// Why a fault was not injected.
 #[derive(Debug, thiserror::Error)]
 pub enum FaultError {
-    /// This cluster, machine or user cannot make it. Nothing was done.
+    /// The cluster, the machine or the user's permissions do not allow the fault. Nothing was changed.
     #[error("skipped: {0}")]
     Skipped(String),
-    /// It should have worked and did not. The state of the cluster is not known.
+    /// The fault is supported, but injecting it failed. The state of the cluster is unknown.
     #[error("{0}")]
     Failed(String),
 }
 
 impl FaultError {
-    /// A refusal by a cluster that has no way to do `what`.
+    /// Returns [`FaultError::Skipped`] for a cluster that does not support the action `what`.
     pub fn unsupported(what: &str) -> Self {
         FaultError::Skipped(format!("this kind of cluster cannot {what}"))
     }
 }
 
-/// A cluster that can be broken and healed. All methods may be called at any time, by one caller at
-/// a time; doing again what is done already does nothing.
+/// A cluster in which faults can be injected and healed. Every method may be called in any state, by one caller at a
+/// time. The methods are idempotent.
 #[async_trait]
 pub trait Cluster: Send + Sync {
-    /// What it is.
+    /// Returns the kind of the cluster, and the name and version of its program.
     fn describe(&self) -> Description;
 
-    /// Its nodes, by id. Never changes.
+    /// Returns the nodes, ordered by id. The list never changes.
     fn nodes(&self) -> &[Node];
 
-    /// Starts a node that does not run, with the data it has. Does not wait until it serves.
+    /// Starts a stopped node with its existing data. Does not wait until it serves.
     async fn start(&self, node: NodeId) -> Result<(), FaultError>;
 
-    /// The nodes that are no members at first. They do not run until [`Cluster::join`].
+    /// Returns the nodes that are not initial members. They do not run before [`Cluster::join`].
     fn spares(&self) -> Vec<NodeId> {
         Vec::new()
     }
 
-    /// Starts a node that has no data, and has it ask the others for a member id. Does not wait for that.
+    /// Starts a node without data, which then asks the cluster for a member id. Does not wait until it has joined.
     async fn join(&self, _node: NodeId) -> Result<(), FaultError> {
         Err(FaultError::unsupported("add a node"))
     }
 
-    /// SIGKILL, and waits until the process is gone.
+    /// Sends SIGKILL and waits until the process has exited.
     async fn kill(&self, node: NodeId) -> Result<(), FaultError>;
 
-    /// Asks a node to stop, and waits until it has; kills it if it takes too long, which is told.
+    /// Stops a node gracefully and waits for its exit. If that takes too long, kills the node and reports it.
     async fn stop(&self, node: NodeId) -> Result<(), FaultError>;
 
-    /// SIGSTOP.
+    /// Suspends the node's process with SIGSTOP.
     async fn pause(&self, node: NodeId) -> Result<(), FaultError>;
 
-    /// SIGCONT.
+    /// Continues a paused process with SIGCONT.
     async fn resume(&self, node: NodeId) -> Result<(), FaultError>;
 
-    /// Whether the process runs (paused or not), as far as can be told.
+    /// Returns whether the node's process exists, as far as the harness can tell. A paused process counts as running.
     async fn is_running(&self, node: NodeId) -> bool;
 
-    /// What the process of a node ended with that ended by itself, if it did and it is known: until the node is
-    /// started again, although it was killed or stopped since.
+    /// Returns the exit status of a node that exited by itself, if it is known. The status is kept until the next
+    /// start, even after a later `kill` or `stop`.
     async fn ended_with(&self, _node: NodeId) -> Option<ExitStatus> {
         None
     }
 
-    /// Sets what is wrong with these links; others stay as they are.
+    /// Sets the faults of these links. Other links are unchanged.
     async fn set_links(&self, links: &[(Link, LinkFault)]) -> Result<(), FaultError>;
 
     /// Heals all links.
     async fn heal_links(&self) -> Result<(), FaultError>;
 
-    /// Sets what is wrong with the syncs of a node's files, at once and across restarts.
+    /// Sets the sync fault of a node. It takes effect at once and lasts across restarts.
     async fn set_syncs(&self, _node: NodeId, _fault: SyncFault) -> Result<(), FaultError> {
         Err(FaultError::unsupported("interfere with fsync"))
     }
 
-    /// Sets what is wrong with the wall clock of a node.
+    /// Sets the offset and drift of a node's wall clock.
     async fn set_clock(&self, _node: NodeId, _fault: ClockFault) -> Result<(), FaultError> {
         Err(FaultError::unsupported("change clocks"))
     }
 
-    /// Kills nodes at the same moment and takes back what they had written to their files and not
-    /// synced, as when the power fails.
+    /// Simulates a power failure: kills the nodes at the same moment and undoes their unsynced writes.
     async fn cut_power(&self, _nodes: &[NodeId]) -> Result<(), FaultError> {
         Err(FaultError::unsupported("take back unsynced writes"))
     }
 
-    /// Tells that somebody else than the node has changed its files while it was down: what they are
-    /// now is what a power cut leaves.
+    /// Records that the harness changed the files of a stopped node. A later power cut treats their contents as synced.
     async fn files_changed(&self, _node: NodeId) -> Result<(), FaultError> {
         Ok(())
     }
 
-    /// Leaves a node no room to write; `false` gives it back.
+    /// Fills the node's disk so that writes fail. With `false`, frees the space again.
     async fn fill_disk(&self, _node: NodeId, _full: bool) -> Result<(), FaultError> {
         Err(FaultError::unsupported("fill a disk"))
     }
 
-    /// From the next start of a node on, what it says goes to a device that is full; `false` takes that
-    /// back.
+    /// Sends the node's log output to a full device, from its next start on. With `false`, restores the normal output.
     async fn fill_output(&self, _node: NodeId, _full: bool) -> Result<(), FaultError> {
         Err(FaultError::unsupported("redirect the output of a node"))
     }
 
-    /// The addresses on which a node itself listens, for clients and for other nodes, as far as they are
-    /// known and can be reached.
-    fn doors(&self, _node: NodeId) -> Vec<SocketAddr> {
+    /// Returns the node's own client and peer listen addresses, if they are known and reachable.
+    fn listen_addrs(&self, _node: NodeId) -> Vec<SocketAddr> {
         Vec::new()
     }
 
-    /// The program that the nodes run, if the harness starts them on its own network.
+    /// Returns the program that the nodes run, if the harness starts them in its own network namespace.
     fn program(&self) -> Option<PathBuf> {
         None
     }
 
-    /// The variables that the harness adds to the environment of every node.
+    /// Returns the variables that the harness adds to the environment of every node.
     fn variables(&self) -> &[(String, String)] {
         &[]
     }
 
-    /// Directory with everything that a node stores, if the harness can get at it.
+    /// Returns the node's data directory, if the harness can access it.
     fn data_dir(&self, _node: NodeId) -> Option<PathBuf> {
         None
     }
 
-    /// File with the output of a node, if the harness has it.
+    /// Returns the file with the node's output, if the harness has one.
     fn log_file(&self, _node: NodeId) -> Option<PathBuf> {
         None
     }
 
-    /// Ends all that was started. After it nothing of the cluster is left but its files.
+    /// Stops everything that the cluster has started. Only its files remain.
     async fn shut_down(&self);
 }

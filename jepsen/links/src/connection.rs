@@ -1,9 +1,8 @@
-//! One connection over a link, from its acceptance to its end.
+//! Relays one accepted TCP connection over a link until the connection ends.
 //!
-//! - A cut does not end a connection. A new one while either direction is cut goes no further until both
-//!   are healed.
-//! - Where nobody listens behind, the opener is reset at once.
-//! - Who ends a connection, and how, is seen at the other end.
+//! - A cut does not end a connection. A connection that is opened during a cut waits until both directions are healed.
+//! - If the target does not listen, the connection is reset at once.
+//! - A close or a reset at one end reaches the other end as a close or a reset.
 
 use std::{io, net::SocketAddr, ops::Range, sync::atomic::AtomicBool, time::Duration};
 
@@ -20,15 +19,15 @@ use crate::{
     pump::{Ended, Pump, Reset},
 };
 
-/// How long the target may take to accept a connection. A paused one whose queue is full takes forever.
+/// Timeout for connecting to the target. A paused target with a full accept queue would never accept.
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-/// Most that is read from a new connection while it is held.
+/// The most bytes that are read from a new connection while the link is cut.
 const HELD_BYTES_MAX: usize = 64 << 10;
-/// Time until a reset link resets a connection that was made meanwhile: a few times a second.
+/// Range of the random time after which a link with the `reset` fault resets a new connection.
 const RESET_AFTER: Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);
 
-/// Carries one connection from its acceptance to its end: what the opener sends goes over `forth`, what
-/// `addr` answers over `back`. `rng` is for what is random in their faults.
+/// Relays an accepted connection to `addr` until it ends. Bytes from `opener` pass over `forth`, and bytes from `addr`
+/// pass over `back`. `rng` drives the random parts of the faults.
 pub async fn carry(
     mut opener: TcpStream,
     addr: SocketAddr,
@@ -44,7 +43,7 @@ pub async fn carry(
         Ok(Err(_)) | Err(_) => return reset(&opener),
     };
     for stream in [&opener, &target] {
-        // Fails only if the connection has ended, which the pumps find out.
+        // This fails only if the connection has ended. The pumps detect that.
         let _ = stream.set_nodelay(true);
     }
     let mut fork = || StdRng::seed_from_u64(rng.random());
@@ -78,8 +77,8 @@ pub async fn carry(
     }
 }
 
-/// Keeps a new connection until neither direction is cut. Returns what has come in meanwhile, or
-/// `None` if the opener gave up.
+/// Holds a new connection until neither direction is cut. Returns the bytes received meanwhile, or `None` if the opener
+/// has closed the connection.
 async fn hold(
     opener: &TcpStream,
     mut forth: watch::Receiver<LinkFault>,
@@ -105,16 +104,16 @@ async fn hold(
     }
 }
 
-/// Ends when the connection is to be reset by a fault: at once when the fault comes up, and after
-/// a random time if it was there before the connection.
+/// Waits until a fault must reset the connection. A new `reset` fault does so at once. A fault that is older than the
+/// connection does so after a random time.
 async fn resetting(
     mut forth: watch::Receiver<LinkFault>,
     mut back: watch::Receiver<LinkFault>,
     mut rng: StdRng,
 ) {
     let pause = RESET_AFTER.end - RESET_AFTER.start;
-    let patience = RESET_AFTER.start + pause.mul_f64(rng.random());
-    let mut due = Instant::now() + patience;
+    let lifetime = RESET_AFTER.start + pause.mul_f64(rng.random());
+    let mut due = Instant::now() + lifetime;
     loop {
         let resets = forth.borrow_and_update().reset | back.borrow_and_update().reset;
         if !resets {
@@ -131,8 +130,8 @@ async fn resetting(
     }
 }
 
-/// Makes the end of this stream a reset, once it is dropped.
+/// Makes the stream send a TCP reset when it is dropped.
 pub fn reset(stream: &TcpStream) {
-    // Fails only if the connection has ended.
+    // This fails only if the connection has ended.
     let _ = stream.set_zero_linger();
 }

@@ -1,17 +1,17 @@
-//! TCP links in user space that are far, slow, lossy or cut.
+//! TCP proxies in user space that delay, throttle or cut traffic and simulate packet loss.
 //!
-//! Two programs put them between processes of one machine: `holdfast dev` so that a developer feels the
-//! distance between zones, and the fault-testing harness so that links break. Who connects with whom, and
-//! what is wrong between them, is theirs to say; what happens to the bytes is the same for both.
+//! Two programs put these links between processes on one machine. `holdfast dev` simulates the latency between zones,
+//! and the fault-testing harness injects network faults. The program chooses the connections and their faults. This
+//! crate moves the bytes.
 //!
 //! ```text
 //!   opener ──▶ accepted by the program ──▶ carry() ──▶ target
-//!                                            │  one LinkState for each direction: what is wrong, now and later
+//!                                            │  one LinkState for each direction: its current fault
 //!                                            └▶ one Pump for each direction: bytes with the time they are due
 //! ```
 //!
-//! No byte is lost, doubled or overtaken; latency is pipelined, so distance alone limits no rate; what is under
-//! way is bounded.
+//! No byte is lost, duplicated or reordered. Latency is pipelined, so a delay alone does not limit throughput. The
+//! number of bytes in flight is bounded.
 
 mod connection;
 mod pump;
@@ -27,25 +27,26 @@ pub use self::{
     state::LinkState,
 };
 
-/// What is wrong with one direction of a link; by default nothing is.
+/// The faults of one direction of a link. The default is a healthy link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LinkFault {
-    /// Nothing arrives; the sender is not told. Connections stay, and go on when it is healed.
+    /// No bytes arrive, and the sender gets no error. Connections stay open and continue after the link is healed.
     pub cut: bool,
-    /// Everything arrives this much later.
+    /// One-way latency that is added to all bytes.
     pub delay: Duration,
-    /// Up to this much is added to the delay at random.
+    /// Upper bound of a random time that is added to `delay`.
     pub jitter: Duration,
-    /// Bytes that pass in a second; 0 for any number.
+    /// Bandwidth limit. 0 means unlimited.
     pub bytes_per_second: u64,
-    /// Share of the packets that are lost and sent again, 0 to 1.
+    /// Share of the packets that are lost and retransmitted, from 0 to 1.
     pub loss: f64,
-    /// Connections are reset, now and as long as the fault lasts, a few times a second at random.
+    /// Resets all open connections at once. While the fault lasts, each new connection is reset after a random fraction
+    /// of a second.
     pub reset: bool,
 }
 
 impl LinkFault {
-    /// A healthy link that is so long.
+    /// Returns a healthy link with this one-way latency.
     pub fn distance(one_way: Duration) -> Self {
         Self {
             delay: one_way,
@@ -53,7 +54,7 @@ impl LinkFault {
         }
     }
 
-    /// Whether nothing gets through.
+    /// Returns whether the link passes no bytes, because it is cut or loses all packets.
     pub fn is_cut(&self) -> bool {
         self.cut || self.loss >= 1.0
     }

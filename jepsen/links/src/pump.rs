@@ -1,18 +1,16 @@
-//! One direction of one connection: bytes come in, wait as long as the link's fault says, and go
-//! out in the same order.
+//! Moves the bytes of one direction of a connection. It delays them as the link's fault requires and keeps their order.
 //!
 //! ```text
 //!   source ──read──▶ queue: bytes, each with its arrival and when it is due ──write──▶ sink
 //!                      ▲                                        │
-//!                      └── stamped anew when the fault changes  └── held while cut, paced by the rate
+//!                      └── rescheduled when the fault changes   └── held while cut, paced by the rate
 //! ```
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - No byte is lost, doubled or overtaken. The end of the stream, and a reset, wait in the queue
-//!   like bytes: behind a cut they are not seen either.
-//! - What is under way is bounded; beyond that the source is not read, and so is slowed down by TCP.
-//! - Latency is pipelined: bytes that come in one after another wait at the same time.
+//! - No byte is lost, duplicated or reordered. A close or a reset is queued like bytes, so a cut hides it too.
+//! - The queue is bounded. When it is full, the source is not read, and TCP slows the sender down.
+//! - Latency is pipelined: the delays of successive bytes overlap.
 
 use std::{
     collections::VecDeque,
@@ -32,32 +30,32 @@ use tokio::{
 
 use crate::{LinkFault, LinkState, timer::Timer};
 
-/// Most that is under way in one direction of a connection: what Linux lets a socket send ahead by
-/// default, so a link with latency is as fast as a real one.
+/// The most bytes in flight in one direction of a connection. This is Linux's default limit for a send buffer, so a
+/// link with latency has the throughput of a real one.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
-/// What an entry of the queue costs besides its bytes.
+/// Overhead that each queue entry counts against `QUEUE_BYTES_MAX`.
 const ENTRY_BYTES: usize = 128;
-/// Most bytes read at once.
+/// The largest single read from the source socket.
 const READ_BYTES: usize = 64 << 10;
-/// A packet's worth of bytes: what is lost together.
+/// Payload of one TCP segment, which is the unit of simulated packet loss.
 const SEGMENT_BYTES: usize = 1448;
 /// Retransmission timeout of Linux on a fast link; it doubles with every repeated loss.
 const RETRANSMIT_AFTER: Duration = Duration::from_millis(200);
 /// Longest retransmission timeout.
 const RETRANSMIT_AFTER_MAX: Duration = Duration::from_secs(10);
-/// Where the rate is bounded, this share of a second's bytes passes at once.
+/// Under a bandwidth limit, each second's bytes are sent in this many bursts.
 const SLICES_PER_SECOND: u64 = 50;
 
-/// How a direction ended.
+/// How one direction of a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// The source said that it sends no more, and the sink was told.
+    /// The source closed its sending side, and the close was passed on to the sink.
     Closed,
-    /// The sink takes no more. Its own direction tells the source.
+    /// A write to the sink failed. The pump of the opposite direction reports this to the source.
     Broken,
 }
 
-/// The connection is to be reset, at both ends.
+/// The error that resets both ends of the connection.
 #[derive(Debug)]
 pub struct Reset;
 
@@ -73,20 +71,20 @@ struct Entry {
     content: Content,
 }
 
-/// What a direction waits for.
+/// The event that a pump waits for before it writes again.
 enum Wait {
-    /// More bytes, or another fault.
+    /// New bytes from the source, or a change of the link's fault.
     Events,
-    /// A moment.
+    /// The time at which the next bytes are due.
     Until(Instant),
-    /// Room at the sink.
-    Room,
+    /// Free space in the send buffer of the sink.
+    Writable,
 }
 
-/// One direction of one connection.
+/// Copies the bytes of one direction of a connection from `source` to `sink`.
 ///
-/// - The entries of `queue` are in the order of arrival, and so are their due times.
-/// - `cost` is the sum of their bytes and of `ENTRY_BYTES` for each.
+/// - The entries of `queue` are in the order of arrival, and their due times never decrease.
+/// - `cost` is the sum of the queued bytes, plus `ENTRY_BYTES` for each entry.
 pub struct Pump<'a> {
     source: ReadHalf<'a>,
     sink: WriteHalf<'a>,
@@ -94,23 +92,23 @@ pub struct Pump<'a> {
     faults: watch::Receiver<LinkFault>,
     fault: LinkFault,
     rng: StdRng,
-    /// The other direction could not write to our source: it is reset, even if reading says closed.
+    /// Set when the opposite pump failed to write to this source. End of stream then counts as a reset.
     source_broken: &'a AtomicBool,
-    /// We could not write to the sink.
+    /// Set when a write to the sink has failed.
     sink_broken: &'a AtomicBool,
     queue: VecDeque<Entry>,
     cost: usize,
     buffer: BytesMut,
     source_ended: bool,
-    /// Due time of the last entry that was stamped.
+    /// Due time of the entry that was queued last.
     last_due: Instant,
     timer: Timer,
-    /// Bytes of the first entry that are booked at the link, and when they have passed.
+    /// Bandwidth reserved for the first queue entry: the time when it may be sent, and the number of bytes.
     booked: Option<(Instant, usize)>,
 }
 
 impl<'a> Pump<'a> {
-    /// From `source` to `sink` over `link`, first the bytes of `begun`.
+    /// Creates a pump from `source` to `sink` over `link`. The bytes of `begun` are sent first.
     pub fn new(
         (source, source_broken): (ReadHalf<'a>, &'a AtomicBool),
         (sink, sink_broken): (WriteHalf<'a>, &'a AtomicBool),
@@ -144,7 +142,7 @@ impl<'a> Pump<'a> {
         pump
     }
 
-    /// Runs until the direction has ended, or the whole connection has to.
+    /// Copies bytes until this direction ends or the connection must be reset.
     pub async fn run(mut self) -> Result<Ended, Reset> {
         loop {
             let wait = match self.deliver().await? {
@@ -159,31 +157,31 @@ impl<'a> Pump<'a> {
             tokio::select! {
                 biased;
                 changed = self.faults.changed() => {
-                    // There are no more links once the cluster is shut down.
+                    // The link was dropped, because the cluster is shutting down.
                     changed.map_err(|_| Reset)?;
-                    self.stamp_anew();
+                    self.reschedule();
                 }
-                _ = self.sink.writable(), if matches!(wait, Wait::Room) => {}
+                _ = self.sink.writable(), if matches!(wait, Wait::Writable) => {}
                 _ = self.source.readable(), if may_read => self.read(),
                 () = self.timer.until(until.unwrap_or(self.last_due)), if until.is_some() => {}
             }
         }
     }
 
-    /// Writes all that may be written now. The inner error is the end of the direction.
+    /// Writes all bytes that are due. The inner `Err` means that this direction has ended.
     async fn deliver(&mut self) -> Result<Result<Wait, Ended>, Reset> {
         while let Some(entry) = self.queue.front_mut() {
             if self.fault.is_cut() {
                 return Ok(Ok(Wait::Events));
             }
-            // Asked for only when needed: it costs more than the rest where nothing is wrong.
+            // Read the clock only for delayed entries. On a healthy link, it would be the largest cost.
             if entry.due > entry.arrived && entry.due > Instant::now() {
                 return Ok(Ok(Wait::Until(entry.due)));
             }
             let bytes = match &mut entry.content {
                 Content::Bytes(bytes) => bytes,
                 Content::Closed => {
-                    // Fails only if the sink is gone, which needs no telling.
+                    // This fails only if the sink is already closed.
                     let _ = self.sink.shutdown().await;
                     return Ok(Err(Ended::Closed));
                 }
@@ -217,7 +215,7 @@ impl<'a> Pump<'a> {
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    return Ok(Ok(Wait::Room));
+                    return Ok(Ok(Wait::Writable));
                 }
                 Err(_) => {
                     self.sink_broken.store(true, Ordering::Relaxed);
@@ -243,14 +241,14 @@ impl<'a> Pump<'a> {
         self.push(Instant::now(), content);
     }
 
-    /// Queues what has arrived, cut where a packet is lost: what comes behind waits for it.
+    /// Queues received content. Bytes are split at each lost packet, and later bytes wait for its retransmission.
     fn push(&mut self, arrived: Instant, content: Content) {
         match content {
             Content::Bytes(mut bytes) if self.fault.loss > 0.0 => {
                 let mut segments = bytes.len().div_ceil(SEGMENT_BYTES);
                 let mut stall = self.stall();
                 while segments > 0 {
-                    // As many as go on without a further loss.
+                    // Count the segments up to the next loss.
                     let mut together = 1;
                     let mut next = Duration::ZERO;
                     while together < segments {
@@ -289,7 +287,7 @@ impl<'a> Pump<'a> {
         });
     }
 
-    /// How long a segment stalls the direction because it, and what repeats it, is lost.
+    /// Returns the random time that one segment loses to retransmissions. It is zero if the segment is not lost.
     fn stall(&mut self) -> Duration {
         let mut stall = Duration::ZERO;
         let mut timeout = RETRANSMIT_AFTER;
@@ -300,8 +298,8 @@ impl<'a> Pump<'a> {
         stall
     }
 
-    /// The fault is another: what is under way is treated as if it had been so when it arrived.
-    fn stamp_anew(&mut self) {
+    /// Recomputes the due times of all queued entries, as if the new fault had been active when they arrived.
+    fn reschedule(&mut self) {
         self.fault = *self.faults.borrow_and_update();
         self.booked = None;
         self.cost = 0;

@@ -1,4 +1,4 @@
-//! What is wrong with one direction between two ends, shared by all its connections.
+//! The fault and the bandwidth accounting of one direction of a link. All connections of the link share them.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::LinkFault;
 
-/// Unused time of a link of bounded rate that may be made up for: as long as a timer may be late.
+/// The most unused time that a link with a bandwidth limit can catch up on. It compensates for late timers.
 const CREDIT: Duration = Duration::from_millis(20);
 
-/// One direction between two ends.
+/// The state of one direction of a link, shared by all its connections.
 #[derive(Debug)]
 pub struct LinkState {
     fault: watch::Sender<LinkFault>,
-    /// When the bytes that were let through so far have passed, while the rate is bounded.
+    /// Under a bandwidth limit, the time at which all reserved bytes have been sent.
     passed: Mutex<Instant>,
 }
 
@@ -25,7 +25,7 @@ impl Default for LinkState {
 }
 
 impl LinkState {
-    /// With this wrong from the beginning.
+    /// Creates a direction that starts with `fault`.
     pub fn new(fault: LinkFault) -> Self {
         Self {
             fault: watch::Sender::new(fault),
@@ -33,7 +33,7 @@ impl LinkState {
         }
     }
 
-    /// Sets what is wrong: at once, on existing connections too.
+    /// Replaces the fault. The change affects open connections at once.
     pub fn set(&self, new: LinkFault) {
         self.fault.send_if_modified(|fault| {
             if fault.bytes_per_second != new.bytes_per_second {
@@ -43,13 +43,13 @@ impl LinkState {
         });
     }
 
-    /// What is wrong, now and later.
+    /// Subscribes to the current fault and its changes.
     pub fn watch(&self) -> watch::Receiver<LinkFault> {
         self.fault.subscribe()
     }
 
-    /// Books so many bytes at this rate, after all that was booked before by any connection.
-    /// Returns when they have passed.
+    /// Reserves bandwidth for `bytes`, after the earlier reservations of all connections. Returns the time at which
+    /// these bytes have been sent.
     pub(crate) fn book(&self, bytes: usize, bytes_per_second: u64) -> Instant {
         let taken = Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64);
         let mut passed = self.passed.lock();

@@ -1,8 +1,8 @@
-//! A link that is only long. What is wrong with others is tried where links break, in the fault-testing harness.
+//! Tests of a link that has only latency. The fault-testing harness tests the other faults.
 
 #![allow(
     clippy::unwrap_used,
-    reason = "clippy knows test functions, not the functions that they share"
+    reason = "clippy exempts test functions, but not their helpers"
 )]
 
 use std::time::Instant;
@@ -15,7 +15,7 @@ use tokio::{
 
 use super::*;
 
-/// Both ends of a connection over a link that takes `one_way` in each direction.
+/// Returns both ends of a connection over a link with the latency `one_way` in each direction.
 async fn far(one_way: Duration) -> (TcpStream, TcpStream) {
     let behind = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -49,7 +49,7 @@ async fn a_question_and_its_answer_take_the_round_trip() {
         assert!(took >= 2 * one_way, "{took:?}");
         fastest = fastest.min(took);
     }
-    // One of many is not held up by what else the machine does.
+    // Check only the fastest round trip, because other load on the machine can delay the rest.
     let limit = 2 * one_way + Duration::from_millis(5);
     assert!(fastest < limit, "{fastest:?}");
 }
@@ -68,6 +68,6 @@ async fn distance_limits_no_rate() {
     far.read_exact(&mut seen).await.unwrap();
     let took = begun.elapsed();
     drop(sent.await.unwrap());
-    // One read of the proxy at a time would take 512 times 40 ms.
+    // Without pipelining, the transfer would take 512 reads times 40 ms.
     assert!(took >= one_way && took < 100 * one_way, "{took:?}");
 }

@@ -1,14 +1,14 @@
-//! A timer as precise as the system's.
+//! A timer with the precision of the operating system.
 //!
-//! Those of tokio count in milliseconds and come up to two of them late: of a short distance, there and back,
-//! that is a tenth. On Linux a timerfd wakes the runtime instead, some tens of microseconds late.
+//! tokio's timers have a resolution of 1 ms and fire up to 2 ms late. That is a tenth of a short round trip. On Linux,
+//! a timerfd wakes the runtime instead, and is only tens of microseconds late.
 
 use tokio::time::{Instant, sleep_until};
 
 #[cfg(target_os = "linux")]
 pub(crate) use self::linux::Timer;
 
-/// The timer of tokio, where there is no other.
+/// Falls back to tokio's timer on systems without timerfd.
 #[cfg(not(target_os = "linux"))]
 #[derive(Default)]
 pub(crate) struct Timer;
@@ -33,7 +33,7 @@ mod linux {
 
     use super::{Instant, sleep_until};
 
-    /// - `armed` is what the descriptor was set to last.
+    /// A timer based on a timerfd. `armed` is the deadline that the descriptor was last set to.
     #[derive(Default)]
     pub(crate) struct Timer {
         descriptor: Option<AsyncFd<OwnedFd>>,
@@ -41,10 +41,10 @@ mod linux {
     }
 
     impl Timer {
-        /// Waits until `due`. May be dropped and begun anew at no cost.
+        /// Waits until `due`. Cancelling the future and calling again is cheap.
         pub async fn until(&mut self, due: Instant) {
             if self.arm(due).is_err() || self.expires().await.is_err() {
-                // No descriptor is left, or the runtime ends.
+                // The process is out of file descriptors, or the runtime is shutting down.
                 sleep_until(due).await;
             }
         }
@@ -52,12 +52,12 @@ mod linux {
         fn arm(&mut self, due: Instant) -> io::Result<()> {
             let descriptor = match self.descriptor.take() {
                 Some(descriptor) => descriptor,
-                // SAFETY: it owns the descriptor, which stays open as long as it lives.
+                // SAFETY: the `AsyncFd` owns the descriptor, which stays open as long as the `AsyncFd` lives.
                 None => unsafe { AsyncFd::register_with_interest(create()?, Interest::READABLE)? },
             };
             let descriptor = self.descriptor.insert(descriptor);
             if self.armed != Some(due) {
-                // Nothing at all would disarm it.
+                // A duration of zero would disarm the timer.
                 let left = due.saturating_duration_since(Instant::now());
                 set(descriptor.get_ref(), left.max(Duration::from_nanos(1)))?;
                 self.armed = Some(due);
@@ -80,7 +80,7 @@ mod linux {
     }
 
     fn create() -> io::Result<OwnedFd> {
-        // SAFETY: the call takes two numbers.
+        // SAFETY: the call takes two integers and no pointers.
         let created = unsafe {
             libc::timerfd_create(
                 libc::CLOCK_MONOTONIC,
@@ -89,7 +89,7 @@ mod linux {
         };
         match created {
             -1 => Err(io::Error::last_os_error()),
-            // SAFETY: the system has just made it, and nobody else knows it.
+            // SAFETY: the descriptor was just created and has no other owner.
             descriptor => Ok(unsafe { OwnedFd::from_raw_fd(descriptor) }),
         }
     }
@@ -106,7 +106,7 @@ mod linux {
                 tv_nsec: left.subsec_nanos().into(),
             },
         };
-        // SAFETY: the call reads one structure of ours, and writes nothing as the last pointer is null.
+        // SAFETY: the call only reads `setting`. It writes nothing, because the last pointer is null.
         let set = unsafe {
             libc::timerfd_settime(descriptor.as_raw_fd(), 0, &setting, std::ptr::null_mut())
         };
@@ -116,7 +116,7 @@ mod linux {
         }
     }
 
-    /// Takes what it counted, so that it is not ready any more.
+    /// Reads the expiration count of the timerfd, which clears its readiness.
     fn read(descriptor: &OwnedFd) -> io::Result<()> {
         let mut count = [0_u8; 8];
         // SAFETY: the call writes at most as many bytes as the buffer has.
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_timer_is_never_early_and_can_be_set_anew() {
+    async fn a_timer_is_never_early_and_can_be_set_again() {
         let mut timer = Timer::default();
         for ms in [3, 1, 7] {
             let due = Instant::now() + Duration::from_millis(ms);

@@ -1,16 +1,14 @@
-//! Which node opened a connection.
+//! Finds out which node opened a TCP connection.
 //!
-//! A node has one address that all others know, so a proxy in front of it sees connections from
-//! everybody at one listener, and loopback connections look alike but for their ports. The kernel
-//! knows more: it tells the inode of the opener's socket, and `/proc/PID/fd` the process that holds it.
+//! All nodes reach a peer at the same address, so its proxy accepts all their connections on one listener. Loopback
+//! connections differ only in their ports. So the harness asks the kernel for the inode of the opener's socket, and
+//! finds the process that holds it in `/proc/PID/fd`.
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - A connection is attributed to a node only if a process of that node holds the other end of it now. Nothing
-//!   is guessed.
-//! - What a look costs does not grow with the connections of the machine, open or ended, as far as the kernel
-//!   answers for one socket ([`sock_diag`]). An opener gives up after a while and comes back: if looks took
-//!   longer the more often that happens, it would never end.
+//! - A connection is attributed to a node only if the node's process holds its other end now. Nothing is guessed.
+//! - If the kernel supports [`sock_diag`], the cost of a lookup does not grow with the number of sockets on the
+//!   machine. This matters because nodes reconnect after a timeout: each retry would make the next lookup slower.
 
 use std::{
     collections::BTreeMap,
@@ -25,31 +23,31 @@ use parking_lot::Mutex;
 use super::sock_diag;
 use crate::history::NodeId;
 
-/// Looks before a connection counts as a stranger's: a node is known a moment after its process runs, and the
-/// kernel's table of all sockets may lack a row while it changes.
-const LOOKS_MAX: u32 = 3;
-/// Time between two looks.
+/// Lookups before a connection counts as not from a node. A node is registered shortly after its process starts, and
+/// `/proc/net/tcp` can miss a row while it changes.
+const LOOKUPS_MAX: u32 = 3;
+/// Time between two lookups of the same connection.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Why a connection belongs to no node.
+/// Why a connection could not be attributed to a node.
 #[derive(Debug, thiserror::Error)]
 pub enum Unattributed {
     /// Only IPv4 sockets are looked up.
     #[error("it is not an IPv4 connection")]
     NotIpv4,
-    /// The other end is closed already, or was never on this machine.
-    #[error("its other end is no open socket of this machine")]
+    /// The other end is already closed, or is not on this machine.
+    #[error("its other end is not an open socket on this machine")]
     Gone,
-    /// A process that is none of the nodes holds it.
+    /// The other end belongs to a process that is not a node.
     #[error("no process of the cluster holds its other end")]
     NotOurs,
-    /// The tables cannot be read.
+    /// The kernel's socket information cannot be read.
     #[error("cannot read {0}: {1}")]
     Unreadable(&'static str, io::Error),
 }
 
 impl Unattributed {
-    /// Whether the next look may find what this one did not.
+    /// Returns whether another lookup may succeed.
     fn may_change(&self) -> bool {
         match self {
             Self::NotOurs => true,
@@ -59,23 +57,23 @@ impl Unattributed {
     }
 }
 
-/// The processes of the nodes that run. Clones share them.
+/// Maps each running node to its process id. Clones share the map.
 #[derive(Clone, Debug, Default)]
 pub struct Owners(Arc<Mutex<BTreeMap<NodeId, u32>>>);
 
 impl Owners {
-    /// From now on this process is the node's.
+    /// Records the process id of a node.
     pub fn insert(&self, node: NodeId, process: u32) {
         self.0.lock().insert(node, process);
     }
 
-    /// From now on the node has no process.
+    /// Removes the process id of a node that no longer runs.
     pub fn remove(&self, node: NodeId) {
         self.0.lock().remove(&node);
     }
 
-    /// Who opened a connection that was accepted at `accepted_at` and comes from `from`. Blocks: about a
-    /// millisecond where a node did.
+    /// Returns the node that opened the connection from `from` to `accepted_at`. Blocks for about a millisecond if a
+    /// node opened it.
     pub fn opener(
         &self,
         from: SocketAddr,
@@ -84,11 +82,11 @@ impl Owners {
         let (SocketAddr::V4(from), SocketAddr::V4(accepted_at)) = (from, accepted_at) else {
             return Err(Unattributed::NotIpv4);
         };
-        let mut looks = 1;
+        let mut lookups = 1;
         loop {
-            match self.look(from, accepted_at) {
-                Err(reason) if looks < LOOKS_MAX && reason.may_change() => {
-                    looks += 1;
+            match self.look_up(from, accepted_at) {
+                Err(reason) if lookups < LOOKUPS_MAX && reason.may_change() => {
+                    lookups += 1;
                     std::thread::sleep(POLL_INTERVAL);
                 }
                 outcome => return outcome,
@@ -96,11 +94,12 @@ impl Owners {
         }
     }
 
-    fn look(&self, from: SocketAddrV4, to: SocketAddrV4) -> Result<NodeId, Unattributed> {
-        let inode = match sock_diag::is_answered() {
-            true => sock_diag::inode(from, to)
-                .map_err(|error| Unattributed::Unreadable("the kernel's answer", error))?,
-            false => inode(&table()?, from, to),
+    fn look_up(&self, from: SocketAddrV4, to: SocketAddrV4) -> Result<NodeId, Unattributed> {
+        let inode = if sock_diag::is_answered() {
+            sock_diag::inode(from, to)
+                .map_err(|error| Unattributed::Unreadable("the kernel's answer", error))?
+        } else {
+            inode(&table()?, from, to)
         };
         let inode = inode.ok_or(Unattributed::Gone)?;
         let owners = self.0.lock().clone();
@@ -112,13 +111,13 @@ impl Owners {
     }
 }
 
-/// The kernel's table of all sockets.
+/// Reads `/proc/net/tcp`, which lists all TCP sockets.
 fn table() -> Result<String, Unattributed> {
     const TABLE: &str = "/proc/net/tcp";
     fs::read_to_string(TABLE).map_err(|error| Unattributed::Unreadable(TABLE, error))
 }
 
-/// The inode of the socket at `local` that is connected to `remote`, in the kernel's table.
+/// Returns the inode of the socket from `local` to `remote`, given the text of `/proc/net/tcp`.
 fn inode(table: &str, local: SocketAddrV4, remote: SocketAddrV4) -> Option<u64> {
     let (local, remote) = (spelled(local), spelled(remote));
     table.lines().find_map(|line| {
@@ -132,13 +131,13 @@ fn inode(table: &str, local: SocketAddrV4, remote: SocketAddrV4) -> Option<u64> 
     })
 }
 
-/// An address as the kernel's table spells it: the four bytes as one number of this machine.
+/// Formats an address as `/proc/net/tcp` does: in hex, with the IP address in native byte order.
 fn spelled(addr: SocketAddrV4) -> String {
     let ip = u32::from_ne_bytes(addr.ip().octets());
     format!("{ip:08X}:{:04X}", addr.port())
 }
 
-/// Whether a process has a socket open. A process that has ended has none.
+/// Returns whether a process holds the socket with this inode. Returns `false` if the process has exited.
 fn holds(process: u32, inode: u64) -> bool {
     let name = format!("socket:[{inode}]");
     let Ok(entries) = fs::read_dir(format!("/proc/{process}/fd")) else {
@@ -169,24 +168,24 @@ mod tests {
         assert_eq!(inode(table, addr(0x8002), addr(0x2710)), None);
     }
 
-    /// Processor time of this thread, whatever else the machine does.
+    /// Returns the CPU time of this thread, which other load on the machine does not affect.
     fn processor_time() -> Duration {
         let mut time = libc::timespec {
             tv_sec: 0,
             tv_nsec: 0,
         };
-        // SAFETY: the call writes one structure of ours.
+        // SAFETY: the call only writes to the local `time`.
         let done = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
         assert_eq!(done, 0);
         let seconds = u64::try_from(time.tv_sec).unwrap();
         Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap())
     }
 
-    /// What a suite leaves behind: connections that have ended, each of which the kernel remembers for a minute.
+    /// A test suite leaves many closed connections behind, and the kernel lists each of them for a minute.
     #[test]
-    fn a_look_costs_far_less_than_the_table_of_all_connections() {
+    fn a_lookup_costs_far_less_than_the_table_of_all_connections() {
         const ENDED: usize = 4_000;
-        const LOOKS: u32 = 20;
+        const LOOKUPS: u32 = 20;
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let here = listener.local_addr().unwrap();
         let near = TcpStream::connect(here).unwrap();
@@ -200,12 +199,12 @@ mod tests {
         owners.insert(1, std::process::id());
         let cost = |work: &dyn Fn()| {
             let before = processor_time();
-            (0..LOOKS).for_each(|_| work());
+            (0..LOOKUPS).for_each(|_| work());
             processor_time() - before
         };
         let tables = cost(&|| assert!(table().unwrap().lines().count() > ENDED / 2));
-        let looks = cost(&|| assert_eq!(owners.opener(from, here).unwrap(), 1));
-        assert!(4 * looks < tables, "{looks:?}, {tables:?}");
+        let lookups = cost(&|| assert_eq!(owners.opener(from, here).unwrap(), 1));
+        assert!(4 * lookups < tables, "{lookups:?}, {tables:?}");
     }
 
     #[test]
@@ -238,7 +237,7 @@ mod tests {
         let refusal = owners.opener(from_first, here).unwrap_err();
         assert!(matches!(refusal, Unattributed::NotOurs), "{refusal}");
 
-        // Ours, but not a node's; then nobody's.
+        // First a socket of this process, which is not a node. Then a socket that is closed.
         let stream = TcpStream::connect(here).unwrap();
         let from = stream.local_addr().unwrap();
         let refusal = owners.opener(from, here).unwrap_err();

@@ -1,24 +1,22 @@
-//! Damage to the files of a node that is down: a log cut short, a bit flipped, a directory lost.
+//! Damages the files of a stopped node: truncates its log, flips a bit, or removes a directory.
 //!
-//! Which damage is fair? A crash can leave the last write of a log cut short, so a store takes an
-//! unreadable last record for that and drops it; it cannot know better. Everything before was synced,
-//! and later records often prove it: there a store must notice. So a [`Damage`] tells what it hit, and
-//! a run that tears the last record of a node that had acknowledged it has made that node forget a
-//! promise: with one more node behind, a correct store may lose the write.
+//! A crash can tear the last write of a log, so a store must treat an unreadable last record as torn and drop it.
+//! Earlier records were synced, and later records often prove that. A store must detect damage to those. So a
+//! [`Damage`] reports what it hit. If a run tears a last record that the node had acknowledged, the node loses an
+//! acknowledged write. If one more node lacks that write, even a correct store may lose it.
 //!
 //! ```text
-//!   log file   ── header ─┬─ record ─┬─ record ─┬─ last record ─┬─ zeros, or what was there before ──
+//!   log file   ── header ─┬─ record ─┬─ record ─┬─ last record ─┬─ zeros, or stale data ──
 //!                         └── Hit::Synced: noticed ──┴─ Hit::LastRecord: dropped ┘
 //! ```
 //!
-//! How the end of what is written is found, without the server's code:
+//! The harness finds the end of the log without the server's code:
 //!
-//! - **Holdfast**, `log/*.log`: batches are walked by their magic, length and number, from byte 64 on
-//!   (checksums are not looked at). The newest file that holds one is taken; newer ones are prepared,
-//!   and empty. Behind the last batch are zeros, then perhaps what an earlier use left, so that the
-//!   last byte that is not zero says nothing.
-//! - **etcd**, `member/wal/*.wal`: up to the last byte that is not zero in the newest file, which is
-//!   allocated ahead. Where records begin is not known.
+//! - **Holdfast**, `log/*.log`: it follows the batches by magic, length and number from byte 64, and ignores checksums.
+//!   It takes the newest file that has a batch, because newer files are preallocated and empty. The last non-zero byte
+//!   is not the end, because a reused file can contain stale data.
+//! - **etcd**, `member/wal/*.wal`: the log ends at the last non-zero byte of the newest file, which is preallocated.
+//!   The harness does not know the record boundaries.
 
 use std::{
     fmt, fs,
@@ -36,65 +34,65 @@ mod copies;
 
 pub use self::copies::{copy, lose_log, put_back, wipe};
 
-/// How far from the end of a log damage is made, in bytes.
+/// Damage is limited to this many bytes at the end of a log.
 const TAIL_BYTES: usize = 64 * 1024;
 const SEGMENT_HEADER_BYTES: usize = 64;
 const BATCH_HEADER_BYTES: usize = 36;
 const BATCH_MAGIC: [u8; 4] = [0xb7, 0x48, 0x46, 0xba];
 
-/// What was done to the files of a node.
+/// Describes the damage that was done to a node's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// The file, or the directory that was moved.
     pub file: PathBuf,
-    /// First byte that is not as it was.
+    /// Offset of the first changed byte.
     pub offset: u64,
-    /// What is different.
+    /// How the file was changed.
     pub change: Change,
-    /// What it hit.
+    /// Whether the damaged data had been synced.
     pub hit: Hit,
 }
 
 /// How a file was changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The file ends at the offset.
+    /// The file was truncated at [`Damage::offset`].
     Truncated {
-        /// Its length before, in bytes.
+        /// The file's previous length in bytes.
         from: u64,
     },
-    /// One byte has another value.
+    /// One bit of one byte was flipped.
     Flipped {
-        /// The value before.
+        /// The byte's original value.
         from: u8,
-        /// The value now.
+        /// The byte's damaged value.
         to: u8,
     },
-    /// Zeros from the offset on.
+    /// Bytes were overwritten with zeros, starting at [`Damage::offset`].
     Zeroed {
-        /// How many bytes.
+        /// The number of zeroed bytes.
         bytes: u64,
     },
-    /// All is gone from where the node looks for it.
+    /// The directory was moved away, so the node does not find it.
     Moved {
-        /// Where it is now.
+        /// The directory's new path.
         to: PathBuf,
     },
-    /// All is as it was when a copy was made.
+    /// The data directory was replaced by an older copy.
     PutBack,
 }
 
-/// What damage hit, as far as the format is known.
+/// The kind of data that was damaged, as far as the harness knows the log format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hit {
-    /// Data that was synced, as the file itself says or its length shows. The store must notice.
+    /// Data that was synced, as later records or the file's length prove. The store must detect the damage.
     Synced,
-    /// The last record, or one behind which nothing says that it was synced. The store may take it for
-    /// a write that a crash cut short.
+    /// The last record, or another record that no later record proves to be synced. The store may treat the damage as a
+    /// torn write.
     LastRecord,
-    /// The format is not known well enough.
+    /// The harness does not know the log format well enough to tell.
     Unknown,
-    /// Everything.
+    /// The whole log or the whole data directory.
     All,
 }
 
@@ -120,7 +118,7 @@ impl fmt::Display for Damage {
     }
 }
 
-/// A place in the log where a batch or, if the format is not known, anything is.
+/// The byte range of one batch in a log file, or of all written data if the format is unknown.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     start: usize,
@@ -128,11 +126,11 @@ struct Span {
     hit: Hit,
 }
 
-/// The written part of the newest file of a log.
+/// The newest non-empty file of a node's log.
 struct Log {
     path: PathBuf,
     bytes: Vec<u8>,
-    /// In order, at least one.
+    /// The written ranges, in file order. Never empty.
     spans: Vec<Span>,
 }
 
@@ -141,7 +139,7 @@ impl Log {
         self.spans.last().map_or(0, |span| span.end)
     }
 
-    /// Finds the log of a node of either kind. [`FaultError::Skipped`] if it has none.
+    /// Finds the log of a Holdfast or etcd node. Returns [`FaultError::Skipped`] if there is none.
     fn find(data_dir: &Path) -> Result<Self, FaultError> {
         type Walk = fn(&[u8]) -> Vec<Span>;
         let kinds: [(&str, &str, Walk); 2] = [
@@ -200,8 +198,8 @@ impl Log {
     }
 }
 
-/// Cuts the newest file of the log at a random place in the last 64 KiB that are written. No crash
-/// does that to a file that was allocated ahead.
+/// Truncates the newest log file at a random offset in its last 64 KiB of data. A crash never does this to a
+/// preallocated file.
 pub fn truncate_log_tail(data_dir: &Path, rng: &mut impl Rng) -> Result<Damage, FaultError> {
     let log = Log::find(data_dir)?;
     let first = log.spans[0].start.max(log.end().saturating_sub(TAIL_BYTES));
@@ -211,14 +209,14 @@ pub fn truncate_log_tail(data_dir: &Path, rng: &mut impl Rng) -> Result<Damage, 
     };
     let hit = match log.spans[0].hit {
         Hit::Unknown => Hit::Unknown,
-        // The header of a Holdfast segment tells the length of the file.
+        // The header of a Holdfast segment records the file's length, so the store can detect the truncation.
         _ => Hit::Synced,
     };
     log.damaged(offset, change, hit, |file| file.set_len(offset as u64))
 }
 
-/// Flips a random bit in the last 64 KiB that are written: of a record that others prove to have been
-/// synced, if there is one; else of the last record.
+/// Flips a random bit in the last 64 KiB of the log. It picks a record that later records prove to be synced, or else
+/// the last record.
 pub fn flip_bit_in_log_tail(data_dir: &Path, rng: &mut impl Rng) -> Result<Damage, FaultError> {
     let log = Log::find(data_dir)?;
     let tail = log.end().saturating_sub(TAIL_BYTES);
@@ -237,8 +235,8 @@ pub fn flip_bit_in_log_tail(data_dir: &Path, rng: &mut impl Rng) -> Result<Damag
     })
 }
 
-/// Zeroes the end of the last record, from a random place in it: what a power cut makes of a write that
-/// was not synced. If it was, the node forgets what it has acknowledged.
+/// Zeroes the last record from a random offset to its end, as a power cut does to an unsynced write. If the record was
+/// synced, the node loses data that it has acknowledged.
 pub fn tear_last_record(data_dir: &Path, rng: &mut impl Rng) -> Result<Damage, FaultError> {
     let log = Log::find(data_dir)?;
     let last = log.spans[log.spans.len() - 1];
@@ -255,7 +253,7 @@ fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> FaultError {
     move |error| FaultError::Failed(format!("{tried}: {error}"))
 }
 
-/// The batches of a Holdfast segment.
+/// Returns the byte ranges of the batches in a Holdfast log segment.
 fn holdfast_batches(bytes: &[u8]) -> Vec<Span> {
     let word = |at: usize, len: usize| {
         let bytes = bytes.get(at..at + len)?;
@@ -284,16 +282,17 @@ fn holdfast_batches(bytes: &[u8]) -> Vec<Span> {
     batches
         .into_iter()
         .map(|(number, start, end)| {
-            let hit = match number <= synced_through {
-                true => Hit::Synced,
-                false => Hit::LastRecord,
+            let hit = if number <= synced_through {
+                Hit::Synced
+            } else {
+                Hit::LastRecord
             };
             Span { start, end, hit }
         })
         .collect()
 }
 
-/// All up to the last byte that is not zero.
+/// Returns one range that ends at the last non-zero byte, or none if all bytes are zero.
 fn written_bytes(bytes: &[u8]) -> Vec<Span> {
     let last = bytes.iter().rposition(|&byte| byte != 0);
     let span = last.map(|last| Span {

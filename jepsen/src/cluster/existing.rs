@@ -1,14 +1,13 @@
-//! A cluster that exists already, given by a file that names its nodes and the commands that break
-//! and heal them.
+//! Controls an existing cluster. A cluster file lists its nodes and the shell commands that inject and heal faults.
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - Only commands of the file are run, by `sh -c`, each bounded in time. A fault without a command
-//!   is skipped, and the reason names the missing field.
-//! - Of the faults of links only one can be made: a node that is cut off from all other nodes.
-//! - The harness does not own the cluster: when it is done, it undoes what it has broken and leaves
-//!   the cluster running. Should it not come so far, its [`Journal`] has the commands that do.
-//! - A node that somebody else has started again, such as a supervisor, is not started twice.
+//! - Only the file's commands are run, each with `sh -c` and a timeout. A fault without a command is skipped, and the
+//!   reason names the missing field.
+//! - The only network fault is the isolation of a node from all other nodes.
+//! - The harness does not own the cluster. At the end, it heals its faults and leaves the cluster running. If the
+//!   harness dies first, its [`Journal`] has the healing commands.
+//! - A node that was restarted from outside, for example by a supervisor, is not started twice.
 
 mod command;
 mod file;
@@ -32,45 +31,45 @@ use crate::{
     terminal,
 };
 
-/// Name of this kind of cluster.
+/// The name of this kind of cluster in reports.
 pub const KIND: &str = "existing";
-/// How long a node may take to answer when the harness starts.
+/// Timeout for a node's status request when the harness connects.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// How long a node may take to accept a connection, when it is asked whether it runs.
+/// Timeout for the check whether a node is running.
 const ACCEPT_WITHIN: Duration = Duration::from_secs(2);
 
-/// Why an existing cluster cannot be driven.
+/// Why the harness cannot connect to an existing cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ExistingError {
-    /// The file is at fault.
+    /// The cluster file is unreadable or invalid.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Nodes do not answer.
+    /// Some nodes did not answer a status request.
     #[error("the cluster of {} is not reachable: {}", file.display(), nodes.join("; "))]
     Unreachable {
-        /// The file.
+        /// Path of the cluster file.
         file: PathBuf,
-        /// Those that do not answer: node, address and error.
+        /// One message for each address that failed, with the node and the error.
         nodes: Vec<String>,
     },
 }
 
-/// What the harness has done to the cluster and not undone. A fault is noted before its command is
-/// run, so that it is undone even if nobody knows whether it was made.
+/// The faults that the harness has injected and not yet healed. A fault is recorded before its command runs, so it is
+/// healed even if the command's outcome is unknown.
 #[derive(Debug, Default)]
 struct Broken {
     down: BTreeSet<NodeId>,
     paused: BTreeSet<NodeId>,
     isolated: BTreeSet<NodeId>,
-    /// Links that are to be cut, as asked for.
+    /// The links that the caller has asked to cut.
     cut: BTreeSet<Link>,
-    /// Numbers in the journal, by node and the field of what mends it.
+    /// Ids of the open journal entries, by node and name of the healing command.
     noted: BTreeMap<(NodeId, &'static str), u64>,
 }
 
-/// A cluster that exists already.
+/// A cluster that the harness did not start and controls through shell commands.
 ///
-/// - `nodes` has the ids of `entries`.
+/// `nodes` and `entries` have the same ids.
 pub struct ExistingCluster {
     path: PathBuf,
     target: String,
@@ -83,8 +82,8 @@ pub struct ExistingCluster {
 }
 
 impl ExistingCluster {
-    /// Reads the file and asks every node for its state. Fails unless all of them answer. What is broken
-    /// later is noted in `journal` first.
+    /// Reads the cluster file and requests the status of every node. Fails unless all nodes answer. Later faults are
+    /// recorded in `journal` before they are injected.
     pub async fn connect(path: &Path, journal: Journal) -> Result<Self, ExistingError> {
         Self::connect_loaded(path, File::load(path)?, journal).await
     }
@@ -147,7 +146,7 @@ impl ExistingCluster {
         entry.ok_or_else(|| FaultError::Failed(format!("there is no node {node}")))
     }
 
-    /// The command in a field of a node, or the refusal that names the field.
+    /// Returns the node's command from the field `name`. If the file has none, returns [`FaultError::Skipped`].
     fn command(
         &self,
         node: NodeId,
@@ -170,7 +169,7 @@ impl ExistingCluster {
         })
     }
 
-    /// Notes what is about to be done to a node, and the command that mends it.
+    /// Records a fault and its healing command in the journal, before the fault is injected.
     fn note(&self, what: &str, remedy: &Command) -> Result<(), FaultError> {
         let mut broken = self.broken.lock();
         let key = (remedy.node, remedy.name);
@@ -191,21 +190,21 @@ impl ExistingCluster {
         let id = noted.map_err(|error| {
             let dir = self.journal.dir().display();
             FaultError::Failed(format!(
-                "not done, as it cannot be noted in the journal in {dir}: {error}"
+                "the fault was not injected, because the journal in {dir} cannot be written: {error}"
             ))
         })?;
         broken.noted.insert(key, id);
         Ok(())
     }
 
-    /// Notes that a node is mended by the command in this field.
+    /// Records in the journal that the node's healing command `name` is no longer needed.
     fn mended(&self, node: NodeId, name: &'static str) {
         if let Some(id) = self.broken.lock().noted.remove(&(node, name)) {
             self.journal.mended(id);
         }
     }
 
-    /// Whether the node says of itself how it is.
+    /// Returns whether the node answers a status request.
     async fn answers(&self, node: NodeId) -> bool {
         let Some(node) = self.nodes.iter().find(|other| other.id == node) else {
             return false;
@@ -214,7 +213,7 @@ impl ExistingCluster {
         matches!(asked, Ok(Ok(_)))
     }
 
-    /// Whether the node takes connections.
+    /// Returns whether the node accepts TCP connections.
     async fn accepts(&self, node: NodeId) -> bool {
         let Some(node) = self.nodes.iter().find(|other| other.id == node) else {
             return false;
@@ -223,7 +222,7 @@ impl ExistingCluster {
         matches!(timeout(ACCEPT_WITHIN, connect).await, Ok(Ok(_)))
     }
 
-    /// Ends a node by a command.
+    /// Kills or stops a node with `command`, unless it is already down.
     async fn end(&self, node: NodeId, command: Command) -> Result<(), FaultError> {
         if self.broken.lock().down.contains(&node) {
             return Ok(());
@@ -237,7 +236,7 @@ impl ExistingCluster {
         Ok(())
     }
 
-    /// Makes exactly these cuts.
+    /// Isolates and rejoins nodes so that exactly the links in `cut` are cut.
     async fn cut(&self, cut: BTreeSet<Link>) -> Result<(), FaultError> {
         let wanted = self.isolated_by(&cut)?;
         let present = self.broken.lock().isolated.clone();
@@ -263,7 +262,7 @@ impl ExistingCluster {
         Ok(())
     }
 
-    /// The nodes whose isolation makes exactly these cuts.
+    /// Returns the nodes whose isolation cuts exactly these links. Returns [`FaultError::Skipped`] if there are none.
     fn isolated_by(&self, cut: &BTreeSet<Link>) -> Result<BTreeSet<NodeId>, FaultError> {
         let mut left = cut.clone();
         let mut isolated = BTreeSet::new();
@@ -284,7 +283,7 @@ impl ExistingCluster {
         }
     }
 
-    /// All links between a node and the others.
+    /// Returns all links between a node and the other nodes, in both directions.
     fn links_of(&self, node: NodeId) -> BTreeSet<Link> {
         let others = self.entries.keys().filter(|other| **other != node);
         let ends = others.map(|other| (End::Node(node), End::Node(*other)));
@@ -321,7 +320,8 @@ impl Cluster for ExistingCluster {
         if !known_down && self.accepts(node).await {
             return Ok(());
         }
-        // A supervisor may have been faster, or nothing has stopped it at all.
+        // Do not start a node twice. A supervisor may have restarted it, or the command to end it may have had no
+        // effect.
         if !(known_down && self.answers(node).await) {
             let command = self.command(node, "start", |entry| &entry.start)?;
             command.run().await?;
@@ -354,7 +354,7 @@ impl Cluster for ExistingCluster {
         self.broken.lock().paused.insert(node);
         let done = command.run().await;
         if done.is_err() && resume.run().await.is_ok() {
-            // Whether it took effect or not, it is undone.
+            // The failed pause may have taken effect, but the resume command has undone it.
             self.broken.lock().paused.remove(&node);
             self.mended(node, "resume");
         }
@@ -372,7 +372,7 @@ impl Cluster for ExistingCluster {
         Ok(())
     }
 
-    /// A node that is cut off may look down although it runs, so then what was done to it counts.
+    /// An isolated node may be unreachable although it runs. It counts as running unless the harness has ended it.
     async fn is_running(&self, node: NodeId) -> bool {
         let (down, isolated) = {
             let broken = self.broken.lock();
@@ -397,7 +397,9 @@ impl Cluster for ExistingCluster {
             if *fault == LinkFault::default() {
                 cut.remove(link);
             } else if *fault != whole_cut {
-                return Err(FaultError::unsupported("do more to a link than cut it"));
+                return Err(FaultError::unsupported(
+                    "inject link faults other than cuts",
+                ));
             } else if ends.contains(&End::Clients) {
                 return Err(FaultError::unsupported("cut clients off"));
             } else {
@@ -416,7 +418,7 @@ impl Cluster for ExistingCluster {
         dir.is_dir().then_some(dir)
     }
 
-    /// Heals links, resumes and starts what the harness has broken, and leaves the cluster running.
+    /// Heals all links, resumes paused nodes and starts stopped ones. The cluster keeps running.
     async fn shut_down(&self) {
         let mut failures = Vec::new();
         failures.extend(self.heal_links().await.err());
@@ -435,12 +437,12 @@ impl Cluster for ExistingCluster {
         let hint = !failures.is_empty();
         for failure in failures {
             terminal::note(format_args!(
-                "warning: the cluster is not as it was: {failure}"
+                "warning: the cluster was not fully healed: {failure}"
             ));
         }
         if hint {
             let dir = self.journal.dir().display();
-            terminal::note(format_args!("to mend it: holdfast-jepsen heal {dir}"));
+            terminal::note(format_args!("to heal it, run: holdfast-jepsen heal {dir}"));
         }
     }
 }

@@ -7,12 +7,11 @@
 //!                                            dir/node-n/, dir/node-n.log
 //! ```
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - What a node tells others of itself are the addresses of its proxies, so nothing but the
-//!   harness itself goes past them.
-//! - Nothing outlives the cluster: dropping it kills the nodes before it returns.
-//! - `dir/cluster.log` tells which connections the proxies refused, besides what a [`Machine`] tells.
+//! - Nodes advertise the addresses of their proxies, so only the harness bypasses the proxies.
+//! - Dropping the cluster kills all nodes before it returns.
+//! - `dir/cluster.log` lists the connections that the proxies refused, in addition to the events of the [`Machine`].
 
 mod faults;
 
@@ -37,51 +36,51 @@ use super::{
 };
 use crate::history::NodeId;
 
-/// Starts that may fail because somebody took a port between its choice and its use.
+/// The most attempts to start the cluster. An attempt fails if another process takes a port before a node binds it.
 const STARTS_MAX: usize = 5;
 /// Part of a message that all targets log when a port is taken, in lower case.
 const PORT_TAKEN: &str = "address already in use";
 
-/// What a local cluster is made of.
+/// The settings for starting a local cluster.
 #[derive(Clone, Debug)]
 pub struct LocalOptions {
-    /// What the nodes run.
+    /// The system under test: Holdfast or etcd.
     pub target: Target,
-    /// Its program; see [`Target::find`] for what happens without.
+    /// Path of the nodes' program. If it is `None`, [`Target::find`] searches for it.
     pub bin: Option<PathBuf>,
     /// Number of nodes, 1 or more.
     pub nodes: usize,
-    /// Number of zones that the nodes are dealt to in turn; as many as nodes if it is not given.
+    /// Number of zones. Nodes are assigned to them round-robin. The default is one zone per node.
     pub zones: Option<usize>,
-    /// Directory for data and logs; made if it is not there, and without a cluster so far.
+    /// Directory for data and logs. It is created if needed, and must not hold another cluster's data.
     pub dir: PathBuf,
-    /// Arguments that every node gets besides.
+    /// Additional command-line arguments for every node.
     pub extra_args: Vec<String>,
-    /// Variables that every node gets besides.
+    /// Additional environment variables for every node.
     pub env: Vec<(String, String)>,
-    /// Descriptors that each node may have; as many as the harness may if it is not given.
+    /// Limit on each node's open files. The default is the harness's own limit.
     pub nofile: Option<u64>,
-    /// Load the libraries that faults of syncs, clocks and power need.
+    /// Whether to preload the shim, which sync faults, clock faults and power cuts need.
     pub preload: bool,
-    /// Record what is written and not synced, so that the power can be cut. Slows writes down.
+    /// Whether to record unsynced writes, which power cuts need. This slows writes down.
     pub power_cuts: bool,
-    /// Seed of what is random in the faults of links.
+    /// Seed for the random parts of link faults.
     pub seed: u64,
 }
 
-/// Why a local cluster was not started. Nothing of it runs.
+/// Why a local cluster was not started. None of its processes is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// An option makes no sense.
+    /// An option is invalid.
     #[error("{0}")]
     Options(String),
-    /// There is no program to start.
+    /// The nodes' program was not found or does not run.
     #[error(transparent)]
     Binary(#[from] BinaryError),
-    /// The machine refused something.
+    /// An operation on a file or a socket failed.
     #[error("{0}")]
     Io(std::io::Error),
-    /// The nodes do not serve; with the ends of their logs.
+    /// The nodes did not start serving. The message includes the last lines of their logs.
     #[error("{0}")]
     NotServing(String),
 }
@@ -91,7 +90,7 @@ fn refused(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> StartError
     move |error| StartError::Io(refused(error))
 }
 
-/// What a node needs to be started again.
+/// The identity and listen addresses of a node, kept for restarts.
 #[derive(Debug)]
 struct Plan {
     member: Member,
@@ -121,7 +120,7 @@ impl LocalCluster {
         Self::start_with_spares(options, &[]).await
     }
 
-    /// Like [`Self::start`], and lays out one spare node in each of the zones `spares`.
+    /// Like [`Self::start`], but also prepares one spare node in each zone of `spares`. Spares are not started.
     pub async fn start_with_spares(
         mut options: LocalOptions,
         spares: &[String],
@@ -129,8 +128,8 @@ impl LocalCluster {
         let zones = options.zones.unwrap_or(options.nodes);
         if options.nodes == 0 || zones == 0 || zones > options.nodes {
             return Err(StartError::Options(format!(
-                "{} nodes in {zones} zones make no cluster; there must be one node or more, and \
-                 from one zone to as many as nodes",
+                "{} nodes in {zones} zones is not a valid cluster; it needs at least one node, at least \
+                 one zone, and no more zones than nodes",
                 options.nodes
             )));
         }
@@ -156,11 +155,11 @@ impl LocalCluster {
             cluster.remove_files()?;
         }
         Err(StartError::NotServing(format!(
-            "{STARTS_MAX} times in a row somebody else took a port of the cluster"
+            "another process took a port of the cluster {STARTS_MAX} times in a row"
         )))
     }
 
-    /// Everything but the processes.
+    /// Chooses the ports, starts the proxies and prepares the shim. Starts no node.
     fn assemble(
         options: LocalOptions,
         spares: &[String],
@@ -174,14 +173,14 @@ impl LocalCluster {
         let addr = |listener: &TcpListener| {
             listener
                 .local_addr()
-                .map_err(refused("cannot ask a listener for its address"))
+                .map_err(refused("cannot get the address of a listener"))
         };
         let ids: Vec<NodeId> = (1..=count as NodeId).collect();
         let links = Arc::new(Links::new(&ids));
         let (mut plans, mut proxies) = (Vec::new(), Vec::new());
         let zones = options.zones.unwrap_or(options.nodes);
         let mut held = held.into_iter();
-        let mut next = || held.next().expect("four for each node");
+        let mut next = || held.next().expect("four ports were reserved for each node");
         for (index, id) in ids.iter().enumerate() {
             let (client_addr, peer_addr) = (addr(&next())?, addr(&next())?);
             let mut proxy = |addr, openers| {
@@ -246,13 +245,13 @@ impl LocalCluster {
         self.machine.until_serving(founders).await
     }
 
-    /// Nodes that ended without being killed or stopped by this harness, with their last status.
+    /// Returns the nodes that exited without being killed or stopped by the harness, with their exit status.
     pub fn ended_by_themselves(&self) -> Vec<(NodeId, ExitStatus)> {
         self.machine.ended_by_themselves()
     }
 
-    /// Connections between nodes that were refused because somebody else than a running node held their other
-    /// end. A few come with killed nodes; more mean that something else talks to the cluster.
+    /// Returns how many peer connections were refused because no running node had opened them. Killing nodes causes a
+    /// few. More mean that another program connects to the cluster.
     pub fn unattributed(&self) -> u64 {
         self.proxies.lock().iter().map(Proxy::unattributed).sum()
     }
@@ -301,7 +300,7 @@ impl LocalCluster {
             log: self.machine.output(node),
             descriptors_max: self.options.nofile,
         };
-        // A node that joins gets a member id, and so a default name, that is not its number here.
+        // A joining node gets a new member id, so its default name differs from its number in the harness.
         let name = format!("{}-{node}", if has_joined { "spare" } else { "node" });
         let tls = crate::tls::node_flags(&name);
         let tls = tls.map_err(|error| FaultError::Failed(error.to_string()))?;
@@ -319,7 +318,7 @@ impl LocalCluster {
         })
     }
 
-    /// Removes what a start that is repeated has left.
+    /// Removes the data and logs of a failed start, before the next attempt.
     fn remove_files(&self) -> Result<(), StartError> {
         for node in &self.machine.nodes {
             let machine = &self.machine;

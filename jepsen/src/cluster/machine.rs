@@ -1,11 +1,11 @@
-//! The nodes of a cluster as processes on this machine: what the kinds of clusters that start their
-//! own nodes have in common. They differ in how a node is launched and in what is between the nodes.
+//! Manages the node processes on this machine, for both local and namespace clusters. These two kinds differ only in
+//! how they launch a node and in the network between the nodes.
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - Nothing outlives this: dropping it kills the nodes before it returns.
-//! - `dir/node-N` and `dir/node-N.log` belong to node N; `dir/cluster.log` tells when which process
-//!   was started and ended, and what else a cluster has to tell.
+//! - Dropping the [`Machine`] kills all nodes before it returns.
+//! - `dir/node-N` and `dir/node-N.log` belong to node N. `dir/cluster.log` records when each process started and ended,
+//!   and other events of the cluster.
 
 mod preloaded;
 
@@ -39,20 +39,20 @@ use crate::{
 
 /// How long a new cluster may take until all nodes serve.
 const SERVING_WITHIN: Duration = Duration::from_secs(60);
-/// How long one question to a starting node may take.
+/// Timeout for one request to a starting node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// Time between two looks at a starting node.
+/// Time between two polls of a starting node.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a node may take to stop when asked: more than handing over all leaderships takes.
+/// Timeout for a graceful stop. It is longer than a node needs to hand over all its leaderships.
 const STOP_WITHIN: Duration = Duration::from_secs(20);
-/// Exit code of a program in Rust that has panicked.
+/// Exit code of a Rust program that has panicked.
 const PANICKED: i32 = 101;
-/// What can be opened and takes nothing.
+/// A device that can be opened, but fails every write because it is full.
 const FULL_DEVICE: &str = "/dev/full";
-/// Lines of a node's log that an error shows.
+/// Number of lines from the end of a node's log that an error shows.
 const LOG_TAIL_LINES: usize = 15;
 
-/// What was done to a cluster, and what its proxies have to tell, appended to a file.
+/// The file `cluster.log`, which records the harness's actions on a cluster and the events of its proxies.
 #[derive(Debug)]
 pub struct ClusterLog {
     file: Mutex<File>,
@@ -60,7 +60,7 @@ pub struct ClusterLog {
 }
 
 impl ClusterLog {
-    /// Appends to this file.
+    /// Opens `file` for appending, and creates it if needed.
     pub fn open(file: &Path) -> io::Result<Self> {
         Ok(Self {
             file: Mutex::new(File::options().create(true).append(true).open(file)?),
@@ -71,16 +71,16 @@ impl ClusterLog {
     /// Appends a line, with the seconds since the log was opened.
     pub fn tell(&self, text: &str) {
         let at = self.begun.elapsed().as_secs_f64();
-        // A full disk is a fault of its own; the cluster goes on.
+        // Ignore errors: a full disk must not stop the cluster.
         let _ = writeln!(self.file.lock(), "{at:.3} s: {text}");
     }
 }
 
-/// Makes the directory of a new cluster, and returns its canonical path.
+/// Creates the directory of a new cluster, and returns its canonical path.
 ///
 /// # Errors
 ///
-/// A sentence: it cannot be made, or holds a cluster already.
+/// Returns a message if the directory cannot be created or already holds a cluster.
 pub(super) fn claim(dir: &Path) -> Result<PathBuf, String> {
     let made = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
     let dir =
@@ -94,7 +94,7 @@ pub(super) fn claim(dir: &Path) -> Result<PathBuf, String> {
     Ok(dir)
 }
 
-/// The same error, with what could not be done.
+/// Returns a function that prefixes an I/O error with `what` and keeps its kind.
 pub(super) fn about(what: String) -> impl FnOnce(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{what}: {error}"))
 }
@@ -103,7 +103,7 @@ fn node_dir(dir: &Path, node: NodeId) -> PathBuf {
     dir.join(format!("node-{node}"))
 }
 
-/// `zone-a` and on; with numbers when the letters are used up.
+/// Returns `zone-a`, `zone-b` and so on. After `zone-z`, it continues with numbers.
 pub(super) fn zone_name(index: usize) -> String {
     match u8::try_from(index) {
         Ok(index @ 0..26) => format!("zone-{}", char::from(b'a' + index)),
@@ -113,10 +113,10 @@ pub(super) fn zone_name(index: usize) -> String {
 
 /// The processes of a cluster.
 ///
-/// - `processes` has every process that was started and that this harness has not ended. One that ended by
-///   itself stays with its status until its node is started again, whatever is done to the node meanwhile.
-/// - `owners` has the same, for those who ask whose process it is.
-/// - `noted` has the numbers of the same in the journal.
+/// - `processes` has every started process that the harness has not ended. A process that exited by itself stays there
+///   with its status until its node is started again.
+/// - `owners` maps the same nodes to process ids, so that proxies can attribute connections.
+/// - `noted` maps the same nodes to the ids of their journal entries.
 pub(super) struct Machine {
     pub(super) target: Target,
     pub(super) dir: PathBuf,
@@ -132,7 +132,7 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// A machine without nodes so far, in a directory that was claimed.
+    /// Creates a machine without nodes. `dir` must come from [`claim`].
     pub(super) fn new(target: Target, dir: PathBuf) -> io::Result<Self> {
         let log = dir.join("cluster.log");
         let log =
@@ -153,8 +153,8 @@ impl Machine {
         })
     }
 
-    /// From now on nodes are to be launched with the libraries that faults of syncs, clocks and
-    /// power need; not for etcd, which does not notice them.
+    /// Prepares the shim for sync faults, clock faults and power cuts. Nodes that start later preload it. Does nothing
+    /// for etcd, because the shim cannot affect a Go program.
     pub(super) fn load_libraries(&mut self, power_cuts: bool) -> io::Result<()> {
         if self.target == Target::Etcd {
             return Ok(());
@@ -165,7 +165,7 @@ impl Machine {
         let preload = Preload::prepare(&dir, &ids).map_err(about(what))?;
         if power_cuts {
             for id in &ids {
-                // Where it cannot be, the power cuts themselves are skipped and say why.
+                // If recording is not possible, each power cut is skipped later and reports the reason.
                 let _ = preload.record_unsynced(*id, true);
             }
         }
@@ -181,11 +181,12 @@ impl Machine {
         self.dir.join(format!("node-{node}.log"))
     }
 
-    /// Where the output of a node goes when it is started now.
+    /// Returns the file that receives a node's output at its next start.
     pub(super) fn output(&self, node: NodeId) -> PathBuf {
-        match self.muted.lock().contains(&node) {
-            true => PathBuf::from(FULL_DEVICE),
-            false => self.node_log(node),
+        if self.muted.lock().contains(&node) {
+            PathBuf::from(FULL_DEVICE)
+        } else {
+            self.node_log(node)
         }
     }
 
@@ -204,9 +205,10 @@ impl Machine {
 
     /// Fails if there is no such node.
     pub(super) fn check(&self, node: NodeId) -> Result<(), FaultError> {
-        match self.nodes.iter().any(|known| known.id == node) {
-            true => Ok(()),
-            false => Err(FaultError::Failed(format!("there is no node {node}"))),
+        if self.nodes.iter().any(|known| known.id == node) {
+            Ok(())
+        } else {
+            Err(FaultError::Failed(format!("there is no node {node}")))
         }
     }
 
@@ -215,14 +217,15 @@ impl Machine {
         Ok(self.processes.lock().get(&node).cloned())
     }
 
-    /// Starts the process of a node that has none.
+    /// Starts the process of a node that is not running.
     pub(super) fn spawn(&self, node: NodeId, launch: &Launch) -> Result<(), FaultError> {
-        let process = Process::spawn(launch)
-            .map_err(|error| FaultError::Failed(format!("node {node} does not start: {error}")))?;
+        let process = Process::spawn(launch).map_err(|error| {
+            FaultError::Failed(format!("node {node} could not be started: {error}"))
+        })?;
         self.owners.insert(node, process.id());
         self.log
             .tell(&format!("node {node} is process {}", process.id()));
-        // The kernel ends it with the harness; the note is for the case that it could not.
+        // The kernel kills the node when the harness dies. The journal entry is a fallback in case it does not.
         let noted = Identity::of(process.id()).and_then(|process| {
             let what = format!("node {node} runs as process {}", process.pid);
             self.journal.breaking(what, Remedy::End { node, process })
@@ -230,10 +233,12 @@ impl Machine {
         match noted {
             Ok(id) => {
                 let before = self.noted.lock().insert(node, id);
-                // One that ended by itself.
+                // Close the journal entry of an earlier process that exited by itself.
                 before.into_iter().for_each(|id| self.journal.mended(id));
             }
-            Err(error) => self.log.tell(&format!("node {node} is not noted: {error}")),
+            Err(error) => self.log.tell(&format!(
+                "node {node} was not recorded in the journal: {error}"
+            )),
         }
         self.processes.lock().insert(node, Arc::new(process));
         Ok(())
@@ -243,7 +248,7 @@ impl Machine {
     ///
     /// # Errors
     ///
-    /// A node does not serve; the error says which and why, with the ends of all logs.
+    /// A node does not serve. The error names the node and the reason, and includes the last lines of all logs.
     pub(super) async fn until_serving(&self, nodes: &[Node]) -> Result<(), String> {
         let begun = Instant::now();
         for node in nodes {
@@ -275,7 +280,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Nodes that ended without being killed or stopped by this harness, with their last status.
+    /// Returns the nodes that exited without being killed or stopped by the harness, with their exit status.
     pub(super) fn ended_by_themselves(&self) -> Vec<(NodeId, ExitStatus)> {
         let processes = self.processes.lock();
         let ended = processes
@@ -284,7 +289,7 @@ impl Machine {
         ended.collect()
     }
 
-    /// The ends of the logs of all nodes, with headlines.
+    /// Returns the last lines of each node's log, each under a heading.
     pub(super) fn log_tails(&self) -> String {
         let mut text = String::new();
         for node in &self.nodes {
@@ -310,15 +315,14 @@ impl Machine {
         self.kill_together(&[node]).await
     }
 
-    /// SIGKILL to all of these at once, and waits until they are gone.
+    /// Sends SIGKILL to all these nodes at once, and waits until they have exited.
     async fn kill_together(&self, nodes: &[NodeId]) -> Result<(), FaultError> {
         let mut running = Vec::new();
         for node in nodes {
             let process = self.process(*node)?.filter(|process| process.is_running());
             running.extend(process.map(|process| (*node, process)));
         }
-        // All signals first: what the nodes still do while one after the other is waited for is
-        // what power that fails would not let them do.
+        // Send all signals before waiting. In a real power failure, no node keeps working while the others die.
         for (node, process) in &running {
             process.send_kill().map_err(failed(*node, "kill"))?;
         }
@@ -328,16 +332,16 @@ impl Machine {
                 Ok(status) if status.signal() == Some(libc::SIGKILL) => {
                     self.forget(node, "is killed");
                 }
-                // It was faster than the signal.
+                // The process exited by itself before the signal arrived.
                 Ok(_) => {}
-                // The others are dead all the same, and by this signal.
+                // Continue with the other nodes, which the signal has killed too.
                 Err(error) => done = Err(failed(node, "kill")(error)),
             }
         }
         done
     }
 
-    /// A node that has to be killed is [`FaultError::Failed`]; it is down all the same.
+    /// Stops a node with SIGTERM. Returns [`FaultError::Failed`] if it had to be killed. The node is down either way.
     pub(super) async fn stop(&self, node: NodeId) -> Result<(), FaultError> {
         let process = self.process(node)?.filter(|process| process.is_running());
         let Some(process) = process else {
@@ -387,14 +391,14 @@ impl Machine {
         }
     }
 
-    /// Notes that the process of a node needs no end any more.
+    /// Closes the journal entry of a node whose process has exited.
     fn is_gone(&self, node: NodeId) {
         if let Some(id) = self.noted.lock().remove(&node) {
             self.journal.mended(id);
         }
     }
 
-    /// Kills all nodes, and returns when they are gone.
+    /// Kills all nodes and blocks until they have exited.
     pub(super) fn kill_now(&self) {
         let processes = self.kill_all();
         let nodes: Vec<NodeId> = processes.keys().copied().collect();
@@ -404,7 +408,8 @@ impl Machine {
         }
     }
 
-    /// SIGKILL to all. What could not be killed is waited for by the drop of its process.
+    /// Sends SIGKILL to all nodes and returns their processes. If a signal fails, dropping the process still waits for
+    /// it.
     fn kill_all(&self) -> BTreeMap<NodeId, Arc<Process>> {
         let processes = std::mem::take(&mut *self.processes.lock());
         for process in processes.values() {
@@ -413,7 +418,7 @@ impl Machine {
         processes
     }
 
-    /// Forgets a process that has ended.
+    /// Removes a node's exited process from all records, and logs `how` it ended.
     fn forget(&self, node: NodeId, how: &str) {
         self.owners.remove(node);
         self.processes.lock().remove(&node);
@@ -422,7 +427,7 @@ impl Machine {
     }
 }
 
-/// Whether a process that was asked to stop has panicked, or ended by a signal that nobody had sent.
+/// Returns whether a process that got SIGTERM panicked or died from another signal.
 fn has_crashed(status: ExitStatus) -> bool {
     match status.signal() {
         Some(signal) => signal != libc::SIGTERM,
@@ -430,7 +435,7 @@ fn has_crashed(status: ExitStatus) -> bool {
     }
 }
 
-/// Prefixes an error of the machine with what could not be done to which node.
+/// Returns a function that turns an I/O error into a [`FaultError`] that names the action and the node.
 pub(super) fn failed(node: NodeId, what: &str) -> impl FnOnce(io::Error) -> FaultError {
     let text = format!("cannot {what} node {node}");
     move |error| FaultError::Failed(format!("{text}: {error}"))

@@ -1,6 +1,5 @@
-//! A cluster of processes on this machine, each in a network namespace of its own, for faults that
-//! a proxy cannot make: packets that are lost, links that are cut in one direction below TCP,
-//! resets that neither end has sent, and full disks. Needs root, Linux, `ip` and `nft`.
+//! A cluster of local processes, each in its own network namespace. It supports faults that a proxy cannot inject:
+//! packet loss, one-way cuts below TCP, forged resets and full disks. Needs root, Linux, `ip` and `nft`.
 //!
 //! ```text
 //!   hub: workload ── 198.18.0.1:2379 ──▶ ┌────────┐ ◀── 198.18.0.1:2380 ── other nodes
@@ -13,12 +12,12 @@
 //! `netns/topology.rs` describes the network, and `netns/network.rs` creates it. The faults of links are in
 //! `netns/rules.rs`, and the disks in `netns/tmpfs.rs`. `netns/enter.rs` starts the harness inside the network.
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - Nothing outlives the cluster: dropping it kills the nodes and unmounts their disks before it
-//!   returns. What is in a tmpfs is lost with it; logs are kept.
-//! - The faults of links never touch what the harness asks a node under its `direct` address.
-//! - Which packets are lost is the kernel's choice, and not repeated by a seed.
+//! - Dropping the cluster kills the nodes and unmounts their disks before it returns. Data in a tmpfs is lost, but the
+//!   logs are kept.
+//! - Link faults never affect the harness's requests to a node's `direct` address.
+//! - The kernel chooses the lost packets, so a seed does not reproduce them.
 
 mod enter;
 mod error;
@@ -54,48 +53,46 @@ use super::{
 };
 use crate::history::NodeId;
 
-/// Environment variable with the description of the network, for the harness inside of the hub.
+/// The environment variable that describes the network to the harness process in the hub namespace.
 pub const VARIABLE: &str = "HOLDFAST_JEPSEN_NETNS";
-/// Room for a node's data unless told otherwise: enough for minutes of a workload, and filled in
-/// well under a second.
+/// Default size of a node's disk. It holds minutes of a workload, and can be filled in well under a second.
 pub const TMPFS_BYTES: u64 = 256 << 20;
-/// Where nodes listen for clients. Their namespaces have all ports free.
+/// The client port of every node. Each node has its own namespace, so the port is always free.
 const CLIENT_PORT: u16 = 2379;
-/// Where nodes listen for each other.
+/// The peer port of every node.
 const PEER_PORT: u16 = 2380;
 
-/// What a cluster in network namespaces is made of.
+/// The settings for starting a cluster in network namespaces.
 #[derive(Clone, Debug)]
 pub struct NetnsOptions {
-    /// What the nodes run.
+    /// The system under test: Holdfast or etcd.
     pub target: Target,
-    /// Its program; see [`Target::find`] for what happens without.
+    /// Path of the nodes' program. If it is `None`, [`Target::find`] searches for it.
     pub bin: Option<PathBuf>,
-    /// Number of nodes: as many as the network was made for.
+    /// Number of nodes. It must equal the number that the network was created for.
     pub nodes: usize,
-    /// Number of zones that the nodes are dealt to in turn; as many as nodes if it is not given.
+    /// Number of zones. Nodes are assigned to them round-robin. The default is one zone per node.
     pub zones: Option<usize>,
-    /// Directory for data and logs; made if it is not there, and without a cluster so far.
+    /// Directory for data and logs. It is created if needed, and must not hold another cluster's data.
     pub dir: PathBuf,
-    /// Arguments that every node gets besides.
+    /// Additional command-line arguments for every node.
     pub extra_args: Vec<String>,
-    /// Variables that every node gets besides.
+    /// Additional environment variables for every node.
     pub env: Vec<(String, String)>,
-    /// Size of the tmpfs that each node keeps its data in, such as [`TMPFS_BYTES`]. Without it,
-    /// data is in the directory itself and no disk can be filled.
+    /// Size of the tmpfs for each node's data, such as [`TMPFS_BYTES`]. With `None`, the data is stored directly in
+    /// `dir`, and disks cannot be filled.
     pub tmpfs_bytes: Option<u64>,
-    /// Descriptors that each node may have; as many as the harness may if it is not given.
+    /// Limit on each node's open files. The default is the harness's own limit.
     pub nofile: Option<u64>,
-    /// Load the libraries that faults of syncs, clocks and power need.
+    /// Whether to preload the shim, which sync faults, clock faults and power cuts need.
     pub preload: bool,
-    /// Record what is written and not synced, so that the power can be cut. Slows writes down.
+    /// Whether to record unsynced writes, which power cuts need. This slows writes down.
     pub power_cuts: bool,
 }
 
 /// A cluster of processes in network namespaces.
 ///
-/// - The nodes of `machine` and `members` have the same ids in the same order, and so has `disks` if
-///   there are any.
+/// - `machine.nodes`, `members` and `disks` (unless it is empty) have the same ids in the same order.
 /// - Disks are unmounted after the processes have ended.
 pub struct NetnsCluster {
     options: NetnsOptions,
@@ -106,14 +103,14 @@ pub struct NetnsCluster {
     members: Vec<Member>,
     machine: Machine,
     disks: Arc<Mutex<BTreeMap<NodeId, Disk>>>,
-    /// Held until a change is done, whoever still waits for it: a cut that was asked for before the links are healed
-    /// must not come after it.
+    /// The network's fault rules. The lock is held until a change is complete, even if its caller is cancelled.
+    /// Otherwise an earlier cut could take effect after a later heal.
     rules: Arc<tokio::sync::Mutex<Rules>>,
 }
 
 impl NetnsCluster {
-    /// Starts all nodes in an existing network, whose hub the caller is in, and waits until they
-    /// serve, at most a minute.
+    /// Starts all nodes in an existing network and waits up to a minute until they serve. The caller must be in the
+    /// network's hub namespace.
     ///
     /// # Errors
     ///
@@ -124,8 +121,8 @@ impl NetnsCluster {
         let (nodes, zones) = (options.nodes, options.zones.unwrap_or(options.nodes));
         if nodes != topology.nodes() || zones == 0 || zones > nodes {
             return Err(NetnsError::Options(format!(
-                "{nodes} nodes in {zones} zones do not fit a network of {}; there must be from one \
-                 zone to as many as nodes",
+                "{nodes} nodes in {zones} zones do not fit a network of {}; there must be at least one \
+                 zone, and no more zones than nodes",
                 topology.nodes()
             )));
         }
@@ -184,7 +181,7 @@ impl NetnsCluster {
         })
     }
 
-    /// Directories, disks and libraries.
+    /// Creates the nodes' directories, mounts their disks and prepares the shim.
     fn prepare_files(&mut self) -> Result<(), NetnsError> {
         for id in self.members.iter().map(|member| member.id) {
             let dir = self.machine.node_dir(id);
@@ -226,13 +223,13 @@ impl NetnsCluster {
         let args = target.arguments(&NodeArguments {
             node: member,
             data_dir: &data_dir,
-            // Both addresses of the node, faulty and direct.
+            // Listen on both addresses of the node: the one with link faults and the direct one.
             client_addr: SocketAddr::from((any, CLIENT_PORT)),
             peer_addr: SocketAddr::from((topology::address(End::Node(node)), PEER_PORT)),
             members: &self.members,
             extra: &self.options.extra_args,
         });
-        // `env` puts the variables in force after `ip`, into which nothing is to be loaded.
+        // Set the variables with `env` after `ip`, so that the shim is not loaded into `ip` itself.
         let mut words: Vec<OsString> = vec![self.ip.clone().into()];
         words.extend(["netns", "exec", &self.topology.namespace(node), "env"].map(Into::into));
         if let Some(preload) = &self.machine.preload {
@@ -256,7 +253,7 @@ impl NetnsCluster {
         self.machine.spawn(node, &launch.behind(words))
     }
 
-    /// Beside the ballast, which is no business of the node.
+    /// Returns the node's data directory. It is a subdirectory of the disk, so the node does not see the ballast file.
     fn node_data(&self, node: NodeId) -> PathBuf {
         self.machine.node_dir(node).join("data")
     }

@@ -1,19 +1,19 @@
-//! Ports for the listeners of a cluster on this machine.
+//! Finds free ports for the listeners of a local cluster.
 
 use std::{io, net::TcpListener};
 
 use rand::RngExt;
 
-/// Ports come from here: below what the system hands out for outgoing connections, so that a node
-/// which is down for a while does not lose its port to one of those.
+/// The range from which ports are chosen. It is below the ephemeral range, so an outgoing connection cannot take the
+/// port of a stopped node.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
-/// Draws for each port before the search is given up.
+/// The most random attempts per port before the search fails.
 const DRAWS_MAX: usize = 1000;
 
-/// Listeners at 127.0.0.1 on ports that nobody has. Whoever needs only the number drops the
-/// listener, and may lose the port to somebody else before it is used.
+/// Binds `wanted` listeners to free ports on 127.0.0.1. If the caller drops a listener to reuse its number, another
+/// process may take the port first.
 pub fn free(wanted: usize) -> io::Result<Vec<TcpListener>> {
-    // Not seeded by the run: two runs with one seed may share a machine.
+    // Do not use the run's seed, because two runs with the same seed may share a machine.
     let mut rng = rand::rng();
     let mut held = Vec::new();
     let mut last = io::Error::from(io::ErrorKind::AddrInUse);

@@ -1,25 +1,24 @@
-//! What is loaded into the processes of a cluster: a shim that sits between a program and the C
-//! library, which needs neither root nor a program built for it.
+//! Controls the shim, a preloaded library that intercepts a node's calls to the C library. It needs neither root nor a
+//! special build of the node.
 //!
 //! ```text
 //!   harness ── settings ──▶ shared file ◀── mapped ── shim in the node
-//!      ▲                        │                        │ before a file changes: what was there
-//!      └── after SIGKILL: undo ─┴──── undo journal ◀─────┘ after a sync: forget it
+//!      ▲                        │                        │ before a file changes: record the old bytes
+//!      └── after SIGKILL: undo ─┴──── undo journal ◀─────┘ after a sync: drop the records
 //! ```
 //!
-//! - **Syncs** take longer, or fail with `EIO` and sync nothing. What they were to cover stays unsynced
-//!   and is covered by the next one that succeeds.
-//! - **Power cuts**: SIGKILL leaves in the system's cache what a power cut would lose, so the shim notes
-//!   every change of a file in the node's directory, and [`Preload::take_back_unsynced`] undoes those
-//!   that no `fsync` or `fdatasync` covered. `sync_file_range` does not count: it does not make the disk
-//!   write its cache.
-//! - **The wall clock** is off by an offset and drifts; other clocks are right. The shim does this
-//!   itself, so that libfaketime need not be installed.
+//! - **Syncs** are delayed, or fail with `EIO` and sync nothing. The data stays unsynced until a later sync succeeds.
+//! - **Power cuts**: unsynced writes survive a SIGKILL in the page cache. So the shim records every change to a file in
+//!   the node's directory, and [`Preload::take_back_unsynced`] undoes the changes that no `fsync` or `fdatasync`
+//!   covered. `sync_file_range` does not count, because it does not flush the disk's cache.
+//! - **The wall clock** gets an offset and a drift. Other clocks are unchanged. libfaketime is not needed.
 //!
-//! What it cannot do: names count as durable at once, so a file whose directory was not synced is
-//! never lost, and a rename or a removal never undone (a journalling file system may behave so, and a
-//! program must not rely on it); writes through mappings and by io_uring are not seen; and programs
-//! that make system calls themselves, as those in Go do, are out of reach: [`can_load_into`] tells.
+//! Limits:
+//!
+//! - Directory changes count as durable at once. A new file is never lost, and a rename or removal is never undone. A
+//!   journalling file system may behave like this, but a program must not rely on it.
+//! - The shim does not see writes through memory mappings or io_uring.
+//! - It cannot affect programs that make system calls directly, as Go programs do. [`can_load_into`] checks for that.
 
 mod can_load;
 #[path = "../../shim/layout.rs"]
@@ -52,54 +51,54 @@ use self::{
 use super::{ClockFault, FaultError, SyncFault};
 use crate::history::NodeId;
 
-/// The shim, as a shared library; empty where it was not built.
+/// The compiled shim library. It is empty on targets that do not support it.
 const SHIM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/shim.so"));
 
-/// The libraries that are loaded into the nodes of one cluster, and their settings by node.
+/// The shim library of one cluster, and the fault settings of each node.
 ///
-/// - Dropped after the nodes have ended: it removes the files that they share with it.
-/// - Node files are changed by [`Preload::take_back_unsynced`] only, and only while the node is down.
+/// - Drop it after the nodes have exited, because it removes their control files.
+/// - It changes a node's data files only in [`Preload::take_back_unsynced`], while the node is down.
 pub struct Preload {
-    /// `None` where the shim cannot be loaded.
+    /// Path of the shim library. `None` on platforms that cannot load it.
     library: Option<PathBuf>,
-    /// Holds the library if the run's directory has a name that the loader cannot read.
+    /// A temporary directory for the library, used if `LD_PRELOAD` cannot express the path of the run's directory.
     _elsewhere: Option<TempDir>,
     nodes: BTreeMap<NodeId, Loaded>,
 }
 
 struct Loaded {
     shared: Shared,
-    /// Set when the node is first started. Only held for as long as it takes to read it.
+    /// The node's data directory, set at its first start. The lock is held only briefly.
     data_dir: Mutex<Option<PathBuf>>,
-    /// Number of the journals begun so far. Held while one is begun.
+    /// Number of journals started so far. The lock is held while a new one is started.
     journals: Mutex<u64>,
 }
 
-/// What a power cut took back.
+/// The unsynced writes that a simulated power cut undid.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TakenBack {
-    /// Writes that had not been synced.
+    /// Number of writes that were undone.
     pub writes: u64,
-    /// Bytes of them.
+    /// Total size of the undone writes.
     pub bytes: u64,
 }
 
-/// What the shim has seen of a node, over all its starts.
+/// Counts the calls that the shim has intercepted on a node, across all its restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// Processes that loaded it.
+    /// Number of processes that loaded the shim.
     pub loads: u64,
-    /// Syncs of any file.
+    /// Number of syncs of any file.
     pub syncs: u64,
-    /// Changes of the node's files while they were being recorded.
+    /// Number of changes to the node's files while recording was on.
     pub changes: u64,
-    /// Whether the wall clock was read.
+    /// Whether the node has read the wall clock.
     pub clock: bool,
 }
 
 impl Preload {
-    /// Prepares the libraries and the settings of these nodes in a directory of its own. Changes are
-    /// not recorded until [`Preload::record_unsynced`] says so.
+    /// Writes the shim library and one control file per node into `dir`. Unsynced writes are recorded only after
+    /// [`Preload::record_unsynced`].
     pub fn prepare(dir: &Path, nodes: &[NodeId]) -> io::Result<Self> {
         if SHIM.is_empty() {
             return Ok(Self {
@@ -110,10 +109,11 @@ impl Preload {
         }
         std::fs::create_dir_all(dir)?;
         let dir = dir.canonicalize()?;
-        // The loader separates libraries by colons and spaces, and knows no way to quote them.
-        let elsewhere = match dir.to_string_lossy().contains([':', ' ']) {
-            true => Some(tempfile::tempdir()?),
-            false => None,
+        // `LD_PRELOAD` separates paths with colons and spaces, and cannot quote them.
+        let elsewhere = if dir.to_string_lossy().contains([':', ' ']) {
+            Some(tempfile::tempdir()?)
+        } else {
+            None
         };
         let library = elsewhere.as_ref().map_or(&*dir, TempDir::path);
         let library = library.join("holdfast-jepsen-shim.so");
@@ -134,8 +134,8 @@ impl Preload {
         })
     }
 
-    /// Variables for the process of a node that keeps its files in `data_dir`, which need not exist
-    /// yet. Nothing else should write there: its output, above all, would be lost like any other file.
+    /// Returns the environment variables that load the shim into a node. `data_dir` need not exist yet. Do not put the
+    /// node's log output there, because a power cut would undo it too.
     pub fn environment(&self, node: NodeId, data_dir: &Path) -> Vec<(OsString, OsString)> {
         let (Some(library), Some(loaded)) = (&self.library, self.nodes.get(&node)) else {
             return Vec::new();
@@ -154,8 +154,8 @@ impl Preload {
         ]
     }
 
-    /// Sets what is wrong with the syncs of a node, at once and across restarts: a sync that is being
-    /// delayed ends as soon as the delay that it is to have has passed.
+    /// Sets a node's sync fault. It takes effect at once and lasts across restarts. A sync that is already waiting uses
+    /// the new delay.
     pub fn set_syncs(&self, node: NodeId, fault: SyncFault) -> Result<(), FaultError> {
         let control = self.loaded(node)?.shared.control();
         let delay_us = u64::try_from(fault.delay.as_micros()).unwrap_or(u64::MAX);
@@ -165,8 +165,8 @@ impl Preload {
         Ok(())
     }
 
-    /// Sets what is wrong with the wall clock of a node, at once and across restarts. The drift begins
-    /// now, at the offset.
+    /// Sets a node's clock fault. It takes effect at once and lasts across restarts. The drift starts now, from the
+    /// offset.
     pub fn set_clock(&self, node: NodeId, fault: ClockFault) -> Result<(), FaultError> {
         let control = self.loaded(node)?.shared.control();
         let offset_ns = (fault.offset_seconds * 1e9) as i64;
@@ -182,9 +182,8 @@ impl Preload {
         Ok(())
     }
 
-    /// Whether changes of the node's files are recorded from now on, so that a power cut can take them
-    /// back; best set before the node is started. What was written before counts as synced. Costs a
-    /// few system calls for every write.
+    /// Turns the recording of a node's unsynced writes on or off. Earlier writes count as synced, so turn it on before
+    /// the node starts. Recording adds a few system calls to every write.
     pub fn record_unsynced(&self, node: NodeId, on: bool) -> Result<(), FaultError> {
         let loaded = self.loaded(node)?;
         let recording = loaded.shared.control().journal.load(Ordering::Acquire) != 0;
@@ -194,8 +193,7 @@ impl Preload {
         Ok(())
     }
 
-    /// Counts everything that the node has written as synced. To be called after something else than
-    /// the node has changed its files, which only happens while it is down.
+    /// Marks all writes of the node as synced. Call it after the harness has changed the files of a stopped node.
     pub fn forget_unsynced(&self, node: NodeId) -> Result<(), FaultError> {
         let loaded = self.loaded(node)?;
         if loaded.shared.control().journal.load(Ordering::Acquire) != 0 {
@@ -204,18 +202,17 @@ impl Preload {
         Ok(())
     }
 
-    /// Takes back all that a node that has been killed had written and not synced. Its files are then
-    /// as they were at the last sync of each.
+    /// Undoes all unsynced writes of a killed node. Each file returns to its state at its last sync.
     ///
-    /// [`FaultError::Skipped`] if changes are not being recorded, or if the node has changed no file
-    /// through the C library; [`FaultError::Failed`] if they could not all be recorded (nothing was
-    /// taken back then) or not all undone.
+    /// Returns [`FaultError::Skipped`] if recording is off, or if the node has changed no file through the C library.
+    /// Returns [`FaultError::Failed`] if undoing fails, or if the recording is incomplete. In the latter case nothing
+    /// is undone.
     pub fn take_back_unsynced(&self, node: NodeId) -> Result<TakenBack, FaultError> {
         self.take_back_unsynced_with(node, 0, 0.0)
     }
 
-    /// As [`Preload::take_back_unsynced`], but the disk had begun: of the 512-byte sectors of each
-    /// unsynced write about the share `keep_share` (0 to 1) is kept, chosen by `seed`.
+    /// Like [`Preload::take_back_unsynced`], but simulates torn writes. Each 512-byte sector of an unsynced write
+    /// survives with the probability `keep_share` (0 to 1). `seed` drives the choice.
     pub fn take_back_unsynced_with(
         &self,
         node: NodeId,
@@ -238,9 +235,9 @@ impl Preload {
         }
         let why = match control.broken.load(Ordering::Acquire) {
             0 => None,
-            BROKEN_FULL => Some("more was unsynced than the journal holds"),
-            BROKEN_READ => Some("what a write was about to replace could not be read"),
-            BROKEN_WRITE => Some("no room for the journal"),
+            BROKEN_FULL => Some("the unsynced writes exceeded the journal's capacity"),
+            BROKEN_READ => Some("the bytes that a write replaced could not be read"),
+            BROKEN_WRITE => Some("no disk space for the journal"),
             BROKEN_SLOTS => Some("too many files with unsynced writes"),
             BROKEN_PROCESSES => Some("several processes wrote to its files"),
             _ => Some("the journal is broken"),
@@ -250,15 +247,15 @@ impl Preload {
                 .map_err(|error| error.to_string()),
             Some(why) => Err(why.to_owned()),
         };
-        // Whatever is there now is what the disk has.
+        // From now on, the current contents of the files count as synced.
         loaded.begin_journal(true);
         taken.map_err(|why| {
             FaultError::Failed(format!("node {node}: cannot take back its writes: {why}"))
         })
     }
 
-    /// What the shim has seen of a node. If the node has run and no syncs were seen, faults of them do
-    /// not reach it.
+    /// Returns the calls that the shim has intercepted on a node. If a node has run without any intercepted sync, sync
+    /// faults cannot affect it.
     pub fn seen(&self, node: NodeId) -> Result<Seen, FaultError> {
         let control = self.loaded(node)?.shared.control();
         Ok(Seen {
@@ -272,7 +269,7 @@ impl Preload {
     fn loaded(&self, node: NodeId) -> Result<&Loaded, FaultError> {
         if self.library.is_none() {
             return Err(FaultError::Skipped(
-                "nothing can be loaded into nodes on this platform".to_owned(),
+                "the shim cannot be loaded into nodes on this platform".to_owned(),
             ));
         }
         self.nodes
@@ -282,12 +279,12 @@ impl Preload {
 }
 
 impl Loaded {
-    /// Begins an empty journal, or none.
+    /// Discards the current journal, and starts an empty one if `on` is true.
     fn begin_journal(&self, on: bool) {
         let control = self.shared.control();
         let mut journals = self.journals.lock();
         *journals += 1;
-        // No change is recorded in between, so that the new journal is not taken for broken.
+        // Turn journalling off first, so that a failure of the old journal cannot mark the new one as broken.
         control.journal.store(0, Ordering::Release);
         control.broken.store(0, Ordering::Release);
         if on {
@@ -296,13 +293,13 @@ impl Loaded {
     }
 }
 
-/// The path that the system will give to a directory that may not exist yet.
+/// Resolves the symbolic links in the path of a directory that may not exist yet.
 fn without_links(dir: &Path) -> PathBuf {
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     for existing in dir.ancestors() {
         if let Ok(known) = existing.canonicalize() {
             let rest = dir.strip_prefix(existing).unwrap_or(Path::new(""));
-            // Joined to nothing it would end in a slash.
+            // `join` with an empty `rest` would add a trailing slash.
             return known.components().chain(rest.components()).collect();
         }
     }
@@ -314,7 +311,7 @@ fn monotonic_ns() -> u64 {
         tv_sec: 0,
         tv_nsec: 0,
     };
-    // SAFETY: a timespec of this function's own; this clock exists on every Unix.
+    // SAFETY: the pointer refers to a local timespec. This clock exists on every Unix.
     unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut now) };
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
 }

@@ -1,13 +1,11 @@
-//! The process of one node: started, stopped, paused, and never left behind.
+//! Starts, stops and pauses the process of one node, and makes sure that it is never left running.
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - A process does not outlive the harness, not even when that is killed with SIGKILL: the kernel
-//!   kills it when the thread that spawned it ends, and that thread lives as long as the harness.
-//! - A signal reaches our own child or nobody: as long as it has not been waited for, its id is not
-//!   given to another process.
-//! - A terminal's Ctrl-C reaches the harness and not the nodes; they are in process groups of their
-//!   own.
+//! - A node never outlives the harness, even if the harness gets SIGKILL. The kernel kills the node when the spawning
+//!   thread ends, and that thread lives as long as the harness.
+//! - A signal never reaches an unrelated process, because a child's id is not reused before the child is reaped.
+//! - A terminal's Ctrl-C reaches only the harness, because each node has its own process group.
 
 mod identity;
 
@@ -28,34 +26,33 @@ use tokio::time::sleep;
 
 pub use self::identity::Identity;
 
-/// Time between two looks at a process that is about to end or to stop.
+/// Time between two polls of a process that is about to exit or to pause.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// How long the kernel may take to end a process after SIGKILL. It is longer than any disk that
-/// still answers keeps a process from ending.
+/// Timeout for a process to exit after SIGKILL. It is longer than any working disk can block the exit.
 const KILL_WITHIN: Duration = Duration::from_secs(30);
 /// How long the threads of a process may take to stop after SIGSTOP.
 const PAUSE_WITHIN: Duration = Duration::from_secs(30);
 
-/// What to start, and how.
+/// The program, arguments and environment with which a node's process is started.
 #[derive(Clone, Debug)]
 pub struct Launch {
-    /// File that is executed.
+    /// Path of the program to execute.
     pub program: PathBuf,
-    /// Its arguments, without its own name.
+    /// Command-line arguments, without the program name.
     pub args: Vec<OsString>,
-    /// Variables of the harness whose names begin with one of these are not passed on.
+    /// Name prefixes of the harness's environment variables that the process does not inherit.
     pub withheld: Vec<String>,
-    /// Variables that are added, or that replace those of the harness.
+    /// Environment variables to set. They override inherited ones.
     pub env: Vec<(OsString, OsString)>,
     /// File that standard output and standard error are appended to.
     pub log: PathBuf,
-    /// Most descriptors that the process may have open; as many as the harness may if it is not given.
+    /// Limit on the process's open files. The default is the harness's own limit.
     pub descriptors_max: Option<u64>,
 }
 
 impl Launch {
-    /// The same, started by another program that ends up executing it in its own place (such as
-    /// `ip netns exec NAME`): `words` are that program and its arguments.
+    /// Wraps the command in another program that then executes it, such as `ip netns exec NAME`. `words` are that
+    /// program and its arguments.
     pub fn behind<W: Into<OsString>>(mut self, words: impl IntoIterator<Item = W>) -> Self {
         let mut words = words.into_iter().map(Into::into);
         if let Some(outer) = words.next() {
@@ -84,8 +81,7 @@ impl Launch {
             .process_group(0);
         let harness = std::process::id();
         let descriptors_max = self.descriptors_max;
-        // SAFETY: between fork and exec only system calls are made that are safe after a signal,
-        // and nothing is allocated.
+        // SAFETY: between fork and exec, the closure makes only async-signal-safe calls and does not allocate.
         unsafe {
             command.pre_exec(move || {
                 die_with(harness)?;
@@ -111,13 +107,13 @@ pub(super) fn die_with(harness: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Lets the calling process have so many descriptors, and no more ever.
+/// Sets both the soft and the hard limit on the calling process's open files.
 fn limit_descriptors(most: u64) -> io::Result<()> {
     let limit = libc::rlimit {
         rlim_cur: most,
         rlim_max: most,
     };
-    // SAFETY: the call reads a structure of ours.
+    // SAFETY: the call only reads the local `limit`.
     match unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limit) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
@@ -126,8 +122,8 @@ fn limit_descriptors(most: u64) -> io::Result<()> {
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The thread that forks. The signal of a parent's death is tied to the forking thread and not to
-/// its process; workers of a runtime may end any time, this thread ends with the harness.
+/// The thread that spawns all nodes. The parent-death signal fires when the forking thread ends, not its process. A
+/// runtime's workers may end at any time, but this thread lives as long as the harness.
 static SPAWNER: LazyLock<mpsc::Sender<Job>> = LazyLock::new(|| {
     let (jobs, queue) = mpsc::channel::<Job>();
     std::thread::Builder::new()
@@ -137,16 +133,16 @@ static SPAWNER: LazyLock<mpsc::Sender<Job>> = LazyLock::new(|| {
     jobs
 });
 
-/// How a process ended that had been asked to.
+/// The result of stopping a process with SIGTERM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stopped {
-    /// What it ended with.
+    /// The exit status of the process.
     pub status: ExitStatus,
-    /// It took too long and was killed.
+    /// Whether the process did not exit in time and was killed.
     pub killed: bool,
 }
 
-/// A process that was started. It is killed, and waited for, when this is dropped.
+/// A child process of the harness. Dropping this kills and reaps the process.
 #[derive(Debug)]
 pub struct Process {
     id: u32,
@@ -154,7 +150,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a process. Blocks for the milliseconds that takes.
+    /// Starts a process. Blocks for a few milliseconds.
     ///
     /// Fails if the log file cannot be opened or the program cannot be executed; the error names
     /// the file.
@@ -167,7 +163,7 @@ impl Process {
             .map_err(|error| named(error, "cannot open the log file", &launch.log))?;
         let (reply, answer) = mpsc::sync_channel(1);
         let job = move || {
-            // Nobody listens only if the caller has panicked.
+            // Sending fails only if the caller has panicked.
             let _ = reply.send(command.spawn());
         };
         SPAWNER
@@ -183,43 +179,46 @@ impl Process {
         })
     }
 
-    /// Its process id. It may belong to another process once this one has ended.
+    /// Returns the process id. Another process may reuse it after this one has exited.
     pub fn id(&self) -> u32 {
         self.id
     }
 
-    /// Whether it has not ended, be it paused or not.
+    /// Returns whether the process has not exited. A paused process counts as running.
     pub fn is_running(&self) -> bool {
         self.exit_status().is_none()
     }
 
-    /// What it ended with, by itself or by a signal; `None` as long as it has not ended.
+    /// Returns the exit status, or `None` if the process has not exited.
     pub fn exit_status(&self) -> Option<ExitStatus> {
         ended(&mut self.child.lock())
     }
 
-    /// SIGKILL, without waiting for the end; works on a paused process too. Does nothing if it has
-    /// ended.
+    /// Sends SIGKILL without waiting for the exit. Works on a paused process too. Does nothing if the process has
+    /// exited.
     pub fn send_kill(&self) -> io::Result<()> {
         self.send(&[libc::SIGKILL])
     }
 
-    /// SIGKILL, and waits until the process is gone.
+    /// Sends SIGKILL and waits until the process has exited.
     ///
-    /// Fails if it is not gone after half a minute.
+    /// Fails if the process still exists after 30 seconds.
     pub async fn kill(&self) -> io::Result<ExitStatus> {
         self.send_kill()?;
         self.wait(KILL_WITHIN).await.ok_or_else(|| {
-            let text = format!("process {} lives on {KILL_WITHIN:?} after SIGKILL", self.id);
+            let text = format!(
+                "process {} still runs {KILL_WITHIN:?} after SIGKILL",
+                self.id
+            );
             io::Error::new(io::ErrorKind::TimedOut, text)
         })
     }
 
-    /// SIGTERM, and waits so long for the process to end; then kills it. A paused process is
-    /// resumed, as it could not notice otherwise.
-    pub async fn terminate(&self, patience: Duration) -> io::Result<Stopped> {
+    /// Sends SIGTERM and waits up to `within` for the exit, then kills the process. A paused process is resumed, so
+    /// that it can handle the signal.
+    pub async fn terminate(&self, within: Duration) -> io::Result<Stopped> {
         self.send(&[libc::SIGTERM, libc::SIGCONT])?;
-        match self.wait(patience).await {
+        match self.wait(within).await {
             Some(status) => Ok(Stopped {
                 status,
                 killed: false,
@@ -231,18 +230,21 @@ impl Process {
         }
     }
 
-    /// SIGSTOP, and waits until all threads hang; the connections stay. Does nothing if the process has
-    /// ended.
+    /// Sends SIGSTOP and waits until all threads have stopped. Connections stay open. Does nothing if the process has
+    /// exited.
     ///
-    /// The signal takes effect when the thread that is to take it is scheduled, which on a busy machine
-    /// may be seconds later; until then the others go on. Fails if it is not obeyed, and takes it back.
+    /// The signal takes effect only when the receiving thread is scheduled. On a busy machine, the other threads may
+    /// run for seconds until then. If the process does not stop in time, this resumes it and fails.
     pub async fn pause(&self) -> io::Result<()> {
         self.send(&[libc::SIGSTOP])?;
         let begun = Instant::now();
         while !self.is_stopped()? && self.is_running() {
             if begun.elapsed() >= PAUSE_WITHIN {
                 self.resume()?;
-                let text = format!("process {} goes on {PAUSE_WITHIN:?} after SIGSTOP", self.id);
+                let text = format!(
+                    "process {} still runs {PAUSE_WITHIN:?} after SIGSTOP",
+                    self.id
+                );
                 return Err(io::Error::new(io::ErrorKind::TimedOut, text));
             }
             sleep(POLL_INTERVAL).await;
@@ -250,7 +252,7 @@ impl Process {
         Ok(())
     }
 
-    /// Whether all its threads are stopped by a signal.
+    /// Returns whether a signal has stopped all threads of the process.
     fn is_stopped(&self) -> io::Result<bool> {
         let mut child = self.child.lock();
         if ended(&mut child).is_some() {
@@ -258,8 +260,8 @@ impl Process {
         }
         let mut info = MaybeUninit::<libc::siginfo_t>::zeroed();
         let options = libc::WSTOPPED | libc::WNOHANG | libc::WNOWAIT;
-        // SAFETY: the process is our child and, under the lock, has not been waited for; `info` is ours,
-        // and zeros are a value of it, which stay where there is nothing to tell.
+        // SAFETY: the process is our child, and cannot be reaped while the lock is held. `info` is local and zeroed,
+        // which is a valid value if the call reports nothing.
         let stopped = unsafe {
             match libc::waitid(libc::P_PID, self.id, info.as_mut_ptr(), options) {
                 0 => info.assume_init().si_pid() != 0,
@@ -269,17 +271,17 @@ impl Process {
         Ok(stopped)
     }
 
-    /// SIGCONT. Does nothing if it has ended.
+    /// Sends SIGCONT. Does nothing if the process has exited.
     pub fn resume(&self) -> io::Result<()> {
         self.send(&[libc::SIGCONT])
     }
 
-    /// Waits at most so long for the process to end.
-    pub async fn wait(&self, patience: Duration) -> Option<ExitStatus> {
+    /// Waits up to `within` for the process to exit. Returns `None` if it still runs.
+    pub async fn wait(&self, within: Duration) -> Option<ExitStatus> {
         let begun = Instant::now();
         loop {
             let status = self.exit_status();
-            if status.is_some() || begun.elapsed() >= patience {
+            if status.is_some() || begun.elapsed() >= within {
                 return status;
             }
             sleep(POLL_INTERVAL).await;
@@ -293,8 +295,8 @@ impl Process {
         }
         let pid = i32::try_from(self.id).expect("process ids are positive");
         for signal in signals {
-            // SAFETY: the process is our child and, under the lock, has not been waited for, so
-            // the id is still its own.
+            // SAFETY: the process is our child, and cannot be reaped while the lock is held. So its id has not been
+            // reused.
             if unsafe { libc::kill(pid, *signal) } != 0 {
                 return Err(io::Error::last_os_error());
             }
@@ -312,7 +314,7 @@ fn ended(child: &mut Child) -> Option<ExitStatus> {
 impl Drop for Process {
     fn drop(&mut self) {
         let child = self.child.get_mut();
-        // Both do nothing if the process has ended and was waited for.
+        // Both calls do nothing if the process has already been reaped.
         let _ = child.kill();
         let _ = child.wait();
     }

@@ -1,4 +1,4 @@
-//! Holdfast's own commands, as an operator of a cluster under test calls them.
+//! Builds the `holdfast` and `holdfastctl` commands that an operator would run against the cluster under test.
 
 use std::{
     path::{Path, PathBuf},
@@ -11,14 +11,14 @@ use super::{Cluster, target::beside_executable};
 
 const CONTROL: &str = "holdfastctl";
 
-/// The server's program, for its commands that work on a stopped node.
+/// Returns a command for the server binary, for its subcommands that work on a stopped node.
 pub fn holdfast(cluster: &dyn Cluster) -> Command {
     let mut command = command(&cluster.program().unwrap_or_else(|| "holdfast".into()));
     command.envs(cluster.variables().iter().cloned());
     command
 }
 
-/// `holdfastctl` with the endpoints of the cluster.
+/// Returns a `holdfastctl` command with the cluster's endpoints and credentials.
 pub fn holdfastctl(cluster: &dyn Cluster) -> Command {
     let mut command = command(&find_control(cluster.program(), beside_executable()));
     let endpoints: Vec<&str> = cluster.nodes().iter().map(|n| &*n.endpoint).collect();
@@ -30,7 +30,8 @@ pub fn holdfastctl(cluster: &dyn Cluster) -> Command {
     command
 }
 
-/// Looks beside the server, then beside the harness, then in `PATH`. The server with planted bugs is built alone.
+/// Finds `holdfastctl` next to the server, next to the harness, or in `PATH`. A server with planted bugs is built
+/// without it.
 fn find_control(server: Option<PathBuf>, harness_dirs: Vec<PathBuf>) -> PathBuf {
     let beside_server = server.map(|server| server.with_file_name(CONTROL));
     let beside_harness = harness_dirs.into_iter().map(|dir| dir.join(CONTROL));
@@ -41,7 +42,7 @@ fn find_control(server: Option<PathBuf>, harness_dirs: Vec<PathBuf>) -> PathBuf 
 
 fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
-    // The user's variables may name another cluster.
+    // Clear the environment, because the user's variables may point to another cluster.
     command.env_clear();
     command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     command.stdin(Stdio::null()).kill_on_drop(true);

@@ -7,16 +7,15 @@
 //!   clients ──▶ client proxy of node 2 ─▶ connection: clients → 2, 2 → clients ─▶ node 2
 //! ```
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - A fault applies to the bytes that one end sends to the other, whoever opened the connection.
-//! - Faults take effect at once on existing connections, and end at once.
-//! - A cut does not end a connection. A new connection while either direction is cut is accepted,
-//!   as the kernel does that before anybody is asked, and goes no further until both are healed.
-//! - A node that is down refuses: the connection to its proxy is reset at once.
-//! - A peer connection that belongs to no node of the cluster is reset, counted and logged, since
-//!   no fault could be applied to it. One whose opener has gone already is closed, and that is all: nobody
-//!   waits for it.
+//! - A fault applies to the bytes that one end sends to the other, no matter which end opened the connection.
+//! - Faults start and end at once, also on open connections.
+//! - A cut does not end a connection. During a cut, the kernel still accepts new connections. They wait until both
+//!   directions are healed.
+//! - If the node is down, a connection to its proxy is reset at once.
+//! - A peer connection that no node opened is reset, counted and logged, because no fault could be applied to it. A
+//!   connection whose opener has already closed it is closed without a log line.
 
 mod links;
 
@@ -46,37 +45,36 @@ use super::{
 };
 use crate::history::NodeId;
 
-/// Time until the next connection is accepted after the system refused to.
+/// Time to wait after `accept` fails, before the next attempt.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// Who opens the connections that a proxy accepts.
+/// The kind of callers that connect to a proxy.
 #[derive(Clone, Debug)]
 pub enum Openers {
-    /// Clients of the workload.
+    /// The workload's clients.
     Clients,
-    /// The other nodes, told apart by their processes.
+    /// The other nodes. The proxy identifies each by the process that owns the socket.
     Nodes(Owners),
 }
 
-/// What a proxy stands in front of.
+/// The configuration of one proxy: the node behind it, its callers and the links.
 #[derive(Clone, Debug)]
 pub struct Front {
-    /// The node behind.
+    /// The node behind the proxy.
     pub node: NodeId,
-    /// Where that listens.
+    /// The node's own listen address, to which the proxy connects.
     pub addr: SocketAddr,
-    /// Who connects.
+    /// Whether clients or other nodes connect to the proxy.
     pub openers: Openers,
-    /// The links of the cluster.
+    /// The link faults, shared by all proxies of the cluster.
     pub links: Arc<Links>,
-    /// Where refusals are told.
+    /// The log in which refused connections are recorded.
     pub log: Arc<ClusterLog>,
-    /// Seed of what is random in the faults.
+    /// Seed for the random parts of link faults.
     pub seed: u64,
 }
 
-/// A listener in front of one node, with the connections it accepted. All are closed when this is
-/// dropped.
+/// A TCP proxy for one port of a node. Dropping it closes the listener and all connections.
 #[derive(Debug)]
 pub struct Proxy {
     addr: SocketAddr,
@@ -84,7 +82,7 @@ pub struct Proxy {
     accepting: JoinHandle<()>,
 }
 
-/// Connections that went no further, by the reason.
+/// Counts the connections that a proxy did not forward, by reason.
 #[derive(Debug, Default)]
 struct TurnedAway {
     unattributed: AtomicU64,
@@ -106,17 +104,17 @@ impl Proxy {
         })
     }
 
-    /// Where it listens.
+    /// Returns the address on which the proxy listens.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// Connections that were refused because somebody else than a node holds their other end.
+    /// Returns the number of connections that were refused because no node had opened them.
     pub fn unattributed(&self) -> u64 {
         self.turned_away.unattributed.load(Ordering::Relaxed)
     }
 
-    /// Connections whose openers had gone before the proxy looked.
+    /// Returns the number of connections that were closed before the proxy could identify their opener.
     pub fn gone(&self) -> u64 {
         self.turned_away.gone.load(Ordering::Relaxed)
     }
@@ -124,7 +122,7 @@ impl Proxy {
     /// Closes the listener and all connections, and waits until that is done.
     pub async fn shut_down(mut self) {
         self.accepting.abort();
-        // Its only error is that it was aborted.
+        // The only expected error is the abort itself.
         let _ = (&mut self.accepting).await;
     }
 }
@@ -142,7 +140,7 @@ async fn accept(
     turned_away: Arc<TurnedAway>,
 ) {
     let mut rng = StdRng::seed_from_u64(front.seed);
-    // Dropped with this task, which ends the connections.
+    // Aborting this task drops the set, which ends all connections.
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {

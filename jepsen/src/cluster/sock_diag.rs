@@ -1,11 +1,10 @@
-//! One socket of this machine, asked of the kernel by both its ends.
+//! Looks up one local TCP socket by its two addresses, with the kernel's sock_diag(7) interface.
 //!
-//! `/proc/net/tcp` tells the same of all sockets at once, at a price that grows with them: the kernel walks its
-//! whole hash table and spells every row, those of connections that ended within the last minute among them.
-//! Here it looks one row up (sock_diag(7)), so that what a look costs does not depend on what else there is.
+//! `/proc/net/tcp` has the same information, but its cost grows with the number of sockets. The kernel formats every
+//! row, including connections that ended in the last minute. The cost of a sock_diag lookup is constant.
 //!
-//! The request and the answer are datagrams of a netlink socket; the kernel puts the answer there before it
-//! returns from the request.
+//! The request and the response are netlink datagrams. The kernel queues the response before the request's `write`
+//! returns.
 
 use std::{
     fs::File,
@@ -15,21 +14,21 @@ use std::{
     sync::LazyLock,
 };
 
-/// `SOCK_DIAG_BY_FAMILY` of `linux/sock_diag.h`: the request, and the answer to it.
+/// `SOCK_DIAG_BY_FAMILY` of `linux/sock_diag.h`: the message type of both the request and the response.
 const BY_FAMILY: u16 = 20;
-/// Bytes of a netlink header (`struct nlmsghdr`).
+/// Size of a netlink header (`struct nlmsghdr`).
 const HEADER: usize = 16;
-/// Bytes of a question (`struct inet_diag_req_v2`): eight, then the ends.
+/// Size of a request (`struct inet_diag_req_v2`). The socket's addresses start at byte 8.
 const QUESTION: usize = 56;
-/// Bytes of an answer (`struct inet_diag_msg`): four, then the ends, then numbers of which the last is the inode.
+/// Size of a response (`struct inet_diag_msg`). The socket's addresses start at byte 4, and the inode is the last
+/// field.
 const ANSWER: usize = 72;
-/// Bytes of the ports and addresses of both ends (at the beginning of `struct inet_diag_sockid`).
+/// Size of both ports and both addresses at the start of `struct inet_diag_sockid`.
 const ENDS: usize = 36;
-/// Room for an answer with more attributes than are asked for.
+/// Size of the receive buffer. It leaves space for attributes that were not requested.
 const DATAGRAM_MAX: usize = 4096;
 
-/// Whether the kernel answers such questions: it may be built without, and then it says of every socket that
-/// there is none.
+/// Returns whether the kernel supports sock_diag for TCP. A kernel without it reports every socket as missing.
 pub(super) fn is_answered() -> bool {
     static ANSWERED: LazyLock<bool> = LazyLock::new(|| {
         let connected = || -> io::Result<bool> {
@@ -48,8 +47,8 @@ pub(super) fn is_answered() -> bool {
     *ANSWERED
 }
 
-/// The inode of the TCP socket at `local` that is connected to `remote`. `None` if there is no such socket, or
-/// no process holds it any more.
+/// Returns the inode of the TCP socket from `local` to `remote`. Returns `None` if there is no such socket, or if no
+/// process holds it any more.
 pub(super) fn inode(local: SocketAddrV4, remote: SocketAddrV4) -> io::Result<Option<u64>> {
     let mut socket = open()?;
     let ends = ends(local, remote);
@@ -59,7 +58,7 @@ pub(super) fn inode(local: SocketAddrV4, remote: SocketAddrV4) -> io::Result<Opt
     answer(&datagram[..length], &ends)
 }
 
-/// A netlink socket for questions about sockets, whose reads do not wait.
+/// Opens a non-blocking netlink socket for sock_diag requests.
 fn open() -> io::Result<File> {
     let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
     // SAFETY: the call takes numbers and touches no memory of ours.
@@ -67,11 +66,11 @@ fn open() -> io::Result<File> {
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the descriptor was opened just now and is nobody else's.
+    // SAFETY: the descriptor was just opened and has no other owner.
     Ok(File::from(unsafe { OwnedFd::from_raw_fd(fd) }))
 }
 
-/// Both ends as the kernel spells them: ports, then addresses with room for IPv6, all in network order.
+/// Encodes both ends for the kernel: two ports, then two addresses padded to IPv6 size, all in network byte order.
 fn ends(local: SocketAddrV4, remote: SocketAddrV4) -> [u8; ENDS] {
     let mut ends = [0; ENDS];
     ends[0..2].copy_from_slice(&local.port().to_be_bytes());
@@ -91,17 +90,17 @@ fn question(ends: &[u8; ENDS]) -> [u8; HEADER + QUESTION] {
     let body = &mut bytes[HEADER..];
     body[0] = u8::try_from(libc::AF_INET).expect("families are small numbers");
     body[1] = u8::try_from(libc::IPPROTO_TCP).expect("protocols are small numbers");
-    // In every state. Then the ends, any interface, and no cookie of an earlier answer.
+    // Match any TCP state, these two ends, any interface and any cookie.
     body[4..8].fill(0xff);
     body[8..8 + ENDS].copy_from_slice(ends);
     body[8 + ENDS + 4..].fill(0xff);
     bytes
 }
 
-/// What the kernel says of a socket with these ends. Where there is none it tells of one that listens at the
-/// local end, which is another.
+/// Parses the response and returns the socket's inode. If no connection matches, the kernel may return the listener at
+/// the local address. That counts as `None`.
 fn answer(datagram: &[u8], ends: &[u8; ENDS]) -> io::Result<Option<u64>> {
-    let broken = || io::Error::new(io::ErrorKind::InvalidData, "no answer of sock_diag");
+    let broken = || io::Error::new(io::ErrorKind::InvalidData, "invalid sock_diag response");
     let (header, body) = datagram.split_at_checked(HEADER).ok_or_else(broken)?;
     let kind = u16::from_ne_bytes([header[4], header[5]]);
     let number = |at: usize| -> io::Result<[u8; 4]> {
@@ -135,7 +134,7 @@ mod tests {
         }
     }
 
-    /// The inode that the kernel gives the same socket elsewhere.
+    /// Returns the socket's inode from `/proc/self/fd`, for comparison.
     fn held(socket: &impl AsRawFd) -> u64 {
         let link = std::fs::read_link(format!("/proc/self/fd/{}", socket.as_raw_fd())).unwrap();
         let name = link.to_str().unwrap();
@@ -152,7 +151,7 @@ mod tests {
         let (local, remote) = (v4(near.local_addr()), v4(near.peer_addr()));
         assert_eq!(inode(local, remote).unwrap(), Some(held(&near)));
         assert_eq!(inode(remote, local).unwrap(), Some(held(&far)));
-        // It waits for the far end to close, and nobody holds it.
+        // The socket still exists until the far end closes, but no process holds it.
         drop(near);
         assert_eq!(inode(local, remote).unwrap(), None);
         drop(far);
@@ -163,19 +162,26 @@ mod tests {
     fn a_socket_that_listens_at_the_local_end_is_another() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let here = v4(listener.local_addr());
-        let nobody = SocketAddrV4::new(*here.ip(), 1);
-        assert_eq!(inode(here, nobody).unwrap(), None);
+        let unused = SocketAddrV4::new(*here.ip(), 1);
+        assert_eq!(inode(here, unused).unwrap(), None);
     }
 
     #[test]
-    fn what_is_no_answer_is_an_error() {
+    fn an_invalid_response_is_an_error() {
         let ends = [0; ENDS];
         assert!(answer(&[], &ends).is_err());
         let mut bytes = [0; HEADER + ANSWER];
-        assert!(answer(&bytes, &ends).is_err(), "of no kind");
+        assert!(
+            answer(&bytes, &ends).is_err(),
+            "the message type is missing"
+        );
         bytes[4..6].copy_from_slice(&BY_FAMILY.to_ne_bytes());
         assert!(answer(&bytes[..HEADER + ANSWER - 1], &ends).is_err());
-        assert_eq!(answer(&bytes, &ends).unwrap(), None, "nobody holds it");
+        assert_eq!(
+            answer(&bytes, &ends).unwrap(),
+            None,
+            "no process holds the socket"
+        );
         bytes[HEADER + ANSWER - 4..].copy_from_slice(&7_u32.to_ne_bytes());
         assert_eq!(answer(&bytes, &ends).unwrap(), Some(7));
         let mut refusal = [0; HEADER + 4];

@@ -1,4 +1,4 @@
-//! What is tested: which program a node runs, where it is found, and with which arguments.
+//! The system under test: finds the program of Holdfast or etcd, and builds the arguments of its nodes.
 
 use std::{
     ffi::OsString,
@@ -15,16 +15,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::NodeId;
 
-/// How long a program may take to tell its version.
+/// Timeout for running a program with `--version`.
 const VERSION_WITHIN: Duration = Duration::from_secs(10);
 
 /// A store that the harness can start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Target {
-    /// Holdfast.
+    /// Nodes run the `holdfast` server.
     Holdfast,
-    /// etcd, 3.4 and up.
+    /// Nodes run etcd 3.4 or later.
     Etcd,
 }
 
@@ -42,44 +42,44 @@ impl FromStr for Target {
             "holdfast" => Ok(Target::Holdfast),
             "etcd" => Ok(Target::Etcd),
             _ => Err(format!(
-                "`{text}` is no target; it must be holdfast or etcd"
+                "`{text}` is not a target; it must be holdfast or etcd"
             )),
         }
     }
 }
 
-/// A member of a cluster, as all its nodes are told.
+/// A member's id, zone and advertised URLs, as they are passed to all nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// 1 and up.
+    /// The node's number, starting at 1.
     pub id: NodeId,
-    /// Its failure domain.
+    /// The node's failure domain.
     pub zone: String,
-    /// Where clients reach it: `http://host:port`.
+    /// The advertised client URL: `http://host:port`.
     pub client_url: String,
-    /// Where the other nodes reach it: `http://host:port`.
+    /// The advertised peer URL: `http://host:port`.
     pub peer_url: String,
 }
 
-/// How one node is started.
+/// The values from which the command line of one node is built.
 #[derive(Clone, Debug)]
 pub struct NodeArguments<'a> {
-    /// The node; its URLs are what it tells others.
+    /// The node to start, with the URLs that it advertises.
     pub node: &'a Member,
-    /// Directory that it keeps everything in.
+    /// The directory for all data of the node.
     pub data_dir: &'a Path,
-    /// Where it listens for clients.
+    /// The address on which the node listens for clients.
     pub client_addr: SocketAddr,
-    /// Where it listens for the other nodes.
+    /// The address on which the node listens for other nodes.
     pub peer_addr: SocketAddr,
-    /// The first members of the cluster, this one among them.
+    /// The initial members of the cluster, including this node.
     pub members: &'a [Member],
-    /// Come last, as they are.
+    /// Additional arguments, appended unchanged.
     pub extra: &'a [String],
 }
 
 impl NodeArguments<'_> {
-    /// The arguments with which a node of Holdfast joins a running cluster. It asks the other `members`.
+    /// Returns the arguments with which a Holdfast node joins a running cluster through the other `members`.
     pub fn to_join(&self) -> Vec<OsString> {
         let others = self.members.iter().filter(|other| other.id != self.node.id);
         let urls: Vec<&str> = others.map(|other| other.client_url.as_str()).collect();
@@ -91,7 +91,7 @@ impl NodeArguments<'_> {
         words
     }
 
-    /// The flags that a node of Holdfast has whether it founds a cluster or joins one.
+    /// Returns the flags that a Holdfast node needs both to found a cluster and to join one.
     fn of_holdfast(&self) -> [(&'static str, OsString); 6] {
         let node = self.node;
         [
@@ -105,39 +105,39 @@ impl NodeArguments<'_> {
     }
 }
 
-/// Why there is no program to start.
+/// Why the program for the nodes was not found or cannot be run.
 #[derive(Debug, thiserror::Error)]
 pub enum BinaryError {
-    /// The file that was asked for cannot be used.
+    /// The file given with `--bin` cannot be executed.
     #[error(
         "cannot run `{path}`: {reason}; give the path of an executable {target} program with --bin"
     )]
     Unusable {
-        /// The target whose program it should be.
+        /// The system under test.
         target: Target,
-        /// The file.
+        /// The path that was given.
         path: String,
-        /// What is wrong with it.
+        /// Why the file cannot be executed.
         reason: String,
     },
-    /// None was asked for, and none was found.
+    /// `--bin` was not given, and the search found no program.
     #[error("found no program `{target}`; tried {}; {}", tried.join(", "), remedy(*target))]
     NotFound {
-        /// The target whose program it should be.
+        /// The system under test.
         target: Target,
-        /// The places, with what is wrong there.
+        /// The places that were searched, with the reason why each failed.
         tried: Vec<String>,
     },
-    /// It did not tell its version.
+    /// Running the program with `--version` failed.
     #[error(
         "`{path} --version` {reason}; give the path of an executable {target} program with --bin"
     )]
     NoVersion {
-        /// The target whose program it should be.
+        /// The system under test.
         target: Target,
-        /// The file.
+        /// Path of the program.
         path: String,
-        /// What happened.
+        /// How the call failed.
         reason: String,
     },
 }
@@ -152,7 +152,7 @@ fn remedy(target: Target) -> &'static str {
 }
 
 impl Target {
-    /// Name of its program, and how the target is spelled on the command line.
+    /// Returns the program's name, which is also the target's name on the command line.
     pub fn program(self) -> &'static str {
         match self {
             Target::Holdfast => "holdfast",
@@ -160,8 +160,8 @@ impl Target {
         }
     }
 
-    /// Beginning of the names of the environment variables that configure it: those of the harness
-    /// are withheld from it, so that a run depends on its options alone.
+    /// Returns the prefix of the environment variables that configure the target. Nodes do not inherit such variables
+    /// from the harness, so that a run depends only on its options.
     pub fn variables(self) -> &'static str {
         match self {
             Target::Holdfast => "HOLDFAST_",
@@ -169,8 +169,8 @@ impl Target {
         }
     }
 
-    /// Its program: `explicit` if that is given (a file, or a name to look for in `PATH`). Else
-    /// Holdfast is looked for next to the running executable, then both in `PATH`.
+    /// Finds the target's program. `explicit` is a file, or a name to search for in `PATH`. Without it, Holdfast is
+    /// first searched next to the running executable. Then both targets are searched in `PATH`.
     pub fn find(self, explicit: Option<&Path>) -> Result<PathBuf, BinaryError> {
         let path = search_path();
         if let Some(bin) = explicit {
@@ -180,13 +180,13 @@ impl Target {
                 reason,
             };
             let is_name = bin.components().count() == 1 && !bin.exists();
-            return match is_name {
-                true => path
-                    .iter()
+            return if is_name {
+                path.iter()
                     .map(|dir| dir.join(bin))
                     .find(|file| executable(file).is_ok())
-                    .ok_or_else(|| unusable("there is no such file, here or in PATH".to_owned())),
-                false => executable(bin).map_err(unusable),
+                    .ok_or_else(|| unusable("there is no such file, here or in PATH".to_owned()))
+            } else {
+                executable(bin).map_err(unusable)
             };
         }
         let mut tried = Vec::new();
@@ -213,9 +213,9 @@ impl Target {
         })
     }
 
-    /// What a program says of itself with `--version`, in one line.
+    /// Runs the program with `--version` and returns its output as one line.
     ///
-    /// Fails if it does not end well within 10 s.
+    /// Fails unless the program exits successfully within 10 s.
     pub async fn version(self, bin: &Path) -> Result<String, BinaryError> {
         let fail = |reason: String| BinaryError::NoVersion {
             target: self,
@@ -229,12 +229,12 @@ impl Target {
             .output();
         let output = tokio::time::timeout(VERSION_WITHIN, output)
             .await
-            .map_err(|_| fail(format!("does not end within {VERSION_WITHIN:?}")))?
+            .map_err(|_| fail(format!("did not exit within {VERSION_WITHIN:?}")))?
             .map_err(|error| fail(format!("cannot be executed: {error}")))?;
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);
             return Err(fail(format!(
-                "ends with {}: {}",
+                "failed with {}: {}",
                 output.status,
                 stderr.trim()
             )));
@@ -242,13 +242,13 @@ impl Target {
         let text = String::from_utf8_lossy(&output.stdout);
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
         Ok(match self {
-            // The lines after the first tell of the compiler.
+            // etcd's further lines describe its build.
             Target::Etcd => lines.take(1).collect(),
             Target::Holdfast => lines.collect::<Vec<_>>().join("; "),
         })
     }
 
-    /// The arguments that start a node.
+    /// Returns the command-line arguments that start a founding node.
     pub fn arguments(self, args: &NodeArguments<'_>) -> Vec<OsString> {
         let mut words: Vec<OsString> = Vec::new();
         let mut flag = |name: &str, value: OsString| words.extend([name.into(), value]);
@@ -303,8 +303,8 @@ fn search_path() -> Vec<PathBuf> {
     std::env::split_paths(&path).collect()
 }
 
-/// Where a build puts the program: beside the running executable, or one level above `deps` when
-/// that is a test.
+/// Returns the directory in which Cargo puts programs: that of the running executable, or its parent for a test in
+/// `deps`.
 pub(crate) fn beside_executable() -> Vec<PathBuf> {
     let Some(dir) = std::env::current_exe()
         .ok()
@@ -318,7 +318,7 @@ pub(crate) fn beside_executable() -> Vec<PathBuf> {
     }
 }
 
-/// The absolute path of a file that can be executed, or what is wrong with it.
+/// Returns the absolute path of an executable file, or the reason why it cannot be executed.
 fn executable(file: &Path) -> Result<PathBuf, String> {
     let about = std::fs::metadata(file).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => "there is no such file".to_owned(),

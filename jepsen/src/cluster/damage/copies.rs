@@ -1,5 +1,4 @@
-//! Files of a node that are gone, or older than they were: a log that is not mounted, a copy of the
-//! whole directory put back.
+//! Simulates lost or outdated files of a node: a missing data directory, an unmounted log, or a restored old copy.
 
 use std::{
     fs, io,
@@ -9,15 +8,15 @@ use std::{
 use super::{Change, Damage, Hit, failed};
 use crate::cluster::FaultError;
 
-/// Directories in which nodes of the known kinds keep their logs.
+/// The log directories of Holdfast and etcd, relative to the data directory.
 const LOGS: [&str; 2] = ["log", "member/wal"];
 
-/// Moves the directory of a node aside, to the same name with `.wiped-N` behind it.
+/// Wipes a node by renaming its data directory with the suffix `.wiped-N`.
 pub fn wipe(data_dir: &Path) -> Result<Damage, FaultError> {
     move_aside(data_dir, beside(data_dir, "wiped"))
 }
 
-/// Moves the log of a node aside, out of its directory, and leaves all else where it is.
+/// Moves a node's log out of its data directory, and leaves the other files in place.
 pub fn lose_log(data_dir: &Path) -> Result<Damage, FaultError> {
     let found = LOGS.iter().map(|log| data_dir.join(log));
     match found.into_iter().find(|log| log.is_dir()) {
@@ -29,22 +28,21 @@ pub fn lose_log(data_dir: &Path) -> Result<Damage, FaultError> {
     }
 }
 
-/// Copies the directory of a node that does not write, to the same name with `.copy-N` behind it.
-/// Returns where.
+/// Copies a node's data directory to a path with the suffix `.copy-N`, and returns that path. The node must not write
+/// meanwhile.
 pub fn copy(data_dir: &Path) -> Result<PathBuf, FaultError> {
     let to = beside(data_dir, "copy");
     match copy_all(data_dir, &to) {
         Ok(()) => Ok(to),
         Err(error) => {
-            // Half a copy is of no use; what cannot be removed either lies there and harms nobody.
+            // A partial copy is useless. It is also harmless if it cannot be removed.
             let _ = fs::remove_dir_all(&to);
             Err(failed("copy", data_dir)(error))
         }
     }
 }
 
-/// Puts a copy in the place of the directory of a node, which is moved to the same name with
-/// `.replaced-N` behind it.
+/// Replaces a node's data directory with `copy`. The replaced directory gets the suffix `.replaced-N`.
 pub fn put_back(copy: &Path, data_dir: &Path) -> Result<Damage, FaultError> {
     move_aside(data_dir, beside(data_dir, "replaced"))?;
     fs::rename(copy, data_dir).map_err(failed("move", copy))?;
@@ -56,7 +54,7 @@ pub fn put_back(copy: &Path, data_dir: &Path) -> Result<Damage, FaultError> {
     })
 }
 
-/// A name beside a directory that nobody has.
+/// Returns the first unused path of the form `<dir>.<what>-N`.
 fn beside(dir: &Path, what: &str) -> PathBuf {
     let names = (1..).map(|number| {
         let mut name = dir.as_os_str().to_owned();
@@ -64,7 +62,7 @@ fn beside(dir: &Path, what: &str) -> PathBuf {
         PathBuf::from(name)
     });
     let mut free = names.filter(|name| !name.exists());
-    free.next().expect("numbers do not end")
+    free.next().expect("the sequence of names is infinite")
 }
 
 fn move_aside(dir: &Path, to: PathBuf) -> Result<Damage, FaultError> {
@@ -101,7 +99,7 @@ fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// A node's directory with a log and something else.
+    /// Creates a data directory with a log and an identity file.
     fn node() -> (tempfile::TempDir, PathBuf) {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("node-1");
@@ -123,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_is_put_back_is_what_there_was_when_it_was_made() {
+    fn putting_a_copy_back_restores_the_old_files() {
         let (parent, dir) = node();
         let first = copy(&dir).unwrap();
         fs::write(dir.join("log/1.log"), "late").unwrap();
@@ -138,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_not_there_is_a_fault_that_is_not_made() {
+    fn a_missing_directory_is_neither_wiped_nor_copied() {
         let (parent, _) = node();
         let nowhere = parent.path().join("node-2");
         assert!(matches!(wipe(&nowhere), Err(FaultError::Skipped(_))));

@@ -1,10 +1,10 @@
-//! On files laid out by hand as the two stores do it.
+//! Tests of log damage, on handmade files in the formats of Holdfast and etcd.
 
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::*;
 
-/// A batch without checksums.
+/// Encodes a Holdfast log batch with dummy checksums.
 fn batch(number: u64, synced_through: u64, body: &[u8]) -> Vec<u8> {
     let mut bytes = BATCH_MAGIC.to_vec();
     bytes.extend([0xee; 4]);
@@ -17,7 +17,7 @@ fn batch(number: u64, synced_through: u64, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A segment of 64 KiB: batches, the zeros behind them, and what an earlier use left.
+/// Builds a reused 64 KiB log segment: the batches, then zeros, then a stale batch.
 fn segment(batches: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = b"HOLDFLOG".to_vec();
     bytes.resize(SEGMENT_HEADER_BYTES, 1);
@@ -47,7 +47,7 @@ fn holdfast() -> (tempfile::TempDir, PathBuf) {
     (dir, name(2, "log"))
 }
 
-/// Start of the last batch, and its end.
+/// Start and end offset of the last batch in the test segment.
 const LAST: (usize, usize) = (64 + 136 + 236, 64 + 136 + 236 + 336);
 
 #[test]

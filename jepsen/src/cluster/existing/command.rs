@@ -1,4 +1,4 @@
-//! Commands of users: run by `sh -c`, bounded in time, and quoted with what they wrote when they fail.
+//! Runs the commands of a cluster file with `sh -c` and a timeout. An error includes the command's output.
 
 use std::{
     io::{Read, Seek},
@@ -11,26 +11,26 @@ use tokio::time::timeout;
 
 use crate::{cluster::FaultError, history::NodeId};
 
-/// Most characters of a command's output that an error shows.
+/// The most characters of a command's output that an error shows.
 const OUTPUT_CHARS_MAX: usize = 1000;
 
-/// A command of the file, with its placeholders filled in.
+/// A command from the cluster file, with its placeholders filled in.
 #[derive(Clone, Debug)]
 pub(crate) struct Command {
-    /// The node that it is about.
+    /// The node that the command acts on.
     pub(crate) node: NodeId,
-    /// Its field in the file.
+    /// The command's field name in the cluster file, such as `kill`.
     pub(crate) name: &'static str,
-    /// What it is, for errors.
+    /// Describes the command in error messages.
     pub(crate) what: String,
-    /// For `sh -c`.
+    /// The script that is passed to `sh -c`.
     pub(crate) script: String,
-    /// How long it may take.
+    /// Timeout after which the command is killed.
     pub(crate) within: Duration,
 }
 
 impl Command {
-    /// Runs it, and its error tells what it wrote.
+    /// Runs the command and waits for it. An error includes the end of its output.
     pub(crate) async fn run(&self) -> Result<(), FaultError> {
         let failed = |how: String| {
             FaultError::Failed(format!(
@@ -38,8 +38,8 @@ impl Command {
                 self.what, self.script
             ))
         };
-        let no_output = |error| failed(format!("has no place for its output: {error}"));
-        // A file and no pipe: a node that the command starts may keep it open for ever.
+        let no_output = |error| failed(format!("cannot get a file for its output: {error}"));
+        // Use a file, not a pipe. A node that the command starts may keep a pipe open forever.
         let mut output = tempfile::tempfile().map_err(no_output)?;
         let (stdout, stderr) = (output.try_clone(), output.try_clone());
         let mut command = std::process::Command::new("/bin/sh");
@@ -52,14 +52,16 @@ impl Command {
             .process_group(0);
         let mut child = tokio::process::Command::from(command)
             .spawn()
-            .map_err(|error| failed(format!("does not start: {error}")))?;
+            .map_err(|error| failed(format!("could not be started: {error}")))?;
         let mut group = Group(child.id());
         let waited = timeout(self.within, child.wait()).await;
         let status = match waited {
-            Ok(status) => status.map_err(|error| failed(format!("is lost: {error}")))?,
+            Ok(status) => {
+                status.map_err(|error| failed(format!("could not be waited for: {error}")))?
+            }
             Err(_) => {
                 drop(group);
-                // The shell is killed with its group; this only collects it.
+                // The shell was killed with its process group. This only reaps it.
                 let _ = child.wait().await;
                 return Err(failed(format!("did not end within {:?}", self.within)));
             }
@@ -69,7 +71,7 @@ impl Command {
             return Ok(());
         }
         let mut bytes = Vec::new();
-        // Shown for what it is worth.
+        // The output is optional in the error, so ignore a failed read.
         let _ = output
             .rewind()
             .and_then(|()| output.read_to_end(&mut bytes));
@@ -80,8 +82,7 @@ impl Command {
     }
 }
 
-/// The process group of a shell that runs. It is killed when this is dropped, as when the command
-/// takes too long or nobody waits for it any more.
+/// Kills the process group of a running shell when dropped, for example after a timeout or a cancellation.
 struct Group(Option<u32>);
 
 impl Drop for Group {

@@ -1,4 +1,4 @@
-//! The file that describes an existing cluster: what may stand in it, and what is wrong with it.
+//! Parses and validates the TOML file that describes an existing cluster.
 
 use std::{
     collections::BTreeSet,
@@ -11,92 +11,92 @@ use serde::Deserialize;
 
 use crate::{history::NodeId, terminal};
 
-/// Bound of a command if the file gives none.
+/// Default timeout for the commands of a cluster file.
 const COMMAND_WITHIN_SECONDS: f64 = 30.0;
-/// Longest bound of a command that makes sense.
+/// The largest command timeout that a cluster file may set.
 const COMMAND_WITHIN_SECONDS_MAX: f64 = 3600.0;
 
-/// Why a file describes no cluster.
+/// Why a cluster file was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// It cannot be read.
+    /// The cluster file cannot be read.
     #[error("cannot read {}: {error}", file.display())]
     Unreadable {
-        /// The file.
+        /// Path of the cluster file.
         file: PathBuf,
-        /// What the system says.
+        /// The error from the operating system.
         error: std::io::Error,
     },
-    /// It is no TOML, or has other fields than it may have.
+    /// The file is not valid TOML, or has unknown or missing fields.
     #[error("{}: {error}", file.display())]
     Malformed {
-        /// The file.
+        /// Path of the cluster file.
         file: PathBuf,
-        /// Where, and what was expected there.
+        /// The position of the error, and what was expected there.
         error: holdfast_settings::FileError,
     },
-    /// A value makes no sense.
+    /// A field has an invalid value.
     #[error("{}: {field} = {value}: {wanted}", file.display())]
     Invalid {
-        /// The file.
+        /// Path of the cluster file.
         file: PathBuf,
-        /// The field.
+        /// The field's path, such as `nodes[0].zone`.
         field: String,
-        /// What it holds.
+        /// The rejected value.
         value: String,
-        /// What would be right.
+        /// The rule that the value breaks.
         wanted: String,
     },
 }
 
-/// An existing cluster.
+/// The contents of a cluster file, which describes an existing cluster.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct File {
-    /// What it is, for the report.
+    /// Name of the system under test, for the report.
     #[serde(default = "unnamed")]
     pub target: String,
-    /// Seconds that each command may take.
+    /// Timeout for each command, in seconds.
     #[serde(default = "command_within_seconds", deserialize_with = "value::number")]
     pub command_within_seconds: f64,
-    /// Its nodes.
+    /// One entry for each `[[nodes]]` section.
     #[serde(default)]
     pub nodes: Vec<NodeEntry>,
 }
 
-/// A node of an existing cluster, with the commands that break and heal it.
+/// A node of an existing cluster, with the shell commands that inject and heal its faults.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeEntry {
-    /// 1 and up.
+    /// The node's unique number, starting at 1.
     #[serde(deserialize_with = "value::number")]
     pub id: NodeId,
-    /// Its failure domain.
+    /// The node's failure domain.
     pub zone: String,
-    /// Where clients reach it: `host:port`.
+    /// The `host:port` that clients connect to.
     pub endpoint: String,
-    /// Where the harness asks it about its state, if that is another address.
+    /// The `host:port` at which the harness queries the node's state. Defaults to `endpoint`.
     pub direct: Option<String>,
-    /// Starts the node that was killed or stopped.
+    /// Command that starts the node after a kill or a stop.
     pub start: Option<String>,
-    /// SIGKILL.
+    /// Command that kills the node, as SIGKILL does.
     pub kill: Option<String>,
-    /// Asks the node to stop, and waits until it has.
+    /// Command that stops the node gracefully and waits for its exit.
     pub stop: Option<String>,
-    /// SIGSTOP.
+    /// Command that suspends the node, as SIGSTOP does.
     pub pause: Option<String>,
-    /// SIGCONT.
+    /// Command that continues a paused node, as SIGCONT does.
     pub resume: Option<String>,
-    /// Cuts the node off from all other nodes, in both directions.
+    /// Command that cuts the node off from all other nodes, in both directions.
     pub isolate: Option<String>,
-    /// Undoes that.
+    /// Command that ends the node's isolation.
     pub rejoin: Option<String>,
-    /// What the node stores, if the harness can get at it.
+    /// The node's data directory, if the harness can access it.
     pub data_dir: Option<PathBuf>,
 }
 
 impl NodeEntry {
-    /// One of its commands, with the values of the node for the placeholders.
+    /// Replaces `{id}`, `{zone}` and `{endpoint}` in `script` with this node's values.
     pub(crate) fn fill_in(&self, script: &str) -> String {
         script
             .replace("{id}", &self.id.to_string())
@@ -114,7 +114,7 @@ fn command_within_seconds() -> f64 {
 }
 
 impl File {
-    /// Reads and checks a file.
+    /// Reads and validates a cluster file.
     pub fn load(file: &Path) -> Result<Self, FileError> {
         let bytes = std::fs::read(file).map_err(|error| FileError::Unreadable {
             file: file.to_owned(),
@@ -142,12 +142,12 @@ impl File {
         Ok(parsed)
     }
 
-    /// Bound of each command.
+    /// Returns the timeout for each command.
     pub fn command_within(&self) -> Duration {
         Duration::from_secs_f64(self.command_within_seconds)
     }
 
-    /// The error is field, value, and what would be right.
+    /// Validates all values. An error has the field, its value, and the rule that it breaks.
     fn check(&self) -> Result<(), (String, String, &'static str)> {
         let seconds = self.command_within_seconds;
         if !(seconds > 0.0 && seconds <= COMMAND_WITHIN_SECONDS_MAX) {
@@ -174,7 +174,7 @@ impl File {
             let id = node.id.to_string();
             if node.id == 0 || !ids.insert(node.id) {
                 let field = format!("nodes[{index}].id");
-                return Err((field, id, "must be 1 or more, and another for each node"));
+                return Err((field, id, "must be 1 or more, and different for each node"));
             }
             if node.zone.trim().is_empty() {
                 return refuse(
@@ -191,37 +191,41 @@ impl File {
                 }
             }
             if !endpoints.insert(&node.endpoint) {
-                return refuse("endpoint", &node.endpoint, "must be another for each node");
+                return refuse(
+                    "endpoint",
+                    &node.endpoint,
+                    "must be different for each node",
+                );
             }
-            // What is broken must be healed at the end.
+            // Each command that injects a fault needs the command that heals it.
             for (breaks, command, heals, remedy, wanted) in [
                 (
                     "kill",
                     &node.kill,
                     "start",
                     &node.start,
-                    "needs `start` beside it",
+                    "also needs a `start` command",
                 ),
                 (
                     "stop",
                     &node.stop,
                     "start",
                     &node.start,
-                    "needs `start` beside it",
+                    "also needs a `start` command",
                 ),
                 (
                     "pause",
                     &node.pause,
                     "resume",
                     &node.resume,
-                    "needs `resume` beside it",
+                    "also needs a `resume` command",
                 ),
                 (
                     "isolate",
                     &node.isolate,
                     "rejoin",
                     &node.rejoin,
-                    "needs `rejoin` beside it",
+                    "also needs a `rejoin` command",
                 ),
             ] {
                 for (name, command) in [(breaks, command), (heals, remedy)] {

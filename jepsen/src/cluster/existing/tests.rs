@@ -8,7 +8,7 @@ fn write(dir: &Path, text: &str) -> PathBuf {
     file
 }
 
-/// Three nodes; each has these fields besides.
+/// Returns the TOML for three nodes, each with `fields` appended.
 fn nodes(fields: &str) -> String {
     let node = |id| {
         format!("[[nodes]]\nid = {id}\nzone = 'z{id}'\nendpoint = '10.0.0.{id}:2379'\n{fields}\n")
@@ -68,7 +68,7 @@ fn a_file_is_read_as_editors_save_it() {
 }
 
 #[test]
-fn what_is_wrong_with_a_file_is_told_with_its_place() {
+fn an_error_in_a_file_names_its_place() {
     let good = nodes("");
     for (text, told) in [
         ("", vec!["nodes = []", "one [[nodes]] section"]),
@@ -87,7 +87,7 @@ fn what_is_wrong_with_a_file_is_told_with_its_place() {
         ),
         (
             &good.replace("id = 2", "id = 1"),
-            vec!["nodes[1].id = 1", "another for each node"],
+            vec!["nodes[1].id = 1", "different for each node"],
         ),
         (
             &good.replace("'z3'", "''"),
@@ -130,7 +130,7 @@ async fn nodes_that_do_not_answer_are_named_with_their_errors() {
     let file = write(dir.path(), &text);
     let Err(error) = ExistingCluster::connect(&file, Journal::open(dir.path()).unwrap()).await
     else {
-        panic!("nobody listens");
+        panic!("connected although no node listens");
     };
     let error = error.to_string();
     for (index, addr) in addrs.iter().enumerate() {
@@ -165,7 +165,7 @@ async fn commands_have_the_values_of_their_node_and_run_once() {
     cluster.pause(3).await.unwrap();
     cluster.pause(3).await.unwrap();
     cluster.stop(1).await.unwrap();
-    // What is still broken is undone, in this order.
+    // Shutting down heals the remaining faults, in the order of the nodes.
     cluster.shut_down().await;
     cluster.shut_down().await;
     let told = std::fs::read_to_string(&log).unwrap();
@@ -210,7 +210,7 @@ async fn a_missing_command_skips_and_is_named() {
 }
 
 #[tokio::test]
-async fn a_command_that_fails_or_hangs_is_told_with_its_output() {
+async fn a_command_that_fails_or_hangs_is_reported_with_its_output() {
     let dir = tempfile::tempdir().unwrap();
     let pid = dir.path().join("pid");
     let fields = format!(
@@ -229,7 +229,7 @@ async fn a_command_that_fails_or_hangs_is_told_with_its_output() {
         text.contains("`pause` of node 2 did not end within 500ms"),
         "{text}"
     );
-    // What the shell has started is killed with it.
+    // The shell's child processes are killed with it.
     let pid = std::fs::read_to_string(&pid).unwrap();
     let stat = PathBuf::from(format!("/proc/{}/stat", pid.trim()));
     let begun = Instant::now();
@@ -285,7 +285,7 @@ async fn only_whole_isolations_are_made_and_each_once() {
     cluster.set_links(&isolation(1)).await.unwrap();
     assert_eq!(told(), "isolate 1;");
     assert!(cluster.is_running(1).await);
-    // The node is healed link by link, but only all of them together can be.
+    // Healing only some links of an isolated node fails. They must be healed together.
     let healed: Vec<_> = isolation(1)
         .into_iter()
         .map(|(link, _)| (link, LinkFault::default()))
@@ -293,7 +293,7 @@ async fn only_whole_isolations_are_made_and_each_once() {
     assert!(cluster.set_links(&healed[..1]).await.is_err());
     cluster.set_links(&healed).await.unwrap();
     assert_eq!(told(), "isolate 1;rejoin 1;");
-    // Everybody from everybody: with two of three cut off, the third is alone as well.
+    // Isolating two of three nodes also isolates the third.
     cluster.set_links(&isolation(3)).await.unwrap();
     cluster.set_links(&isolation(2)).await.unwrap();
     cluster.shut_down().await;

@@ -1,4 +1,4 @@
-//! What may be done to a local cluster.
+//! Implements the [`Cluster`] operations and faults for a local cluster.
 
 use std::{net::SocketAddr, path::PathBuf, process::ExitStatus};
 
@@ -25,9 +25,10 @@ impl Cluster for LocalCluster {
     }
 
     async fn start(&self, node: NodeId) -> Result<(), FaultError> {
-        match self.machine.is_running(node)? {
-            true => Ok(()),
-            false => self.spawn(node),
+        if self.machine.is_running(node)? {
+            Ok(())
+        } else {
+            self.spawn(node)
         }
     }
 
@@ -52,7 +53,7 @@ impl Cluster for LocalCluster {
         self.machine.kill(node).await
     }
 
-    /// A node that has to be killed is [`FaultError::Failed`]; it is down all the same.
+    /// Returns [`FaultError::Failed`] if the node did not stop in time and was killed. The node is down either way.
     async fn stop(&self, node: NodeId) -> Result<(), FaultError> {
         self.machine.stop(node).await
     }
@@ -104,7 +105,7 @@ impl Cluster for LocalCluster {
         self.machine.fill_output(node, full)
     }
 
-    fn doors(&self, node: NodeId) -> Vec<SocketAddr> {
+    fn listen_addrs(&self, node: NodeId) -> Vec<SocketAddr> {
         let plan = self.plan(node);
         plan.map_or_else(
             |_| Vec::new(),

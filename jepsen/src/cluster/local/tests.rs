@@ -24,13 +24,13 @@ async fn refusal(options: LocalOptions) -> String {
 }
 
 #[tokio::test]
-async fn options_that_make_no_cluster_are_refused() {
+async fn invalid_options_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     for (nodes, zones) in [(0, None), (3, Some(0)), (3, Some(4))] {
         let mut options = options(dir.path());
         (options.nodes, options.zones) = (nodes, zones);
         let text = refusal(options).await;
-        assert!(text.contains("make no cluster"), "{text}");
+        assert!(text.contains("not a valid cluster"), "{text}");
     }
     let mut missing = options(dir.path());
     missing.bin = Some("/nonexistent/holdfast".into());
@@ -43,19 +43,19 @@ async fn the_data_of_another_cluster_is_left_alone() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("node-1")).unwrap();
     let mut options = options(dir.path());
-    // Any program that tells a version.
+    // Any program that answers `--version` will do.
     options.bin = Some("/bin/bash".into());
     let text = refusal(options).await;
     assert!(text.contains("another directory"), "{text}");
 }
 
 #[tokio::test]
-async fn a_program_that_is_no_node_is_told_with_its_log() {
+async fn a_program_that_is_not_a_node_is_reported_with_its_log() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(dir.path());
     options.bin = Some("/bin/bash".into());
     let text = refusal(options).await;
     assert!(text.contains("ended by itself"), "{text}");
-    // What bash says about the first argument.
+    // This is bash's error for the first argument, `start`.
     assert!(text.contains("start: No such file"), "{text}");
 }

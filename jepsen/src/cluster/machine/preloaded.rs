@@ -1,6 +1,6 @@
-//! Faults that the library makes which is loaded into the nodes: no power, slow and failing syncs, wrong clocks.
+//! The faults that the preloaded shim injects: power cuts, slow or failing syncs, and wrong clocks.
 //!
-//! A fault that would not reach a node is skipped, so that it does not count as made.
+//! A fault that would not affect the node is skipped, so that it does not count as injected.
 
 use super::Machine;
 use crate::{
@@ -13,11 +13,11 @@ use crate::{
 };
 
 impl Machine {
-    /// SIGKILL to all of these at once; then what they have not synced is taken from their files.
+    /// Kills all these nodes at once, and then undoes their unsynced writes.
     pub(in crate::cluster) async fn cut_power(&self, nodes: &[NodeId]) -> Result<(), FaultError> {
         let preload = self.preload()?;
         self.kill_together(nodes).await?;
-        // A node that was down before loses what its last process had not synced as well.
+        // A node that was already down also loses the unsynced writes of its last process.
         for node in nodes {
             let taken = preload.take_back_unsynced(*node).map_err(|error| {
                 let text = format!("node {node} is killed, but keeps unsynced writes: {error}");
@@ -34,7 +34,7 @@ impl Machine {
     pub(in crate::cluster) fn files_changed(&self, node: NodeId) -> Result<(), FaultError> {
         let forgotten = self.preload.as_ref().map(|p| p.forget_unsynced(node));
         match forgotten {
-            // The node has written nothing so far that could be taken back.
+            // The node has no recorded writes that a power cut could undo.
             None | Some(Err(FaultError::Skipped(_))) => Ok(()),
             Some(done) => done,
         }
@@ -64,7 +64,8 @@ impl Machine {
         self.preload()?.set_clock(node, fault)
     }
 
-    /// Skips a fault that would not reach the node: it runs, and the shim has never seen it do what is to go wrong.
+    /// Returns [`FaultError::Skipped`] if the node runs but the shim has never seen the kind of call that the fault
+    /// affects.
     fn reaches(
         &self,
         node: NodeId,
@@ -74,8 +75,8 @@ impl Machine {
         let seen = self.preload()?.seen(node)?;
         if self.is_running(node)? && !has_done(seen) {
             return Err(FaultError::Skipped(format!(
-                "node {node} runs and was never seen to have {done} through the C library, so nothing \
-                 can come between"
+                "node {node} is running but has never {done} through the C library, so the call \
+                 cannot be intercepted"
             )));
         }
         Ok(())
@@ -84,8 +85,8 @@ impl Machine {
     fn preload(&self) -> Result<&Preload, FaultError> {
         if self.target == Target::Etcd {
             return Err(FaultError::Skipped(
-                "etcd is a Go program, which calls the kernel and not libc, so nothing can be \
-                 loaded between them"
+                "etcd is a Go program, which calls the kernel without libc, so its calls cannot be \
+                 intercepted"
                     .to_owned(),
             ));
         }

@@ -8,7 +8,7 @@ fn zones_have_letters() {
     assert_eq!(zone_name(26), "zone-27");
 }
 
-/// A machine whose only node runs scripts.
+/// Creates a machine with one node, whose process is a shell script.
 fn machine(dir: &Path) -> Machine {
     let mut machine = Machine::new(Target::Holdfast, dir.to_owned()).unwrap();
     machine.nodes.push(Node {
@@ -40,14 +40,14 @@ async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// What the node ended with, if that was its own doing.
+/// Returns the node's exit status if it exited by itself.
 fn own_end(machine: &Machine) -> Option<ExitStatus> {
     let ended = machine.ended_by_themselves();
     ended.first().map(|(_, status)| *status)
 }
 
 #[tokio::test]
-async fn what_a_node_ended_with_by_itself_is_known_until_it_is_started_again() {
+async fn the_status_of_an_unexpected_exit_is_kept_until_the_next_start() {
     let dir = tempfile::tempdir().unwrap();
     let machine = machine(dir.path());
     start(&machine, "exit 101");
@@ -85,7 +85,7 @@ async fn a_node_that_panics_while_it_stops_has_ended_by_itself() {
     }
 }
 
-/// A program that was started without the shim, or makes its system calls itself, goes on as if nothing was wrong.
+/// The shim cannot affect a program that was started without it or that makes system calls directly.
 #[tokio::test]
 async fn faults_that_do_not_reach_a_program_are_skipped() {
     let dir = tempfile::tempdir().unwrap();
@@ -103,7 +103,7 @@ async fn faults_that_do_not_reach_a_program_are_skipped() {
     for fault in [machine.set_syncs(1, slow), machine.set_clock(1, wrong)] {
         assert!(matches!(fault, Err(FaultError::Skipped(_))), "{fault:?}");
     }
-    // What is whole is never skipped, nor what a node is to find when it is started.
+    // Clearing a fault is never skipped. Neither is setting a fault on a stopped node, for its next start.
     machine.set_syncs(1, SyncFault::default()).unwrap();
     machine.set_clock(1, ClockFault::default()).unwrap();
     machine.kill(1).await.unwrap();

@@ -1,7 +1,6 @@
-//! How the harness gets into its network: it starts itself a second time, in the hub.
+//! Moves the harness into the test network by starting a second copy of it in the hub namespace.
 //!
-//! Only what runs in the hub reaches the nodes, and the harness as a whole should: its clients, its
-//! questions to nodes, its runtime. So there are two processes of one program:
+//! Only processes in the hub can reach the nodes, and all threads of the harness need to. So the program runs twice:
 //!
 //! ```text
 //!  outer: enter() ── makes the network ── ip netns exec hf-<pid>-hub SELF SAME-ARGUMENTS
@@ -9,17 +8,17 @@
 //!             │                                  ▼
 //!             │◀─ ends with its exit code ── inner: enter() answers Inside ── NetnsCluster::attach
 //!             ▼
-//!          takes everything away, ends with the same code
+//!          removes the network, ends with the same code
 //! ```
 //!
-//! - Input, output and the working directory are the same for both.
-//! - SIGINT, SIGTERM, SIGHUP and SIGQUIT to the outer process are passed on to the inner one, which should
-//!   stop its nodes, write what it has and end. A second signal, or [`GRACE`] after the first, kills
-//!   it. A terminal's Ctrl-C reaches the outer process alone.
-//! - If the outer process is killed, the kernel kills the inner one, and so on to the nodes. Empty
-//!   namespaces stay and are taken away by the next [`Network::create`].
-//! - `ip netns exec` gives the inner process a view of mounts of its own: the disks of nodes exist
-//!   only there, and go with the last process that sees them.
+//! - Both processes share standard input, standard output and the working directory.
+//! - The outer process forwards SIGINT, SIGTERM, SIGHUP and SIGQUIT. The inner process should then stop its nodes,
+//!   write its results and exit. It is killed at a second signal, or [`GRACE`] after the first. A terminal's Ctrl-C
+//!   reaches only the outer process.
+//! - If the outer process is killed, the kernel kills the inner one and then the nodes. The next [`Network::create`]
+//!   removes the empty namespaces.
+//! - `ip netns exec` gives the inner process its own mount namespace. The nodes' disks exist only there, and disappear
+//!   with its last process.
 
 use std::{
     ffi::OsString,
@@ -37,30 +36,29 @@ use tokio::{
 use super::{NetnsError, Network, Topology, VARIABLE};
 use crate::cluster::process::die_with;
 
-/// How long the inner process may take to end when asked: it has nodes to stop and a history to
-/// judge and write.
+/// Time that the inner harness process gets to exit after a signal. It must stop the nodes, and check and write the
+/// history.
 pub const GRACE: Duration = Duration::from_secs(120);
 
-/// Which of the two processes this is.
+/// Says whether [`enter`] returned in the inner harness process (in the test network) or in the outer one.
 #[derive(Debug)]
 pub enum Entered {
-    /// The inner one: go on, with [`super::NetnsCluster::attach`].
+    /// This is the inner process. Continue with [`super::NetnsCluster::attach`].
     Inside(Topology),
-    /// The outer one, after the inner one has ended and all was taken away: end with this code. It
-    /// is 128 and the signal's number if a signal ended the inner process.
+    /// This is the outer process. The inner one has exited and the network is removed. Exit with this code, which is
+    /// 128 plus the signal number if a signal ended the inner process.
     Done(u8),
 }
 
-/// Makes a network for so many nodes and runs this program in it a second time, with the same
-/// arguments; in that second process, tells the network. Blocks until the second process has ended.
+/// Creates a network for `nodes` nodes, runs this program again inside it with the same arguments, and waits for its
+/// exit. In that second process, it returns the network's topology at once.
 ///
-/// Call it early: what is done before is done by both processes. Must not be called by a thread that
-/// runs tasks of a tokio runtime.
+/// Call it early, because both processes run the code before the call. Do not call it on a thread of a tokio runtime.
 ///
 /// # Errors
 ///
-/// Those of [`Network::create`]; that this program cannot be started; and, in the inner process,
-/// that the variable is not what this function writes. Nothing is left behind.
+/// Fails if [`Network::create`] fails or this program cannot be started. In the inner process, fails if the environment
+/// variable is invalid. Nothing is left behind.
 pub fn enter(nodes: usize) -> Result<Entered, NetnsError> {
     if let Some(topology) = Topology::from_environment()? {
         return Ok(Entered::Inside(topology));
@@ -73,18 +71,18 @@ pub fn enter(nodes: usize) -> Result<Entered, NetnsError> {
     run_inside(nodes, &words).map(Entered::Done)
 }
 
-/// Makes a network, runs a program in its hub as [`enter`] runs this one, and takes the network away.
-/// `words` are the program and its arguments. Returns what the program ended with, as an exit code.
+/// Creates a network, runs a program in its hub namespace, and removes the network. `words` are the program and its
+/// arguments. Returns the program's exit code.
 ///
 /// # Errors
 ///
-/// The namespaces cannot be had, as with [`enter`].
+/// Fails if the namespaces cannot be created or the program cannot be started.
 pub fn run_inside(nodes: usize, words: &[OsString]) -> Result<u8, NetnsError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(NetnsError::io("cannot wait for a process"))?;
-    // Signals are caught before there is anything to leave behind.
+    // Catch signals before creating anything that needs cleanup.
     let mut signals = runtime
         .block_on(async { Signals::catch() })
         .map_err(NetnsError::io("cannot catch signals"))?;
@@ -110,8 +108,7 @@ fn start(network: &Network, words: &[OsString]) -> std::io::Result<Child> {
         .env(VARIABLE, topology.to_text())
         .process_group(0);
     let own = std::process::id();
-    // SAFETY: between fork and exec only system calls are made that are safe after a signal, and
-    // nothing is allocated.
+    // SAFETY: between fork and exec, the closure makes only async-signal-safe calls and does not allocate.
     unsafe {
         command.pre_exec(move || die_with(own));
     }
@@ -120,7 +117,7 @@ fn start(network: &Network, words: &[OsString]) -> std::io::Result<Child> {
         .spawn()
 }
 
-/// The signals that end a program.
+/// Receives the signals that would terminate the harness.
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -138,7 +135,7 @@ impl Signals {
         })
     }
 
-    /// The number of the next one.
+    /// Waits for the next signal and returns its number.
     async fn next(&mut self) -> i32 {
         tokio::select! {
             _ = self.interrupt.recv() => libc::SIGINT,
@@ -149,7 +146,7 @@ impl Signals {
     }
 }
 
-/// Waits until a process ends, passing signals on to it.
+/// Waits until the child exits, and forwards signals to it.
 async fn attend(mut child: Child, signals: &mut Signals) -> std::io::Result<ExitStatus> {
     let mut deadline: Option<Instant> = None;
     loop {

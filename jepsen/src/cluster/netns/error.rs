@@ -1,17 +1,17 @@
-//! Why there is no cluster in network namespaces. Each message says what is missing and what to do.
+//! The errors of creating a cluster in network namespaces. Each message says what is missing and what to do.
 
 use std::{fmt, io};
 
 use super::VARIABLE;
 use crate::cluster::{machine::about, target::BinaryError};
 
-/// Why there is no cluster in network namespaces. Nothing of it runs or is left.
+/// Why a cluster in network namespaces was not started. No process or namespace is left behind.
 #[derive(Debug, thiserror::Error)]
 pub enum NetnsError {
-    /// An option makes no sense.
+    /// An option is invalid.
     #[error("{0}")]
     Options(String),
-    /// Another user than root.
+    /// The harness does not run as root.
     #[error(
         "network namespaces need root, and this is user {user}: run it with sudo, or choose the \
          local cluster, which needs no privileges"
@@ -20,59 +20,59 @@ pub enum NetnsError {
         /// The effective user id.
         user: u32,
     },
-    /// A program is missing.
+    /// A required system program is not installed.
     #[error(
         "found no program `{tool}` in PATH, /usr/local/sbin, /usr/sbin and /sbin: install \
          {package}, or choose the local cluster, which does not need it"
     )]
     NoTool {
-        /// The program.
+        /// The name of the missing program.
         tool: &'static str,
-        /// The package that has it, as most distributions call it.
+        /// The package that contains the program in most distributions.
         package: &'static str,
     },
-    /// The kernel does not let us, or cannot.
+    /// The kernel refused an operation or does not support it.
     #[error("cannot {what}: {reason} ({remedy})")]
     Refused {
-        /// What was wanted.
+        /// The operation that failed.
         what: &'static str,
-        /// The command, and what it said.
+        /// The failed command and its output.
         reason: String,
-        /// What to do.
+        /// Advice for the user.
         remedy: &'static str,
     },
-    /// The variable with the description of the network does not hold one.
-    #[error("the variable {VARIABLE} is not for you to set; unset it (`{text}`: {reason})")]
+    /// The environment variable that describes the network has an invalid value.
+    #[error("the variable {VARIABLE} is internal to the harness; unset it (`{text}`: {reason})")]
     Variable {
-        /// What it holds.
+        /// The variable's value.
         text: String,
-        /// What is wrong with it.
+        /// Why the value is invalid.
         reason: String,
     },
-    /// The harness is not in the network that it was told of.
+    /// The harness does not run in the namespace that its environment variable names.
     #[error(
         "this is not the network namespace {hub}, in which the nodes can be reached; if you have \
          set the variable {VARIABLE}, unset it"
     )]
     Outside {
-        /// Where it should be.
+        /// Name of the expected namespace.
         hub: String,
     },
-    /// There is no such namespace, or this thread may not enter it.
+    /// The namespace does not exist, or this thread may not enter it.
     #[error("cannot enter the network namespace {name}: {error}")]
     NoEntry {
-        /// Its name.
+        /// Name of the namespace.
         name: String,
-        /// How it was refused.
+        /// The error from the operating system.
         error: io::Error,
     },
-    /// There is no program to start.
+    /// The nodes' program was not found or does not run.
     #[error(transparent)]
     Binary(#[from] BinaryError),
-    /// The machine refused something.
+    /// An operation on a file, a mount or a process failed.
     #[error("{0}")]
     Io(io::Error),
-    /// The nodes do not serve; with the ends of their logs.
+    /// The nodes did not start serving. The message includes the last lines of their logs.
     #[error("{0}")]
     NotServing(String),
 }
@@ -89,23 +89,22 @@ impl NetnsError {
         NetnsError::Refused {
             what,
             reason: refusal.to_string(),
-            remedy: match is_forbidden {
-                true => {
-                    "root lacks the capabilities CAP_SYS_ADMIN and CAP_NET_ADMIN here, as in most \
+            remedy: if is_forbidden {
+                "root lacks the capabilities CAP_SYS_ADMIN and CAP_NET_ADMIN here, as in most \
                      containers; choose the local cluster, which does not need them"
-                }
-                false => "the kernel may lack it; choose the local cluster, which does not need it",
+            } else {
+                "the kernel may not support this; choose the local cluster, which does not need it"
             },
         }
     }
 }
 
-/// A program that did not do what it was told.
+/// The failure of an external command such as `ip` or `nft`.
 #[derive(Clone, Debug)]
 pub(super) struct Refusal {
-    /// The command, as it would be typed.
+    /// The command line.
     pub command: String,
-    /// What it said, or how it ended.
+    /// The command's error output, or how it ended.
     pub output: String,
 }
 

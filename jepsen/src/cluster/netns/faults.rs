@@ -1,4 +1,4 @@
-//! What may be done to a cluster in network namespaces.
+//! Implements the [`Cluster`] operations and faults for a cluster in network namespaces.
 
 use std::{net::SocketAddr, path::PathBuf, process::ExitStatus, sync::Arc};
 
@@ -14,7 +14,7 @@ use crate::{
     history::NodeId,
 };
 
-/// Runs what blocks beside the tasks of the runtime.
+/// Runs a blocking function on tokio's blocking pool.
 async fn blocking(
     what: impl FnOnce() -> Result<(), FaultError> + Send + 'static,
 ) -> Result<(), FaultError> {
@@ -23,8 +23,8 @@ async fn blocking(
         .map_err(|error| FaultError::Failed(error.to_string()))?
 }
 
-/// Changes something beside the tasks of the runtime, after all changes that were begun before. A change that was
-/// begun is made to its end, even if the task that asked for it is aborted.
+/// Applies `change` on the blocking pool, after all earlier changes. A change that has begun runs to completion, even
+/// if the calling task is aborted.
 async fn in_turn<T: Send + 'static>(
     changed: &Arc<Mutex<T>>,
     change: impl FnOnce(&mut T) -> Result<(), FaultError> + Send + 'static,
@@ -48,9 +48,10 @@ impl Cluster for NetnsCluster {
     }
 
     async fn start(&self, node: NodeId) -> Result<(), FaultError> {
-        match self.machine.is_running(node)? {
-            true => Ok(()),
-            false => self.spawn(node),
+        if self.machine.is_running(node)? {
+            Ok(())
+        } else {
+            self.spawn(node)
         }
     }
 
@@ -58,7 +59,7 @@ impl Cluster for NetnsCluster {
         self.machine.kill(node).await
     }
 
-    /// A node that has to be killed is [`FaultError::Failed`]; it is down all the same.
+    /// Returns [`FaultError::Failed`] if the node did not stop in time and was killed. The node is down either way.
     async fn stop(&self, node: NodeId) -> Result<(), FaultError> {
         self.machine.stop(node).await
     }
@@ -113,12 +114,13 @@ impl Cluster for NetnsCluster {
             let mut disks = disks.lock();
             let Some(disk) = disks.get_mut(&node) else {
                 return Err(FaultError::Skipped(
-                    "the nodes have no small disks of their own to fill".to_owned(),
+                    "the nodes have no tmpfs disks that could be filled".to_owned(),
                 ));
             };
-            match full {
-                true => disk.fill().map_err(failed(node, "fill the disk of")),
-                false => disk.relieve().map_err(failed(node, "relieve the disk of")),
+            if full {
+                disk.fill().map_err(failed(node, "fill the disk of"))
+            } else {
+                disk.relieve().map_err(failed(node, "free the disk of"))
             }
         })
         .await
@@ -128,7 +130,7 @@ impl Cluster for NetnsCluster {
         self.machine.fill_output(node, full)
     }
 
-    fn doors(&self, node: NodeId) -> Vec<SocketAddr> {
+    fn listen_addrs(&self, node: NodeId) -> Vec<SocketAddr> {
         let address = topology::direct_address(End::Node(node));
         match self.machine.check(node) {
             Ok(()) => vec![SocketAddr::from((address, CLIENT_PORT))],
@@ -148,7 +150,7 @@ impl Cluster for NetnsCluster {
 
     async fn shut_down(&self) {
         self.machine.shut_down().await;
-        // The network is taken away after this; the rules must not outlive a cluster all the same.
+        // Remove the rules now, so that they never outlive the cluster. The network itself is removed later.
         let _ = self.heal_links().await;
         self.disks.lock().clear();
     }
@@ -163,7 +165,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_an_aborted_task_has_begun_is_done_before_the_next_change() {
+    async fn the_change_of_an_aborted_task_completes_before_the_next_change() {
         let done = Arc::new(Mutex::new(Vec::new()));
         let (begins, begun) = oneshot::channel();
         let (go_on, goes_on) = mpsc::channel();

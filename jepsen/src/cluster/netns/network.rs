@@ -20,16 +20,16 @@ use super::{
 };
 use crate::{cluster::End, history::NodeId, terminal};
 
-/// More than any sensible cluster on one machine; each has an address of its own in a /24.
+/// The most nodes in a network. This is ample for one machine, and all their addresses fit in one /24 subnet.
 pub const NODES_MAX: usize = 32;
 /// How long processes in a namespace may take to end after SIGKILL.
 const EMPTY_WITHIN: Duration = Duration::from_secs(10);
 
-/// Set while this process has a network: names are by process, so it can have one at a time.
+/// Set while this process has a network. Namespace names contain the process id, so a process can have only one.
 static TAKEN: AtomicBool = AtomicBool::new(false);
 
-/// A network that exists. Dropping it kills the processes in it and takes it away; blocks
-/// meanwhile, at most 10 s for each namespace.
+/// The network namespaces and links of one cluster. Dropping it kills their processes and removes them. This blocks for
+/// up to 10 s per namespace.
 #[derive(Debug)]
 pub struct Network {
     topology: Topology,
@@ -37,16 +37,16 @@ pub struct Network {
 }
 
 impl Network {
-    /// Makes the namespaces and links for so many nodes. Before that, takes away what harnesses
-    /// that are gone have left.
+    /// Creates the namespaces and links for `nodes` nodes. First removes the leftovers of harness processes that have
+    /// exited.
     ///
     /// # Errors
     ///
-    /// Each says what is missing and what to do; nothing is left behind then.
+    /// Each error says what is missing and what to do. Nothing is left behind after an error.
     pub fn create(nodes: usize) -> Result<Self, NetnsError> {
         if !(1..=NODES_MAX).contains(&nodes) {
             return Err(NetnsError::Options(format!(
-                "{nodes} nodes make no cluster in network namespaces; there must be 1 to \
+                "a cluster in network namespaces cannot have {nodes} nodes; it needs 1 to \
                  {NODES_MAX}"
             )));
         }
@@ -66,12 +66,12 @@ impl Network {
         Ok(network)
     }
 
-    /// Its names and addresses.
+    /// Returns the names of the network's namespaces and its size.
     pub fn topology(&self) -> &Topology {
         &self.topology
     }
 
-    /// The file of `ip`.
+    /// Returns the path of the `ip` program.
     pub(super) fn ip(&self) -> &Path {
         &self.tools.ip
     }
@@ -113,10 +113,10 @@ impl Network {
             let address = cannot("give a network namespace its addresses");
             self.batch(Some(&namespace), &links).map_err(address)?;
         }
-        rules::probe(&self.tools, &hub).map_err(cannot("filter what passes a bridge by nftables"))
+        rules::probe(&self.tools, &hub).map_err(cannot("filter bridge traffic with nftables"))
     }
 
-    /// Gives `ip` one command a line, in a namespace.
+    /// Runs `ip -batch` with one command per line, optionally inside a namespace.
     fn batch(&self, namespace: Option<&str>, commands: &str) -> Result<(), Refusal> {
         let mut args = Vec::new();
         if let Some(name) = namespace {
@@ -127,7 +127,7 @@ impl Network {
     }
 }
 
-/// Commands that bring up the device of an end, for `ip -batch`.
+/// Returns the `ip -batch` commands that bring up the network device of a node or of the clients.
 fn device(name: &str, end: End) -> String {
     format!(
         "link set {name} gso_max_segs 1 up\n\
@@ -148,12 +148,12 @@ impl Drop for Network {
     }
 }
 
-/// Takes away the networks and mounts of harnesses that are gone, with what runs in them. Returns the
-/// names of the network namespaces.
+/// Removes the namespaces and mounts of harness processes that have exited, and kills the processes in them. Returns
+/// the names of the namespaces.
 ///
 /// # Errors
 ///
-/// There are some, and this user or machine cannot take them away.
+/// Fails if there are leftovers, but the user is not root or a required program is missing.
 pub fn take_away_left() -> Result<Vec<String>, NetnsError> {
     let left = left();
     if left.is_empty() {
@@ -168,7 +168,7 @@ pub fn take_away_left() -> Result<Vec<String>, NetnsError> {
     Ok(left)
 }
 
-/// Namespaces of processes that are gone.
+/// Returns the namespaces whose harness process has exited.
 fn left() -> Vec<String> {
     let entries = std::fs::read_dir(NAMESPACES).into_iter().flatten();
     let names = entries
@@ -180,7 +180,7 @@ fn left() -> Vec<String> {
         .collect()
 }
 
-/// Takes away what processes that are gone have left, and an earlier process of our own id.
+/// Removes the namespaces and mounts of exited harness processes, including an earlier one with this process's id.
 fn sweep(tools: &Tools) {
     let gone = |owner: u32| {
         owner == std::process::id() || !Path::new("/proc").join(owner.to_string()).exists()
@@ -195,8 +195,8 @@ fn sweep(tools: &Tools) {
     tmpfs::unmount_all_of(&gone);
 }
 
-/// Kills what runs in a namespace and takes its name away; the kernel takes the rest. Nothing
-/// happens if it does not exist.
+/// Kills the processes in a namespace and deletes its name. The kernel then frees it. Does nothing if the namespace
+/// does not exist.
 fn remove(tools: &Tools, name: &str) {
     let file = namespace_file(name);
     if !file.exists() {
@@ -204,33 +204,33 @@ fn remove(tools: &Tools, name: &str) {
     }
     if let Some(namespace) = identity(&file) {
         let begun = Instant::now();
-        while kill_inhabitants(namespace) > 0 && begun.elapsed() < EMPTY_WITHIN {
+        while kill_all_inside(namespace) > 0 && begun.elapsed() < EMPTY_WITHIN {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
     if let Err(refusal) = run(&tools.ip, &["netns", "delete", name], "") {
-        // Another harness may have swept it at the same moment.
+        // Another harness may have removed the namespace at the same moment.
         if file.exists() {
             terminal::note(format_args!(
-                "cannot take away network namespace {name}: {refusal}"
+                "cannot remove network namespace {name}: {refusal}"
             ));
         }
     }
 }
 
-/// SIGKILL to all processes in a namespace but this one. Returns how many there were.
-fn kill_inhabitants(namespace: (u64, u64)) -> usize {
+/// Sends SIGKILL to all other processes in a namespace. Returns their number.
+fn kill_all_inside(namespace: (u64, u64)) -> usize {
     let entries = std::fs::read_dir("/proc").into_iter().flatten();
     let ids = entries.flatten().filter_map(|entry| {
         let id: i32 = entry.file_name().to_str()?.parse().ok()?;
         let is_other = u32::try_from(id) != Ok(std::process::id());
         is_other.then_some(id)
     });
-    ids.filter(|id| kill_inhabitant(*id, namespace)).count()
+    ids.filter(|id| kill_if_inside(*id, namespace)).count()
 }
 
-/// SIGKILL to a process if it is in a namespace. Returns whether it is.
-fn kill_inhabitant(id: i32, namespace: (u64, u64)) -> bool {
+/// Sends SIGKILL to a process if it is in the namespace. Returns whether it is.
+fn kill_if_inside(id: i32, namespace: (u64, u64)) -> bool {
     let inside = || identity(Path::new(&format!("/proc/{id}/ns/net"))) == Some(namespace);
     if !inside() {
         return false;
@@ -243,8 +243,8 @@ fn kill_inhabitant(id: i32, namespace: (u64, u64)) -> bool {
     if handle < 0 {
         return false;
     }
-    // The handle stays with its process when the id is given to another one. That the id is in the
-    // namespace after the handle was made, shows that it is the handle's.
+    // A pidfd stays bound to its process when the process id is reused. Check the namespace again after opening it, to
+    // be sure that the pidfd refers to a process in the namespace.
     let is_inside = inside();
     if is_inside {
         let no_info = std::ptr::null::<libc::siginfo_t>();
@@ -264,7 +264,7 @@ fn kill_inhabitant(id: i32, namespace: (u64, u64)) -> bool {
     is_inside
 }
 
-/// Tells why this user or machine can make no network at all, as far as that is known before trying.
+/// Checks the known preconditions for creating a network, without creating one.
 ///
 /// # Errors
 ///

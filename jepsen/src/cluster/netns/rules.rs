@@ -1,8 +1,7 @@
-//! The faults of links, as rules of the hub's bridge.
+//! Implements link faults as nftables and tc rules on the bridge in the hub namespace.
 //!
-//! All rules are made from the full set of present faults and replace the ones before in one
-//! transaction of nftables: a partition takes effect at the same moment on all links, and a set that
-//! the kernel refuses changes nothing.
+//! Every change rebuilds all rules from the active faults, and replaces the old rules in one nftables transaction. So a
+//! partition takes effect on all links at the same moment, and a refused change has no effect.
 //!
 //! ```text
 //!   from ──▶ port of `from` ──▶ br0 ──▶ port of `to` ──▶ to
@@ -10,13 +9,12 @@
 //!            reset              cut, loss, rate    delay, jitter
 //! ```
 //!
-//! - A packet is dropped on its way, so its sender is not told, as a local firewall would do.
-//! - A reset answers a packet in the name of its receiver, some times a second and at once when it
-//!   begins; other packets pass.
-//! - What exceeds a rate is dropped, not queued. A link that was idle lets a second's bytes pass at
-//!   once.
-//! - A link that is cut is cut, whatever else is wrong with it.
-//! - Delays need `netem`, which a kernel may lack; nothing of a set with a delay is done then.
+//! - Packets are dropped in transit. Unlike with a local firewall, the sender gets no error.
+//! - A reset fault answers some packets with a forged reset: a burst at first, then a few per second. Other packets
+//!   pass.
+//! - Packets above a rate limit are dropped, not queued. An idle link allows a burst of one second's bytes.
+//! - A cut overrides all other faults of a link.
+//! - Delays need the kernel's `netem`. Without it, a change that contains a delay is skipped as a whole.
 
 use std::{collections::BTreeMap, fmt::Write, sync::OnceLock, time::Duration};
 
@@ -29,25 +27,25 @@ use super::{
 };
 use crate::cluster::{End, FaultError, Link, LinkFault};
 
-/// Loss is decided by a random number below this.
+/// Resolution of the loss rate: nftables draws a random number below this value for each packet.
 const LOSS_PARTS: u32 = 1_000_000;
-/// Resets in a second on a link, and at once.
+/// The rate and burst of forged TCP resets on one link, in nftables syntax.
 const RESETS: &str = "4/second burst 8 packets";
-/// Bytes that may pass a link with a rate at once, besides those of a second that nftables always
-/// lets pass after a link was idle: some frames, so that the slowest link lets whole ones pass.
+/// Burst size of a rate limit, on top of the one second's bytes that nftables allows after idle time. It covers several
+/// frames, so that even the slowest link passes whole frames.
 const BURST_BYTES: u64 = 16 << 10;
-/// Packets that a delayed link holds: more than a gigabit in a second.
+/// Queue length of a delayed link. It holds more than one second of traffic at 1 Gbit/s.
 const DELAYED_PACKETS_MAX: u32 = 100_000;
-/// Takes all rules away; the first line of each pair lets the second succeed.
+/// The nftables input that deletes all rules. Each table is declared first, so that deleting it cannot fail.
 const NO_RULES: &str = "table bridge holdfast\n\
                         delete table bridge holdfast\n\
                         table netdev holdfast\n\
                         delete table netdev holdfast\n";
 
-/// Faults of links by link, in the order of their rules.
+/// The fault of each link. The order of the map is the order of the rules.
 pub(super) type Faults = BTreeMap<Link, LinkFault>;
 
-/// The rules in force in a hub.
+/// The link faults that are active in a hub namespace.
 #[derive(Debug)]
 pub(super) struct Rules {
     tools: Tools,
@@ -68,14 +66,15 @@ impl Rules {
         }
     }
 
-    /// Sets what is wrong with these links; others stay as they are. Blocks for some milliseconds.
+    /// Sets the faults of these links. Other links are unchanged. Blocks for a few milliseconds.
     pub fn set(&self, links: &[(Link, LinkFault)]) -> Result<(), FaultError> {
         let mut wanted = self.present.lock().clone();
         for (link, fault) in links {
             self.check(link, fault)?;
-            match *fault == LinkFault::default() {
-                true => wanted.remove(link),
-                false => wanted.insert(*link, *fault),
+            if *fault == LinkFault::default() {
+                wanted.remove(link)
+            } else {
+                wanted.insert(*link, *fault)
             };
         }
         self.replace(wanted)
@@ -97,7 +96,7 @@ impl Rules {
         if !(0.0..=1.0).contains(&fault.loss) {
             let loss = fault.loss;
             return Err(FaultError::Failed(format!(
-                "a loss of {loss} is no share from 0 to 1"
+                "the loss rate {loss} is not between 0 and 1"
             )));
         }
         Ok(())
@@ -123,10 +122,10 @@ impl Rules {
 
     fn check_netem(&self) -> Result<(), FaultError> {
         let probe = || {
-            // The hub's loopback device carries nothing.
+            // Test netem on the hub's loopback device, which carries no traffic.
             let probe = "qdisc add dev lo root netem delay 1us\nqdisc del dev lo root\n";
             self.tc(probe).map_err(|refusal| {
-                format!("this machine cannot delay packets, which takes tc and netem: {refusal}")
+                format!("this machine cannot delay packets, which needs tc and netem: {refusal}")
             })
         };
         let able = self.netem.get_or_init(probe);
@@ -146,15 +145,16 @@ impl Rules {
     }
 }
 
-/// What it means that the kernel refuses rules: it knows no such, or something is wrong.
+/// Classifies an nftables error: a missing kernel feature skips the fault, and any other error fails it.
 fn refused(refusal: Refusal) -> FaultError {
     let lacking = [
         "Could not process rule: No such file or directory",
         "Could not process rule: Operation not supported",
     ];
-    match lacking.iter().any(|text| refusal.output.contains(text)) {
-        true => FaultError::Skipped(format!("this kernel lacks a part of nftables: {refusal}")),
-        false => FaultError::Failed(refusal.to_string()),
+    if lacking.iter().any(|text| refusal.output.contains(text)) {
+        FaultError::Skipped(format!("this kernel lacks a part of nftables: {refusal}"))
+    } else {
+        FaultError::Failed(refusal.to_string())
     }
 }
 
@@ -164,7 +164,7 @@ fn nft(tools: &Tools, hub: &str, rules: &str) -> Result<(), Refusal> {
     run(&tools.ip, &args, rules).map(|_| ())
 }
 
-/// Tries the rules that no fault can be made without.
+/// Checks that the kernel accepts the basic bridge rules that all link faults need.
 pub(super) fn probe(tools: &Tools, hub: &str) -> Result<(), Refusal> {
     let link = Link {
         from: End::Node(1),
@@ -178,7 +178,7 @@ pub(super) fn probe(tools: &Tools, hub: &str) -> Result<(), Refusal> {
     nft(tools, hub, NO_RULES)
 }
 
-/// Input for `nft -f` that replaces all rules by those of these faults.
+/// Returns the input for `nft -f` that replaces all rules with the rules for `faults`.
 fn ruleset(faults: &Faults) -> String {
     let mut on_the_way = String::new();
     let mut at_ports: BTreeMap<String, String> = BTreeMap::new();
@@ -186,7 +186,7 @@ fn ruleset(faults: &Faults) -> String {
         let to = address(link.to);
         let packets = format!("    ip saddr {} ip daddr {to}", address(link.from));
         let mut drop = |which: &str| {
-            writeln!(on_the_way, "{packets} {which}drop").expect("a string takes all text");
+            writeln!(on_the_way, "{packets} {which}drop").expect("writing to a String cannot fail");
         };
         if fault.cut {
             drop("");
@@ -194,10 +194,11 @@ fn ruleset(faults: &Faults) -> String {
         }
         if fault.loss > 0.0 {
             let parts = (fault.loss * f64::from(LOSS_PARTS)).round();
-            match parts < f64::from(LOSS_PARTS) {
-                true => drop(&format!("numgen random mod {LOSS_PARTS} < {parts} ")),
+            if parts < f64::from(LOSS_PARTS) {
+                drop(&format!("numgen random mod {LOSS_PARTS} < {parts} "))
+            } else {
                 // nftables refuses comparisons that are always true.
-                false => drop(""),
+                drop("")
             }
         }
         if fault.bytes_per_second > 0 {
@@ -212,7 +213,7 @@ fn ruleset(faults: &Faults) -> String {
                 rules,
                 "    ip daddr {to} tcp flags & rst == 0 limit rate {RESETS} reject with tcp reset"
             )
-            .expect("a string takes all text");
+            .expect("writing to a String cannot fail");
         }
     }
     let mut text = NO_RULES.to_owned();
@@ -232,7 +233,7 @@ fn ruleset(faults: &Faults) -> String {
     text
 }
 
-/// Delay and jitter of what leaves each port, by sender.
+/// Delay and jitter for each receiver's bridge port, by sender.
 type Delays = BTreeMap<End, BTreeMap<End, (Duration, Duration)>>;
 
 fn delays(faults: &Faults) -> Delays {
@@ -246,8 +247,8 @@ fn delays(faults: &Faults) -> Delays {
     delays
 }
 
-/// Input for `tc -batch` that gets from the old delays to the new ones. What waits at a port whose
-/// delays change is lost.
+/// Returns the input for `tc -batch` that changes the delays from `old` to `new`. Packets that are queued at a changed
+/// port are lost.
 fn delay_commands(old: &Delays, new: &Delays) -> String {
     let mut text = String::new();
     let mut line = |line: String| text += &(line + "\n");
@@ -259,7 +260,7 @@ fn delay_commands(old: &Delays, new: &Delays) -> String {
         let dev = port(*end);
         line(format!("qdisc add dev {dev} root handle 1: htb"));
         for (class, (from, (delay, jitter))) in (2..).zip(&new[end]) {
-            // netem spreads evenly around a mean, in both directions.
+            // netem takes a mean delay and a symmetric spread around it.
             let (mean, spread) = (*delay + *jitter / 2, *jitter / 2);
             let (mean, spread) = (mean.as_micros(), spread.as_micros());
             let from = address(*from);

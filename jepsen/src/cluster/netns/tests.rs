@@ -1,4 +1,4 @@
-//! Networks without nodes: what the kernel makes of the rules.
+//! Tests how the kernel applies the fault rules, in networks without node processes.
 
 use std::{
     io::{ErrorKind, Read, Write},
@@ -13,11 +13,11 @@ use parking_lot::MutexGuard;
 use super::{error::Refusal, *};
 use crate::cluster::{Link, LinkFault};
 
-/// A process has one network at a time, and so do the tests.
+/// Serializes the tests, because a process can have only one network at a time.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-/// How long what must come may take.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// How long to wait for what must not come: many times what a packet takes.
+/// Timeout for an event that must happen.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Time to wait for a packet that must not arrive. It is many times the normal latency.
 const SILENCE: Duration = Duration::from_millis(300);
 const PORT: u16 = 7000;
 
@@ -47,17 +47,17 @@ impl Fixture {
         run_in(&name, what).unwrap()
     }
 
-    /// A connection to an address of a node: the ends of the one who connects and of the node.
+    /// Connects `from` to an address of the node `to`. Returns the opener's end and the node's end.
     fn connect(&self, from: End, to: NodeId, address: Ipv4Addr) -> (TcpStream, TcpStream) {
         let listener = self.at(End::Node(to), || {
             TcpListener::bind((address, PORT)).unwrap()
         });
         let to = SocketAddr::from((address, PORT));
-        let near = self.at(from, || TcpStream::connect_timeout(&to, PATIENCE).unwrap());
+        let near = self.at(from, || TcpStream::connect_timeout(&to, TIMEOUT).unwrap());
         let (far, _) = listener.accept().unwrap();
         for stream in [&near, &far] {
             stream.set_nodelay(true).unwrap();
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         }
         (near, far)
     }
@@ -80,7 +80,7 @@ fn arrives(mut from: &TcpStream, mut to: &TcpStream, text: &[u8; 5]) -> bool {
     to.set_read_timeout(Some(SILENCE)).unwrap();
     let mut read = [0; 5];
     let result = to.read_exact(&mut read);
-    to.set_read_timeout(Some(PATIENCE)).unwrap();
+    to.set_read_timeout(Some(TIMEOUT)).unwrap();
     match result {
         Ok(()) => {
             assert_eq!(&read, text);
@@ -151,7 +151,7 @@ mod needs_netns {
         assert!(arrives(&one, &two, b"hello") && arrives(&two, &one, b"world"));
 
         net.set(N1, N2, CUT).unwrap();
-        // Again is no change.
+        // Setting the same fault again changes nothing.
         net.set(N1, N2, CUT).unwrap();
         assert!(!arrives(&one, &two, b"later"));
         assert!(arrives(&two, &one, b"there"));
@@ -164,14 +164,14 @@ mod needs_netns {
             .send_to(b"seen", (topology::address(N1), PORT))
             .unwrap();
         assert_eq!(udp_one.recv(&mut buffer).unwrap(), 4);
-        // Clients are another link.
+        // The link between the clients and the node is not affected.
         let (client, node) = net.connect(End::Clients, 1, topology::address(N1));
         assert!(arrives(&client, &node, b"hello") && arrives(&node, &client, b"world"));
 
         net.rules.heal().unwrap();
         udp_one.send_to(b"passes", to_two).unwrap();
         assert_eq!(udp_two.recv(&mut buffer).unwrap(), 6);
-        // The kernel sends again what was dropped, on the same connection.
+        // TCP retransmits the dropped bytes on the same connection.
         let mut read = [0; 5];
         (&two).read_exact(&mut read).unwrap();
         assert_eq!(&read, b"later");
@@ -202,7 +202,7 @@ mod needs_netns {
         };
         let arrived = || {
             let mut count = 0;
-            // Few at a time, so that none is lost for want of a buffer.
+            // Send small bursts, so that the receive buffer does not overflow.
             for _ in 0..20 {
                 for _ in 0..100 {
                     one.send_to(b"packet", (topology::address(N2), PORT))
@@ -268,7 +268,7 @@ mod needs_netns {
         net.set(N1, N2, rate).unwrap();
         let held = transfer();
         println!("{BYTES} bytes in {free:?}, with a rate in {held:?}");
-        // The bytes of a second and 16 KiB may pass at once.
+        // The first burst may hold one second's bytes plus 16 KiB.
         assert!(held >= Duration::from_millis(1800), "{held:?}");
     }
 
@@ -295,7 +295,7 @@ mod needs_netns {
                 assert!(matches!(error, FaultError::Skipped(_)), "{error}");
                 assert!(error.to_string().contains("netem"), "{error}");
                 println!("{error}");
-                // Nor was the cut made that came with it.
+                // The cut in the same call was skipped too.
                 assert!(arrives(&two, &one, b"hello"));
             }
         }
@@ -313,7 +313,7 @@ mod needs_netns {
 
     #[test]
     #[ignore = "needs root, ip and nft"]
-    fn a_network_takes_its_inhabitants_with_it() {
+    fn dropping_a_network_kills_its_processes() {
         let net = network(1);
         let topology = net.network.topology().clone();
         let (pid, sleeper) = mpsc::channel();
@@ -324,7 +324,7 @@ mod needs_netns {
         let mut sleeper = sleeper.recv().unwrap();
         let second = Network::create(1).unwrap_err();
         assert!(second.to_string().contains("already"), "{second}");
-        // Waiting reaps it, which the removal waits for.
+        // Reap the child on another thread, because removing the namespace waits until the process is gone.
         let waiter = std::thread::spawn(move || sleeper.wait().unwrap());
         // The lock stays held: the next test creates namespaces with the same names.
         drop(net.network);
@@ -366,7 +366,10 @@ mod needs_mount {
         fs::remove_file(&file).unwrap();
         let begun = Instant::now();
         while !is_full() {
-            assert!(begun.elapsed() < PATIENCE, "what was freed stays free");
+            assert!(
+                begun.elapsed() < TIMEOUT,
+                "the freed space was not filled again"
+            );
         }
         disk.relieve().unwrap();
         disk.relieve().unwrap();

@@ -1,10 +1,10 @@
-//! Small disks: a tmpfs for each node, and the ballast that fills one.
+//! Gives each node a small tmpfs as its disk, and fills that disk with a ballast file on request.
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - A disk is unmounted when its [`Disk`] is dropped. The name of its source tells which process
-//!   it was mounted for, so that a later one can unmount it when that process is gone.
-//! - While a disk is full it stays full: what a node frees is filled within a few milliseconds.
+//! - Dropping a [`Disk`] unmounts it. The mount's source names the harness process, so a later harness can unmount it
+//!   after that process has exited.
+//! - A full disk stays full: space that a node frees is filled again within a few milliseconds.
 
 use std::{
     ffi::CString,
@@ -20,14 +20,14 @@ use std::{
 use super::topology::owner_of;
 use crate::terminal;
 
-/// Name of the file that takes the room.
+/// Name of the file that fills the disk.
 const BALLAST: &str = "ballast";
-/// Most bytes that are written to it at once.
+/// Size of each write to the ballast file.
 const PIECE_BYTES: usize = 256 << 10;
-/// Time between two attempts to write more.
+/// Interval at which the ballast file grows into freed space.
 const REFILL_EVERY: Duration = Duration::from_millis(5);
 
-/// A tmpfs that is mounted.
+/// A mounted tmpfs that holds one node's data.
 #[derive(Debug)]
 pub(super) struct Disk {
     at: PathBuf,
@@ -35,8 +35,7 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Mounts a tmpfs of so many bytes at a directory. `source` tells in the list of mounts whose
-    /// it is.
+    /// Mounts a tmpfs of size `bytes` at `at`. `source` identifies its owner in the list of mounts.
     pub fn mount(source: &str, at: &Path, bytes: u64) -> io::Result<Self> {
         let c_source = CString::new(source)?;
         let c_at = CString::new(at.as_os_str().as_bytes())?;
@@ -61,7 +60,7 @@ impl Disk {
         }
     }
 
-    /// Fills all that is free, and what becomes free later. Returns when nothing is free.
+    /// Fills all free space, and keeps filling space that is freed later. Returns when the disk is full.
     pub fn fill(&mut self) -> io::Result<()> {
         if self.ballast.is_none() {
             self.ballast = Some(Ballast::load(&self.at.join(BALLAST))?);
@@ -69,7 +68,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Gives the room back.
+    /// Deletes the ballast file, which frees the disk's space.
     pub fn relieve(&mut self) -> io::Result<()> {
         match self.ballast.take() {
             Some(ballast) => ballast.drop_off(),
@@ -80,7 +79,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Its file goes with the tmpfs.
+        // Ignore errors, because unmounting also removes the ballast file.
         let _ = self.relieve();
         if let Err(error) = unmount(&self.at) {
             terminal::note(format_args!(
@@ -91,11 +90,11 @@ impl Drop for Disk {
     }
 }
 
-/// A file that grows as long as there is room.
+/// A file that a thread keeps growing to fill all free space of a disk.
 #[derive(Debug)]
 struct Ballast {
     file: PathBuf,
-    /// Dropping it ends the thread.
+    /// Dropping this sender stops the thread that grows the file.
     stop: mpsc::Sender<()>,
     thread: JoinHandle<io::Result<()>>,
 }
@@ -131,7 +130,7 @@ impl Ballast {
     }
 }
 
-/// Writes until there is no room.
+/// Writes to `file` until the disk is full.
 fn fill(file: &mut File) -> io::Result<()> {
     let piece = vec![0; PIECE_BYTES];
     loop {
@@ -144,7 +143,7 @@ fn fill(file: &mut File) -> io::Result<()> {
     }
 }
 
-/// Takes a mount out of the tree at once; the kernel frees it when its last file is closed.
+/// Detaches a mount at once. The kernel frees it when its last file is closed.
 fn unmount(at: &Path) -> io::Result<()> {
     let at = CString::new(at.as_os_str().as_bytes())?;
     // SAFETY: the pointer is to a string that ends with a zero and outlives the call.
@@ -154,7 +153,7 @@ fn unmount(at: &Path) -> io::Result<()> {
     }
 }
 
-/// Unmounts the disks that were mounted for processes of which `whose` is true.
+/// Unmounts the disks of all harness processes whose id satisfies `whose`.
 pub(super) fn unmount_all_of(whose: &dyn Fn(u32) -> bool) {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     for (source, at) in disks(&mounts) {
@@ -166,7 +165,7 @@ pub(super) fn unmount_all_of(whose: &dyn Fn(u32) -> bool) {
     }
 }
 
-/// The tmpfs in a list of mounts as in `/proc/self/mounts`: source and place.
+/// Returns the source and mount point of each tmpfs in the text of `/proc/self/mounts`.
 fn disks(mounts: &str) -> impl Iterator<Item = (&str, PathBuf)> {
     mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ');
@@ -175,7 +174,7 @@ fn disks(mounts: &str) -> impl Iterator<Item = (&str, PathBuf)> {
     })
 }
 
-/// The kernel writes blanks and backslashes in paths as a backslash and three octal digits.
+/// Decodes a path from the list of mounts, where spaces and backslashes are escaped as three octal digits.
 fn unescaped(text: &str) -> std::ffi::OsString {
     let mut bytes = Vec::new();
     let mut rest = text.as_bytes();

@@ -1,7 +1,7 @@
-//! The programs that make namespaces and faults: found, run, and quoted when they fail.
+//! Finds and runs `ip`, `nft` and `tc`, and reports their output when they fail.
 //!
-//! What holds here: a program that was run has ended, and a Ctrl-C in the terminal does not reach
-//! it, so what the harness takes down it takes down to the end.
+//! Every call waits for its program to exit. A terminal's Ctrl-C does not reach the program, so it cannot interrupt a
+//! cleanup.
 
 use std::{
     io::Write,
@@ -12,20 +12,20 @@ use std::{
 
 use super::error::{NetnsError, Refusal};
 
-/// Where the programs are although the `PATH` of many users does not say so.
+/// Directories of system programs, which are missing from the `PATH` of many users.
 const SYSTEM_DIRS: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
 
-/// The programs, by their files.
+/// Paths of the programs that create namespaces and network faults.
 #[derive(Clone, Debug)]
 pub(super) struct Tools {
     pub ip: PathBuf,
     pub nft: PathBuf,
-    /// Needed for delays alone.
+    /// Path of `tc`, which only delay faults need.
     pub tc: Option<PathBuf>,
 }
 
 impl Tools {
-    /// Looks in `PATH` and in the directories of system programs.
+    /// Searches `PATH` and [`SYSTEM_DIRS`] for the programs.
     pub fn find() -> Result<Self, NetnsError> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let system = SYSTEM_DIRS.iter().map(PathBuf::from);
@@ -34,7 +34,7 @@ impl Tools {
     }
 
     pub fn find_in(dirs: &[PathBuf]) -> Result<Self, NetnsError> {
-        let look = |tool: &str| {
+        let find = |tool: &str| {
             let mut files = dirs.iter().map(|dir| dir.join(tool));
             files.find(|file| {
                 std::fs::metadata(file)
@@ -42,17 +42,17 @@ impl Tools {
             })
         };
         let need = |tool: &'static str, package: &'static str| {
-            look(tool).ok_or(NetnsError::NoTool { tool, package })
+            find(tool).ok_or(NetnsError::NoTool { tool, package })
         };
         Ok(Self {
             ip: need("ip", "iproute2")?,
             nft: need("nft", "nftables")?,
-            tc: look("tc"),
+            tc: find("tc"),
         })
     }
 }
 
-/// Runs a program to its end, with `input` as its standard input, and gives its standard output.
+/// Runs a program with `input` on its standard input, waits for it, and returns its standard output.
 pub(super) fn run(program: &Path, args: &[&str], input: &str) -> Result<String, Refusal> {
     let refusal = |output: String| Refusal {
         command: format!("{} {}", program.display(), args.join(" ")),
@@ -67,7 +67,7 @@ pub(super) fn run(program: &Path, args: &[&str], input: &str) -> Result<String, 
         .spawn()
         .map_err(|error| refusal(error.to_string()))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A program that ends before it has read everything says why itself.
+        // If the program exits before it has read all input, its own error explains why.
         let _ = stdin.write_all(input.as_bytes());
     }
     let output = child
@@ -78,8 +78,9 @@ pub(super) fn run(program: &Path, args: &[&str], input: &str) -> Result<String, 
     }
     let said = String::from_utf8_lossy(&output.stderr);
     let said: Vec<&str> = said.lines().map(str::trim).collect();
-    Err(refusal(match said.is_empty() {
-        true => output.status.to_string(),
-        false => said.join("; "),
+    Err(refusal(if said.is_empty() {
+        output.status.to_string()
+    } else {
+        said.join("; ")
     }))
 }

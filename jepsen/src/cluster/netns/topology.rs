@@ -9,14 +9,12 @@
 //!                                                                 198.18.1.2
 //! ```
 //!
-//! What holds here:
+//! Guarantees:
 //!
-//! - No namespace has a link to the machine's own network or a default route, so no packet leaves.
-//! - Every packet between two ends passes the hub's bridge, one port for each end; the faults are
-//!   made there and only on addresses in 198.18.0.0/24 (a range set aside for benchmarks, RFC
-//!   2544). What the harness asks on its own account goes to 198.18.1.0/24.
-//! - Packets are of the size of a frame: devices take no larger segments to split, so a share of
-//!   packets that is lost is what it would be on a wire.
+//! - No namespace has a default route or a link to the host's network, so no packet leaves.
+//! - All packets between two ends pass the hub's bridge, which has one port per end. Faults are injected there, and
+//!   only for 198.18.0.0/24 (reserved for benchmarks by RFC 2544). The harness's own status requests use 198.18.1.0/24.
+//! - Segmentation offload is off, so each packet is one frame. A loss rate therefore has the same effect as on a wire.
 
 use std::{
     fs::File,
@@ -30,12 +28,12 @@ use serde::{Deserialize, Serialize};
 use super::{NetnsError, VARIABLE};
 use crate::{cluster::End, history::NodeId};
 
-/// Beginning of the names of everything that is made.
+/// Prefix of the names of all namespaces and mounts that the harness creates.
 const PREFIX: &str = "hf-";
-/// Where `ip netns` keeps namespaces.
+/// The directory in which `ip netns` keeps its namespaces.
 pub(super) const NAMESPACES: &str = "/run/netns";
 
-/// Names and addresses of a network. As text, it is JSON: `{"owner":4711,"nodes":3}`.
+/// Determines the namespace names and addresses of a test network. Its text form is JSON: `{"owner":4711,"nodes":3}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topology {
@@ -44,17 +42,17 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Number of nodes, whose ids are 1 and up.
+    /// Returns the number of nodes. Their ids start at 1.
     pub fn nodes(&self) -> usize {
         self.nodes
     }
 
-    /// Name of the namespace that the harness and the workload run in.
+    /// Returns the name of the namespace in which the harness and the workload run.
     pub fn hub(&self) -> String {
         format!("{PREFIX}{}-hub", self.owner)
     }
 
-    /// Name of the namespace of a node.
+    /// Returns the name of a node's namespace, such as `hf-4711-n1`.
     pub fn namespace(&self, node: NodeId) -> String {
         format!("{PREFIX}{}-n{node}", self.owner)
     }
@@ -64,12 +62,13 @@ impl Topology {
         [self.hub()].into_iter().chain(nodes).collect()
     }
 
-    /// Text for [`VARIABLE`].
+    /// Serializes the topology for the environment variable [`VARIABLE`].
     pub fn to_text(&self) -> String {
         serde_json::to_string(self).expect("two numbers can be written as JSON")
     }
 
-    /// The network that this process was started in, as [`VARIABLE`] tells; `None` without one.
+    /// Reads the topology from [`VARIABLE`], and checks that this thread is in its hub. Returns `None` if the variable
+    /// is not set.
     pub fn from_environment() -> Result<Option<Self>, NetnsError> {
         let Some(text) = std::env::var_os(VARIABLE) else {
             return Ok(None);
@@ -83,7 +82,7 @@ impl Topology {
         Ok(Some(topology))
     }
 
-    /// Whether the calling thread is in the hub, else an error.
+    /// Fails unless the calling thread is in the hub namespace.
     pub fn check_inside(&self) -> Result<(), NetnsError> {
         let outside = || NetnsError::Outside { hub: self.hub() };
         let hub = identity(&namespace_file(&self.hub())).ok_or_else(outside)?;
@@ -94,12 +93,12 @@ impl Topology {
     }
 }
 
-/// Address of an end that is subject to faults.
+/// Returns the address of a node or of the clients to which link faults apply.
 pub(super) fn address(end: End) -> Ipv4Addr {
     Ipv4Addr::new(198, 18, 0, host(end))
 }
 
-/// Address of an end that no fault touches.
+/// Returns the second address of a node or of the clients, which link faults do not affect.
 pub(super) fn direct_address(end: End) -> Ipv4Addr {
     Ipv4Addr::new(198, 18, 1, host(end))
 }
@@ -111,7 +110,7 @@ fn host(end: End) -> u8 {
     }
 }
 
-/// Port of the bridge that all packets to and from an end pass.
+/// Returns the name of the bridge port that connects a node or the clients.
 pub(super) fn port(end: End) -> String {
     match end {
         End::Node(id) => format!("n{id}"),
@@ -119,19 +118,18 @@ pub(super) fn port(end: End) -> String {
     }
 }
 
-/// File of a namespace.
 pub(super) fn namespace_file(name: &str) -> PathBuf {
     Path::new(NAMESPACES).join(name)
 }
 
-/// What tells one namespace from another.
+/// Returns the device and inode number that identify a namespace.
 pub(super) fn identity(file: &Path) -> Option<(u64, u64)> {
     let about = std::fs::metadata(file).ok()?;
     Some((about.dev(), about.ino()))
 }
 
-/// Runs something on a thread of its own that is in a namespace, and so are the threads and processes
-/// that it starts, and the sockets that it opens, wherever they go. A panic is passed on.
+/// Runs `what` on a new thread inside a network namespace. Threads, processes and sockets that it creates stay in that
+/// namespace. A panic is propagated to the caller.
 ///
 /// # Errors
 ///
@@ -143,7 +141,7 @@ pub fn run_in<T: Send>(namespace: &str, what: impl FnOnce() -> T + Send) -> Resu
     };
     let file = File::open(namespace_file(namespace)).map_err(no_entry)?;
     let inside = || {
-        // SAFETY: the descriptor is open for the time of the call, which changes this thread alone.
+        // SAFETY: the descriptor stays open during the call, which affects only this thread.
         match unsafe { libc::setns(file.as_raw_fd(), libc::CLONE_NEWNET) } {
             0 => Ok(what()),
             _ => Err(std::io::Error::last_os_error()),
@@ -156,12 +154,13 @@ pub fn run_in<T: Send>(namespace: &str, what: impl FnOnce() -> T + Send) -> Resu
     }
 }
 
-/// The process that made what has this name, such as `hf-4711-n1`.
+/// Returns the id of the harness process in a namespace name, such as 4711 for `hf-4711-n1`.
 pub(super) fn owner_of(name: &str) -> Option<u32> {
     let (owner, rest) = name.strip_prefix(PREFIX)?.split_once('-')?;
     let node = rest.strip_prefix('n').map(str::parse::<NodeId>);
-    match rest == "hub" || matches!(node, Some(Ok(_))) {
-        true => owner.parse().ok(),
-        false => None,
+    if rest == "hub" || matches!(node, Some(Ok(_))) {
+        owner.parse().ok()
+    } else {
+        None
     }
 }

@@ -1,4 +1,4 @@
-//! Whether a program can be reached by a library that is loaded into it.
+//! Checks whether the preloaded shim can intercept a program's syncs.
 
 use std::{
     fs::File,
@@ -9,20 +9,20 @@ use std::{
 use super::SHIM;
 use crate::cluster::FaultError;
 
-/// Symbols of which a program that syncs its files through the C library imports at least one.
+/// A program that syncs its files through the C library imports at least one of these symbols.
 const SYNCS: [&[u8]; 2] = [b"fdatasync\0", b"fsync\0"];
 
-/// Whether the shim can act on a program: it is linked to the C library when it is started, and syncs
-/// its files through it. A script is believed to run such a program. [`FaultError::Skipped`] says why
-/// not, [`FaultError::Failed`] that the file cannot be read.
+/// Checks that a program is dynamically linked and syncs through the C library, so that the shim can affect it. A
+/// script is assumed to start such a program. Returns [`FaultError::Skipped`] with the reason if the check fails, and
+/// [`FaultError::Failed`] if the file cannot be read.
 pub fn can_load_into(program: &Path) -> Result<(), FaultError> {
     let skipped = |why| Err(FaultError::Skipped(format!("{}: {why}", program.display())));
     if SHIM.is_empty() {
-        return skipped("nothing can be loaded into nodes on this platform");
+        return skipped("the shim cannot be loaded into nodes on this platform");
     }
     match syncs_through_libc(program) {
         Ok(true) => Ok(()),
-        Ok(false) => skipped("makes its system calls itself, so nothing can come between"),
+        Ok(false) => skipped("makes its system calls itself, so they cannot be intercepted"),
         Err(error) => Err(FaultError::Failed(format!(
             "cannot read {}: {error}",
             program.display()
@@ -30,7 +30,7 @@ pub fn can_load_into(program: &Path) -> Result<(), FaultError> {
     }
 }
 
-/// Looks for the names among the strings of the file, where those of imported symbols are.
+/// Returns whether the file is a script, or has a sync symbol among its strings, which include its imports.
 fn syncs_through_libc(program: &Path) -> io::Result<bool> {
     let mut file = BufReader::new(File::open(program)?);
     let mut script = [0; 2];

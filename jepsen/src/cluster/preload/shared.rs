@@ -1,4 +1,4 @@
-//! The harness' end of the file that it shares with the shim in one node.
+//! The harness's side of the control file that it shares with the shim in one node.
 
 use std::fs::File;
 use std::io;
@@ -9,20 +9,20 @@ use std::sync::atomic::Ordering;
 
 use super::layout::{Control, HEAD_BYTES, MAGIC, SLOTS, SLOTS_AT, Slot, ring_at};
 
-/// A mapped shared file.
+/// A node's control file, with its head mapped into memory.
 pub(super) struct Shared {
     path: PathBuf,
     file: File,
     head: NonNull<u8>,
 }
 
-// SAFETY: everything in the mapping that is used is atomic, and it stays for as long as `self`.
+// SAFETY: all fields in the mapping are atomic, and the mapping lives as long as `self`.
 unsafe impl Send for Shared {}
-// SAFETY: as above.
+// SAFETY: all fields in the mapping are atomic, and the mapping lives as long as `self`.
 unsafe impl Sync for Shared {}
 
 impl Shared {
-    /// Makes the file anew.
+    /// Creates and maps a control file. Fails if the file exists.
     pub fn create(path: PathBuf) -> io::Result<Self> {
         let file = File::options()
             .read(true)
@@ -30,7 +30,7 @@ impl Shared {
             .create_new(true)
             .open(&path)?;
         file.set_len(ring_at(SLOTS))?;
-        // SAFETY: a new mapping, of a file that is longer than it.
+        // SAFETY: this creates a new mapping, and the file is longer than the mapping.
         let head = unsafe {
             libc::mmap(
                 std::ptr::null_mut(),
@@ -54,28 +54,29 @@ impl Shared {
         &self.path
     }
 
-    /// With the rings.
+    /// Returns the open file, for reading the undo records that lie beyond the mapped head.
     pub fn file(&self) -> &File {
         &self.file
     }
 
     pub fn control(&self) -> &Control {
-        // SAFETY: the mapping begins with one, is aligned to a page, and lives as long as `self`; all
-        // fields are atomic and any bits are values of theirs.
+        // SAFETY: the mapping starts with a `Control`, is aligned to a page, and lives as long as `self`. All fields
+        // are atomic integers, so any bits are valid.
         unsafe { self.head.cast().as_ref() }
     }
 
     pub fn slots(&self) -> &[Slot] {
-        // SAFETY: as for `control`; `HEAD_BYTES` covers that many slots.
+        // SAFETY: the mapping holds `SLOTS` aligned slots at this offset and lives as long as `self`. All fields are
+        // atomic.
         unsafe { std::slice::from_raw_parts(self.head.add(SLOTS_AT).cast().as_ptr(), SLOTS) }
     }
 }
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        // SAFETY: mapped in `create` with this length; references to it borrow `self`.
+        // SAFETY: `create` mapped this length. All references to the mapping borrow `self`, so none is left.
         unsafe { libc::munmap(self.head.as_ptr().cast(), HEAD_BYTES) };
-        // It looks larger than any disk, which alarms whoever finds it; the next run makes its own.
+        // The sparse file looks larger than any disk, which could alarm users. No later run needs it.
         let _ = std::fs::remove_file(&self.path);
     }
 }

@@ -1,9 +1,8 @@
-//! Undoes what a dead node had changed in its files and not synced, from the shim's journal.
+//! Undoes the unsynced file changes of a killed node, using the shim's journal.
 //!
-//! A disk whose power fails has, of every sector written since the last sync, any of the contents that
-//! it was given since then; and of the file's length, any that it had. So each file is undone from its
-//! last record to the first, and where chance *keeps* a sector (or the length), no earlier record
-//! touches it again.
+//! After a power failure, each sector may hold any of the contents written to it since the last sync. The file may also
+//! have any of its lengths since then. So the records of each file are undone from last to first. A sector (or the
+//! length) that is randomly *kept* is not changed by earlier records.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -20,7 +19,7 @@ use super::TakenBack;
 use super::layout::{KIND_WRITE, RECORD_HEADER_BYTES, RING_BYTES, RecordHeader, Slot, ring_at};
 use super::shared::Shared;
 
-/// What a medium writes whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
 
 /// Undoes the records of journal `epoch` in the files below `data_dir`.
@@ -38,7 +37,7 @@ pub(super) fn take_back(
         .iter()
         .enumerate()
         .filter(|(_, slot)| slot.epoch.load(Ordering::Acquire) == epoch)
-        // A file that has no name any more is lost anyway.
+        // Skip files that have been deleted.
         .filter_map(|(at, slot)| Some((files.remove(&identity(slot))?, at, slot)))
         .collect();
     slots.sort_by(|a, b| a.0.cmp(&b.0));
@@ -73,7 +72,7 @@ pub(super) fn take_back(
                 taken.bytes += record.change_bytes;
             }
         }
-        // The next power cut may be a real one.
+        // Make the result durable, in case the machine really loses power.
         undo.file.sync_all()?;
     }
     Ok(taken)
@@ -89,7 +88,7 @@ fn identity(slot: &Slot) -> Identity {
     )
 }
 
-/// The regular files below a directory, by what tells them apart when they are renamed.
+/// Adds all regular files below `dir` to `files`, keyed by an identity that survives renames.
 fn list(dir: &Path, files: &mut HashMap<Identity, PathBuf>) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
@@ -107,7 +106,7 @@ fn list(dir: &Path, files: &mut HashMap<Identity, PathBuf>) -> io::Result<()> {
     Ok(())
 }
 
-/// The records of one file.
+/// Reads the undo records of one data file from its ring buffer in the control file.
 struct Ring<'a> {
     file: &'a File,
     at: usize,
@@ -141,10 +140,10 @@ impl Ring<'_> {
     }
 }
 
-/// One file on its way back.
+/// The state of one file while its unsynced changes are undone.
 ///
-/// - `len` is the length that the file has.
-/// - What is `kept` is as the medium has it, and is not touched again.
+/// - `len` is the file's current length.
+/// - The sectors in `kept` count as having reached the disk, and are not changed again.
 struct Undo<'a> {
     file: File,
     ring: Ring<'a>,
@@ -156,7 +155,7 @@ struct Undo<'a> {
 }
 
 impl Undo<'_> {
-    /// Undoes a record, or parts of it; whether anything of it was lost.
+    /// Undoes one record, fully or in part. Returns whether any of its change was lost.
     fn record(&mut self, position: u64, record: &RecordHeader) -> io::Result<bool> {
         let mut old = vec![0; record.old_bytes as usize];
         self.ring
@@ -172,7 +171,8 @@ impl Undo<'_> {
         self.keep_share > 0.0 && self.random.random_bool(self.keep_share.min(1.0))
     }
 
-    /// The length and what was beyond it go together, and were there before any sector that is kept.
+    /// Undoes a change of length, together with the bytes that it cut off. The change stays if a later write at or
+    /// beyond it was kept. Returns whether it was undone.
     fn resize(&mut self, record: &RecordHeader, old: &[u8]) -> io::Result<bool> {
         let first = record.change_at.min(record.old_len) / SECTOR_BYTES;
         if self.len_kept || self.kept.iter().any(|&kept| kept >= first) || self.keeps() {
@@ -200,8 +200,7 @@ impl Undo<'_> {
             self.put_back(record, old, from, to)?;
         }
         if !self.len_kept && self.len > record.old_len {
-            // A sector that arrived behind the old end took the length with it; those before it that
-            // did not arrive read as zeros.
+            // A kept sector beyond the old end also keeps the file's length. Lost sectors before it read as zeros.
             self.len_kept = kept_end > record.old_len;
             for (from, to) in sectors(record.old_len, kept_end.max(record.old_len)) {
                 if !self.kept.contains(&(from / SECTOR_BYTES)) {
@@ -214,7 +213,7 @@ impl Undo<'_> {
         Ok(lost)
     }
 
-    /// Writes the old bytes from `from` to `to`, as far as there were any and the file goes.
+    /// Restores the old bytes in `from..to`, limited to the record's old bytes and the file's length.
     fn put_back(
         &mut self,
         record: &RecordHeader,
@@ -240,7 +239,7 @@ impl Undo<'_> {
     }
 }
 
-/// A range of bytes, cut at the borders of sectors.
+/// Splits a byte range at sector boundaries.
 fn sectors(from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
     let mut at = from;
     std::iter::from_fn(move || {

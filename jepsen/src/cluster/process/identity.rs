@@ -1,4 +1,4 @@
-//! Which process: an id that no other process has, ever.
+//! Identifies a process uniquely, even after its process id is reused.
 
 use std::{
     fs, io,
@@ -7,23 +7,23 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// A process by its id, which may be given to another one later, and what tells those two apart.
+/// A process id, with the start time and boot id that distinguish the process from others with the same id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Its process id.
+    /// The process id, which the system may reuse later.
     pub pid: u32,
-    /// When it was started, in clock ticks since the machine was.
+    /// Start time of the process, in clock ticks since boot.
     pub started: u64,
-    /// The start of the machine, as `/proc/sys/kernel/random/boot_id` names it.
+    /// The machine's boot id, from `/proc/sys/kernel/random/boot_id`.
     pub boot: String,
 }
 
 impl Identity {
-    /// The process that runs under this id.
+    /// Returns the identity of the process that now has the id `pid`.
     ///
     /// # Errors
     ///
-    /// There is none, or `/proc` cannot be read.
+    /// There is no such process, or `/proc` cannot be read.
     pub fn of(pid: u32) -> io::Result<Self> {
         Ok(Self {
             pid,
@@ -34,7 +34,7 @@ impl Identity {
         })
     }
 
-    /// This process.
+    /// Returns the identity of the calling process.
     ///
     /// # Errors
     ///
@@ -43,18 +43,18 @@ impl Identity {
         Self::of(std::process::id())
     }
 
-    /// Whether it runs still; one that has ended and was not waited for does not.
+    /// Returns whether the process still runs. A zombie does not count as running.
     pub fn runs(&self) -> bool {
         let same = Self::of(self.pid).is_ok_and(|there| there == *self);
         let state = stat(self.pid).ok().and_then(|fields| fields.chars().next());
         same && !matches!(state, None | Some('Z' | 'X'))
     }
 
-    /// SIGKILL to this process and to no other. Does nothing if it does not run.
+    /// Sends SIGKILL to this process, and never to another one with the same id. Does nothing if it has exited.
     ///
     /// # Errors
     ///
-    /// It belongs to somebody else.
+    /// The process belongs to another user.
     pub fn kill(&self) -> io::Result<()> {
         let Ok(pid) = i32::try_from(self.pid) else {
             return Ok(());
@@ -68,10 +68,9 @@ impl Identity {
                 _ => Err(error),
             };
         };
-        // SAFETY: the descriptor was opened above, and nobody else knows it.
+        // SAFETY: the descriptor was just opened and has no other owner.
         let process = unsafe { OwnedFd::from_raw_fd(opened) };
-        // What the descriptor names now it names for ever: if the id was given to another process, that
-        // is seen here.
+        // The pidfd stays bound to one process. This check detects whether the id was reused before it was opened.
         if !self.runs() {
             return Ok(());
         }
@@ -93,15 +92,14 @@ impl Identity {
     }
 }
 
-/// `/proc/PID/stat` from its third field on: the name of the program before that, in parentheses, may
-/// hold anything.
+/// Returns `/proc/PID/stat` from its third field on. The second field, the program name, may contain any character.
 fn stat(pid: u32) -> io::Result<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let after_name = stat.rsplit_once(')').map(|(_, rest)| rest.trim_start());
     Ok(after_name.unwrap_or_default().to_owned())
 }
 
-/// Field 22.
+/// Returns the start time of a process, which is field 22 of `/proc/PID/stat`.
 fn started(pid: u32) -> io::Result<u64> {
     let fields = stat(pid)?;
     let field = fields.split_whitespace().nth(19);

@@ -25,14 +25,14 @@ fn log_has(launch: &Launch, text: &str) -> bool {
     fs::read_to_string(&launch.log).is_ok_and(|log| log.contains(text))
 }
 
-/// State letter of a process, or `None` when there is none.
+/// Returns the state letter of a process, or `None` if it does not exist.
 fn state(pid: u32) -> Option<char> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(") ")?.1.chars().next()
 }
 
 #[tokio::test]
-async fn output_is_appended_and_the_status_is_told() {
+async fn output_is_appended_and_the_status_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let launch = shell(dir.path(), "echo out; echo err >&2; exit 3");
     fs::write(&launch.log, "before\n").unwrap();
@@ -44,7 +44,7 @@ async fn output_is_appended_and_the_status_is_told() {
         fs::read_to_string(&launch.log).unwrap(),
         "before\nout\nerr\n"
     );
-    // All of them do nothing to a process that has ended.
+    // Pausing, resuming and killing do nothing to a process that has exited.
     process.pause().await.unwrap();
     process.resume().unwrap();
     assert_eq!(process.kill().await.unwrap().code(), Some(3));
@@ -65,7 +65,7 @@ async fn variables_are_withheld_and_added() {
 async fn a_paused_process_is_killed() {
     let dir = tempfile::tempdir().unwrap();
     let process = Process::spawn(&shell(dir.path(), "exec sleep 1000")).unwrap();
-    // Twice in a row, and again after it went on: each time it has stopped at once.
+    // `pause` returns only when the process has stopped, also when it is repeated or follows a resume.
     for _ in 0..20 {
         for _ in 0..2 {
             process.pause().await.unwrap();
@@ -91,7 +91,7 @@ async fn a_paused_process_is_resumed_to_terminate() {
 }
 
 #[tokio::test]
-async fn who_does_not_terminate_is_killed() {
+async fn a_process_that_ignores_sigterm_is_killed() {
     let dir = tempfile::tempdir().unwrap();
     let launch = shell(dir.path(), "trap '' TERM; echo set; exec sleep 1000");
     let process = Process::spawn(&launch).unwrap();
@@ -129,14 +129,14 @@ fn a_wrapper_comes_first() {
     );
 }
 
-/// Variable that makes the test below play the harness that is killed: the directory of its node.
+/// If this variable is set, the test binary acts as a harness that will be killed. Its value is the node's directory.
 const VICTIM: &str = "HOLDFAST_JEPSEN_TEST_VICTIM";
 
 #[tokio::test]
 async fn nothing_outlives_a_killed_harness() {
     if let Some(dir) = std::env::var_os(VICTIM) {
         let launch = shell(Path::new(&dir), "echo pid=$$; exec sleep 1000");
-        // Spawned by a thread that ends at once: that must not end the process.
+        // Spawn from a thread that ends at once. The process must survive that.
         let spawned = std::thread::spawn(move || Process::spawn(&launch).unwrap());
         let _process = spawned.join().unwrap();
         sleep(Duration::from_secs(1000)).await;

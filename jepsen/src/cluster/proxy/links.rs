@@ -1,4 +1,4 @@
-//! What is wrong with each direction between two ends, as the proxies of a cluster share it.
+//! The faults of all links of a local cluster, shared by its proxies.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,16 +9,15 @@ use crate::{
     history::NodeId,
 };
 
-/// The links of a cluster, in both directions between every two nodes and between every node and
-/// the clients. Which there are never changes; what is wrong with them takes effect at once, on
-/// existing connections too.
+/// The links of a cluster: both directions between every two nodes, and between each node and the clients. The set of
+/// links is fixed. A fault takes effect at once, also on open connections.
 #[derive(Debug)]
 pub struct Links {
     states: BTreeMap<Link, Arc<LinkState>>,
 }
 
 impl Links {
-    /// Healthy links between these nodes and the clients.
+    /// Creates healthy links between these nodes and the clients.
     pub fn new(nodes: &[NodeId]) -> Self {
         let nodes = nodes.iter().map(|node| End::Node(*node));
         let ends: Vec<End> = nodes.chain([End::Clients]).collect();
@@ -33,14 +32,17 @@ impl Links {
         }
     }
 
-    /// Sets what is wrong with these links: all of them, or none if one is refused.
+    /// Sets the faults of these links. If one link or fault is invalid, none is set.
     pub fn set(&self, links: &[(Link, LinkFault)]) -> Result<(), FaultError> {
         for (link, fault) in links {
             if link.from == link.to || !self.states.contains_key(link) {
                 return Err(FaultError::Failed(format!("there is no {link:?}")));
             }
             if !(0.0..=1.0).contains(&fault.loss) {
-                let text = format!("a loss of {} is none; it must be 0 to 1", fault.loss);
+                let text = format!(
+                    "a loss rate of {} is invalid; it must be 0 to 1",
+                    fault.loss
+                );
                 return Err(FaultError::Failed(text));
             }
         }
@@ -57,11 +59,11 @@ impl Links {
         }
     }
 
-    /// One direction. The link of a node to itself is always healthy.
+    /// Returns the state of the direction from `from` to `to`. The link from a node to itself is always healthy.
     ///
     /// # Panics
     ///
-    /// If an end is not of this cluster.
+    /// Panics if `from` or `to` is not part of this cluster.
     pub fn state(&self, from: End, to: End) -> Arc<LinkState> {
         let state = self.states.get(&Link { from, to });
         state.expect("both ends are of this cluster").clone()

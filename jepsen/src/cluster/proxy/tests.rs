@@ -1,4 +1,4 @@
-//! Faults on plain TCP, without a store behind.
+//! Tests of the proxy's link faults on plain TCP connections, without a store.
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -8,7 +8,7 @@ use tokio::{
 use super::*;
 use crate::cluster::{FaultError, Link, LinkFault};
 
-/// Longer than any step takes on a machine that works.
+/// Timeout for each step of a test. A working machine never reaches it.
 const PATIENCE: Duration = Duration::from_secs(30);
 const SEED: u64 = 7;
 const TO_NODE: Link = Link {
@@ -20,7 +20,7 @@ const TO_CLIENTS: Link = Link {
     to: End::Clients,
 };
 
-/// A proxy of node 2 in a cluster of three, and what listens behind it.
+/// The proxy of node 2 in a cluster of three, and a listener that stands in for the node.
 struct Rig {
     links: Arc<Links>,
     proxy: Proxy,
@@ -34,7 +34,7 @@ impl Rig {
         Self::after(openers, |_| {}).await
     }
 
-    /// One whose proxy begins to look after `before` has used its address.
+    /// Like `new`, but calls `before` with the proxy's address before the proxy starts accepting.
     async fn after(openers: Openers, before: impl FnOnce(SocketAddr)) -> Self {
         let behind = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dir = tempfile::tempdir().unwrap();
@@ -63,7 +63,7 @@ impl Rig {
         within(TcpStream::connect(self.proxy.addr())).await.unwrap()
     }
 
-    /// Both ends of a connection.
+    /// Opens a connection through the proxy and returns both ends.
     async fn pair(&self) -> (TcpStream, TcpStream) {
         let near = self.open().await;
         (near, within(self.behind.accept()).await.unwrap().0)
@@ -75,9 +75,7 @@ impl Rig {
 }
 
 async fn within<T>(future: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, future)
-        .await
-        .expect("it takes not so long")
+    timeout(PATIENCE, future).await.expect("the step timed out")
 }
 
 async fn send(stream: &mut TcpStream, bytes: &[u8]) {
@@ -93,8 +91,7 @@ async fn expect(stream: &mut TcpStream, bytes: &[u8]) {
     );
 }
 
-/// Nothing comes in for a while. That nothing comes at all cannot be waited for; a proxy that
-/// lets bytes pass does so within a millisecond.
+/// Asserts that no bytes arrive for 200 ms. That is enough, because an open proxy forwards within a millisecond.
 async fn expect_silence(stream: &mut TcpStream) {
     let mut byte = [0];
     let read = timeout(Duration::from_millis(200), stream.read(&mut byte)).await;
@@ -186,10 +183,10 @@ async fn what_is_under_way_in_a_cut_is_bounded() {
     rig.set(TO_NODE, cut());
     let chunk = pattern(1 << 20);
     let mut sent = 0;
-    // Until the sender is stopped by TCP.
+    // Write until TCP's flow control blocks the sender.
     while let Ok(written) = timeout(Duration::from_millis(500), near.write(&chunk)).await {
         sent += written.unwrap();
-        // The queue, and what the kernel holds for four sockets.
+        // The limit covers the proxy's queue and the kernel's buffers of four sockets.
         assert!(sent < 64 << 20, "the proxy takes all that it is given");
     }
     rig.links.heal();
@@ -202,7 +199,7 @@ async fn what_is_under_way_in_a_cut_is_bounded() {
 }
 
 #[tokio::test]
-async fn a_delay_is_kept_by_all_and_waited_for_by_many_at_once() {
+async fn a_delay_applies_to_all_bytes_and_is_pipelined() {
     let rig = Rig::new(Openers::Clients).await;
     let (mut near, mut far) = rig.pair().await;
     let delay = Duration::from_millis(150);
@@ -277,9 +274,9 @@ async fn a_rate_is_shared_by_the_connections_of_a_link() {
     send(&mut near_b, &bytes).await;
     tokio::join!(expect(&mut far_a, &bytes), expect(&mut far_b, &bytes));
     let taken = begun.elapsed();
-    // 100,000 bytes take half a second, less what a late timer may make up for.
+    // 100,000 bytes take half a second, minus the 20 ms of credit for late timers.
     assert!(taken >= Duration::from_millis(480), "took {taken:?}");
-    // The other direction has its whole rate.
+    // The limit does not apply to the other direction.
     send(&mut far_a, &bytes).await;
     expect(&mut near_a, &bytes).await;
     println!("100,000 bytes at 200,000 per second took {taken:?}");
@@ -319,7 +316,7 @@ async fn loss_stalls_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn healing_lets_go_at_once_of_what_was_delayed() {
+async fn healing_releases_delayed_bytes_at_once() {
     let rig = Rig::new(Openers::Clients).await;
     let (mut near, mut far) = rig.pair().await;
     for fault in [
@@ -366,7 +363,7 @@ async fn a_reset_link_resets_now_and_later_until_it_is_healed() {
 }
 
 #[tokio::test]
-async fn who_resets_is_seen_at_the_other_end() {
+async fn a_reset_reaches_the_other_end() {
     let rig = Rig::new(Openers::Clients).await;
     let (near, mut far) = rig.pair().await;
     near.set_zero_linger().unwrap();
@@ -379,7 +376,7 @@ async fn who_resets_is_seen_at_the_other_end() {
     rig.set(TO_CLIENTS, cut());
     far.set_zero_linger().unwrap();
     drop(far);
-    // A cut hides it.
+    // The cut hides the reset until the link is healed.
     expect_silence(&mut near).await;
     rig.links.heal();
     expect_reset(&mut near).await;
@@ -417,10 +414,10 @@ async fn shutting_down_ends_the_connections() {
 }
 
 #[tokio::test]
-async fn peers_are_told_apart_and_strangers_refused() {
+async fn peers_are_identified_and_other_processes_refused() {
     let owners = Owners::default();
     let rig = Rig::new(Openers::Nodes(owners.clone())).await;
-    // This process is no node yet.
+    // This process is not registered as a node yet.
     let mut near = rig.open().await;
     expect_reset(&mut near).await;
     assert_eq!(rig.proxy.unattributed(), 1);
@@ -431,7 +428,7 @@ async fn peers_are_told_apart_and_strangers_refused() {
         "{log}"
     );
 
-    // Now it is node 1: of the faults towards node 2, its own counts and no other.
+    // This process is now node 1, so only the fault of the link from node 1 to node 2 applies.
     owners.insert(1, std::process::id());
     let (mut near, mut far) = rig.pair().await;
     let towards = |from| Link {
@@ -451,12 +448,12 @@ async fn peers_are_told_apart_and_strangers_refused() {
 }
 
 #[tokio::test]
-async fn who_gave_up_before_the_proxy_looked_is_nobody_and_is_not_refused() {
+async fn a_connection_that_closed_before_its_lookup_does_not_count_as_refused() {
     let owners = Owners::default();
     owners.insert(1, std::process::id());
     let gave_up = 20;
     let rig = Rig::after(Openers::Nodes(owners), |addr| {
-        // The kernel takes connections before anybody looks.
+        // The kernel accepts these connections before the proxy runs.
         for _ in 0..gave_up {
             drop(std::net::TcpStream::connect(addr).unwrap());
         }

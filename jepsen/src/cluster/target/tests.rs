@@ -26,7 +26,7 @@ fn arguments(target: Target) -> String {
 }
 
 #[test]
-fn holdfast_is_told_all_of_its_members() {
+fn holdfast_is_given_all_of_its_members() {
     assert_eq!(
         arguments(Target::Holdfast),
         "start --id 2 --zone zone-2 --data-dir /data/node-2 --client-addr 127.0.0.1:3002 \
@@ -38,7 +38,7 @@ fn holdfast_is_told_all_of_its_members() {
 }
 
 #[test]
-fn etcd_is_told_all_of_its_members() {
+fn etcd_is_given_all_of_its_members() {
     assert_eq!(
         arguments(Target::Etcd),
         "--name node-2 --data-dir /data/node-2 --listen-client-urls http://127.0.0.1:3002 \
@@ -91,12 +91,12 @@ fn targets_are_read_as_they_are_written() {
 }
 
 #[tokio::test]
-async fn a_version_is_one_line_and_a_failure_is_told() {
+async fn a_version_is_one_line_and_a_failure_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let program = |name: &str, script: &str| {
         let file = dir.path().join(name);
-        // Written by a shell of its own, so that no test that forks in between holds the file
-        // open for writing, which would keep it from being executed.
+        // A separate shell writes the file. Otherwise another test's fork could inherit the open file, and executing it
+        // would fail.
         let write = format!("printf '%s' '#!/bin/sh\n{script}' > \"$0\" && chmod +x \"$0\"");
         let status = std::process::Command::new("/bin/sh")
             .args(["-c", &write])

@@ -1,4 +1,4 @@
-//! Journals written by hand: what a shim never gets to in a short test.
+//! Tests of undoing handmade journals, with cases that a real shim does not reach in a short test.
 
 use super::super::layout::KIND_RESIZE;
 use super::*;
@@ -12,7 +12,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// A node with one file, whose journal begins at `position`.
+    /// Creates a node with one file, whose undo records start at `position` in the ring.
     fn new(content: &[u8], position: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
@@ -117,11 +117,11 @@ fn a_kept_sector_keeps_the_length_that_it_needs() {
         let (_, content) = bench.take_back(seed, 0.4).unwrap();
         assert!((100..=2000).contains(&content.len()), "seed {seed}");
         assert_eq!(content[..100], [4; 100]);
-        // A sector is there whole, or as it was: without anything.
+        // Each sector is either fully written or all zeros.
         for (from, to) in sectors(100, content.len() as u64) {
             let sector = &content[from as usize..to as usize];
             let whole = sector.iter().all(|&b| b == 4) || sector.iter().all(|&b| b == 0);
-            // Where the file was cut and grew again, both are in one sector.
+            // The exception is the sector in which the file was truncated and grew again.
             assert!(whole || from == 1024, "seed {seed}: {from} {sector:?}");
         }
         lengths.insert(content.len());
