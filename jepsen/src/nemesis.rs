@@ -1,20 +1,18 @@
-//! Faults: what is broken, when, and how it is healed.
+//! The nemeses: they choose faults, inject them and heal them.
 //!
 //! ```text
 //!   schedule (one task for each nemesis asked for)
 //!      │ draws a fault, holds it, heals it
 //!      ▼
-//!   injection ──▶ active_faults: who holds what down, paused, cut ──▶ cluster
+//!   injection ──▶ active_faults: claims on nodes and links ──▶ cluster
 //! ```
 //!
-//! - What a fault does is looked at from outside: seen, not to be seen, or disproved, and then it was not
-//!   made.
-//! - A fault is applied, or skipped with the reason; what went wrong in the harness itself is told
-//!   apart from both.
-//! - Faults of different nemeses overlap. What two of them broke is whole again only when both have
-//!   healed it.
-//! - Faults of different nemeses together stay within the [`BlastRadius`] of the run.
-//! - All is healed at the end of a run, whatever happened.
+//! - The harness checks each fault's effect from outside. The effect is seen, unseen, or disproved. A disproved fault
+//!   does not count as injected.
+//! - A fault is injected, or skipped with a reason. An error of the harness itself is reported separately.
+//! - Faults of different nemeses overlap. A node or link that two faults affect is healed only when both have ended.
+//! - All faults together stay within the run's [`BlastRadius`].
+//! - All faults are healed at the end of a run, whatever happened.
 
 pub mod active_faults;
 mod busy;

@@ -1,9 +1,8 @@
-//! What is broken at the moment, and by how many.
+//! Tracks the faults that are active, so that several nemeses can share one cluster.
 //!
-//! Several nemeses work on one cluster. Each takes claims here: a node is down, a node is paused, a
-//! link is bad. What is claimed twice is whole only when both claims are given back. One lock makes
-//! one caller at a time of all of them, which is what a [`Cluster`] asks for. Under the same lock it is
-//! decided whether a claim stays within the blast radius; one that does not is skipped.
+//! Each fault takes claims: a node is down, a node is paused, or a link is faulty. A node or link is healed only when
+//! all its claims are released. One lock serializes the calls, as [`Cluster`] requires. A claim that would exceed the
+//! blast radius is refused under the same lock, and its fault is skipped.
 
 mod ended;
 mod spares;
@@ -32,26 +31,26 @@ use crate::{
     history::NodeId,
 };
 
-/// Time between two looks at a node that may end.
+/// Time between two polls of a node that may exit, or of the free capacity in the blast radius.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The cluster and the claims on it. Clones share them.
+/// A cluster, and the claims that active faults hold on its nodes and links. Clones share them.
 #[derive(Clone)]
 pub struct ActiveFaults {
     cluster: Arc<dyn Cluster>,
     observer: Observer,
     claims: Arc<Mutex<Claims>>,
-    /// What goes on while a fault lasts, such as connections that are held open. Dropping it ends it.
+    /// Background tasks of each fault, such as those that hold connections open. Dropping a set ends its tasks.
     tasks: Arc<Mutex<BTreeMap<u64, JoinSet<()>>>>,
-    /// Blast radius of the run, or of a fault that states a larger one by its name.
+    /// The run's blast radius, or a larger one that the fault's name implies, as in `kill-all`.
     radius: BlastRadius,
-    /// Nodes that are no members at the moment.
+    /// Nodes that are currently not members.
     spares: Arc<parking_lot::Mutex<BTreeSet<NodeId>>>,
     healing: Arc<parking_lot::Mutex<HealingLog>>,
 }
 
 impl ActiveFaults {
-    /// A cluster on which nothing is broken.
+    /// Wraps a cluster that has no faults yet.
     pub fn new(cluster: Arc<dyn Cluster>, observer: Observer) -> Self {
         Self {
             spares: Arc::new(cluster.spares().into_iter().collect::<BTreeSet<_>>().into()),
@@ -64,13 +63,14 @@ impl ActiveFaults {
         }
     }
 
-    /// The same cluster and claims, with another blast radius.
+    /// Returns a handle to the same cluster and claims, with another blast radius.
     pub fn within(mut self, radius: BlastRadius) -> Self {
         self.radius = radius;
         self
     }
 
-    /// The cluster as a fault may use it: what the fault takes by its name it may.
+    /// Returns a handle for injecting `fault`. If the fault's name implies a larger blast radius, the handle has that
+    /// one.
     pub(super) fn of(&self, fault: Fault) -> Self {
         let count = self.ids().len();
         let own = fault.own_radius().unwrap_or(self.radius);
@@ -78,13 +78,13 @@ impl ActiveFaults {
         self.clone().within(if larger { own } else { self.radius })
     }
 
-    /// Waits until a fault may take a node, at most so long: where nemeses have to share a blast radius,
-    /// they take turns. Returns whether it had to wait.
-    pub(super) async fn room(&self, patience: Duration) -> bool {
+    /// Waits up to `within` until the blast radius allows one more node to fail, so that nemeses take turns. Returns
+    /// whether it had to wait.
+    pub(super) async fn wait_for_capacity(&self, within: Duration) -> bool {
         let mut has_waited = false;
         let all = self.ids();
         let most = self.radius.nodes(all.len());
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + within;
         while most < all.len() && Instant::now() < deadline {
             if self.claims.lock().await.taken(&all).len() < most {
                 break;
@@ -95,7 +95,7 @@ impl ActiveFaults {
         has_waited
     }
 
-    /// Refuses a claim that takes more nodes than the blast radius has.
+    /// Returns [`FaultError::Skipped`] if `claim` would add unavailable nodes beyond the blast radius.
     fn check(&self, claims: &Claims, claim: impl FnOnce(&mut Claims)) -> Result<(), FaultError> {
         let all = self.ids();
         let mut after = claims.clone();
@@ -114,24 +114,24 @@ impl ActiveFaults {
         )))
     }
 
-    /// The cluster.
+    /// Returns the cluster, for operations that need no claim.
     pub fn cluster(&self) -> &dyn Cluster {
         &*self.cluster
     }
 
-    /// Asks the cluster about itself.
+    /// Returns the observer, which queries the state of the nodes.
     pub fn observer(&self) -> &Observer {
         &self.observer
     }
 
-    /// Ids of all nodes but the spares.
+    /// Returns the ids of all nodes except the spares.
     pub fn ids(&self) -> Vec<NodeId> {
         let spares = self.spares.lock();
         let ids = self.cluster.nodes().iter().map(|node| node.id);
         ids.filter(|id| !spares.contains(id)).collect()
     }
 
-    /// The nodes that no fault has taken.
+    /// Returns the nodes that no fault has made unavailable.
     pub async fn working(&self) -> Vec<NodeId> {
         let mut nodes = self.ids();
         let taken = self.claims.lock().await.taken(&nodes);
@@ -139,32 +139,32 @@ impl ActiveFaults {
         nodes
     }
 
-    /// What was seen of changes of members.
+    /// Locks and returns the log of how the cluster healed itself and changed its members.
     pub fn healing(&self) -> parking_lot::MutexGuard<'_, HealingLog> {
         self.healing.lock()
     }
 
-    /// Nodes that cannot take part any more, and why.
+    /// Returns the nodes that are lost for the rest of the run, with the reasons.
     pub async fn out(&self) -> BTreeMap<NodeId, String> {
         self.claims.lock().await.out.clone()
     }
 
-    /// Gives a node up for this run.
+    /// Marks a node as lost for the rest of the run.
     pub(super) async fn give_up(&self, node: NodeId, why: &str) {
         self.claims.lock().await.out.insert(node, why.to_owned());
     }
 
-    /// Says that a node may end by itself from now on.
+    /// Records that a fault may make this node exit, so its exit is not an error.
     pub(super) async fn may_end(&self, node: NodeId) {
         self.claims.lock().await.may_end.insert(node);
     }
 
-    /// Says that a node has no reason to end any more.
+    /// Records that an exit of this node is an error again.
     pub(super) async fn must_run(&self, node: NodeId) {
         self.claims.lock().await.may_end.remove(&node);
     }
 
-    /// Does something to a node over which it may end, or stop taking part.
+    /// Runs `how`, a fault that may make the node exit or stop serving. The node then counts against the blast radius.
     pub(super) async fn risking(
         &self,
         node: NodeId,
@@ -182,13 +182,13 @@ impl ActiveFaults {
         done
     }
 
-    /// Says that nodes are at no risk any more.
+    /// Stops counting these nodes as at risk in the blast radius.
     pub(super) async fn no_risk(&self, nodes: &[NodeId]) {
         let mut claims = self.claims.lock().await;
         claims.at_risk.retain(|node| !nodes.contains(node));
     }
 
-    /// Nodes to hit, drawn from those that nobody holds.
+    /// Picks random victims for `target` among the nodes that are not down, paused or lost.
     pub(super) async fn choose(
         &self,
         target: Target,
@@ -243,7 +243,7 @@ impl ActiveFaults {
         node.map_or("", |node| &node.zone)
     }
 
-    /// SIGKILL to all of them, as close together as can be.
+    /// Kills these nodes with SIGKILL, as simultaneously as possible.
     pub(super) async fn kill(&self, nodes: &[NodeId]) -> Result<(), FaultError> {
         let kills = async {
             let kills = nodes.iter().map(|node| self.cluster.kill(*node));
@@ -253,18 +253,18 @@ impl ActiveFaults {
         self.bring_down(nodes, kills).await
     }
 
-    /// A power cut of all of them at once.
+    /// Cuts the power of these nodes at the same moment.
     pub(super) async fn cut_power(&self, nodes: &[NodeId]) -> Result<(), FaultError> {
         self.bring_down(nodes, self.cluster.cut_power(nodes)).await
     }
 
-    /// Asks one node to stop.
+    /// Stops one node gracefully.
     pub(super) async fn stop(&self, node: NodeId) -> Result<(), FaultError> {
         self.bring_down(&[node], self.cluster.stop(node)).await
     }
 
-    /// Takes nodes down, all of them or none: where that fails, those that are down are started again,
-    /// as nobody would give them back.
+    /// Runs `how` to take down all these nodes, and claims them. If it fails, the unclaimed nodes are started again,
+    /// because no fault would heal them.
     async fn bring_down(
         &self,
         nodes: &[NodeId],
@@ -280,14 +280,14 @@ impl ActiveFaults {
         }
         for node in nodes {
             if !claims.down.contains_key(node) && !self.cluster.is_running(*node).await {
-                // A node that does not start is told by the end of the run.
+                // If the node does not start, the check at the end of the run reports it.
                 let _ = self.cluster.start(*node).await;
             }
         }
         done
     }
 
-    /// Gives back that these nodes are down; those that nobody else holds are started.
+    /// Releases one "down" claim on each node, and starts the nodes that have no other claim.
     pub(super) async fn start(&self, nodes: &[NodeId]) -> Result<(), FaultError> {
         let mut claims = self.claims.lock().await;
         for node in nodes {
@@ -298,7 +298,7 @@ impl ActiveFaults {
         Ok(())
     }
 
-    /// SIGSTOP to all of them, or to none.
+    /// Pauses all these nodes with SIGSTOP. If one fails, none stays paused.
     pub(super) async fn pause(&self, nodes: &[NodeId]) -> Result<(), FaultError> {
         let mut claims = self.claims.lock().await;
         self.check(&claims, |claims| {
@@ -306,7 +306,7 @@ impl ActiveFaults {
         })?;
         for (done, node) in nodes.iter().enumerate() {
             if let Err(error) = self.cluster.pause(*node).await {
-                // Nobody would give back those before it.
+                // Resume the nodes that were already paused, because no fault would heal them.
                 for node in &nodes[..done] {
                     if give_back(&mut claims.paused, *node) {
                         self.cluster.resume(*node).await?;
@@ -319,7 +319,7 @@ impl ActiveFaults {
         Ok(())
     }
 
-    /// SIGCONT, where nobody else holds the node.
+    /// Releases one "paused" claim on each node, and resumes the nodes that have no other claim.
     pub(super) async fn resume(&self, nodes: &[NodeId]) -> Result<(), FaultError> {
         let mut claims = self.claims.lock().await;
         for node in nodes {
@@ -330,7 +330,7 @@ impl ActiveFaults {
         Ok(())
     }
 
-    /// Makes links bad on behalf of a fault.
+    /// Applies link faults and claims them for the fault with the id `fault`.
     pub(super) async fn break_links(
         &self,
         fault: u64,
@@ -349,26 +349,26 @@ impl ActiveFaults {
         done
     }
 
-    /// Gives the links of a fault back.
+    /// Releases the link claims of the fault with the id `fault`. Claims of other faults stay in effect.
     pub(super) async fn heal_links(&self, fault: u64) -> Result<(), FaultError> {
         let mut claims = self.claims.lock().await;
         let Some(links) = claims.links.remove(&fault) else {
             return Ok(());
         };
         let merged = claims.merged(links.iter().map(|(link, _)| *link));
-        // Where the task that heals is aborted half way, whoever heals next has to do it.
+        // Keep the claim until the links are healed. If this task is aborted, the next caller can then heal them.
         claims.links.insert(fault, links);
         let done = self.cluster.set_links(&merged).await;
         claims.links.remove(&fault);
         done
     }
 
-    /// Goes on with these tasks on behalf of a fault.
+    /// Keeps these background tasks running until the fault with the id `fault` ends.
     pub(super) async fn go_on(&self, fault: u64, tasks: JoinSet<()>) {
         self.tasks.lock().await.insert(fault, tasks);
     }
 
-    /// Ends the tasks of a fault. Nothing of them goes on when this returns.
+    /// Aborts the background tasks of a fault, and waits until they have ended.
     pub(super) async fn end_tasks(&self, fault: u64) {
         let tasks = self.tasks.lock().await.remove(&fault);
         if let Some(mut tasks) = tasks {
@@ -376,7 +376,7 @@ impl ActiveFaults {
         }
     }
 
-    /// Holds one node down while `work` is done on its files, then starts it.
+    /// Kills a node, runs `work` on its files, and starts the node again.
     pub(super) async fn while_down<T>(
         &self,
         node: NodeId,
@@ -388,11 +388,11 @@ impl ActiveFaults {
         done
     }
 
-    /// Makes everything whole, whoever broke it: links, syncs, clocks, disks, then processes.
+    /// Heals all faults of all nemeses: links, syncs, clocks, disks, and then processes.
     ///
     /// # Errors
     ///
-    /// What could not be healed; the rest is healed all the same.
+    /// Lists the faults that could not be healed. The others are healed anyway.
     pub async fn heal_all(&self) -> Result<(), FaultError> {
         let mut claims = self.claims.lock().await;
         let mut failed = Vec::new();
@@ -431,15 +431,15 @@ impl ActiveFaults {
         }
     }
 
-    /// Waits until a node serves again, as it says itself.
+    /// Waits up to `within` until a node serves requests again.
     pub(super) async fn wait_until_serving(
         &self,
         node: NodeId,
-        patience: Duration,
+        within: Duration,
     ) -> Result<(), String> {
         let nodes = self.cluster.nodes();
         let endpoint = nodes.iter().find(|n| n.id == node).map(|n| &n.direct);
         let endpoint = endpoint.ok_or_else(|| format!("there is no node {node}"))?;
-        self.observer.until_serving(endpoint, patience).await
+        self.observer.until_serving(endpoint, within).await
     }
 }

@@ -1,7 +1,8 @@
-//! A machine that has too much to do beside the nodes: no fault of any node, and none may notice.
+//! The nemesis `busy-machine`: adds CPU and disk load to the nodes' machine. The cluster must not treat that as a
+//! fault.
 //!
-//! The work is done by threads of the harness, which end with it whatever happens. The file they write has
-//! no name, so nothing is left of it either.
+//! Threads of the harness create the load, so it always ends with the harness. They write to an unlinked file, so no
+//! file is left behind.
 
 use std::{
     fs::{self, OpenOptions},
@@ -22,11 +23,11 @@ use super::{
 };
 use crate::cluster::FaultError;
 
-/// Busy loops for each core.
+/// Number of busy-loop threads per CPU core.
 const LOOPS_PER_CORE: usize = 2;
-/// What is written before it is synced.
+/// Bytes that the disk load writes before each sync.
 const FILE_BYTES: usize = 200_000_000;
-/// What is written at once: the order to stop is looked for in between.
+/// Size of each write. The stop flag is checked between writes.
 const BLOCK_BYTES: usize = 1_000_000;
 
 /// Threads that keep a machine busy until this is dropped.
@@ -41,12 +42,12 @@ impl Drop for Busy {
 }
 
 impl Busy {
-    /// So many loops, and somebody who writes to `dir` and syncs.
+    /// Starts `loops` busy-loop threads, and one thread that writes and syncs files in `dir`.
     fn start(loops: usize, dir: &Path) -> io::Result<Self> {
         let busy = Busy {
             stop: Arc::default(),
         };
-        // Tried here, so that a directory that cannot be written to is told.
+        // Create one file now, so that the caller gets an error if the directory is not writable.
         drop(nameless(dir)?);
         let (stop, dir) = (busy.stop.clone(), dir.to_owned());
         thread::Builder::new()
@@ -62,7 +63,7 @@ impl Busy {
     }
 }
 
-/// A file that goes with its last handle.
+/// Creates an unlinked file in `dir`, which disappears when it is closed.
 fn nameless(dir: &Path) -> io::Result<fs::File> {
     let path = dir.join("busy-machine");
     let file = OpenOptions::new()
@@ -86,7 +87,7 @@ fn write_and_sync(dir: &Path, stop: &AtomicBool) {
             }
             file.sync_all()
         });
-        // A full disk: the loops go on, and the nodes tell what they think of it.
+        // The disk is probably full. Stop writing and keep the CPU load. The nodes report a full disk themselves.
         if written.is_err() {
             return;
         }
@@ -102,7 +103,7 @@ fn compute(stop: &AtomicBool) {
     }
 }
 
-/// Where the nodes keep what they store, if that is on this machine.
+/// Returns the parent of the nodes' data directories, if they are on this machine.
 fn beside_the_nodes(active: &ActiveFaults) -> Option<PathBuf> {
     let first = active.cluster().nodes().first()?.id;
     let data = active.cluster().data_dir(first)?;
@@ -139,7 +140,7 @@ mod tests {
         let busy = Busy::start(1, dir.path()).unwrap();
         let stop = busy.stop.clone();
         drop(busy);
-        // Threads hold a clone each until they end.
+        // Each thread holds a clone of `stop` until it ends.
         while Arc::strong_count(&stop) > 1 {
             thread::yield_now();
         }
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_not_there_is_told() {
+    fn a_missing_directory_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         assert!(Busy::start(0, &dir.path().join("missing")).is_err());
     }

@@ -1,6 +1,6 @@
-//! Who holds what: nodes that are down or paused, links that are bad.
+//! The claims that active faults hold on nodes (down or paused) and on links.
 //!
-//! What is claimed twice is whole only when both claims are given back.
+//! A node or link with several claims is healed only when all of them are released.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,32 +13,32 @@ use crate::{
     history::NodeId,
 };
 
-/// All claims on a cluster at a moment.
+/// All current claims of faults on one cluster.
 #[derive(Clone, Default)]
 pub(super) struct Claims {
     pub(super) down: BTreeMap<NodeId, u32>,
     pub(super) paused: BTreeMap<NodeId, u32>,
-    /// By the fault that claims them.
+    /// The link faults, by the id of the fault that claims them.
     pub(super) links: BTreeMap<u64, Vec<(Link, LinkFault)>>,
-    /// Nodes that cannot take part any more in this run, and why.
+    /// Nodes that are lost for the rest of the run, with the reasons.
     pub(super) out: BTreeMap<NodeId, String>,
-    /// Nodes that may end by themselves, because a fault leaves them no other way.
+    /// Nodes that a fault may force to exit. Their exit is not an error.
     pub(super) may_end: BTreeSet<NodeId>,
-    /// Those of them that are likely to.
+    /// The nodes in `may_end` that are likely to exit. They count against the blast radius.
     pub(super) at_risk: BTreeSet<NodeId>,
-    /// Nodes that had ended by themselves when a fault took them down, and with what.
+    /// Nodes that had already exited by themselves when a fault took them down, with their exit status.
     pub(super) crashed: BTreeMap<NodeId, ExitStatus>,
 }
 
 impl Claims {
-    /// Claims that these nodes are down.
+    /// Adds one "down" claim for each of these nodes.
     pub(super) fn take_down(&mut self, nodes: &[NodeId]) {
         for node in nodes {
             *self.down.entry(*node).or_default() += 1;
         }
     }
 
-    /// The nodes that are taken; see [`radius`].
+    /// Returns the nodes that count against the blast radius. See [`radius`].
     pub(super) fn taken(&self, all: &[NodeId]) -> BTreeSet<NodeId> {
         let gone = self.down.keys().chain(self.paused.keys());
         let gone = gone.chain(self.out.keys()).chain(&self.at_risk);
@@ -54,7 +54,7 @@ impl Claims {
         })
     }
 
-    /// What is wrong with links, all claims together.
+    /// Returns the combined fault of all claims for each of these links.
     pub(super) fn merged(&self, links: impl Iterator<Item = Link>) -> Vec<(Link, LinkFault)> {
         let links: BTreeSet<Link> = links.collect();
         let of = |link: Link| {
@@ -66,7 +66,7 @@ impl Claims {
     }
 }
 
-/// Two faults of one link at the same time.
+/// Combines two simultaneous faults of the same link.
 fn together(a: LinkFault, b: LinkFault) -> LinkFault {
     LinkFault {
         cut: a.cut || b.cut,
@@ -81,7 +81,7 @@ fn together(a: LinkFault, b: LinkFault) -> LinkFault {
     }
 }
 
-/// Whether the last claim was given back.
+/// Releases one claim on `node`. Returns whether it was the last one.
 pub(super) fn give_back(claims: &mut BTreeMap<NodeId, u32>, node: NodeId) -> bool {
     match claims.get_mut(&node) {
         None => false,

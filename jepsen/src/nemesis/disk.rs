@@ -1,4 +1,4 @@
-//! Faults of disks and clocks, and damage to the files of a node that is down.
+//! The nemeses for disks and clocks, and those that damage the files of a stopped node.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::{
     history::NodeId,
 };
 
-/// How long a disk stands still.
+/// How long the syncs of a stalled disk are blocked.
 const STALLS_FOR: Duration = Duration::from_secs(2);
 
 pub(super) async fn slow_fsync(
@@ -50,7 +50,7 @@ pub(super) async fn fail_fsync(
         fail: true,
     };
     for node in &nodes {
-        // A node that cannot sync must not go on.
+        // A node must stop when a sync fails, so count it as at risk.
         let fails = active.cluster().set_syncs(*node, fault);
         active.risking(*node, fails).await?;
     }
@@ -58,7 +58,8 @@ pub(super) async fn fail_fsync(
     Ok(Injected::new(nodes.clone(), detail, Healing::Syncs(nodes)))
 }
 
-/// A disk stands still for a while, and goes on by itself. What its node leads others lead meanwhile.
+/// Blocks a node's syncs for [`STALLS_FOR`], and then heals them. Other nodes should take over its leaderships
+/// meanwhile.
 pub(super) async fn stall(
     active: &ActiveFaults,
     target: Target,
@@ -94,7 +95,11 @@ pub(super) async fn full(
         }
     }
     let detail = format!("the disks of {} are full", named(&nodes));
-    Ok(Injected::new(nodes.clone(), detail, Healing::Room(nodes)))
+    Ok(Injected::new(
+        nodes.clone(),
+        detail,
+        Healing::FreeDisk(nodes),
+    ))
 }
 
 pub(super) async fn clock(
@@ -132,8 +137,8 @@ pub(super) async fn clock(
     Ok(Injected::new(vec![node], detail, Healing::Clock(node)))
 }
 
-/// Refuses a fault that costs the cluster a node for the rest of the run if that is one too many, or if
-/// another node is not there now.
+/// Checks that the cluster can afford to lose one more node for the rest of the run. Skips the fault if it cannot, or
+/// if another node does not answer.
 pub(super) async fn spare_one(active: &ActiveFaults) -> Result<(), FaultError> {
     let out = active.out().await;
     let survives = (active.ids().len() - 1) / 2;
@@ -144,8 +149,7 @@ pub(super) async fn spare_one(active: &ActiveFaults) -> Result<(), FaultError> {
             named(&nodes)
         )));
     }
-    // What is not on this node must be on all others: the damage is to one copy, and a copy that
-    // lags is a second one.
+    // The fault destroys one copy of the data. A replica that lags behind would be a second missing copy.
     let observer = active.observer();
     for keyspace in observer.asked_keyspaces() {
         let mut there = observer.holders(*keyspace, &active.ids()).await;
@@ -158,8 +162,7 @@ pub(super) async fn spare_one(active: &ActiveFaults) -> Result<(), FaultError> {
     Ok(())
 }
 
-/// Damages the files of one node. Not while another node is out: what the cluster has left must be
-/// able to go on.
+/// Damages the files of one node. Skips the fault if the other nodes could not continue without it.
 pub(super) async fn damage(
     fault: Fault,
     active: &ActiveFaults,
@@ -179,7 +182,7 @@ pub(super) async fn damage(
                 Fault::FlipBit => damage::flip_bit_in_log_tail(&dir, rng),
                 _ => damage::wipe(&dir),
             };
-            // It may refuse to come back, which is right.
+            // The node may correctly refuse to start with damaged files.
             active.may_end(node).await;
             active.cluster().files_changed(node).await?;
             damaged

@@ -1,20 +1,19 @@
-//! Whether a fault took effect, as anybody can see who stands outside: a command that succeeds and does
-//! nothing is no fault.
+//! Checks from outside whether a fault took effect. A command that succeeds but changes nothing is not a fault.
 //!
 //! | fault | seen | disproved |
 //! | --- | --- | --- |
-//! | killed, stopped, without power | the connection that was held to the node has ended, or nothing answers there | it answers, and the connection is the same |
-//! | paused | it takes connections and answers nothing, while others answer | it answers |
-//! | cut off from the others | it answers no linearizable read, while others do | it does, in a cluster that is cut by commands |
-//! | installs slowly | its log tells of an install that took longer than a sender waits for a sign of life, and it does not deny it when asked | |
-//! | cut off from clients | nothing answers where clients reach it, while others answer | it answers |
+//! | killed, stopped, without power | an open connection to the node has closed, or the node does not answer | the node answers, and the connection is still open |
+//! | paused | the node accepts connections but does not answer, while others answer | the node answers |
+//! | cut off from the others | the node answers no linearizable read, while others do | it answers one, in an existing cluster |
+//! | installs slowly | the node logs a snapshot install longer than the sender's stall timeout, and its status does not contradict that | |
+//! | cut off from clients | the node's client endpoint does not answer, while others answer | the endpoint answers |
 //!
-//! - What a request that was sent after the fault was made says counts, and nothing that was sent before.
-//!   Silence counts only while somebody else answers: else it may have another cause.
-//! - A node that answers again after its connection has ended was started by somebody else, such as a
-//!   supervisor: its fault was made, and that is told.
-//! - Of what has no effect that shows outside, nothing is claimed; the reason is told.
-//! - Looking changes nothing: a fault is held as long as it would have been.
+//! - Only requests that were sent after the injection count. A node's silence counts only if another node answers,
+//!   because it could otherwise have another cause.
+//! - If a node answers again after its connection closed, a supervisor or an operator has restarted it. The fault
+//!   counts as injected, and the restart is reported.
+//! - A fault without a visible effect is reported as unseen, with the reason.
+//! - The check does not change how long a fault is held.
 
 mod install;
 
@@ -29,32 +28,32 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use self::install::{installed, look_for_install};
+use self::install::{check_install, installed};
 use super::{ActiveFaults, Fault, Observer, injected::Injected, installs::Installs};
 use crate::{
     cluster::{Node, existing::KIND},
     history::{NodeId, Phase},
 };
 
-/// How long a node may take to accept a connection, or to answer, that is to be seen alive.
+/// Timeout for a live node to accept a connection or to answer.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
-/// How long after a fault was made its effect may show at the latest: signals and rules take a moment.
+/// The latest time after an injection at which its effect must be visible. Signals and firewall rules are not instant.
 const SHOWS_WITHIN: Duration = Duration::from_secs(2);
-/// Shortest silence from which anything can be concluded.
+/// The shortest silence of a node that counts as evidence of a fault.
 const SILENCE_MIN: Duration = Duration::from_millis(300);
-/// Time between two questions whose answers are not waited for.
+/// Time between two probes of a node. A probe does not wait for the answer to the previous one.
 const ASK_EVERY: Duration = Duration::from_millis(150);
-/// Time between two looks.
+/// Time between two checks whether a node's process has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What was seen of a fault.
+/// The observed effect of a fault, with a description of the evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// It took effect.
+    /// The fault took effect.
     Seen(String),
-    /// It cannot be told.
+    /// The harness cannot tell whether the fault took effect.
     Unseen(String),
-    /// It did not.
+    /// The fault had no effect.
     Disproved(String),
 }
 
@@ -73,7 +72,7 @@ impl Effect {
         }
     }
 
-    /// Of the nodes of one fault: it was made if it was made to one of them.
+    /// Combines the effects on all nodes of one fault. The fault is seen if it was seen on at least one node.
     fn of_all(effects: Vec<(NodeId, Effect)>) -> Self {
         let words: Vec<String> = effects
             .iter()
@@ -91,24 +90,24 @@ impl Effect {
     }
 }
 
-/// What a fault does that may show outside.
+/// The kind of externally visible effect that a fault should have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// Processes end.
+    /// Node processes exit.
     Ends,
-    /// Processes end, and others take their place.
+    /// Node processes exit and are started again.
     Restarts,
-    /// Processes hang.
+    /// Node processes are suspended.
     Hangs,
-    /// Nodes reach no majority.
+    /// Nodes cannot reach a majority.
     LosesPeers,
-    /// Clients do not reach a node.
+    /// Clients cannot reach a node.
     LosesClients,
-    /// The cluster itself says that it is done.
+    /// The fault is an API request, and the cluster's response confirms it.
     Answered,
-    /// A node installs a snapshot for a long time.
+    /// A node takes a long time to install a snapshot.
     Installs,
-    /// Nothing that shows.
+    /// The effect is not visible from outside, for the given reason.
     Hidden(&'static str),
 }
 
@@ -141,25 +140,25 @@ impl Kind {
             | Fault::SlowBandwidth
             | Fault::Loss
             | Fault::Reset
-            | Fault::ZoneSlow => Kind::Hidden("how links behave is not measured"),
-            Fault::LoseAnswers => Kind::Hidden("which answers are lost is not seen"),
-            Fault::ClockJump | Fault::ClockSkew => Kind::Hidden("no node tells its clock"),
+            | Fault::ZoneSlow => Kind::Hidden("the harness does not measure links"),
+            Fault::LoseAnswers => Kind::Hidden("the harness cannot see which responses are lost"),
+            Fault::ClockJump | Fault::ClockSkew => Kind::Hidden("nodes do not report their clocks"),
             Fault::FullDisk(_)
             | Fault::SlowFsync(_)
             | Fault::FailFsync
             | Fault::StallDisk(_)
-            | Fault::HangDisk => Kind::Hidden("what a disk does is seen by its node alone"),
+            | Fault::HangDisk => Kind::Hidden("only the node can observe its disk"),
             Fault::SlowInstall => Kind::Installs,
-            Fault::FullLog => Kind::Hidden("where a node logs is its own affair"),
-            Fault::IdleConnections => Kind::Hidden("connections are counted by their node alone"),
+            Fault::FullLog => Kind::Hidden("only the node can observe its log output"),
+            Fault::IdleConnections => Kind::Hidden("only the node can count its connections"),
             Fault::TearLog
             | Fault::TruncateLog
             | Fault::FlipBit
             | Fault::Wipe
             | Fault::LoseLog
             | Fault::OldCopyFollower
-            | Fault::OldCopyLeader => Kind::Hidden("files are seen by their node alone"),
-            Fault::BusyMachine => Kind::Hidden("what else a machine does is no node's affair"),
+            | Fault::OldCopyLeader => Kind::Hidden("only the node can observe its files"),
+            Fault::BusyMachine => Kind::Hidden("nodes do not report the load of their machine"),
             Fault::Compact
             | Fault::MoveLeader
             | Fault::MoveHome
@@ -170,16 +169,16 @@ impl Kind {
     }
 }
 
-/// A connection to each node, held while a fault is made: its end shows that the process has ended,
-/// however soon another one answers at the same address.
+/// Open connections to the nodes, made before a fault is injected. A closed connection proves that the process exited,
+/// even if a new process soon answers at the same address.
 pub(super) struct Held {
     kind: Kind,
     connections: BTreeMap<NodeId, Connection>,
-    /// Logs that are followed from before the fault on.
+    /// The nodes' logs, followed from before the fault, in which snapshot installs are detected.
     logs: BTreeMap<NodeId, Installs>,
 }
 
-/// Held open by a task, which ends with the connection.
+/// An idle HTTP/2 connection to a node. A task holds it open, and finishes when the connection closes.
 struct Connection {
     task: AbortHandle,
 }
@@ -194,7 +193,7 @@ impl Connection {
         });
         let (requests, connection) = opened.await.ok()??;
         let held = tokio::spawn(async move {
-            // A connection without anybody who could send requests is closed.
+            // Keep the request handle, because h2 closes a connection that has none.
             let _requests: h2::client::SendRequest<bytes::Bytes> = requests;
             let _ = connection.await;
         });
@@ -209,7 +208,7 @@ impl Drop for Connection {
     }
 }
 
-/// Asks a node something for so long; whether it answered.
+/// Probes a node with the given timeout. The result says whether the node answered.
 type Question = Arc<dyn Fn(Node, Duration) -> BoxFuture<'static, bool> + Send + Sync>;
 
 fn says(observer: &Observer, address: fn(&Node) -> &str) -> Question {
@@ -229,7 +228,7 @@ fn reads(observer: &Observer) -> Question {
 }
 
 impl Held {
-    /// Before a fault is made.
+    /// Opens the connections and logs that are needed to observe `fault`. Call it before the injection.
     pub(super) async fn before(fault: Fault, active: &ActiveFaults) -> Self {
         let kind = Kind::of(fault);
         let mut connections = BTreeMap::new();
@@ -252,39 +251,41 @@ impl Held {
         }
     }
 
-    /// Looks at what a fault does that has just been made, for `patience` at most where it takes silence
-    /// to see it. What takes long to show is looked at for as long, unless `stop` says so.
-    pub(super) async fn look(
+    /// Checks the effect of a fault that was just injected. It waits for a node's silence for the shorter of `within`
+    /// and [`SHOWS_WITHIN`]. It waits for a slow install for all of `within`, or until `stop` is set.
+    pub(super) async fn check(
         &self,
         active: &ActiveFaults,
         injected: &Injected,
-        patience: Duration,
+        within: Duration,
         stop: &watch::Receiver<bool>,
     ) -> Effect {
-        let whole = patience;
-        let patience = patience.min(SHOWS_WITHIN);
+        let whole = within;
+        let within = within.min(SHOWS_WITHIN);
         let observer = active.observer();
         let nodes = active.cluster().nodes().to_vec();
         let (hit, others): (Vec<Node>, Vec<Node>) = nodes
             .into_iter()
             .partition(|node| injected.nodes.contains(&node.id));
-        // Links that the harness has in its own hands are cut, whatever a node answers.
+        // Only a cut by a user's command can be disproved. The harness knows that its own cuts are in place.
         let by_command = active.cluster().describe().kind == KIND;
-        let mut looks: Vec<BoxFuture<'static, (NodeId, Effect)>> = Vec::new();
+        let mut checks: Vec<BoxFuture<'static, (NodeId, Effect)>> = Vec::new();
         for node in hit {
             let (id, others) = (node.id, others.clone());
-            let look: BoxFuture<'static, Effect> = match self.kind {
-                Kind::Answered => return Effect::Seen("as the cluster answered".to_owned()),
+            let check: BoxFuture<'static, Effect> = match self.kind {
+                Kind::Answered => {
+                    return Effect::Seen("the cluster confirmed the request".to_owned());
+                }
                 Kind::Hidden(why) => return Effect::Unseen(why.to_owned()),
                 Kind::Ends | Kind::Restarts => {
                     let held = self.connections.get(&id);
                     let held = held.map(|connection| connection.task.clone());
                     let says = says(observer, |node| &node.direct);
-                    Box::pin(look_for_end(says, self.kind, node, held, patience))
+                    Box::pin(check_end(says, self.kind, node, held, within))
                 }
                 Kind::Hangs => {
                     let says = says(observer, |node| &node.direct);
-                    Box::pin(look_for_silence(says, node, others, patience))
+                    Box::pin(check_silence(says, node, others, within))
                 }
                 Kind::Installs => match self.logs.get(&id) {
                     None => Box::pin(async {
@@ -293,15 +294,15 @@ impl Held {
                     Some(installs) => {
                         let counted = installed(observer, id);
                         let (installs, stop) = (installs.clone(), stop.clone());
-                        Box::pin(look_for_install(installs, counted, whole, stop))
+                        Box::pin(check_install(installs, counted, whole, stop))
                     }
                 },
                 Kind::LosesClients => {
                     let says = says(observer, |node| &node.endpoint);
-                    Box::pin(look_for_loss(says, node, others, patience))
+                    Box::pin(check_loss(says, node, others, within))
                 }
                 Kind::LosesPeers => {
-                    let lost = look_for_loss(reads(observer), node, others, patience);
+                    let lost = check_loss(reads(observer), node, others, within);
                     Box::pin(async move {
                         match lost.await {
                             Effect::Disproved(_) if !by_command => Effect::Unseen(
@@ -312,17 +313,18 @@ impl Held {
                     })
                 }
             };
-            looks.push(Box::pin(async move { (id, look.await) }));
+            checks.push(Box::pin(async move { (id, check.await) }));
         }
-        match (self.kind, looks.is_empty()) {
-            (Kind::Answered, _) => Effect::Seen("as the cluster answered".to_owned()),
+        match (self.kind, checks.is_empty()) {
+            (Kind::Answered, _) => Effect::Seen("the cluster confirmed the request".to_owned()),
             (Kind::Hidden(why), _) => Effect::Unseen(why.to_owned()),
             (_, true) => Effect::Unseen("no node was hit".to_owned()),
-            (_, false) => Effect::of_all(join_all(looks).await),
+            (_, false) => Effect::of_all(join_all(checks).await),
         }
     }
 
-    /// Nodes that were taken down and answer before they are started: somebody else has started them.
+    /// Returns the killed nodes that answer before the harness has restarted them. A supervisor or an operator has
+    /// started them.
     pub(super) async fn started_by_others(
         &self,
         active: &ActiveFaults,
@@ -345,41 +347,44 @@ impl Held {
     }
 }
 
-/// Processes end: a connection is lost, or the node is not there any more.
-async fn look_for_end(
+/// Checks that a node's process has exited: its open connection has closed, or it does not answer.
+async fn check_end(
     says: Question,
     kind: Kind,
     node: Node,
     held: Option<AbortHandle>,
-    patience: Duration,
+    within: Duration,
 ) -> Effect {
-    let deadline = Instant::now() + patience.max(SILENCE_MIN);
+    let deadline = Instant::now() + within.max(SILENCE_MIN);
     loop {
         let answers = says(node.clone(), ANSWERS_WITHIN).await;
-        // Asked in this order: what has ended by now is no process that answered before.
+        // Check the connection after the probe. If it is still open now, the answer came from the old process.
         let ended = held.as_ref().map(AbortHandle::is_finished);
         let over = Instant::now() >= deadline;
         match (ended, answers) {
             (Some(true), true) if kind == Kind::Ends => {
                 return Effect::Seen(
-                    "had ended and answers again: somebody else has started it".to_owned(),
+                    "had ended and answers again: it was restarted from outside the harness"
+                        .to_owned(),
                 );
             }
             (Some(true), _) => {
                 return Effect::Seen("has ended: its connections are closed".to_owned());
             }
-            (None, false) => return Effect::Seen("answers nobody".to_owned()),
+            (None, false) => return Effect::Seen("does not answer".to_owned()),
             (Some(false), false) if over => {
                 return Effect::Unseen(
-                    "answers nobody, and its connections are not closed".to_owned(),
+                    "does not answer, but its connections are still open".to_owned(),
                 );
             }
             (Some(false), true) if over => {
-                return Effect::Disproved("goes on answering, and nothing has ended".to_owned());
+                return Effect::Disproved(
+                    "still answers, and its connections are still open".to_owned(),
+                );
             }
             (None, true) if over => {
                 return Effect::Unseen(
-                    "answers, and whether it had ended in between is not known".to_owned(),
+                    "answers, and it is unknown whether it restarted meanwhile".to_owned(),
                 );
             }
             _ => sleep(POLL_INTERVAL).await,
@@ -387,35 +392,23 @@ async fn look_for_end(
     }
 }
 
-/// Processes hang: the system takes connections for them, and nothing answers.
-async fn look_for_silence(
-    says: Question,
-    node: Node,
-    others: Vec<Node>,
-    patience: Duration,
-) -> Effect {
+/// Checks that a node is suspended: the kernel accepts connections for it, but it does not answer.
+async fn check_silence(says: Question, node: Node, others: Vec<Node>, within: Duration) -> Effect {
     let connect = TcpStream::connect(node.direct.clone());
     if let Ok(Err(error)) = timeout(ANSWERS_WITHIN, connect).await {
-        return Effect::Unseen(format!(
-            "takes no connections, so it does not hang: {error}"
-        ));
+        return Effect::Unseen(format!("refuses connections, so it is not paused: {error}"));
     }
-    look_for_loss(says, node, others, patience).await
+    check_loss(says, node, others, within).await
 }
 
-/// One node answers no more, while another one does: asked from now to the end of `patience`.
-async fn look_for_loss(
-    question: Question,
-    node: Node,
-    others: Vec<Node>,
-    patience: Duration,
-) -> Effect {
-    if patience < SILENCE_MIN {
-        return Effect::Unseen("was looked at for too short a time".to_owned());
+/// Probes all nodes for the time `within`. Checks that `node` stops answering while one of `others` still answers.
+async fn check_loss(question: Question, node: Node, others: Vec<Node>, within: Duration) -> Effect {
+    if within < SILENCE_MIN {
+        return Effect::Unseen("was not observed for long enough".to_owned());
     }
     let begun = Instant::now();
-    let end = begun + patience;
-    // When each of them was asked last what it answered.
+    let end = begun + within;
+    // The send time of the last answered probe, for this node and for the others.
     let last = Arc::new(Mutex::new(Some(begun)));
     let last_of_others = Arc::new(Mutex::new(None));
     let it = ask_until(end, question.clone(), node, last.clone());
@@ -429,19 +422,18 @@ async fn look_for_loss(
     }
     let last = last.lock().unwrap_or(begun);
     let silent = end - last;
-    // A node that was hit is silent for all of it but a moment. One that is well may be kept from answering
-    // for a part, on a machine under load.
-    if silent < (patience / 2).max(SILENCE_MIN) {
+    // An affected node is silent for almost the whole time. A healthy node on a busy machine may be silent for a part.
+    if silent < (within / 2).max(SILENCE_MIN) {
         return Effect::Disproved(format!(
-            "goes on answering {} ms after it was done",
-            patience.as_millis()
+            "still answers {} ms after the fault",
+            within.as_millis()
         ));
     }
-    if silent < (patience * 3 / 4).max(SILENCE_MIN) {
+    if silent < (within * 3 / 4).max(SILENCE_MIN) {
         return Effect::Unseen(format!(
-            "has not answered for {} of {} ms, as a node that is only busy may",
+            "has not answered for {} of {} ms, which a busy node could also do",
             silent.as_millis(),
-            patience.as_millis()
+            within.as_millis()
         ));
     }
     let last_of_others = *last_of_others.lock();
@@ -450,12 +442,12 @@ async fn look_for_loss(
             "has not answered for {} ms, and others have",
             silent.as_millis()
         )),
-        _ => Effect::Unseen("does not answer, and nobody else does".to_owned()),
+        _ => Effect::Unseen("does not answer, but no other node answers either".to_owned()),
     }
 }
 
-/// Asks a node again and again, whether or not it has answered what it was asked before: one answer that
-/// is late is no silence. Notes when it was asked what it answered.
+/// Probes a node repeatedly until `end`, without waiting for earlier probes, so that one late answer does not look like
+/// silence. Stores the send time of the latest answered probe in `answered`.
 async fn ask_until(
     end: Instant,
     question: Question,

@@ -1,26 +1,27 @@
-//! How a node ended over a fault that left it no other way.
+//! Checks how a node exited after a disk fault that it could not survive.
 //!
-//! A node that cannot go on must end, so that a supervisor acts, and must say with its exit code why.
-//! One that goes on without serving is found by nobody.
+//! A node that cannot continue must exit, so that a supervisor can act. Its exit code must give the cause. A node that
+//! runs without serving would go unnoticed.
 
 use std::process::ExitStatus;
 
 use crate::{cluster::FaultError, cluster::target::Target, history::NodeId};
 
-/// Exit codes with which Holdfast ends over its disk: no space, and a disk that failed.
+/// Holdfast's exit codes for a full disk and for a failed disk.
 const OVER_THE_DISK: [i32; 2] = [3, 4];
 
-/// How a node was found that may have ended.
+/// The state of a node after a fault that may have forced it to exit.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Ending {
-    /// Its process has ended, with this if it is known.
+    /// The process has exited, with this status if it is known.
     Ended(Option<ExitStatus>),
-    /// Its process runs and a keyspace of it has stopped.
+    /// The process still runs, but one of its keyspaces has stopped.
     NeitherServesNorEnds,
 }
 
 impl Ending {
-    /// Refuses an ending that is not what a program promises. Only Holdfast promises something.
+    /// Fails if a Holdfast node did not exit with one of its documented codes for disk failures. Other targets always
+    /// pass.
     pub(super) fn judge(self, node: NodeId, target: &str) -> Result<(), FaultError> {
         if target != Target::Holdfast.to_string() {
             return Ok(());
@@ -30,11 +31,11 @@ impl Ending {
             Ending::Ended(Some(status)) => match status.code() {
                 Some(code) if OVER_THE_DISK.contains(&code) => Ok(()),
                 _ => Err(FaultError::Failed(format!(
-                    "node {node} ended over its disk with {status}, and not with exit code 3 or 4"
+                    "node {node} ended after a disk fault with {status}, but exit code 3 or 4 is expected"
                 ))),
             },
             Ending::NeitherServesNorEnds => Err(FaultError::Failed(format!(
-                "node {node} neither served a keyspace nor ended, until it was killed"
+                "node {node} stopped serving a keyspace but did not exit, so it was killed"
             ))),
         }
     }
@@ -47,11 +48,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holdfast_ends_over_its_disk_with_a_code_of_its_own() {
+    fn holdfast_must_exit_with_a_disk_code_after_a_disk_fault() {
         let judged = |ending: Ending, target| ending.judge(1, target).is_ok();
         let code = |code: i32| Ending::Ended(Some(ExitStatus::from_raw(code << 8)));
         assert!(judged(code(3), "holdfast") && judged(code(4), "holdfast"));
-        assert!(judged(Ending::Ended(None), "holdfast"), "nobody knows");
+        assert!(judged(Ending::Ended(None), "holdfast"), "status unknown");
         for wrong in [
             code(0),
             code(1),
@@ -59,7 +60,7 @@ mod tests {
             Ending::NeitherServesNorEnds,
         ] {
             assert!(!judged(wrong, "holdfast"), "{wrong:?}");
-            assert!(judged(wrong, "etcd"), "{wrong:?}: it promises nothing");
+            assert!(judged(wrong, "etcd"), "{wrong:?}: any exit is accepted");
         }
     }
 }

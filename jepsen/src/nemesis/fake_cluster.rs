@@ -22,15 +22,15 @@ use crate::{
 /// Prefix of the action that records a process that ended by itself. The exit code follows.
 const EXIT: &str = "exit ";
 
-/// What was done, and to which node; or, as in `exit 101`, with what its process ended by itself.
+/// An action and its node. An action such as `exit 101` means that the process exited by itself with this code.
 pub(super) type Action = (&'static str, NodeId);
 
-/// What is wrong with each link that anything was ever wrong with.
+/// The current fault of each link that has ever been set.
 pub(super) type Links = Arc<Mutex<BTreeMap<Link, LinkFault>>>;
 
-/// A cluster of which nothing runs and to which everything can be done.
+/// A cluster without processes that only records the actions applied to it.
 struct FakeCluster {
-    /// Where power cuts go wrong half way: the nodes are down, and that was not all.
+    /// If set, a power cut takes the nodes down and then returns an error.
     without_cuts: bool,
     nodes: Vec<Node>,
     dir: tempfile::TempDir,
@@ -39,7 +39,7 @@ struct FakeCluster {
 }
 
 impl FakeCluster {
-    /// What the process of a node was last started or ended by.
+    /// Returns the last action that started or ended the node's process.
     fn last(&self, node: NodeId) -> Option<&'static str> {
         let actions = self.actions.lock();
         let of_node = actions.iter().rev().filter(|(_, of)| *of == node);
@@ -102,7 +102,7 @@ impl Cluster for FakeCluster {
     }
 
     async fn set_links(&self, links: &[(Link, LinkFault)]) -> Result<(), FaultError> {
-        // Whoever asks for it may be aborted before it is done.
+        // Yield, so that a test can abort the caller in the middle of the change.
         tokio::task::yield_now().await;
         self.links.lock().extend(links.iter().copied());
         Ok(())
@@ -123,9 +123,10 @@ impl Cluster for FakeCluster {
         for node in nodes {
             self.actions.lock().push(("cut", *node));
         }
-        match self.without_cuts {
-            true => Err(FaultError::Failed("the cut went wrong".to_owned())),
-            false => Ok(()),
+        if self.without_cuts {
+            Err(FaultError::Failed("the cut went wrong".to_owned()))
+        } else {
+            Ok(())
         }
     }
 
@@ -140,7 +141,7 @@ impl Cluster for FakeCluster {
     async fn shut_down(&self) {}
 }
 
-/// Three nodes, what is done to them, and a directory for the history.
+/// Creates a fake cluster of three nodes. Also returns its recorded actions and the directory of the history.
 pub(super) fn fake() -> (Arc<Shared>, Arc<Mutex<Vec<Action>>>, tempfile::TempDir) {
     fake_where(false)
 }
@@ -152,7 +153,7 @@ pub(super) fn fake_where(
     (shared, actions, dir)
 }
 
-/// So many nodes, dealt to so many zones in turn.
+/// Creates a fake cluster whose nodes are assigned to the zones round-robin.
 pub(super) fn fake_of(
     nodes: u64,
     zones: u64,
@@ -168,7 +169,7 @@ pub(super) fn fake_of(
         .map(|id| Node {
             id,
             zone: format!("zone-{}", (id - 1) % zones + 1),
-            // Nobody listens there.
+            // No server listens on this port.
             endpoint: "127.0.0.1:1".to_owned(),
             direct: "127.0.0.1:1".to_owned(),
         })

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use super::target::Target;
 
-/// For how long a minority hangs and misses writes before the leader goes too. Together with [`LEADERLESS`] it
-/// must be longer than the longest time after which a voter that hears no leader stands for election.
+/// In `lagging-candidate`, how long a minority is paused and misses writes before the leader fails. Together with
+/// [`LEADERLESS`], it must exceed the longest election timeout.
 pub(crate) const LAGS: Duration = Duration::from_millis(1_600);
-/// For how long the others are without a leader before the minority goes on: longer than the leader's lease,
-/// and shorter than the shortest time after which one of them stands.
+/// In `lagging-candidate`, how long the other nodes have no leader before the minority resumes. It is longer than the
+/// leader's lease, and shorter than the shortest election timeout.
 pub(crate) const LEADERLESS: Duration = Duration::from_millis(2_600);
 
-/// Something that can be broken.
+/// A kind of fault that a nemesis can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[allow(
     missing_docs,
-    reason = "the table below describes each where users read it"
+    reason = "the table in names.rs describes each fault for users"
 )]
 pub enum Fault {
     Kill(Target),
@@ -72,23 +72,23 @@ pub enum Fault {
     BusyMachine,
 }
 
-/// Which nodes may have less after a fault than they had shown before it.
+/// The nodes whose state a fault may roll back, so that they can serve older data than before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SetsBack {
-    /// None: a node that is cut off, paused or slow keeps what it has.
+    /// No node. A node that is cut off, paused or slow keeps its state.
     Nobody,
-    /// Those that its events name: they end, or may, or their files change.
+    /// The nodes that the fault's events name. They exit, may exit, or have their files changed.
     Named,
-    /// All: it restarts others than it names.
+    /// All nodes, because the fault also restarts nodes that its events do not name.
     All,
-    /// All, until the end of the run: replicas go on moving when the fault is over.
+    /// All nodes until the end of the run, because replicas keep moving after the fault.
     FromThenOn,
 }
 
 impl Fault {
-    /// Whether it must not overlap with another. Damage takes from one node what that has promised to
-    /// keep; a store that survives the loss of one copy may be wrong when a second one is out. A change of members
-    /// is alone because it changes which nodes are a minority.
+    /// Returns whether this fault must not overlap with another. File damage destroys acknowledged data on one node,
+    /// and a correct store may lose data if a second copy is unavailable too. A membership change alters which nodes
+    /// are a minority.
     pub(super) fn wants_to_be_alone(self) -> bool {
         matches!(
             self,
@@ -104,7 +104,7 @@ impl Fault {
         )
     }
 
-    /// Whether it takes nodes for a while, or may.
+    /// Returns whether this fault may make nodes unavailable, and so counts against the blast radius.
     pub(super) fn takes_nodes(self) -> bool {
         !matches!(
             self,
@@ -133,7 +133,7 @@ impl Fault {
         )
     }
 
-    /// Which nodes may have less after it than they had shown.
+    /// Returns the nodes whose state this fault may roll back.
     pub fn sets_back(self) -> SetsBack {
         match self {
             Fault::Kill(_)
@@ -150,7 +150,7 @@ impl Fault {
             | Fault::FlipBit
             | Fault::Wipe
             | Fault::OldCopyLeader => SetsBack::Named,
-            // Nodes that have stopped over their disk are restarted when it is healed.
+            // Healing these faults restarts the nodes that stopped because of their disk.
             Fault::FullDisk(_) | Fault::SlowFsync(_) | Fault::FailFsync | Fault::HangDisk => {
                 SetsBack::Named
             }
@@ -188,7 +188,7 @@ impl Fault {
         }
     }
 
-    /// Whether it takes back what was not synced.
+    /// Returns whether this fault undoes unsynced writes.
     pub fn cuts_power(self) -> bool {
         matches!(self, Fault::Power(_) | Fault::PowerStalled)
     }

@@ -1,12 +1,12 @@
-//! The incidents by name, and the cluster that each one needs. `incidents.rs` plays them.
+//! Lists the incidents and the cluster that each one needs. `incidents.rs` runs them.
 
 use std::{fmt, time::Duration};
 
 use clap::ValueEnum;
 
-/// After how long the nodes of an incident take a peer for dead.
+/// How long a node must be down in an incident before the cluster declares it dead.
 pub(super) const DEAD_AFTER: Duration = Duration::from_secs(5);
-/// After how long they do if its whole zone is down.
+/// How long a node must be down before the cluster declares it dead, if its whole zone is down.
 pub(super) const ZONE_DEAD_AFTER: Duration = Duration::from_secs(15);
 
 /// A fixed sequence of faults that a cluster must get through without an operator.
@@ -40,28 +40,28 @@ pub enum Incident {
     EmptyDisk,
     /// One replica has a wrong value in valid files
     ReplicaDiffers,
-    /// A snapshot replaces a keyspace that has moved on
+    /// A keyspace is restored from a snapshot after later writes
     RestoreInPlace,
     /// Three of five nodes are lost, the others are recovered, and the lost ones return
     QuorumLost,
-    /// A user oversteps its permission, and loses it while one node is paused
+    /// A user tries requests beyond its permission, and loses the permission while one node is paused
     PermissionEnds,
 }
 
-/// The cluster of an incident. It has three zones.
+/// The size of the cluster that an incident needs. The cluster always has three zones.
 pub struct Layout {
-    /// Nodes that found the cluster.
+    /// Number of nodes that found the cluster.
     pub nodes: u64,
-    /// Nodes that join later, all in the first zone.
+    /// Number of nodes that join later, all in the first zone.
     pub spares: usize,
-    /// Keyspaces for the load.
+    /// Number of keyspaces that the workload uses.
     pub keyspaces: u64,
     /// Roughly how long the incident takes.
     pub time: Duration,
 }
 
 impl Incident {
-    /// The cluster that it needs.
+    /// Returns the size of the cluster that this incident needs.
     pub fn layout(self) -> Layout {
         let (nodes, spares, keyspaces, seconds) = match self {
             Incident::MinorityRemoves | Incident::FewerReplicas => (5, 0, 3, 35),
@@ -85,7 +85,7 @@ impl Incident {
         }
     }
 
-    /// Arguments for every node. The log is short, so that a new replica needs a snapshot.
+    /// Returns the arguments for every node. They keep the Raft log short, so that a new replica needs a snapshot.
     pub fn server_arguments() -> [String; 4] {
         [
             format!("--dead-after-ms={}", DEAD_AFTER.as_millis()),
@@ -95,7 +95,7 @@ impl Incident {
         ]
     }
 
-    /// What happens in it.
+    /// Returns the incident's one-line description from the command-line help.
     pub fn describe(self) -> String {
         let value = self.to_possible_value().expect("no incident is hidden");
         value

@@ -1,8 +1,8 @@
-//! Plays an incident: a fixed sequence of faults, with checks of what the cluster does about them.
+//! Runs an incident: a fixed sequence of faults, with checks of how the cluster responds.
 //!
 //! ```text
-//!   whole ─▶ script: faults and checks ─▶ all faults end ─▶ whole again
-//!            monitor: voters never fall, one replacement at a time ──▶
+//!   healthy ─▶ script: faults and checks ─▶ all faults end ─▶ healthy again
+//!              monitor: voters never decrease, one replacement at a time ──▶
 //! ```
 //!
 //! Each step is recorded under the name of its nemesis. No step repairs the cluster: an incident only ends its faults.
@@ -23,11 +23,11 @@ use self::{
 };
 use super::{incident::Incident, schedule::Shared};
 
-/// Plays an incident to its end, or to the first check that fails.
+/// Runs an incident to its end, or to the first check that fails.
 ///
 /// # Errors
 ///
-/// The harness could not play it. What the cluster did wrong is in its `HealingLog` instead.
+/// The harness could not run the incident. Violations by the cluster are recorded in the `HealingLog` instead.
 pub async fn play(shared: &Shared, incident: Incident) -> Result<(), String> {
     let monitor = Monitor::default();
     let mut script = Script::new(shared, &monitor);

@@ -1,37 +1,37 @@
-//! A fault that was made, and how it is undone.
+//! Describes an injected fault and how to heal it.
 
 use crate::history::NodeId;
 
-/// How a fault is undone.
+/// The action that heals an injected fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Healing {
     /// There is nothing to undo.
     None,
-    /// Nodes are started again.
+    /// Starts these nodes again.
     Start(Vec<NodeId>),
-    /// Nodes are started again in this order, each a while after the one before.
+    /// Starts these nodes again in this order, with a pause between them.
     StartInTurn(Vec<NodeId>),
-    /// Nodes go on.
+    /// Resumes these paused nodes.
     Resume(Vec<NodeId>),
-    /// The links of this fault are whole again.
+    /// Heals the links that this fault has broken.
     Links,
-    /// Syncs are as they should be; nodes that stopped over it are started again.
+    /// Clears the sync fault of these nodes, and restarts those that exited because of it.
     Syncs(Vec<NodeId>),
-    /// The clock tells the time.
+    /// Clears the clock fault of this node.
     Clock(NodeId),
-    /// There is room again; nodes that stopped over it are started again.
-    Room(Vec<NodeId>),
-    /// Log lines go to their files again; the nodes are restarted for that.
+    /// Frees the disks of these nodes, and restarts those that exited because the disk was full.
+    FreeDisk(Vec<NodeId>),
+    /// Restarts these nodes with their log output going to their files again.
     Output(Vec<NodeId>),
-    /// The tasks of this fault end.
+    /// Ends the background tasks of this fault.
     Tasks,
-    /// The tasks of this fault end, then its links are whole again.
+    /// Ends the background tasks of this fault, and then heals its links.
     TasksThenLinks,
-    /// The links of this fault are whole again, then nodes are started.
+    /// Heals the links of this fault, and then starts these nodes.
     LinksThenStart(Vec<NodeId>),
 }
 
-/// A fault that was made.
+/// An injected fault: the affected nodes, a description for the history, and the action that heals it.
 pub(super) struct Injected {
     pub(super) nodes: Vec<NodeId>,
     pub(super) detail: String,
@@ -48,7 +48,7 @@ impl Injected {
     }
 }
 
-/// Nodes in words.
+/// Formats node ids for messages, such as "node 1" or "nodes 1, 2".
 pub(super) fn named(nodes: &[NodeId]) -> String {
     let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     match ids.len() {

@@ -1,8 +1,7 @@
-//! The snapshots that a node installs, as its log tells: the file is read on from where it ended when
-//! somebody began to follow it.
+//! Follows a node's log and measures how long its snapshot installs take. Only new lines are read.
 //!
-//! Times are those of whoever looks. An install is never taken for longer than it was: it begins when its
-//! line is seen, and ends at the last look that did not see its end.
+//! Times come from the harness's clock and never overestimate an install. An install starts when its first line is
+//! read. It ends at the last poll that did not yet see its final line.
 
 use std::{
     collections::BTreeMap,
@@ -14,51 +13,51 @@ use std::{
 
 use tokio::time::Instant;
 
-/// A process that starts says who it is; what the one before it had begun has come to nothing.
+/// The log line of a starting node. After it, the unfinished installs of the previous process are discarded.
 const STARTED: &str = " INFO this node ";
 const BEGUN: &str = " INFO installing a snapshot ";
 const DONE: &str = " INFO snapshot installed ";
 
-/// What is followed. Groups are kept as the log names them, `group=2`.
+/// The snapshot installs found in one node's log. Groups are keyed by the log's text, such as `group=2`.
 #[derive(Clone, Debug)]
 pub(super) struct Installs {
     file: PathBuf,
     read: u64,
-    looked: Instant,
+    polled: Instant,
     under_way: BTreeMap<String, Instant>,
     done: Vec<Duration>,
 }
 
 impl Installs {
-    /// Follows a log from its present end.
+    /// Starts following a log at its current end.
     pub(super) fn follow(file: PathBuf) -> Self {
         Self {
             read: fs::metadata(&file).map_or(0, |known| known.len()),
             file,
-            looked: Instant::now(),
+            polled: Instant::now(),
             under_way: BTreeMap::new(),
             done: Vec::new(),
         }
     }
 
-    /// Reads the lines that have come since the last look.
-    pub(super) fn look(&mut self) -> io::Result<()> {
-        self.look_at(Instant::now())
+    /// Reads the lines that were appended since the last poll.
+    pub(super) fn poll(&mut self) -> io::Result<()> {
+        self.poll_at(Instant::now())
     }
 
-    pub(super) fn look_at(&mut self, now: Instant) -> io::Result<()> {
+    pub(super) fn poll_at(&mut self, now: Instant) -> io::Result<()> {
         let mut file = File::open(&self.file)?;
         file.seek(SeekFrom::Start(self.read))?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
-        // The last line may not be all there.
+        // The last line may be incomplete.
         let whole = bytes.iter().rposition(|byte| *byte == b'\n');
         let whole = whole.map_or(0, |end| end + 1);
         for line in String::from_utf8_lossy(&bytes[..whole]).lines() {
             self.take(line, now);
         }
         self.read += whole as u64;
-        self.looked = now;
+        self.polled = now;
         Ok(())
     }
 
@@ -71,16 +70,16 @@ impl Installs {
         } else if let Some((_, rest)) = line.split_once(DONE)
             && let Some(begun) = self.under_way.remove(&group(rest))
         {
-            self.done.push(self.looked.saturating_duration_since(begun));
+            self.done.push(self.polled.saturating_duration_since(begun));
         }
     }
 
-    /// Since when the one goes on that has been under way for longest.
+    /// Returns the start time of the oldest unfinished install.
     pub(super) fn under_way(&self) -> Option<Instant> {
         self.under_way.values().min().copied()
     }
 
-    /// What the longest took that was finished.
+    /// Returns the duration of the longest finished install.
     pub(super) fn longest(&self) -> Option<Duration> {
         self.done.iter().max().copied()
     }
@@ -104,10 +103,10 @@ mod tests {
         let mut say = |installs: &mut Installs, words: &str| {
             now += SECOND;
             log.write_all(words.as_bytes()).unwrap();
-            installs.look_at(now).unwrap();
+            installs.poll_at(now).unwrap();
             now
         };
-        // What was there before does not count; nor does half a line.
+        // Lines from before `follow` do not count, and neither does an incomplete line.
         say(
             &mut installs,
             "t  INFO snapshot installed group=1 index=1\n",
@@ -117,7 +116,7 @@ mod tests {
         assert_eq!(installs.under_way(), None);
         let begun = say(&mut installs, "shot group=2 index=70\n");
         assert_eq!(installs.under_way(), Some(begun));
-        // Another group's is another.
+        // Each group's install is tracked separately.
         say(
             &mut installs,
             "t  INFO installing a snapshot group=3 index=7\n",
@@ -134,7 +133,7 @@ mod tests {
         );
         assert_eq!(installs.under_way(), None);
         assert_eq!(installs.longest(), Some(3 * SECOND));
-        // A process that has ended installs nothing any more.
+        // A restart discards the unfinished installs.
         say(
             &mut installs,
             "t  INFO installing a snapshot group=2 index=90\n",

@@ -23,14 +23,14 @@ use crate::{
 
 /// How long the cluster may take to carry out a change of members.
 const CHANGED_WITHIN: Duration = Duration::from_secs(90);
-/// How long a removed node may take to say that it stays out.
+/// Time limit for a removed node to report that it no longer votes or serves.
 const NOTICES_WITHIN: Duration = Duration::from_secs(30);
-/// Members that `remove` leaves.
+/// The fewest working nodes that the nemesis `remove` leaves in the cluster.
 const MEMBERS_LEFT: usize = 3;
-/// Time between two looks at a condition, and between two attempts.
+/// Time between two polls of a removed node, and between two attempts to remove it.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A spare joins, and gets the replicas that placement wants on it.
+/// Adds a random spare node, and waits until placement has given it its replicas.
 pub(super) async fn join(active: &ActiveFaults, rng: &mut StdRng) -> Result<Injected, FaultError> {
     let spares = active.spares();
     let Some(node) = spares.choose(rng).copied() else {
@@ -44,7 +44,7 @@ pub(super) async fn join(active: &ActiveFaults, rng: &mut StdRng) -> Result<Inje
     Ok(injected)
 }
 
-/// A member is removed. Its replicas move away first.
+/// Removes a random member. Its replicas move to other nodes first.
 pub(super) async fn remove(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -80,7 +80,7 @@ pub(super) async fn add(active: &ActiveFaults, node: NodeId) -> Result<Injected,
     let what = format!("node {node} is a member");
     carried_out(active, &what, since, |roster| {
         let is_up = roster.of(node).any(|member| member.is_well);
-        let why = || format!("node {node} is no member that is up");
+        let why = || format!("node {node} is not listed as a healthy member");
         is_up.then_some(()).ok_or_else(why)
     })
     .await?;
@@ -88,7 +88,7 @@ pub(super) async fn add(active: &ActiveFaults, node: NodeId) -> Result<Injected,
     Ok(Injected::new(vec![node], detail, Healing::None))
 }
 
-/// Asks node `through` once to remove the member on `node`.
+/// Sends one request to the node `through` to remove the member that runs on `node`.
 pub(super) async fn ask_to_remove(
     active: &ActiveFaults,
     through: NodeId,
@@ -104,7 +104,7 @@ pub(super) async fn ask_to_remove(
     client.remove_member(request).await.map(drop)
 }
 
-/// Has a member removed, and waits until it is not listed any more. A refusal skips the fault.
+/// Removes a member, and waits until it is no longer listed. If the cluster refuses, the fault is skipped.
 pub(super) async fn take_out(active: &ActiveFaults, node: NodeId) -> Result<Injected, FaultError> {
     let since = Instant::now();
     let mut others = active.working().await;
@@ -135,7 +135,7 @@ pub(super) async fn take_out(active: &ActiveFaults, node: NodeId) -> Result<Inje
     Ok(Injected::new(vec![node], detail, Healing::None))
 }
 
-/// Checks that a removed node stays out and says so. Then ends it and makes it a spare.
+/// Checks that a removed node reports that it no longer votes or serves. Then kills and wipes it, and makes it a spare.
 pub(super) async fn retire(active: &ActiveFaults, node: NodeId) -> Result<(), FaultError> {
     let deadline = Instant::now() + NOTICES_WITHIN;
     while active.observer().stays_out(node).await.is_none() {
@@ -153,7 +153,7 @@ pub(super) async fn retire(active: &ActiveFaults, node: NodeId) -> Result<(), Fa
     active.cluster().files_changed(node).await
 }
 
-/// Waits until a working node lists a state, and notes how long that took.
+/// Waits until the member list of a working node satisfies `condition`, and records how long that took.
 async fn carried_out(
     active: &ActiveFaults,
     what: &str,

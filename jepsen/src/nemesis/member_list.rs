@@ -6,43 +6,44 @@ use holdfast_client::proto::v1::{MemberReplica, MemberState};
 
 use crate::history::NodeId;
 
-/// The keyspace that lists the others. Every member runs it, as a voter or as a learner.
+/// The keyspace that holds the registry of all keyspaces. Every member runs it, as a voter or as a learner.
 pub const SYSTEM: &str = "system";
 
-/// One answer to `ListMembers`.
+/// One node's response to `ListMembers`: the members of the cluster and their replicas.
 #[derive(Clone, Debug, Default)]
 pub struct Roster {
-    /// The id that clients see.
+    /// The cluster id that clients see.
     pub cluster_id: u64,
-    /// Ordered by id.
+    /// All members, ordered by member id.
     pub members: Vec<Member>,
-    /// Keyspaces without a leader. Their replicas may be out of date.
+    /// Keyspaces without a leader. The list of their replicas may be outdated.
     pub leaderless: Vec<String>,
-    /// Placement has no change of voters left to make.
+    /// Whether placement has no pending change of voters.
     pub is_settled: bool,
 }
 
-/// A member. A node that has lost its data is listed twice for a while: with its former id and with its new one.
+/// One entry of the member list. A node that has lost its data is listed twice for a while, with its old and its new
+/// id.
 #[derive(Clone, Debug, Default)]
 pub struct Member {
-    /// The id that the cluster gave it.
+    /// The member id that the cluster assigned.
     pub id: u64,
-    /// The harness's number for its node; 0 if that is not known.
+    /// The harness's number for the member's node, or 0 if it is unknown.
     pub node: NodeId,
-    /// Its failure domain.
+    /// The member's failure domain.
     pub zone: String,
-    /// Whether it is joining, leaving or replaced.
+    /// Whether the member is active, joining, leaving or replaced.
     pub state: MemberState,
-    /// It gives signs of life and reports no stall.
+    /// Whether the member answers heartbeats and reports no stall.
     pub is_well: bool,
-    /// How long it has been down. 0 while it is up.
+    /// Milliseconds for which the member has been down. 0 while it is up.
     pub down_ms: u64,
-    /// Includes `system`.
+    /// The member's replicas, including that of `system`.
     pub replicas: Vec<MemberReplica>,
 }
 
 impl Member {
-    /// The keyspaces in which it votes.
+    /// Returns the keyspaces in which this member is a voter.
     pub fn votes(&self) -> impl Iterator<Item = &str> {
         let voting = self.replicas.iter().filter(|replica| replica.is_voter);
         voting.map(|replica| replica.keyspace.as_str())
@@ -50,18 +51,18 @@ impl Member {
 }
 
 impl Roster {
-    /// The members that belong to a node.
+    /// Returns the members that belong to a node: its current one and any former ones.
     pub fn of(&self, node: NodeId) -> impl Iterator<Item = &Member> {
         let members = self.members.iter();
         members.filter(move |member| member.node == node)
     }
 
-    /// The number of keyspaces in which a node votes.
+    /// Returns the number of keyspaces in which a node is a voter.
     pub fn votes_of(&self, node: NodeId) -> usize {
         self.of(node).flat_map(Member::votes).count()
     }
 
-    /// The voters of each keyspace.
+    /// Returns the voters of each keyspace.
     pub fn voters(&self) -> BTreeMap<&str, Vec<&Member>> {
         let mut voters: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
         for member in &self.members {
@@ -126,7 +127,7 @@ impl Roster {
 pub(super) mod tests {
     use super::*;
 
-    /// A well member with a replica of `orders` that is caught up.
+    /// Returns a healthy member with an up-to-date replica of `orders`.
     pub(in crate::nemesis) fn member(id: u64, node: NodeId, is_voter: bool) -> Member {
         Member {
             id,

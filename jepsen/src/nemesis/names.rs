@@ -1,8 +1,8 @@
-//! The names of the faults, and of groups of them, with what users read about each.
+//! The names of the faults and of their groups, with the descriptions that users see.
 
 use super::{fault::Fault, target::Target};
 
-/// Names, faults, and what they do.
+/// Every fault, as its command-line name, its value and its description for users.
 pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "kill-one",
@@ -325,7 +325,7 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     ),
 ];
 
-/// Names that stand for several faults, of which each run draws all in a random order.
+/// Names for groups of faults. A run injects all members of a group in a random order.
 pub const GROUPS: &[(&str, &[&str])] = &[
     (
         "kill",
@@ -401,18 +401,18 @@ pub const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 impl Fault {
-    /// Its name.
+    /// Returns the fault's name on the command line and in histories.
     pub fn name(self) -> &'static str {
         let found = FAULTS.iter().find(|(_, fault, _)| *fault == self);
         found.map_or("unnamed", |(name, _, _)| name)
     }
 }
 
-/// The faults that a name stands for.
+/// Returns the fault with this name, or the members of the group with this name.
 ///
 /// # Errors
 ///
-/// Unknown names, with the known ones.
+/// The name is unknown. The message lists the valid names.
 pub fn parse(name: &str) -> Result<Vec<Fault>, String> {
     let by_name = |name: &str| {
         let found = FAULTS.iter().find(|(known, _, _)| *known == name);

@@ -1,4 +1,4 @@
-//! Faults of links.
+//! The nemeses for the network: partitions, slow or lossy links, and connection resets.
 
 use std::time::Duration;
 
@@ -27,11 +27,11 @@ pub(super) const CUT: LinkFault = LinkFault {
     reset: false,
 };
 
-/// How long answers are held back before they are lost: less than a follower waits for its leader, so
-/// that requests go on being sent to it.
+/// How long `lose-answers` holds responses back before it drops them. It is shorter than a follower's timeout for its
+/// leader, so the follower keeps forwarding requests.
 const ANSWERS_HELD_BACK: Duration = Duration::from_millis(150);
 
-/// The directions between a node and an end that a fault hits.
+/// The direction of a node's traffic that a fault affects.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Direction {
     Out,
@@ -82,9 +82,9 @@ pub(super) async fn inject(
         ),
         Fault::PartitionOneWay => {
             let (direction, words) = if rng.random_bool(0.5) {
-                (Direction::Out, "hears the others and is not heard")
+                (Direction::Out, "can receive from the others but not send")
             } else {
-                (Direction::In, "is heard and does not hear the others")
+                (Direction::In, "can send to the others but not receive")
             };
             let links = links(node, &peers, direction, CUT);
             (vec![node], links, format!("node {node} {words}"))
@@ -93,9 +93,10 @@ pub(super) async fn inject(
             let End::Node(other) = *peers.choose(rng).expect("there is another node") else {
                 unreachable!("peers are nodes");
             };
-            let (from, to) = match rng.random_bool(0.5) {
-                true => (node, other),
-                false => (other, node),
+            let (from, to) = if rng.random_bool(0.5) {
+                (node, other)
+            } else {
+                (other, node)
             };
             let links = links(from, &[End::Node(to)], Direction::Out, CUT);
             let detail = format!("node {to} does not hear node {from}; node {node} leads");
@@ -166,7 +167,7 @@ pub(super) async fn inject(
         }
         _ => {
             return Err(FaultError::Failed(format!(
-                "{} is no fault of links",
+                "{} is not a link fault",
                 fault.name()
             )));
         }
@@ -175,8 +176,8 @@ pub(super) async fn inject(
     Ok(Injected::new(nodes, detail, Healing::Links))
 }
 
-/// What a node asks of the leader gets there and is carried out; the answers are held back, then lost
-/// with the connections. Nobody on the node's side knows what became of the requests.
+/// Lets a follower's requests reach the leader, but holds the responses back and then resets the connections. The
+/// follower cannot know the outcome of its requests.
 pub(super) async fn lose_answers(
     active: &ActiveFaults,
     id: u64,
@@ -195,11 +196,12 @@ pub(super) async fn lose_answers(
         active.heal_links(id).await?;
         return Err(error);
     }
-    let detail = format!("node {node} gets no answers of node {leader} (leader)");
+    let detail = format!("node {node} gets no responses from node {leader} (leader)");
     Ok(Injected::new(vec![node, leader], detail, Healing::Links))
 }
 
-/// The faults that lose what a leader answers a node: first its words, then the connections.
+/// Returns the two link faults of `lose-answers`: a cut from the leader to the node, and a reset in the other
+/// direction.
 fn answers(leader: NodeId, node: NodeId) -> [(Link, LinkFault); 2] {
     let (leader, node) = (End::Node(leader), End::Node(node));
     let reset = LinkFault {
@@ -210,19 +212,19 @@ fn answers(leader: NodeId, node: NodeId) -> [(Link, LinkFault); 2] {
     [(link(leader, node), CUT), (link(node, leader), reset)]
 }
 
-/// Everything between a node and all others, clients among them, is lost; connections stay open.
+/// Returns cuts between a node and all other nodes and the clients. Connections stay open.
 pub(super) fn silence(node: NodeId, all: &[NodeId]) -> Vec<(Link, LinkFault)> {
     let others = all.iter().copied().filter(|other| *other != node);
     let ends: Vec<End> = others.map(End::Node).chain([End::Clients]).collect();
     links(node, &ends, Direction::Both, CUT)
 }
 
-/// Everything between a node and some others is lost; connections stay open.
+/// Returns cuts between a node and `others`, in both directions. Connections stay open.
 pub(super) fn apart(node: NodeId, others: &[NodeId]) -> Vec<(Link, LinkFault)> {
     between(&[node], others, CUT)
 }
 
-/// The same is wrong with all links between some nodes and some others, in both directions.
+/// Returns `fault` for every link between `nodes` and `others`, in both directions.
 pub(super) fn between(
     nodes: &[NodeId],
     others: &[NodeId],
@@ -264,7 +266,7 @@ fn links(
     links
 }
 
-/// Who is not heard any more, and by whom.
+/// Picks the sender and the receiver for a fault that cuts one direction of a link.
 fn one_direction(
     fault: Fault,
     leader: NodeId,
@@ -277,7 +279,9 @@ fn one_direction(
         (Fault::DirectionFromLeader, [follower, ..]) => Ok((leader, *follower)),
         (Fault::DirectionToLeader, [follower, ..]) => Ok((*follower, leader)),
         (_, [from, to, ..]) => Ok((*from, *to)),
-        _ => Err(FaultError::Skipped("there are no two followers".into())),
+        _ => Err(FaultError::Skipped(
+            "there are fewer than two followers".into(),
+        )),
     }
 }
 
@@ -296,8 +300,8 @@ fn halves(mut all: Vec<NodeId>, rng: &mut StdRng) -> (Vec<NodeId>, Vec<(Link, Li
     (minority.to_vec(), links, detail)
 }
 
-/// Every node sees itself and its neighbours on a ring, just enough to be a majority. With three
-/// nodes the neighbours are all, so one pair is cut: the third node sees both.
+/// Cuts links so that each node reaches only its neighbours on a ring, just enough for a majority. With three nodes, it
+/// cuts one pair instead, and the third node reaches both.
 fn ring(mut all: Vec<NodeId>, rng: &mut StdRng) -> (Vec<NodeId>, Vec<(Link, LinkFault)>, String) {
     all.shuffle(rng);
     let count = all.len();
@@ -401,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_silent_reaches_nobody_and_is_reached_by_nobody() {
+    fn a_silenced_node_is_cut_off_from_nodes_and_clients() {
         let silent = silence(2, &[1, 2, 3]);
         assert_eq!(reachable(&[1, 2, 3], &silent, 2), [2].into());
         assert_eq!(reachable(&[1, 2, 3], &silent, 1), [1, 3].into());

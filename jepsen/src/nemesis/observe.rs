@@ -1,7 +1,7 @@
-//! Questions of the harness itself to the nodes: who leads, who serves, what they hold.
+//! The harness's own queries to the nodes: which node leads, which nodes serve, and what state they have.
 //!
-//! They go past the faults of client links where the cluster allows, so that the harness sees what
-//! is there and not what it has broken.
+//! If the cluster allows it, these queries bypass the faults of client links. So the harness sees the real state
+//! despite its own faults.
 
 mod member_ids;
 
@@ -22,29 +22,28 @@ use crate::{
     history::{KeyspaceId, NodeId, keyspace_name},
 };
 
-/// Longest wait for the answer of one node.
+/// Timeout for a status request to one node.
 const ANSWER_WITHIN: Duration = Duration::from_millis(800);
-/// How long an operator waits for what he asks.
+/// Timeout for administrative requests, such as a compaction or a leader transfer.
 pub(super) const OPERATOR_WAITS: Duration = Duration::from_secs(5);
-/// Time between two looks at a condition.
+/// Time between two polls of the nodes' state.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Read to find out whether a node serves. It need not exist.
+/// The key that the harness reads to check whether a node serves. It need not exist.
 const PROBE: &str = "jepsen-probe";
 
-/// Asks the nodes of one cluster.
+/// Queries the state of the nodes of one cluster, and sends administrative requests.
 #[derive(Clone)]
 pub struct Observer {
     client: Client,
     nodes: Vec<Node>,
-    /// Keyspaces that the run has made. Where there are some, they are asked about, and not the one that clients reach
-    /// who name none.
+    /// The keyspaces that the run has created. If there are none, the default keyspace is queried instead.
     keyspaces: Vec<KeyspaceId>,
-    /// The node of every member id that was seen. Clones share it.
+    /// Maps every member id that was seen to its node. Clones share the map.
     nodes_of_members: Arc<Mutex<BTreeMap<u64, NodeId>>>,
 }
 
-/// What nodes said of the leader.
-struct Saying {
+/// One node's report of the current leader and term.
+struct LeaderReport {
     node: NodeId,
     member: u64,
     leader: u64,
@@ -52,11 +51,11 @@ struct Saying {
 }
 
 impl Observer {
-    /// An observer of these nodes. Must be called within a tokio runtime.
+    /// Creates an observer of these nodes. Must be called within a tokio runtime.
     ///
     /// # Errors
     ///
-    /// An endpoint that is no address.
+    /// A node's endpoint is not a valid address.
     pub fn new(nodes: &[Node]) -> Result<Self, holdfast_client::Error> {
         let client = crate::tls::client()
             .endpoints(nodes.iter().map(|node| &node.direct))
@@ -71,18 +70,18 @@ impl Observer {
         })
     }
 
-    /// The same, for a run whose clients ask these keyspaces.
+    /// Sets the keyspaces that the run has created for its workload.
     pub fn of_keyspaces(mut self, keyspaces: Vec<KeyspaceId>) -> Self {
         self.keyspaces = keyspaces;
         self
     }
 
-    /// The keyspaces that the run has made.
+    /// Returns the keyspaces that the run has created.
     pub(super) fn keyspaces(&self) -> &[KeyspaceId] {
         &self.keyspaces
     }
 
-    /// The keyspaces that clients ask.
+    /// Returns the keyspaces that the workload uses. Id 0 is the default keyspace.
     pub(super) fn asked_keyspaces(&self) -> &[KeyspaceId] {
         match self.keyspaces.as_slice() {
             [] => &[0],
@@ -90,7 +89,7 @@ impl Observer {
         }
     }
 
-    /// A handle on each keyspace that clients ask.
+    /// Returns one client for each keyspace that the workload uses.
     fn asked(&self, client: &Client) -> Result<Vec<Client>, holdfast_client::Error> {
         if self.keyspaces.is_empty() {
             return Ok(vec![client.clone()]);
@@ -99,17 +98,17 @@ impl Observer {
         names.map(|name| client.keyspace(&name)).collect()
     }
 
-    /// A client that may ask any node, and repeats what is safe to repeat.
+    /// Returns a client that may use any node, and that retries requests when that is safe.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// The node that leads, as the nodes of the highest term say.
+    /// Returns the leader, according to the nodes with the highest term.
     pub async fn leader(&self) -> Option<NodeId> {
         Some(self.leadership().await?.0)
     }
 
-    /// The nodes that lead what clients ask, each once.
+    /// Returns the distinct nodes that lead the workload's keyspaces.
     pub async fn leaders(&self) -> Vec<NodeId> {
         if self.keyspaces.is_empty() {
             return self.leader().await.into_iter().collect();
@@ -121,30 +120,30 @@ impl Observer {
         led.into_iter().collect()
     }
 
-    /// The leader, and the term in which it leads.
+    /// Returns the leader and its term, according to the nodes with the highest term.
     pub async fn leadership(&self) -> Option<(NodeId, u64)> {
         let asked = self.nodes.iter().map(async |node| {
             let status = self.client.status(&node.direct).await.ok()?;
-            Some(Saying {
+            Some(LeaderReport {
                 node: node.id,
                 member: status.header.map_or(0, |header| header.member_id),
                 leader: status.leader,
                 term: status.raft_term,
             })
         });
-        let sayings: Vec<Saying> = futures_util::future::join_all(asked)
+        let reports: Vec<LeaderReport> = futures_util::future::join_all(asked)
             .await
             .into_iter()
             .flatten()
             .collect();
-        let led = sayings.iter().filter(|saying| saying.leader != 0);
-        let latest = led.max_by_key(|saying| saying.term)?;
+        let led = reports.iter().filter(|report| report.leader != 0);
+        let latest = led.max_by_key(|report| report.term)?;
         let (leader, term) = (latest.leader, latest.term);
-        let found = sayings.iter().find(|saying| saying.member == leader);
-        found.map(|saying| (saying.node, term))
+        let found = reports.iter().find(|report| report.member == leader);
+        found.map(|report| (report.node, term))
     }
 
-    /// Of each group the leader and the highest term that any node tells. Only Holdfast can say it.
+    /// Returns the leader and the highest reported term of each keyspace. Empty for etcd.
     pub async fn leaders_of_groups(&self) -> BTreeMap<String, (Option<NodeId>, u64)> {
         let asked = self.nodes.iter().map(async |node| {
             let told = self.client.groups(&node.direct).await.ok()?;
@@ -153,7 +152,7 @@ impl Observer {
         });
         let told = futures_util::future::join_all(asked).await;
         let told: Vec<_> = told.into_iter().flatten().collect();
-        // What the nodes call each other, where that is not what the harness calls them.
+        // Map member ids to the harness's node numbers, because they can differ.
         let members = told.iter().map(|(id, said)| (said.node_id, *id));
         let members: BTreeMap<u64, NodeId> = members.collect();
         let mut leaders = BTreeMap::new();
@@ -169,7 +168,7 @@ impl Observer {
         leaders
     }
 
-    /// Whether something says within this time, under this address, how it is.
+    /// Returns whether `address` answers a status request within the timeout.
     pub(super) async fn says(&self, address: &str, within: Duration) -> bool {
         let Ok(client) = alone(address, within) else {
             return false;
@@ -177,7 +176,7 @@ impl Observer {
         matches!(timeout(within, client.status(address)).await, Ok(Ok(_)))
     }
 
-    /// Whether something answers a linearizable read within this time, under this address.
+    /// Returns whether `address` answers a linearizable read within the timeout.
     pub(super) async fn reads(&self, address: &str, within: Duration) -> bool {
         let Ok(client) = alone(address, within) else {
             return false;
@@ -185,13 +184,13 @@ impl Observer {
         matches!(timeout(within, client.get(PROBE)).await, Ok(Ok(_)))
     }
 
-    /// Waits until a node answers a linearizable read of each keyspace that clients ask.
+    /// Waits until a node answers a linearizable read in each of the workload's keyspaces.
     ///
     /// # Errors
     ///
-    /// What it answered last.
-    pub async fn until_serving(&self, endpoint: &str, patience: Duration) -> Result<(), String> {
-        let deadline = Instant::now() + patience;
+    /// The time `within` has passed. The message is the node's last error.
+    pub async fn until_serving(&self, endpoint: &str, within: Duration) -> Result<(), String> {
+        let deadline = Instant::now() + within;
         let client = alone(endpoint, Duration::from_secs(2)).map_err(|e| e.to_string())?;
         for client in self.asked(&client).map_err(|e| e.to_string())? {
             while let Err(e) = client.get(PROBE).await {
@@ -204,15 +203,15 @@ impl Observer {
         Ok(())
     }
 
-    /// Why a node stays out of its cluster, if it does and says so. Only Holdfast can say it.
+    /// Returns the reason if a node reports that it stays out, which means that it neither votes nor serves. `None` for
+    /// etcd.
     pub async fn stays_out(&self, node: NodeId) -> Option<String> {
         let node = self.nodes.iter().find(|n| n.id == node)?;
         let groups = self.client.groups(&node.direct).await.ok()?;
         Some(groups.stays_out_because).filter(|why| !why.is_empty())
     }
 
-    /// Why a keyspace does not run on a node, if one does not and the node says so. Only Holdfast can
-    /// say it.
+    /// Returns the reason if a node reports that one of its keyspaces has stopped. `None` for etcd.
     pub async fn stopped(&self, node: NodeId) -> Option<String> {
         let node = self.nodes.iter().find(|n| n.id == node)?;
         let groups = self.client.groups(&node.direct).await.ok()?.groups;
@@ -220,19 +219,19 @@ impl Observer {
         reasons.into_iter().find(|why| !why.is_empty())
     }
 
-    /// How many snapshots a node has installed since it started, in all keyspaces. Only Holdfast can say
-    /// it.
+    /// Returns how many snapshots a node has installed since it started, in all keyspaces. `None` for etcd.
     pub(super) async fn snapshots_installed(&self, node: NodeId) -> Option<u64> {
         let node = self.nodes.iter().find(|n| n.id == node)?;
         let groups = self.client.groups(&node.direct).await.ok()?.groups;
         Some(groups.iter().map(|group| group.snapshots_installed).sum())
     }
 
-    /// Compacts at the present revision, every keyspace that clients ask. Returns those that had anything to compact.
+    /// Compacts each of the workload's keyspaces at its current revision, and returns those revisions. Skips keyspaces
+    /// without writes.
     ///
     /// # Errors
     ///
-    /// What the cluster answered.
+    /// A request to the cluster failed.
     pub async fn compact(&self) -> Result<Vec<i64>, holdfast_client::Error> {
         let client = self.client.with_timeout(OPERATOR_WAITS);
         let mut compacted = Vec::new();
@@ -247,11 +246,11 @@ impl Observer {
         Ok(compacted)
     }
 
-    /// Hands a leadership over, of one of the keyspaces that clients ask. Returns who leads it afterwards.
+    /// Transfers the leadership of a random keyspace of the workload. Returns the new leader.
     ///
     /// # Errors
     ///
-    /// What the cluster answered.
+    /// A request to the cluster failed.
     pub async fn move_leader(&self, rng: &mut StdRng) -> Result<NodeId, String> {
         let client = self.client.with_timeout(OPERATOR_WAITS);
         if !self.keyspaces.is_empty() {
@@ -276,7 +275,7 @@ impl Observer {
         Ok(node.unwrap_or(leader))
     }
 
-    /// The revision of a node, if it tells one: that of what clients ask, several keyspaces added up.
+    /// Returns the sum of a node's revisions in the workload's keyspaces, or `None` if it does not answer.
     pub(super) async fn revision(&self, node: NodeId) -> Option<i64> {
         let mut sum = 0;
         for keyspace in self.asked_keyspaces() {
@@ -289,14 +288,14 @@ impl Observer {
         Some(sum)
     }
 
-    /// What the given nodes hold of a keyspace, at one revision, when they had time to catch up.
+    /// Returns the revision and hash of a keyspace on each of `nodes`. Waits up to `within` for the nodes to agree.
     pub async fn states(
         &self,
         nodes: &[NodeId],
         keyspace: KeyspaceId,
-        patience: Duration,
+        within: Duration,
     ) -> Vec<NodeState> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + within;
         loop {
             let states = self.states_now(nodes, keyspace).await;
             let first = states
@@ -329,7 +328,7 @@ impl Observer {
                 compact_revision: 0,
                 error: None,
             };
-            // Revision 0 means all that the node has.
+            // Revision 0 asks for the hash at the node's latest revision.
             match client.hash_kv(&node.direct, 0).await {
                 Ok(answer) => {
                     state.revision = answer.header.map_or(0, |header| header.revision);
@@ -344,7 +343,7 @@ impl Observer {
     }
 }
 
-/// A client of this address and no other, with a connection of its own.
+/// Returns a client that uses only this address, on its own connection.
 fn alone(address: &str, within: Duration) -> Result<Client, holdfast_client::Error> {
     crate::tls::client()
         .endpoints([address])

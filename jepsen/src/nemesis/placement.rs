@@ -1,5 +1,5 @@
-//! What an operator changes of keyspaces while clients ask them: where they are at home, and how many nodes vote in them.
-//! The answer of the cluster says that it is decided; what follows takes it some seconds and is not waited for.
+//! The nemeses that change a keyspace's home zone or number of voters while the workload runs. They return when the
+//! cluster has accepted the change, and do not wait the few seconds that it takes to carry it out.
 
 use holdfast_client::{Client, proto::v1::KeyspaceSettings};
 use rand::{rngs::StdRng, seq::IndexedRandom};
@@ -13,10 +13,10 @@ use crate::{
     history::keyspace_name,
 };
 
-/// Voters of a keyspace that is to have few, and of one that is to have many.
+/// The two numbers of voters between which `change-voters` switches a keyspace.
 const FEW_AND_MANY: [u32; 2] = [3, 5];
 
-/// A keyspace gets another home.
+/// Moves the home of a random keyspace to another zone.
 pub(super) async fn move_home(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -35,11 +35,11 @@ pub(super) async fn move_home(
     };
     let altered = client.alter_keyspace(&name, settings, &["home"]).await;
     altered.map_err(refused)?;
-    let detail = format!("keyspace {name} is at home in {new}, no longer in {home}");
+    let detail = format!("keyspace {name} has the new home zone {new}, instead of {home}");
     Ok(Injected::new(Vec::new(), detail, Healing::None))
 }
 
-/// A keyspace gets more voters, or fewer.
+/// Switches a random keyspace between three and five voters.
 pub(super) async fn change_voters(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -47,14 +47,15 @@ pub(super) async fn change_voters(
     let (client, name) = one_keyspace(active, rng)?;
     let (now, _) = client.describe_keyspace(&name).await.map_err(refused)?;
     let [few, many] = FEW_AND_MANY;
-    let replicas = match now.voters.len() > few as usize {
-        true => few,
-        false => many,
+    let replicas = if now.voters.len() > few as usize {
+        few
+    } else {
+        many
     };
     let nodes = active.ids().len();
     if nodes < replicas as usize {
         return Err(FaultError::Skipped(format!(
-            "keyspace {name} has {} voters, and {nodes} nodes are none for {replicas}",
+            "keyspace {name} has {} voters, and {nodes} nodes are too few for {replicas}",
             now.voters.len()
         )));
     }
@@ -83,7 +84,7 @@ fn one_keyspace(active: &ActiveFaults, rng: &mut StdRng) -> Result<(Client, Stri
     Ok((client, keyspace_name(*keyspace)))
 }
 
-/// What the cluster does not do for an operator is no fault of the harness.
+/// Turns a refused request into a skipped fault, because it is not an error of the harness.
 fn refused(error: holdfast_client::Error) -> FaultError {
     FaultError::Skipped(format!("the cluster refused: {error}"))
 }

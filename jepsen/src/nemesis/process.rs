@@ -1,5 +1,5 @@
-//! Faults of processes: killed, paused, restarted, without power; and two requests of operators
-//! that shake a cluster just as well.
+//! The nemeses for processes: kill, pause, restart and power cut. Also compaction and leader transfer, which disturb a
+//! cluster too.
 
 use std::time::Duration;
 
@@ -17,11 +17,11 @@ use crate::{
     history::NodeId,
 };
 
-/// How long those that are left go on after the first nodes of a staggered kill are gone.
+/// In a staggered kill, the time between killing the first nodes and killing the rest.
 const FALL_BEHIND: Duration = Duration::from_millis(800);
-/// How long a node may take to take in what was under way to it when its link was cut.
+/// Time for a node to process the messages that were in flight when its link was cut.
 const DRAINS: Duration = Duration::from_millis(200);
-/// How long syncs stall before the power goes.
+/// How long syncs stall before the power is cut.
 const STALL: Duration = Duration::from_millis(400);
 /// How long a restarted node may take to serve before the next one is restarted.
 const SERVES_WITHIN: Duration = Duration::from_secs(30);
@@ -46,8 +46,8 @@ pub(super) async fn kill(
     Ok(Injected::new(nodes.clone(), detail, Healing::Start(nodes)))
 }
 
-/// The leader goes, and nothing tells: its proxies take connections and bytes for it, and keep those open
-/// that there are. They fall silent first, since what a process that ends says must not get out.
+/// Kills the leader without closing its connections: its proxies keep accepting connections and bytes. The links are
+/// cut first, so that the close of the sockets does not reach the peers.
 pub(super) async fn kill_silently(
     active: &ActiveFaults,
     id: u64,
@@ -56,14 +56,14 @@ pub(super) async fn kill_silently(
     let nodes = active.choose(Target::Leader, rng).await?;
     kill_behind_silence(active, id, nodes[0]).await?;
     let detail = format!(
-        "{} (leader) killed, and its proxies go on taking connections",
+        "{} (leader) killed, and its proxies still accept connections",
         named(&nodes)
     );
     let healing = Healing::LinksThenStart(nodes.clone());
     Ok(Injected::new(nodes, detail, healing))
 }
 
-/// Cuts all that a node says and hears, then kills it.
+/// Cuts all links of a node, and then kills it.
 async fn kill_behind_silence(
     active: &ActiveFaults,
     id: u64,
@@ -81,12 +81,13 @@ async fn kill_behind_silence(
     killed
 }
 
-/// A minority hangs and misses writes, then the leader goes, and nothing tells. Those that are left have all
-/// that was acknowledged and are no majority, so they wait. Those that lag go on when the lease of the leader
-/// is over: their timers have run out, they stand at once, and are to be refused.
+/// Makes lagging nodes start an election, which they must lose. A minority is paused and misses writes, and then the
+/// leader is killed silently. The remaining nodes have all acknowledged writes, but are not a majority. The paused
+/// nodes resume after the leader's lease has ended. Their election timers have expired, so they become candidates at
+/// once.
 ///
-/// A failure detector does not help them to the votes of others, as it knows who lags; it does not keep them
-/// from standing either, as they have to find out anew who is silent.
+/// The failure detector wins them no votes, because it knows that they lag. It does not stop their candidacy either,
+/// because they must first detect again which node is silent.
 pub(super) async fn lagging_candidate(
     active: &ActiveFaults,
     id: u64,
@@ -102,7 +103,7 @@ pub(super) async fn lagging_candidate(
     leave_behind(active, id, leader, lagging).await
 }
 
-/// As many followers as the cluster goes on without.
+/// Picks the largest random set of followers that is still a minority.
 fn lagging(mut nodes: Vec<NodeId>, leader: NodeId, rng: &mut StdRng) -> Vec<NodeId> {
     let minority = nodes.len().saturating_sub(1) / 2;
     nodes.retain(|node| *node != leader);
@@ -112,8 +113,8 @@ fn lagging(mut nodes: Vec<NodeId>, leader: NodeId, rng: &mut StdRng) -> Vec<Node
     nodes
 }
 
-/// Pauses some, kills the leader silently while they lag, and lets them go on. Their links to the leader are
-/// cut first and stay so: what it sends meanwhile would wait for them, and they would hear it once more.
+/// Pauses the `lagging` nodes, kills the leader silently, and resumes them. Their links to the leader stay cut
+/// throughout. Otherwise they would receive its queued messages when they resume.
 pub(super) async fn leave_behind(
     active: &ActiveFaults,
     id: u64,
@@ -143,8 +144,8 @@ pub(super) async fn leave_behind(
     Ok(Injected::new(vec![leader], detail, healing))
 }
 
-/// One node goes and misses writes, then the rest goes. The node that lags is back first; it must not lead
-/// before it has what the others have.
+/// Kills one node so that it misses writes, and then kills the rest. The lagging node restarts first, and must not lead
+/// before it has caught up.
 pub(super) async fn kill_staggered(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -156,8 +157,8 @@ pub(super) async fn kill_staggered(
     .await
 }
 
-/// All but the leader go, and it takes writes that it cannot commit; then it goes. The others are back
-/// first and choose a leader, whose entries must replace those.
+/// Kills all followers, so that the leader appends entries that it cannot commit. Then kills the leader. The followers
+/// restart first and elect a leader, whose entries must replace those.
 pub(super) async fn kill_leader_last(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -173,7 +174,7 @@ pub(super) async fn kill_leader_last(
     kill_in_turn(active, others, async || Ok(leader)).await
 }
 
-/// Kills the first, and a while later those that are chosen then. They are started in the same order.
+/// Kills `first`, and a little later the nodes that `choose` returns. Healing restarts them in the same order.
 async fn kill_in_turn(
     active: &ActiveFaults,
     first: Vec<NodeId>,
@@ -183,7 +184,7 @@ async fn kill_in_turn(
     tokio::time::sleep(FALL_BEHIND).await;
     let rest = match choose().await {
         Ok(rest) => rest,
-        // Other faults hold the rest. Only the first are killed then.
+        // Other faults hold the remaining nodes, so only the first ones are killed.
         Err(FaultError::Skipped(_)) => Vec::new(),
         Err(failed) => return Err(failed),
     };
@@ -209,7 +210,7 @@ pub(super) async fn cut_power(
     Ok(Injected::new(nodes.clone(), detail, Healing::Start(nodes)))
 }
 
-/// The syncs of all nodes stall, then the power goes: what was promised meanwhile was promised too soon.
+/// Stalls the syncs of all nodes, and then cuts the power. A write that was acknowledged before its sync is lost.
 pub(super) async fn cut_power_stalled(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -253,7 +254,7 @@ pub(super) async fn pause(
     Ok(Injected::new(nodes.clone(), detail, Healing::Resume(nodes)))
 }
 
-/// One node after the other, each serving again before the next one goes.
+/// Restarts the target nodes gracefully, one at a time. Each serves again before the next one stops.
 pub(super) async fn restart(
     active: &ActiveFaults,
     target: Target,
@@ -264,7 +265,7 @@ pub(super) async fn restart(
         active.stop(*node).await?;
         active.start(&[*node]).await?;
         if nodes.len() > 1 {
-            // Should it not serve, the end of the run tells why; the faults go on.
+            // Continue even if the node does not serve. The check at the end of the run reports that.
             let _ = active.wait_until_serving(*node, SERVES_WITHIN).await;
         }
     }

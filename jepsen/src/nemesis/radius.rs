@@ -1,10 +1,9 @@
-//! How much of a cluster is broken at the same time: the blast radius.
+//! The blast radius: how many nodes may be unavailable at the same time.
 //!
-//! A node is *taken* if it does not run, hangs, is out, may end over a fault, or is cut off: from clients,
-//! or from the node that sees most of the others. Faults of several nemeses never take more nodes
-//! together than is stated for the run, which is a minority unless more is asked for. A fault that takes
-//! more by its name, such as `kill-all`, states its own radius: it and what is there already stay within
-//! that.
+//! A node is *taken* (unavailable) if it is down, paused, lost, or at risk of exiting because of a fault. It is also
+//! taken if it is cut off from the clients or from the best-connected node. All faults together never take more nodes
+//! than the run's radius, which is a minority by default. A fault such as `kill-all` has its own larger radius, which
+//! also counts the nodes that are already taken.
 
 use std::{collections::BTreeSet, fmt, str::FromStr, time::Duration};
 
@@ -15,22 +14,22 @@ use super::{
 };
 use crate::{cluster::End, history::NodeId};
 
-/// Most nodes that may be taken at the same time.
+/// The most nodes that faults may make unavailable at the same time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BlastRadius {
-    /// As many nodes as the cluster survives, one at least.
+    /// The largest minority of the nodes, and at least one node.
     #[default]
     Minority,
-    /// One more than it survives.
+    /// The smallest majority of the nodes.
     Majority,
-    /// All nodes.
+    /// No limit: all nodes may fail together.
     All,
-    /// So many nodes.
+    /// This number of nodes.
     Nodes(u64),
 }
 
 impl BlastRadius {
-    /// Nodes of a cluster of `count`, at most.
+    /// Returns the radius as a number of nodes, for a cluster of `count` nodes.
     pub fn nodes(self, count: usize) -> usize {
         match self {
             BlastRadius::Minority => (count.saturating_sub(1) / 2).max(1),
@@ -71,8 +70,8 @@ impl FromStr for BlastRadius {
 }
 
 impl Fault {
-    /// What it takes by its name, where that may be more than a minority. Nodes that are restarted one
-    /// after the other are not taken together.
+    /// Returns the radius that the fault's name implies, if it can exceed a minority. A rolling restart has none,
+    /// because it takes one node at a time.
     pub(super) fn own_radius(self) -> Option<BlastRadius> {
         match self {
             Fault::Kill(target) | Fault::Pause(target) | Fault::Power(target) => match target {
@@ -92,21 +91,22 @@ impl Fault {
     }
 }
 
-/// The fault of this name. Recorded histories may name a group, `zone-loss`: its first member stands for it.
+/// Returns the fault with this name. A history may also name a group such as `zone-loss`, which maps to its first
+/// member.
 fn known(name: &str) -> Option<Fault> {
     names::parse(name).ok()?.first().copied()
 }
 
-/// The nodes that cannot be part of a quorum while a fault of this name holds that hit `nodes`, in a
-/// cluster whose nodes are counted from 1 to `count`. An unknown name takes none.
+/// Returns the nodes that cannot be part of a quorum during the fault `name`, which hit `nodes`. The cluster has the
+/// nodes 1 to `count`. An unknown name gives no nodes.
 pub fn taken_by_name(name: &str, nodes: &[NodeId], count: u64) -> Vec<NodeId> {
     let Some(fault) = known(name) else {
         return Vec::new();
     };
     match fault {
-        // All others are taken as well until the files of one are, and no longer.
+        // These faults also take all other nodes down, until the files of one node are changed.
         Fault::LoseLog | Fault::OldCopyFollower => (1..=count).collect(),
-        // One after the other; or each sees a majority; or only clients are cut off.
+        // These keep a quorum: nodes restart one at a time, or each reaches a majority, or only clients are cut off.
         Fault::FullLog => Vec::new(),
         Fault::Restart(_) if nodes.len() > 1 => Vec::new(),
         Fault::PartitionRing | Fault::PartitionDirection | Fault::PartitionClients => Vec::new(),
@@ -115,8 +115,9 @@ pub fn taken_by_name(name: &str, nodes: &[NodeId], count: u64) -> Vec<NodeId> {
     }
 }
 
-/// The nodes that a fault of this name pauses besides, and for how long before it is broken they and those that it hit
-/// are taken together. No history tells which ones they were: they stand for as many.
+/// For `lagging-candidate`, returns the paused nodes, and how long before the `Broken` event they and the leader were
+/// unavailable together. Histories do not name those nodes, so it picks the right number of others. For other faults,
+/// returns no nodes.
 pub fn lagging_by_name(name: &str, nodes: &[NodeId], count: u64) -> (Vec<NodeId>, Duration) {
     if known(name) != Some(Fault::LaggingCandidate) {
         return (Vec::new(), Duration::ZERO);
@@ -126,8 +127,8 @@ pub fn lagging_by_name(name: &str, nodes: &[NodeId], count: u64) -> (Vec<NodeId>
     (others.take(minority as usize).collect(), LEADERLESS)
 }
 
-/// Whether a fault of this name that hit `nodes` may cost `leader` its leadership, in a cluster whose nodes are
-/// counted from 1 to `count`: it takes that node, or hinders it so that it hands over, or moves leaders.
+/// Returns whether the fault `name`, which hit `nodes`, may end the leadership of `leader`. It may if it takes that
+/// node, slows it so that it hands over, or moves leaders. The cluster has the nodes 1 to `count`.
 pub fn may_depose(name: &str, nodes: &[NodeId], count: u64, leader: Option<NodeId>) -> bool {
     let Some(fault) = known(name) else {
         return false;
@@ -144,7 +145,8 @@ pub fn may_depose(name: &str, nodes: &[NodeId], count: u64, leader: Option<NodeI
     leader.is_some_and(|leader| hit.contains(&leader))
 }
 
-/// The nodes that are taken. `gone` do not take part at all; `cut` says whether a direction is.
+/// Returns the unavailable nodes: those in `gone`, and those cut off from the clients or from the best-connected node.
+/// `cut` says whether one direction of a link is cut.
 pub(super) fn taken(
     all: &[NodeId],
     gone: &BTreeSet<NodeId>,
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_see_the_most_is_taken() {
+    fn nodes_cut_off_from_the_best_connected_node_are_taken() {
         let all = [1, 2, 3];
         let none = BTreeSet::new();
         let pair = |x: NodeId, y: NodeId| {
@@ -221,10 +223,10 @@ mod tests {
         let whole = |_: End, _: End| false;
         assert!(taken(&all, &none, whole).is_empty());
         assert_eq!(taken(&all, &[2].into(), whole), [2].into());
-        // Node 3 sees both others, so a majority is left; without it there is none.
+        // Node 3 reaches both others, so a majority is left. Without node 3 there is none.
         assert!(taken(&all, &none, pair(1, 2)).is_empty());
         assert_eq!(taken(&all, &[3].into(), pair(1, 2)).len(), 2);
-        // One direction is enough.
+        // A cut in only one direction already makes a node unavailable.
         let deaf = |from: End, to: End| to == End::Node(1) && from != End::Clients;
         assert_eq!(taken(&all, &none, deaf), [1].into());
         let without_clients = |from: End, to: End| from == End::Clients && to == End::Node(2);

@@ -1,7 +1,7 @@
-//! Follows a node whose files were lost or damaged, until it is clear what became of it.
+//! Observes a node whose files were lost or damaged, until it has rejoined or is lost for the run.
 //!
 //! ```text
-//!   starts ─▶ serves under its former id                       right only if it has lost nothing
+//!   starts ─▶ serves under its former id                       correct only if it has lost nothing
 //!         └─▶ stays out ─▶ serves under a new id ─▶ votes      it has healed
 //!                      └─▶ stays out for good, or ends         the run continues without it
 //! ```
@@ -16,22 +16,22 @@ use crate::{
     history::NodeId,
 };
 
-/// How long a node whose files were damaged may take to serve again, or to say that it stays out.
+/// Time limit for a node with damaged files to serve again, or to report that it stays out.
 const SETTLES_WITHIN: Duration = Duration::from_secs(20);
-/// How long a node that stays out is given to get a new id. After that it counts as out for good.
+/// Time limit for a node that stays out to get a new member id. After that, it is lost for the run.
 const REJOINS_WITHIN: Duration = Duration::from_secs(30);
-/// How long a node with a new id may take to replace its former one, counted from its start.
+/// Time limit for a node's new member id to replace its old one as a voter, counted from the node's start.
 const REPLACES_WITHIN: Duration = Duration::from_secs(120);
-/// Time between two looks at a condition.
+/// Time between two polls of a node with damaged files.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What became of the node.
+/// The outcome for a node that restarted with lost or damaged files.
 pub(super) enum Fate {
-    /// It takes part under the id that it had.
+    /// The node serves under its old member id.
     SameId,
-    /// It has a new id, and no former id votes any more.
+    /// The node has a new member id, and none of its old ids is a voter any more.
     Healed { id: u64, after: Duration },
-    /// It takes no part in the rest of the run, for this reason.
+    /// The node is lost for the rest of the run, for this reason.
     Out(String),
 }
 
@@ -45,14 +45,14 @@ impl fmt::Display for Fate {
     }
 }
 
-/// A node whose files are about to be changed.
+/// A node whose files are about to be damaged, with the member ids that it had before.
 pub(super) struct Damaged {
     pub(super) node: NodeId,
     former_ids: Vec<u64>,
 }
 
 impl Damaged {
-    /// Notes the ids that a node has had. Call it before the node starts with the changed files.
+    /// Records the member ids that a node has had. Call it before the node starts with the damaged files.
     pub(super) async fn before(active: &ActiveFaults, node: NodeId) -> Self {
         active.observer().member_id(node).await;
         Self {
@@ -61,7 +61,7 @@ impl Damaged {
         }
     }
 
-    /// Waits for the fate of the node, which was started at `since`. A healing may take as long as `limit`.
+    /// Waits for the outcome for the node, which was started at `since`. `limit` is the time allowed for rejoining.
     pub(super) async fn fate(
         &self,
         active: &ActiveFaults,
@@ -81,7 +81,7 @@ impl Damaged {
                 None => match observer.member_id(node).await {
                     Some(id) => break id,
                     None if since.elapsed() >= REPLACES_WITHIN => {
-                        let why = format!("node {node} serves and does not tell its member id");
+                        let why = format!("node {node} serves but does not report its member id");
                         return Err(FaultError::Failed(why));
                     }
                     None => {}
@@ -94,7 +94,7 @@ impl Damaged {
         }
         active.must_run(node).await;
         let (mut working, deadline) = (active.working().await, since + REPLACES_WITHIN);
-        // The node itself may not know all keyspaces yet.
+        // Ask only the other nodes, because the rejoined node may not know all keyspaces yet.
         working.retain(|other| *other != node);
         let replaced = observer.until_listed(&working, deadline, |roster| {
             roster.is_without_voters(&self.former_ids)
@@ -113,12 +113,13 @@ impl Damaged {
         Ok(Fate::Healed { id, after })
     }
 
-    /// The error for a node that has lost what it acknowledged, and takes part under its former id.
+    /// Returns the error for a node that has lost acknowledged data but still serves under its old member id. For
+    /// Holdfast, also records a violation.
     pub(super) fn has_kept_its_id(&self, active: &ActiveFaults, damage: &str) -> FaultError {
         let node = self.node;
         let text =
             format!("node {node} has lost data and takes part under its former id: {damage}");
-        // Only Holdfast promises to notice the loss.
+        // Only Holdfast guarantees to detect the loss.
         if active.cluster().describe().target == Target::Holdfast.to_string() {
             let mut log = active.healing();
             log.violated("votes-after-data-loss", text.clone());
@@ -127,11 +128,11 @@ impl Damaged {
     }
 }
 
-/// Why a node whose files were damaged does not come back, or `None` once it serves.
+/// Waits for a node with damaged files. Returns `None` if it serves, or else the reason why it does not.
 ///
 /// # Errors
 ///
-/// It has ended, and not as a node promises to that finds damage. The run goes on without it.
+/// The node exited with a code that is not documented for disk damage. The run continues without it.
 pub(super) async fn stays_out(
     active: &ActiveFaults,
     node: NodeId,

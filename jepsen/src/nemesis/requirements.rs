@@ -3,7 +3,7 @@
 use super::{Fault, Nemesis};
 use crate::cluster::existing::{File, NodeEntry};
 
-/// The name of a field, and a test of whether a node has it.
+/// The name of a field in the cluster file, and a function that checks whether a node has it.
 type Field = (&'static str, fn(&NodeEntry) -> bool);
 
 // `File::load` checks that each of these commands comes with the one that undoes it.

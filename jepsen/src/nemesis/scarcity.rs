@@ -1,7 +1,6 @@
-//! What a node needs and cannot have: somewhere to write its log lines, descriptors for connections, a
-//! disk that answers, peace while it catches up.
+//! The nemeses that starve a node of a resource: space for its log output, file descriptors, or a responsive disk.
 //!
-//! None of these is a crash, and none may become one: a node goes on without, or ends and says why.
+//! These faults must not crash a node. It must either continue, or exit and report the cause.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -26,31 +25,31 @@ use crate::{
 
 /// How long a restarted node may take to serve before the next one is restarted.
 const SERVES_WITHIN: Duration = Duration::from_secs(30);
-/// How long the leader is down while nobody can write log lines.
+/// In `full-log`, how long the leader is down while no node can write log lines.
 const LEADER_DOWN: Duration = Duration::from_millis(800);
-/// Connections to each address of each node: more than a node has descriptors when it is started with
-/// the 256 that some systems give.
+/// Number of idle connections to each address of each node. It exceeds the default limit of 256 open files on some
+/// systems.
 const IDLE_CONNECTIONS: usize = 260;
-/// How long one of them may take to be accepted.
+/// Timeout for opening one idle connection.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(5);
-/// Time after which one that was closed is opened again.
+/// Time after which a closed idle connection is opened again.
 const OPENED_AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// A sync that hangs takes so much longer: longer than any run.
+/// The sync delay that simulates a hung disk. It is longer than any run.
 pub(super) const HANGS_FOR: Duration = Duration::from_secs(7 * 86_400);
-/// How long a node is away so that it needs a snapshot, if the others keep little of their logs.
+/// How long a node is down in `slow-install`. It then needs a snapshot, if the others keep only a short Raft log.
 const AWAY_FOR: Duration = Duration::from_secs(4);
-/// How much longer each sync takes until the node installs: enough to be seen beginning.
+/// The sync delay before the snapshot install begins. It gives the harness time to detect the install.
 const FIRST_SYNC_DELAY: Duration = Duration::from_millis(500);
-/// How much longer each takes from then on. An install syncs often enough to take longer than a sender waits for
-/// a sign of life, and is over before a run of three minutes is.
+/// The sync delay during the snapshot install. It makes the install exceed the sender's stall timeout, but still fit in
+/// a run of three minutes.
 const INSTALL_SYNC_DELAY: Duration = Duration::from_secs(8);
-/// How long a node that is back may take until it installs.
+/// Time limit for a restarted node to begin installing a snapshot.
 const INSTALLS_WITHIN: Duration = Duration::from_secs(60);
-/// Time between two looks at its log: short beside a sync.
+/// Time between two reads of the node's log. It is much shorter than a delayed sync.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// All nodes come back, one after the other, with their log lines going to a device that is full; then
-/// the leader is killed, which gives the others something to say.
+/// Restarts all nodes in turn with their log output going to a full device. Then kills the leader, so that the others
+/// try to log.
 pub(super) async fn full_log(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -81,7 +80,7 @@ pub(super) async fn full_log(
     }
 }
 
-/// Log lines of these nodes go to their files again.
+/// Restarts these nodes with their log output going to their files again.
 pub(super) async fn unmute(active: &ActiveFaults, nodes: &[NodeId]) -> Result<(), FaultError> {
     set_output(active, nodes, false).await?;
     restart_in_turn(active, nodes).await
@@ -94,7 +93,7 @@ async fn set_output(active: &ActiveFaults, nodes: &[NodeId], full: bool) -> Resu
     Ok(())
 }
 
-/// SIGTERM to one node after the other, each serving again before the next one goes.
+/// Restarts the nodes with SIGTERM, one at a time. Each serves again before the next one stops.
 async fn restart_in_turn(active: &ActiveFaults, nodes: &[NodeId]) -> Result<(), FaultError> {
     for node in nodes {
         active.stop(*node).await?;
@@ -107,28 +106,30 @@ async fn restart_in_turn(active: &ActiveFaults, nodes: &[NodeId]) -> Result<(), 
     Ok(())
 }
 
-/// Connections to every node over which nothing is ever said; one that the node closes is opened again.
+/// Opens many connections to every node and sends nothing on them. Reopens those that a node closes.
 pub(super) async fn idle_connections(
     active: &ActiveFaults,
     id: u64,
     rng: &mut StdRng,
 ) -> Result<Injected, FaultError> {
     let nodes = active.choose(Target::All, rng).await?;
-    let doors: Vec<SocketAddr> = nodes
+    let addrs: Vec<SocketAddr> = nodes
         .iter()
-        .flat_map(|node| active.cluster().doors(*node))
+        .flat_map(|node| active.cluster().listen_addrs(*node))
         .collect();
-    if doors.is_empty() {
-        return Err(FaultError::unsupported("tell where its nodes listen"));
+    if addrs.is_empty() {
+        return Err(FaultError::unsupported(
+            "report the listen addresses of its nodes",
+        ));
     }
-    let wanted = doors.len() * IDLE_CONNECTIONS;
+    let wanted = addrs.len() * IDLE_CONNECTIONS;
     more_descriptors(wanted as u64 + 1024)?;
     let mut callers = JoinSet::new();
-    for door in doors.iter().cycle().take(wanted) {
-        callers.spawn(call_and_say_nothing(*door));
+    for addr in addrs.iter().cycle().take(wanted) {
+        callers.spawn(hold_idle_connection(*addr));
     }
     active.go_on(id, callers).await;
-    let called: Vec<String> = doors.iter().map(ToString::to_string).collect();
+    let called: Vec<String> = addrs.iter().map(ToString::to_string).collect();
     let detail = format!(
         "{IDLE_CONNECTIONS} idle connections to each of {}",
         called.join(", ")
@@ -136,24 +137,24 @@ pub(super) async fn idle_connections(
     Ok(Injected::new(nodes, detail, Healing::Tasks))
 }
 
-async fn call_and_say_nothing(door: SocketAddr) {
+async fn hold_idle_connection(addr: SocketAddr) {
     loop {
-        if let Ok(Ok(mut stream)) = timeout(ACCEPTED_WITHIN, TcpStream::connect(door)).await {
+        if let Ok(Ok(mut stream)) = timeout(ACCEPTED_WITHIN, TcpStream::connect(addr)).await {
             let mut heard = [0; 1024];
-            // What the node says first is its own business; until it hangs up.
+            // Discard what the node sends, until it closes the connection.
             while matches!(stream.read(&mut heard).await, Ok(1..)) {}
         }
         sleep(OPENED_AGAIN_AFTER).await;
     }
 }
 
-/// Lets this process have so many descriptors.
+/// Raises this process's limit on open files to at least `wanted`.
 fn more_descriptors(wanted: u64) -> Result<(), FaultError> {
     let mut limit = libc::rlimit {
         rlim_cur: 0,
         rlim_max: 0,
     };
-    // SAFETY: the call fills a structure of ours.
+    // SAFETY: the call only writes to the local `limit`.
     if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } != 0 {
         return Err(FaultError::Failed(
             std::io::Error::last_os_error().to_string(),
@@ -163,7 +164,7 @@ fn more_descriptors(wanted: u64) -> Result<(), FaultError> {
         return Ok(());
     }
     limit.rlim_cur = wanted;
-    // SAFETY: the call reads a structure of ours.
+    // SAFETY: the call only reads the local `limit`.
     if wanted > limit.rlim_max || unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limit) } != 0 {
         return Err(FaultError::Skipped(format!(
             "the harness may have {} descriptors and needs {wanted}; raise its limit (ulimit -n)",
@@ -173,7 +174,7 @@ fn more_descriptors(wanted: u64) -> Result<(), FaultError> {
     Ok(())
 }
 
-/// A follower's disk does not answer any more; its process does.
+/// Blocks all syncs of one follower. Its process keeps answering.
 pub(super) async fn hang_disk(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -200,9 +201,9 @@ pub(super) async fn hang_disk(
     ))
 }
 
-/// A node that was away for long enough to need a snapshot installs it on a disk so slow that the
-/// sender could take it for dead. Only then: before it installs, the node has promises to write down, and
-/// syncs that take long would keep it from ever getting there.
+/// Makes a node install a snapshot on a disk so slow that the sender could consider it dead. The long delay starts only
+/// with the install. Before that, the node must sync its Raft state, and a long delay would keep it from reaching the
+/// install.
 pub(super) async fn slow_install(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -245,8 +246,8 @@ async fn set_syncs(active: &ActiveFaults, node: NodeId, delay: Duration) -> Resu
 async fn until_installing(installs: &mut Installs) -> Result<(), FaultError> {
     let deadline = Instant::now() + INSTALLS_WITHIN;
     while Instant::now() < deadline {
-        let looked = installs.look();
-        looked.map_err(|error| FaultError::Failed(format!("cannot read its log: {error}")))?;
+        let polled = installs.poll();
+        polled.map_err(|error| FaultError::Failed(format!("cannot read its log: {error}")))?;
         if installs.under_way().is_some() {
             return Ok(());
         }

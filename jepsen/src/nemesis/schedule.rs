@@ -1,4 +1,4 @@
-//! When faults are made: one task for each nemesis asked for.
+//! Schedules the faults of a run, with one task for each requested nemesis.
 //!
 //! ```text
 //!   pause ─▶ begin ─▶ broken ─▶ seen or not ── hold ──▶ heal ─▶ healed ─▶ pause ─▶ …   until the time is up
@@ -31,31 +31,31 @@ use crate::{
     history::{FaultEvent, NodeId, Phase, What, jsonl::Recorder},
 };
 
-/// Time between the starts of nodes that come back one after the other: long enough to serve alone
-/// and to ask for the leadership in vain.
+/// Time between the starts of nodes that restart in turn. It is long enough for a node to serve alone and to lose an
+/// election.
 const TURN: Duration = Duration::from_secs(1);
 
-/// How long a fault waits for others to leave it room within the blast radius, before it is skipped.
-const ROOM_WITHIN: Duration = Duration::from_secs(60);
+/// How long a fault waits for free capacity in the blast radius before it is skipped.
+const CAPACITY_WITHIN: Duration = Duration::from_secs(60);
 
-/// How long a node that has met a failure may take to end over it.
+/// Time limit for a node to exit after a disk failure.
 const ENDS_WITHIN: Duration = Duration::from_secs(3);
 
-/// A nemesis as it was asked for.
+/// One entry of the user's list of nemeses: a name and the faults that it stands for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Nemesis {
-    /// A fault or a group of them.
+    /// The name of a fault or of a group of faults.
     pub name: String,
-    /// What it draws from.
+    /// The faults that this nemesis injects, in random order.
     pub faults: Vec<Fault>,
 }
 
 impl Nemesis {
-    /// Reads a list such as `kill,partition`; `none` is no nemesis.
+    /// Parses a list such as `kill,partition`. The name `none` is ignored.
     ///
     /// # Errors
     ///
-    /// An unknown name, with the known ones.
+    /// A name is unknown. The message lists the valid names.
     pub fn parse_list(names: &str) -> Result<Vec<Self>, String> {
         let names = names.split(',').map(str::trim);
         let named = names.filter(|name| !name.is_empty() && *name != "none");
@@ -69,35 +69,35 @@ impl Nemesis {
     }
 }
 
-/// How often and how long.
+/// The timing and the random seed of a run's faults.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// Time between the end of a fault and the next of the same nemesis, on average.
+    /// Average time between the end of one fault and the next fault of the same nemesis.
     pub interval: Duration,
-    /// Time for which a fault is held, on average.
+    /// Average duration of a fault.
     pub hold: Duration,
-    /// Seed of all random choices.
+    /// Seed for all random choices of the nemeses.
     pub seed: u64,
 }
 
-/// What all nemeses of a run share.
+/// The state that all nemeses of a run share.
 pub struct Shared {
-    /// The cluster.
+    /// The cluster and its active faults.
     pub active: ActiveFaults,
-    /// Where events go.
+    /// Writes fault events to the history.
     pub recorder: Arc<Recorder>,
-    /// How often and how long.
+    /// The timing and the random seed of the faults.
     pub plan: Plan,
-    /// Number of the next fault.
+    /// The id that the next fault gets.
     pub faults: AtomicU64,
-    /// Held together by faults that overlap, and alone by one that must not.
+    /// Faults that may overlap hold this lock for reading. A fault that must run alone holds it for writing.
     pub turn: RwLock<()>,
-    /// Gives room in the blast radius to faults in the order in which they asked. Taken before `turn`.
+    /// Makes faults wait for the blast radius in first-come, first-served order. Lock it before `turn`.
     pub queue: Mutex<()>,
 }
 
 impl Shared {
-    /// Records a phase of the fault with the number `id`.
+    /// Records a phase of the fault `id` in the history.
     pub(super) fn tell(&self, fault: Fault, id: u64, phase: Phase, nodes: &[NodeId], detail: &str) {
         self.recorder.record(What::Fault(FaultEvent {
             nemesis: fault.name().to_owned(),
@@ -109,7 +109,7 @@ impl Shared {
     }
 }
 
-/// Breaks and heals until `stop` says so; then heals what it holds and ends.
+/// Runs one nemesis: injects and heals faults until `stop` is set. Heals its current fault before it returns.
 pub async fn torment(
     shared: Arc<Shared>,
     nemesis: Nemesis,
@@ -119,7 +119,7 @@ pub async fn torment(
     let seed = shared.plan.seed ^ (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut rng = StdRng::seed_from_u64(seed);
     let mut deck: Vec<Fault> = Vec::new();
-    // The first one comes soon; those of other nemeses a little later, so that they overlap.
+    // The first nemesis starts soon. Each further one starts a little later, so that their faults overlap.
     let mut pause = shared.plan.interval.mul_f64(0.3 + 0.4 * number as f64);
     loop {
         if wait(pause, &mut stop).await {
@@ -136,7 +136,7 @@ pub async fn torment(
     }
 }
 
-/// One fault from beginning to end.
+/// Injects one fault, checks its effect, holds it for `hold` and heals it. Records each phase.
 async fn strike(
     shared: &Shared,
     fault: Fault,
@@ -150,7 +150,10 @@ async fn strike(
         if fault.takes_nodes() {
             let first = shared.queue.lock().await;
             // A fault that had to wait keeps its place until it has taken its nodes. Otherwise it could starve.
-            place = active.room(ROOM_WITHIN).await.then_some(first);
+            place = active
+                .wait_for_capacity(CAPACITY_WITHIN)
+                .await
+                .then_some(first);
         }
         (place, take_turn(shared, fault).await)
     };
@@ -169,7 +172,7 @@ async fn strike(
     };
     drop(place);
     tell(Phase::Broken, &injected.nodes, &injected.detail);
-    // What had to be alone is made by now.
+    // An exclusive fault needs the lock only while it is injected.
     let _together = match turn {
         Turn::Together(guard) => Some(guard),
         Turn::Alone(guard) => {
@@ -178,16 +181,16 @@ async fn strike(
         }
     };
     let broken = Instant::now();
-    // To its end, even if the run is over: what nobody has looked at would count as made. Only what takes
-    // minutes to show ends with the run.
-    let effect = held.look(&active, &injected, hold, stop).await;
+    // Finish the check even if the run is over, because an unchecked fault would count as injected. Only a check that
+    // takes minutes ends with the run.
+    let effect = held.check(&active, &injected, hold, stop).await;
     tell(effect.phase(), &injected.nodes, effect.words());
     wait(hold.saturating_sub(broken.elapsed()), stop).await;
     let started = held.started_by_others(&active, &injected).await;
     let started = match started.as_slice() {
         [] => String::new(),
         nodes => format!(
-            "{} run already: somebody else has started them",
+            "{} already running: restarted from outside the harness",
             named(nodes)
         ),
     };
@@ -198,18 +201,18 @@ async fn strike(
     }
 }
 
-/// The right to make a fault.
+/// The lock guard that permits a fault, either together with others or alone.
 enum Turn<'a> {
     Together(RwLockReadGuard<'a, ()>),
     Alone(RwLockWriteGuard<'a, ()>),
 }
 
-/// Waits until no other fault is in the way. One that wants to be alone is next as soon as those that
-/// are there have been healed.
+/// Waits until no other fault conflicts with this one. An exclusive fault goes next when the active ones are healed.
 async fn take_turn(shared: &Shared, fault: Fault) -> Turn<'_> {
-    match fault.wants_to_be_alone() {
-        true => Turn::Alone(shared.turn.write().await),
-        false => Turn::Together(shared.turn.read().await),
+    if fault.wants_to_be_alone() {
+        Turn::Alone(shared.turn.write().await)
+    } else {
+        Turn::Together(shared.turn.read().await)
     }
 }
 
@@ -242,7 +245,7 @@ pub(super) async fn heal(
             let whole = ClockFault::default();
             active.cluster().set_clock(*node, whole).await?;
         }
-        Healing::Room(nodes) => {
+        Healing::FreeDisk(nodes) => {
             for node in nodes {
                 active.cluster().fill_disk(*node, false).await?;
             }
@@ -267,18 +270,21 @@ async fn restarted(active: &ActiveFaults, nodes: &[NodeId]) -> Result<String, Fa
     Ok(if ended.is_empty() {
         String::new()
     } else {
-        format!("{} had stopped over it, started again", named(&ended))
+        format!(
+            "{} had stopped because of the fault, started again",
+            named(&ended)
+        )
     })
 }
 
-/// Waits; whether the time of the nemeses is up.
+/// Sleeps for `time`, or until `stop` is set. Returns whether the nemesis must stop.
 async fn wait(time: Duration, stop: &mut watch::Receiver<bool>) -> bool {
-    // A sender that is gone is an order to stop, too.
+    // A dropped sender also counts as a request to stop.
     let stopped = tokio::time::timeout(time, stop.wait_for(|stopped| *stopped));
     stopped.await.is_ok()
 }
 
-/// Between half and one and a half times as long.
+/// Returns a random duration between 0.5 and 1.5 times `time`.
 fn around(time: Duration, rng: &mut StdRng) -> Duration {
     time.mul_f64(rng.random_range(0.5..1.5))
 }

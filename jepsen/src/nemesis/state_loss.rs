@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   lagging   ──✗ (down, misses what follows) ────────────────▶ starts ─┐
-//!   forgetful ──── acknowledges writes ──✗ forgets ───────────▶ starts ─┴─▶ a majority that lacks them
+//!   victim    ──── acknowledges writes ──✗ loses them ────────▶ starts ─┴─▶ a majority that lacks them
 //!   the rest  ──── acknowledge writes ───✗ (down) ──────────────────────────────▶ start in the end
 //! ```
 //!
@@ -29,18 +29,18 @@ use crate::{
     history::NodeId,
 };
 
-/// How long writes go on that are forgotten later.
+/// How long the workload writes while the lagging nodes are down. The victim later loses these writes.
 const WRITES_FOR: Duration = Duration::from_millis(800);
-/// Revisions that a node must have gone on by since the copy of its files was made.
+/// The fewest revisions by which a node must advance after its files were copied.
 const FORGETS_AT_LEAST: i64 = 10;
-/// How long it may take to get there.
+/// Time limit for a node to advance by [`FORGETS_AT_LEAST`] revisions.
 const GOES_ON_WITHIN: Duration = Duration::from_secs(10);
-/// How long a node that was down for its copy may take to serve again.
+/// Time limit for a node to serve again after it was stopped for copying its files.
 const SERVES_WITHIN: Duration = Duration::from_secs(30);
-/// Time between two looks at a condition.
+/// Time between two polls of a node's revision.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// One node loses its log and nothing else, as when the disk of the log is not mounted.
+/// Removes only the log of one node, as when the log's disk is not mounted.
 pub(super) async fn lose_log(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -50,7 +50,7 @@ pub(super) async fn lose_log(
     forget_among_the_lagging(active, forgetful, rng, damage::lose_log).await
 }
 
-/// A follower is put back to an old copy of its files that was made while it was down.
+/// Restores a follower from an old copy of its files. The copy is made while the node is down.
 pub(super) async fn old_copy_follower(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -73,8 +73,8 @@ pub(super) async fn old_copy_follower(
     forget_among_the_lagging(active, node, rng, |dir| damage::put_back(&copy, dir)).await
 }
 
-/// The leader is put back to an old copy of its files that was made while it led, at one moment, as a
-/// snapshot of its disk is. All others are there.
+/// Restores the leader from an old copy of its files. The copy is made while it is paused, like a disk snapshot. All
+/// other nodes keep running.
 pub(super) async fn old_copy_leader(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -101,7 +101,7 @@ fn data_dir(active: &ActiveFaults, node: NodeId) -> Result<std::path::PathBuf, F
     dir.ok_or_else(|| FaultError::unsupported("get at the files of a node"))
 }
 
-/// Waits until a node has promised more than a copy of its files knows.
+/// Waits until a node has advanced by [`FORGETS_AT_LEAST`] revisions, so that an earlier copy of its files is outdated.
 async fn goes_on(active: &ActiveFaults, node: NodeId) -> Result<(), FaultError> {
     let deadline = Instant::now() + GOES_ON_WITHIN;
     let mut first = None;
@@ -115,15 +115,15 @@ async fn goes_on(active: &ActiveFaults, node: NodeId) -> Result<(), FaultError> 
         }
         if Instant::now() >= deadline {
             return Err(FaultError::Skipped(format!(
-                "node {node} was not written to for {GOES_ON_WITHIN:?}, so there was nothing to forget"
+                "node {node} was not written to for {GOES_ON_WITHIN:?}, so it had no new data to lose"
             )));
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// As many as the cluster survives go and miss writes; the rest goes; one of the rest forgets; and it is
-/// back first, together with those that lag.
+/// Kills a minority so that it misses writes, and then kills the other nodes. Applies `change` to the victim's files.
+/// The victim and the lagging minority restart first.
 async fn forget_among_the_lagging(
     active: &ActiveFaults,
     forgetful: NodeId,
@@ -156,7 +156,7 @@ async fn forget_among_the_lagging(
     })
     .await;
     let done = match done {
-        // Without the rest there is no quorum that could give it a new id, so it must stay out for now.
+        // The running nodes have no quorum that could assign a new id, so the victim must stay out for now.
         Ok(done) => match stays_out(active, forgetful).await {
             Ok(Some(_)) => Ok(done),
             Ok(None) => Err(victim.has_kept_its_id(active, &done.to_string())),
@@ -168,7 +168,7 @@ async fn forget_among_the_lagging(
     follow(active, &victim, done?).await
 }
 
-/// Takes a node down, changes its files, and has it started by `start`, whatever came of the change.
+/// Kills a node, applies `change` to its files, and calls `start` even if the change failed.
 async fn forget(
     active: &ActiveFaults,
     node: NodeId,
@@ -180,7 +180,7 @@ async fn forget(
     let changed = match killed {
         Ok(()) => {
             let changed = change(dir);
-            // It may refuse to come back, which is right.
+            // The node may correctly refuse to start with the changed files.
             active.may_end(node).await;
             let told = active.cluster().files_changed(node).await;
             told.and(changed)
@@ -191,7 +191,7 @@ async fn forget(
     changed
 }
 
-/// Waits until the node has healed or stays out for good.
+/// Waits until the node has rejoined under a new id, or is lost for the run.
 async fn follow(
     active: &ActiveFaults,
     victim: &Damaged,

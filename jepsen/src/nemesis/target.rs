@@ -1,18 +1,18 @@
-//! Which nodes a fault hits.
+//! The kinds of node selection for a fault.
 
-/// Which nodes a fault hits.
+/// Selects the nodes that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Target {
-    /// One node, whichever.
+    /// One random node.
     One,
-    /// The node that leads.
+    /// The current leader.
     Leader,
-    /// As many nodes as the cluster survives.
+    /// The largest minority of the nodes, and at least one node.
     Minority,
-    /// As many nodes as the cluster does not survive.
+    /// The smallest majority of the nodes.
     Majority,
-    /// All nodes.
+    /// All nodes that no other fault has stopped or paused.
     All,
-    /// All nodes of a zone.
+    /// All nodes of one random zone.
     Zone,
 }

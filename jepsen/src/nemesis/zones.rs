@@ -1,7 +1,7 @@
-//! Faults of the links between zones. What is within a zone, its clients included, is let be: so a zone that is cut
-//! off goes on talking to the clients it has, as a data centre does whose lines are dug up.
+//! The nemeses for the links between zones. Links inside a zone and to its clients are unchanged. So an isolated zone
+//! still serves its clients, like a data centre that has lost its long-distance links.
 //!
-//! Killing and pausing a whole zone are faults of processes, with [`Target::Zone`].
+//! The nemeses that kill or pause a whole zone are in `process.rs`, with [`Target::Zone`].
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -19,11 +19,11 @@ use crate::{
     history::NodeId,
 };
 
-/// Milliseconds for which links that flap are cut, and whole, at a time: longer than a request takes, and shorter than
-/// a timer of a group.
+/// Range of milliseconds for which flapping links stay cut or healed. It is longer than a request, and shorter than
+/// Raft's timers.
 const FLAP_MS: std::ops::Range<u64> = 50..600;
 
-/// All links between the nodes of a zone and those of the others are cut.
+/// Cuts all links between the nodes of one zone and the other nodes.
 pub(super) async fn cut(
     active: &ActiveFaults,
     id: u64,
@@ -39,7 +39,7 @@ pub(super) async fn cut(
     Ok(Injected::new(nodes, detail, Healing::Links))
 }
 
-/// The way between a zone and the others takes longer, and not always as long.
+/// Adds latency and jitter to the links between one zone and the others.
 pub(super) async fn slow(
     active: &ActiveFaults,
     id: u64,
@@ -63,8 +63,7 @@ pub(super) async fn slow(
     Ok(Injected::new(nodes, detail, Healing::Links))
 }
 
-/// The links between two zones break and heal, again and again, until the fault is healed. Both see the others all
-/// the time.
+/// Cuts and heals the links between two zones repeatedly, until the fault ends. Both zones still reach the other zones.
 pub(super) async fn flap(
     active: &ActiveFaults,
     id: u64,
@@ -74,7 +73,7 @@ pub(super) async fn flap(
         by_zone(active.cluster().nodes()).into_iter().collect();
     if zones.len() < 3 {
         let why = format!(
-            "there are {} zones, and two that lose each other must both see a third one",
+            "there are {} zones, but this fault needs three: two that flap and one that both reach",
             zones.len()
         );
         return Err(FaultError::Skipped(why));
@@ -104,15 +103,15 @@ async fn keep_flapping(
 ) {
     loop {
         sleep(Duration::from_millis(rng.random_range(FLAP_MS))).await;
-        // Whoever heals the fault in the end tells what cannot be healed. What other faults leave no room for is cut
-        // the next time.
+        // Ignore errors. The final healing reports a failure to heal, and a cut that the blast radius refuses is tried
+        // again in the next round.
         let _ = active.heal_links(id).await;
         sleep(Duration::from_millis(rng.random_range(FLAP_MS))).await;
         let _ = active.break_links(id, cut.clone()).await;
     }
 }
 
-/// The nodes of each zone.
+/// Groups the node ids by zone.
 fn by_zone(nodes: &[Node]) -> BTreeMap<String, Vec<NodeId>> {
     let mut zones: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
     for node in nodes {
@@ -121,7 +120,7 @@ fn by_zone(nodes: &[Node]) -> BTreeMap<String, Vec<NodeId>> {
     zones
 }
 
-/// A zone of which a node is free, all of its nodes, and those of the other zones.
+/// Picks a random zone that has an available node. Returns its name, its nodes, and the nodes of all other zones.
 async fn one_zone(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -135,8 +134,9 @@ async fn one_zone(
     let zone = found.expect("every node is in a zone");
     let nodes = zones.remove(&zone).expect("it was found there");
     let others: Vec<NodeId> = zones.into_values().flatten().collect();
-    match others.is_empty() {
-        true => Err(FaultError::Skipped("there is one zone only".into())),
-        false => Ok((zone, nodes, others)),
+    if others.is_empty() {
+        Err(FaultError::Skipped("there is one zone only".into()))
+    } else {
+        Ok((zone, nodes, others))
     }
 }

@@ -1,5 +1,5 @@
-//! Nodes that end by themselves. Those that a fault leaves no other way are started again; all others are told,
-//! also where a later fault took the node down and it runs again.
+//! Handles nodes that exit by themselves. A node that a fault forced to exit is restarted. Any other exit is reported,
+//! even if a later fault has restarted the node.
 
 use std::{collections::BTreeMap, process::ExitStatus, time::Duration};
 
@@ -13,15 +13,15 @@ use crate::{
 };
 
 impl ActiveFaults {
-    /// Starts nodes again that were allowed to end, or to stop a keyspace, and do so within `patience`:
-    /// a failure that a node has met may be on its way to its end. That is what an operator does when
-    /// the cause is gone. From then on none of them may end.
+    /// Restarts the nodes that a fault made exit or stop a keyspace, as an operator would after fixing the cause. Waits
+    /// up to `within`, because a node may still be about to exit. After this call, an exit of these nodes is an error
+    /// again.
     pub(in crate::nemesis) async fn restart_ended(
         &self,
         nodes: &[NodeId],
-        patience: Duration,
+        within: Duration,
     ) -> Result<Vec<NodeId>, FaultError> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + within;
         let mut ended = Vec::new();
         loop {
             let mut claims = self.claims.lock().await;
@@ -31,8 +31,8 @@ impl ActiveFaults {
                     continue;
                 }
                 let down = claims.down.contains_key(node);
-                let hope = Instant::now() < deadline;
-                let restarted = !down && self.restart_if_ended(*node, hope).await?;
+                let may_still_exit = Instant::now() < deadline;
+                let restarted = !down && self.restart_if_ended(*node, may_still_exit).await?;
                 if restarted {
                     ended.push(*node);
                 }
@@ -51,15 +51,16 @@ impl ActiveFaults {
         }
     }
 
-    /// Starts a node again that has ended, or that has stopped a keyspace and has no `hope` to end.
+    /// Restarts a node that has exited. Unless `may_still_exit` is set, also restarts a node that has stopped a
+    /// keyspace. Returns whether it restarted the node.
     pub(super) async fn restart_if_ended(
         &self,
         node: NodeId,
-        hope: bool,
+        may_still_exit: bool,
     ) -> Result<bool, FaultError> {
         let ending = if !self.cluster.is_running(node).await {
             Ending::Ended(self.cluster.ended_with(node).await)
-        } else if self.observer.stopped(node).await.is_none() || hope {
+        } else if self.observer.stopped(node).await.is_none() || may_still_exit {
             return Ok(false);
         } else {
             self.cluster.kill(node).await?;
@@ -70,8 +71,8 @@ impl ActiveFaults {
         Ok(true)
     }
 
-    /// Notes which of these nodes, that are being taken down, had ended by themselves: nobody can tell that any
-    /// more once they are started again. One that a fault left no other way is excused if it ended as it promises.
+    /// Records which of these nodes had already exited by themselves, because a restart erases that information. An
+    /// exit that a fault forced is accepted if it has a documented exit code.
     pub(super) async fn note_crashes(&self, claims: &mut Claims, nodes: &[NodeId]) {
         let target = self.cluster.describe().target;
         for node in nodes {
@@ -89,8 +90,8 @@ impl ActiveFaults {
         }
     }
 
-    /// Nodes that ended although nobody had a hand in it, and how: those that are down, and those that were started
-    /// again after a later fault.
+    /// Returns the nodes that exited unexpectedly, with a description. This includes nodes that a later fault
+    /// restarted.
     pub async fn ended_by_themselves(&self) -> BTreeMap<NodeId, String> {
         let claims = self.claims.lock().await;
         let told = |status: Option<ExitStatus>| {

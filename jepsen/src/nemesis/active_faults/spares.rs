@@ -1,15 +1,15 @@
-//! Spare nodes: those that have not joined yet, and those that were removed. They are no part of the cluster.
+//! Manages spare nodes, which have not joined yet or were removed. They are not members of the cluster.
 
 use super::ActiveFaults;
 use crate::{cluster::FaultError, history::NodeId};
 
 impl ActiveFaults {
-    /// The nodes that may join.
+    /// Returns the nodes that may join the cluster.
     pub fn spares(&self) -> Vec<NodeId> {
         self.spares.lock().iter().copied().collect()
     }
 
-    /// Starts a spare, so that it joins.
+    /// Starts a spare node so that it joins the cluster.
     pub(in crate::nemesis) async fn join(&self, node: NodeId) -> Result<(), FaultError> {
         let _one_caller = self.claims.lock().await;
         self.cluster.join(node).await?;
@@ -17,7 +17,7 @@ impl ActiveFaults {
         Ok(())
     }
 
-    /// Ends a node that was removed.
+    /// Kills a node that was removed from the cluster, and makes it a spare.
     pub(in crate::nemesis) async fn make_spare(&self, node: NodeId) -> Result<(), FaultError> {
         let mut claims = self.claims.lock().await;
         self.cluster.kill(node).await?;

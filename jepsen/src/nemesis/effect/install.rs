@@ -1,7 +1,7 @@
-//! Whether a node installed a snapshot, and whether that took longer than a sender waits for a sign of
-//! life: as its log tells, which it must not contradict when it is asked what it has installed.
+//! Checks whether a node took longer to install a snapshot than the sender's stall timeout. The evidence is the node's
+//! log, and the node's count of installed snapshots must not contradict it.
 //!
-//! It shows only when it is over, so it is looked at for as long as the fault is held.
+//! The duration is known only after the install, so the check lasts as long as the fault is held.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,9 +14,9 @@ use tokio::{
 use super::{Effect, Installs, Observer};
 use crate::history::NodeId;
 
-/// How long a sender bears a receiver that gives no sign of life (`SNAPSHOT_STALL_MAX` of the server).
+/// How long a snapshot's sender waits for a silent receiver (`SNAPSHOT_STALL_MAX` in the server).
 const SENDER_WAITS: Duration = Duration::from_secs(60);
-/// Time between two looks.
+/// Time between two reads of the node's log.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Asks a node how many snapshots it has installed since it started.
@@ -30,15 +30,15 @@ pub(super) fn installed(observer: &Observer, node: NodeId) -> Count {
     })
 }
 
-pub(super) async fn look_for_install(
+pub(super) async fn check_install(
     mut installs: Installs,
     counted: Count,
-    patience: Duration,
+    within: Duration,
     mut stop: watch::Receiver<bool>,
 ) -> Effect {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + within;
     loop {
-        if let Err(error) = installs.look() {
+        if let Err(error) = installs.poll() {
             return Effect::Unseen(format!("has a log that cannot be read: {error}"));
         }
         let slow = installs.longest().filter(|took| *took > SENDER_WAITS);
@@ -47,16 +47,15 @@ pub(super) async fn look_for_install(
             None => None,
         };
         let left = deadline.saturating_duration_since(Instant::now());
-        // A sender that is gone is an order to stop, too.
+        // A dropped `stop` sender also ends the check.
         let over = left.is_zero() || *stop.borrow() || stop.has_changed().is_err();
         match (slow, count) {
-            (Some(took), Some(1..)) => return seen(took, "counts it when it is asked"),
-            // A disk that is slow may keep a node from answering.
-            (Some(took), None) if over => return seen(took, "does not answer when it is asked"),
+            (Some(took), Some(1..)) => return seen(took, "reports it in its status"),
+            // The slow disk may keep the node from answering.
+            (Some(took), None) if over => return seen(took, "does not answer status requests"),
             (Some(_), Some(0)) if over => {
                 return Effect::Unseen(
-                    "tells of an install in its log, and does not count it when it is asked"
-                        .to_owned(),
+                    "logged a snapshot install, but does not report it in its status".to_owned(),
                 );
             }
             (None, _) if over => return Effect::Unseen(instead(&installs)),
@@ -70,14 +69,14 @@ pub(super) async fn look_for_install(
 
 fn seen(took: Duration, asked: &str) -> Effect {
     Effect::Seen(format!(
-        "installed a snapshot within {} s, as its log tells, and {asked}; a sender waits {} s for a sign of \
-         life",
+        "took {} s to install a snapshot according to its log, and {asked}; the sender's stall timeout \
+         is {} s",
         took.as_secs(),
         SENDER_WAITS.as_secs()
     ))
 }
 
-/// What there is instead of an install that took long.
+/// Describes what the log shows when it shows no slow install.
 fn instead(installs: &Installs) -> String {
     match (installs.longest(), installs.under_way()) {
         (_, Some(begun)) => format!(
@@ -85,7 +84,7 @@ fn instead(installs: &Installs) -> String {
             begun.elapsed().as_secs()
         ),
         (Some(took), None) => format!(
-            "installed a snapshot within {} ms, which no sender takes for too long",
+            "installed a snapshot within {} ms, which is below the sender's stall timeout",
             took.as_millis()
         ),
         (None, None) => "installed no snapshot".to_owned(),
@@ -99,15 +98,15 @@ mod tests {
     use super::*;
     use crate::history::Phase;
 
-    /// The effect of what a log says, of which the end comes so much later.
-    fn looked(lines: &[(u64, &str)], counted: Option<u64>) -> Effect {
+    /// Returns the effect for a log with these lines. Each line appears at the given second.
+    fn effect_of(lines: &[(u64, &str)], counted: Option<u64>) -> Effect {
         let mut log = tempfile::NamedTempFile::new().unwrap();
         let mut installs = Installs::follow(log.path().to_owned());
         let begun = Instant::now();
         for (second, line) in lines {
             writeln!(log, "2026-11-28T00:00:00Z  INFO {line}").unwrap();
             let now = begun + Duration::from_secs(*second);
-            installs.look_at(now).unwrap();
+            installs.poll_at(now).unwrap();
         }
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -116,7 +115,7 @@ mod tests {
         runtime.block_on(async {
             let counted: Count = Arc::new(move || Box::pin(async move { counted }));
             let (_hold, stop) = watch::channel(false);
-            look_for_install(installs, counted, Duration::ZERO, stop).await
+            check_install(installs, counted, Duration::ZERO, stop).await
         })
     }
 
@@ -129,29 +128,29 @@ mod tests {
         let slow = [(1, BEGUN), (62, GOES_ON), (63, DONE)];
         let words = |asked: &str| {
             format!(
-                "installed a snapshot within 61 s, as its log tells, and {asked}; a sender waits 60 s for \
-                 a sign of life"
+                "took 61 s to install a snapshot according to its log, and {asked}; the sender's stall \
+                 timeout is 60 s"
             )
         };
-        let counts = Effect::Seen(words("counts it when it is asked"));
-        assert_eq!(looked(&slow, Some(1)), counts);
-        let silent = Effect::Seen(words("does not answer when it is asked"));
-        assert_eq!(looked(&slow, None), silent);
-        let contradicted = looked(&slow, Some(0));
+        let counts = Effect::Seen(words("reports it in its status"));
+        assert_eq!(effect_of(&slow, Some(1)), counts);
+        let silent = Effect::Seen(words("does not answer status requests"));
+        assert_eq!(effect_of(&slow, None), silent);
+        let contradicted = effect_of(&slow, Some(0));
         assert_eq!(contradicted.phase(), Phase::Unseen, "{contradicted:?}");
     }
 
     #[test]
-    fn nothing_else_is_taken_for_it() {
+    fn missing_short_and_unfinished_installs_are_unseen() {
         let unseen = |lines: &[(u64, &str)], words: &str| {
-            let effect = looked(lines, Some(1));
+            let effect = effect_of(lines, Some(1));
             assert!(
                 matches!(&effect, Effect::Unseen(why) if why.contains(words)),
                 "{effect:?}"
             );
         };
         unseen(&[], "installed no snapshot");
-        // Its end may have come any time since the last look before.
+        // The install may have ended right after the previous read, so that time counts.
         unseen(&[(1, BEGUN), (30, GOES_ON), (90, DONE)], "within 29000 ms");
         unseen(&[(1, BEGUN), (90, GOES_ON)], "is not done");
     }

@@ -14,33 +14,33 @@ fn node(id: NodeId) -> Node {
     }
 }
 
-/// Asks nodes of which those in `silent` do not answer.
-async fn looked(silent: &'static [NodeId], errs: bool) -> Effect {
+/// Returns the effect on node 1 when the nodes in `silent` do not answer. With `errs`, their probes fail at once.
+async fn effect_of(silent: &'static [NodeId], errs: bool) -> Effect {
     let question: Question = Arc::new(move |node, within| {
         Box::pin(async move {
             if !silent.contains(&node.id) {
                 return true;
             }
-            // An error is no answer, however soon it comes.
+            // A failed probe counts as silence, even if it fails at once.
             if !errs {
                 sleep(within).await;
             }
             false
         })
     });
-    look_for_loss(question, node(1), vec![node(2)], Duration::from_secs(2)).await
+    check_loss(question, node(1), vec![node(2)], Duration::from_secs(2)).await
 }
 
 #[tokio::test]
-async fn silence_counts_while_somebody_else_answers() {
+async fn silence_counts_only_while_another_node_answers() {
     for errs in [false, true] {
-        assert_eq!(looked(&[1], errs).await.phase(), Phase::Seen);
-        assert_eq!(looked(&[], errs).await.phase(), Phase::Disproved);
-        assert_eq!(looked(&[1, 2], errs).await.phase(), Phase::Unseen);
+        assert_eq!(effect_of(&[1], errs).await.phase(), Phase::Seen);
+        assert_eq!(effect_of(&[], errs).await.phase(), Phase::Disproved);
+        assert_eq!(effect_of(&[1, 2], errs).await.phase(), Phase::Unseen);
     }
 }
 
-/// The effect on a node that answers until `moment`, and not after it.
+/// Returns the effect on a node that stops answering after `moment`.
 async fn silent_after(moment: Duration) -> Effect {
     let answers = Arc::new(AtomicBool::new(true));
     let present = answers.clone();
@@ -48,19 +48,19 @@ async fn silent_after(moment: Duration) -> Effect {
         let answers = node.id == 2 || present.load(Ordering::SeqCst);
         Box::pin(async move { answers })
     });
-    let look = look_for_loss(question, node(1), vec![node(2)], Duration::from_secs(2));
+    let check = check_loss(question, node(1), vec![node(2)], Duration::from_secs(2));
     let stop = async {
         sleep(moment).await;
         answers.store(false, Ordering::SeqCst);
     };
-    tokio::join!(look, stop).0
+    tokio::join!(check, stop).0
 }
 
 #[tokio::test]
 async fn an_effect_may_take_a_moment_and_no_more() {
     for (ms, phase) in [
         (300, Phase::Seen),
-        // As if a busy machine had kept it from answering for the rest.
+        // A busy machine could also explain a silence of this length.
         (750, Phase::Unseen),
         (1_500, Phase::Disproved),
     ] {
@@ -94,7 +94,7 @@ async fn the_end_of_a_process_is_the_end_of_its_connections() {
     while !held.task.is_finished() {
         assert!(
             begun.elapsed() < Duration::from_secs(20),
-            "it is held still"
+            "the connection is still open"
         );
         sleep(Duration::from_millis(5)).await;
     }

@@ -18,17 +18,18 @@ use crate::{
 
 /// The node that fails. Its zone has the spares, so its loss is not the loss of a zone.
 const VICTIM: NodeId = 1;
-/// The founders in the other zones.
+/// The founding nodes in the two zones that do not fail.
 const OTHERS: [NodeId; 2] = [2, 3];
 const SPARE: NodeId = 4;
 const SECOND_SPARE: NodeId = 5;
-/// How long a dead node may keep its votes.
+/// Time limit for replacing a dead node as a voter.
 const REPLACED_WITHIN: Duration = DEAD_AFTER.saturating_add(PLACED_WITHIN);
-/// Time between two moves of the leaders. A clock that each move starts again would never run out.
+/// Time between two leader transfers. If each transfer restarted the timer for dead nodes, it would never expire.
 const MOVE_EVERY: Duration = Duration::from_secs(2);
-/// How long a node that is well may be listed as down. A busy machine causes shorter suspicions.
+/// The longest time for which a healthy node may be listed as down. A busy machine causes shorter suspicions.
 const SUSPECTED_MS_MAX: u64 = 2_000;
-/// Elections per keyspace while a node leaves: it hands over, and the leadership returns to its zone.
+/// The most elections per keyspace while a node leaves. The node hands over, and the leadership then returns to its
+/// zone.
 const HANDOVERS: u64 = 3;
 
 async fn join_spare(script: &mut Script<'_>) -> Outcome {
@@ -41,7 +42,8 @@ async fn victim_is_replaced(script: &Script<'_>, fault: Step) -> Outcome {
     script.whole(&what, fault.since, REPLACED_WITHIN).await
 }
 
-/// Each node goes as soon as the one before it serves again. That one may have lost its votes meanwhile.
+/// Kills each node in turn, as soon as the previous one serves again. The previous one may have been replaced as a
+/// voter meanwhile.
 pub(super) async fn rolling_reboot(script: &mut Script<'_>) -> Outcome {
     join_spare(script).await?;
     for node in script.active.ids() {
@@ -54,7 +56,7 @@ pub(super) async fn rolling_reboot(script: &mut Script<'_>) -> Outcome {
     Ok(())
 }
 
-/// The node answers, so only its own report shows that its replicas are useless.
+/// Hangs the disk of a node. The node still answers, so only its own report shows that it must be replaced.
 pub(super) async fn broken_disk(script: &mut Script<'_>) -> Outcome {
     join_spare(script).await?;
     let hangs = script.hang_disk(VICTIM).await?;
@@ -67,7 +69,8 @@ pub(super) async fn broken_disk(script: &mut Script<'_>) -> Outcome {
     script.check_served(hangs.since, &OTHERS)
 }
 
-/// The leader of `system` decides about dead nodes. Each new one must continue with the same clock.
+/// Kills a node while leaders keep moving. The leader of `system` replaces dead nodes, so a new leader must not restart
+/// the timer.
 pub(super) async fn moving_leaders(script: &mut Script<'_>) -> Outcome {
     join_spare(script).await?;
     let down = script.kill(Target::One, &[VICTIM]).await?;
@@ -104,7 +107,8 @@ pub(super) async fn moving_leaders(script: &mut Script<'_>) -> Outcome {
     script.end(moving).await
 }
 
-/// The dead learner must not block the next replacement, nor the removal of both dead members.
+/// Kills a replacement while it copies. The dead learner must block neither the next replacement nor the removal of
+/// both dead members.
 pub(super) async fn half_done_replacement(script: &mut Script<'_>) -> Outcome {
     script.load_ballast(8).await?;
     let first = script.kill(Target::One, &[VICTIM]).await?;
@@ -117,7 +121,7 @@ pub(super) async fn half_done_replacement(script: &mut Script<'_>) -> Outcome {
         learns.then_some(()).ok_or_else(|| "it is not".to_owned())
     });
     copying.await?;
-    // The copy takes eight seconds, so it is under way now.
+    // The copy takes eight seconds, so it is still in progress after this sleep.
     sleep(Duration::from_secs(1)).await;
     let second = script.kill(Target::One, &[SPARE]).await?;
     script.end(slow).await?;
@@ -129,7 +133,7 @@ pub(super) async fn half_done_replacement(script: &mut Script<'_>) -> Outcome {
     script.remove(SPARE, Some(second)).await
 }
 
-/// Heartbeats share their links with the copies. No node may look dead because of that.
+/// Moves replicas over saturated links, which the heartbeats also use. No node may be listed as down because of that.
 pub(super) async fn busy_copy(script: &mut Script<'_>) -> Outcome {
     script.load_ballast(24).await?;
     join_spare(script).await?;
@@ -139,7 +143,7 @@ pub(super) async fn busy_copy(script: &mut Script<'_>) -> Outcome {
     script.remove(VICTIM, None).await?;
     let down_ms = script.monitor.0.lock().down_ms_max;
     if down_ms > SUSPECTED_MS_MAX {
-        let text = format!("A node that ran was listed as down for {down_ms} ms during the copy.");
+        let text = format!("A running node was listed as down for {down_ms} ms during the copy.");
         return Err(script.violation("false-suspicion", text));
     }
     script.held(format!(
@@ -149,7 +153,7 @@ pub(super) async fn busy_copy(script: &mut Script<'_>) -> Outcome {
     script.check_served(slow.since, &OTHERS)
 }
 
-/// Nothing may wait for the hung node: neither clients, nor a node that joins, nor a new keyspace.
+/// Pauses a node. It must not block clients, a joining node, or the creation of a keyspace.
 pub(super) async fn hung_node(script: &mut Script<'_>) -> Outcome {
     let hung = script.pause(VICTIM).await?;
     script.join(SPARE).await?;

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use super::script::{Ended, Outcome, PLACED_WITHIN, Script};
 use crate::nemesis::{incident::DEAD_AFTER, target::Target};
 
-/// How long a wiped node may take to vote again: ten seconds, and five to copy what the load has written.
+/// Time limit for a wiped node to vote again: ten seconds, plus five to copy the workload's data.
 const VOTES_WITHIN: Duration = Duration::from_secs(15);
 
 pub(super) async fn empty_disk(script: &mut Script<'_>) -> Outcome {
@@ -16,7 +16,7 @@ pub(super) async fn empty_disk(script: &mut Script<'_>) -> Outcome {
     script.wipe(&[leader], &[], VOTES_WITHIN).await
 }
 
-/// Three of five voters are left, so one voter more would raise the quorum above the living.
+/// Wipes two of five nodes. Only three voters are alive, so adding a sixth voter too early would lose the quorum.
 pub(super) async fn two_of_five_lost(script: &mut Script<'_>) -> Outcome {
     let first = script.kill(Target::One, &[1]).await?;
     let second = script.kill(Target::One, &[2]).await?;
@@ -26,7 +26,7 @@ pub(super) async fn two_of_five_lost(script: &mut Script<'_>) -> Outcome {
     script.end(second).await?;
     script.settle().await?;
 
-    // Now both are empty at once. Their copies are slow, so that the monitor would see them overlap.
+    // Wipe both nodes at once. Throttle their copies, so that the monitor would see two replacements overlap.
     script.load_ballast(4).await?;
     let slow = script.throttle(&[1, 2], 1).await?;
     script.wipe(&[1, 2], &[], PLACED_WITHIN).await?;

@@ -22,10 +22,10 @@ use crate::{
     },
 };
 
-/// Time between two looks. Placement makes a step every 200 ms at most.
+/// Time between two polls of the cluster. Placement takes at most one step every 200 ms.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 
-/// What the script and the polling share.
+/// Checks invariants during an incident. The incident's script and the polling loop share its state.
 #[derive(Default)]
 pub(super) struct Monitor(pub(super) Mutex<Watched>);
 
@@ -35,9 +35,9 @@ pub(super) struct Watched {
     pub(super) voters_min: BTreeMap<String, usize>,
     /// The longest time for which a member was listed as down.
     pub(super) down_ms_max: u64,
-    /// Lists of members that were checked.
-    pub(super) looks: u64,
-    /// Keyspaces and the members that have voted in them. Such a learner is on its way out.
+    /// Number of member lists that were checked.
+    pub(super) lists_checked: u64,
+    /// Pairs of keyspace and member id that were seen as voters. If such a member is a learner now, it is leaving.
     have_voted: BTreeSet<(String, u64)>,
 }
 
@@ -46,7 +46,7 @@ impl Monitor {
         let observer = active.observer();
         let mut turn = 0;
         loop {
-            // A node that is cut off is asked too: it may lead a group of its own.
+            // Also ask nodes that are cut off, because they may lead a group in their partition.
             let asked = active.cluster().nodes().iter();
             let groups = join_all(asked.map(|node| observer.client().groups(&node.direct)));
             let nodes = active.working().await;
@@ -72,7 +72,7 @@ impl Monitor {
 }
 
 impl Watched {
-    /// Only a leader's word counts, because the others may lag.
+    /// Checks the number of voters in each group that the answering node leads. Followers may have an outdated list.
     fn check_voters(&self, told: &GroupsResponse, log: &mut HealingLog) {
         let led = told.groups.iter();
         for group in led.filter(|group| group.leader != 0 && group.leader == told.node_id) {
@@ -86,13 +86,13 @@ impl Watched {
     }
 
     fn check_replacements(&mut self, roster: &Roster, log: &mut HealingLog) {
-        self.looks += 1;
+        self.lists_checked += 1;
         let down = roster.members.iter().map(|member| member.down_ms);
         self.down_ms_max = down.fold(self.down_ms_max, u64::max);
         for (name, voters) in roster.voters() {
             let key = |id: u64| (name.to_owned(), id);
             self.have_voted.extend(voters.iter().map(|v| key(v.id)));
-            // Every member runs `system`, so its learners are no replacements.
+            // Every member runs `system`, so its learners are not replacements.
             if name == SYSTEM || roster.leaderless.iter().any(|other| other == name) {
                 continue;
             }

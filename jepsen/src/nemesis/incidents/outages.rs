@@ -1,4 +1,4 @@
-//! Incidents in which a part of the cluster is lost for a while, and healing must not make that worse.
+//! Incidents in which a part of the cluster is unavailable for a while. Automatic healing must not make that worse.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -24,11 +24,12 @@ use crate::{
     },
 };
 
-/// An outage that lasts until placement has given up on the lost nodes and has had time to act.
+/// An outage that is long enough for placement to declare the nodes dead and to act on that.
 const LONG_OUTAGE: Duration = ZONE_DEAD_AFTER.saturating_add(Duration::from_secs(5));
-/// How long a faulty switch drops, and then resets, connections. Raft's own timers run out after ten seconds.
+/// How long the faulty switch drops connections, and then how long it resets them. It exceeds Raft's election timeout
+/// of ten seconds.
 const SWITCH_FAILS_FOR: Duration = Duration::from_secs(12);
-/// Time between two looks at a condition.
+/// Time between two polls of the member list.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 async fn leader_of(script: &Script<'_>, keyspace: &str) -> Outcome<NodeId> {
@@ -37,7 +38,8 @@ async fn leader_of(script: &Script<'_>, keyspace: &str) -> Outcome<NodeId> {
     leader.ok_or_else(|| Ended::Harness(format!("{keyspace} has no leader")))
 }
 
-/// The minority has the leader of `system`. To it, the other three nodes look dead.
+/// Isolates the leader of `system` with one other node, and asks them to remove the other three, which look dead to
+/// them. They must refuse.
 pub(super) async fn minority_removes(script: &mut Script<'_>) -> Outcome {
     let leader = leader_of(script, SYSTEM).await?;
     let mut majority = script.active.ids();
@@ -66,7 +68,7 @@ pub(super) async fn minority_removes(script: &mut Script<'_>) -> Outcome {
     script.held(format!("the minority refused {refusals} removals"));
     script.check_served(cut.since, &majority)?;
     script.end(cut).await?;
-    // A request that the partition held back would arrive now.
+    // Wait for removal requests that the partition may have delayed.
     sleep(Duration::from_secs(3)).await;
     let nodes = script.active.ids();
     for asked in &nodes {
@@ -86,7 +88,8 @@ pub(super) async fn minority_removes(script: &mut Script<'_>) -> Outcome {
     Ok(())
 }
 
-/// Node 2 is a zone by itself. It keeps its votes for the time of a zone, and gets them back when it returns.
+/// Kills node 2, the only node in its zone. It must stay a voter until the timeout for zones, and become one again when
+/// it returns.
 pub(super) async fn zone_returns(script: &mut Script<'_>) -> Outcome {
     const LOST: NodeId = 2;
     script.join(4).await?;
@@ -124,7 +127,7 @@ pub(super) async fn zone_returns(script: &mut Script<'_>) -> Outcome {
     spread.await
 }
 
-/// Asks for three replicas of the first keyspace, which has five.
+/// Changes the first keyspace from five replicas to three.
 async fn reduce_replicas(script: &mut Script<'_>) -> Outcome {
     let (client, name) = (script.client(), keyspace_name(1));
     script.monitor.0.lock().voters_min.insert(name.clone(), 3);
@@ -158,7 +161,8 @@ async fn replicas_are_reduced(script: &Script<'_>) -> Outcome {
     reduced.await
 }
 
-/// Three of five voters work. Dropping one of them alone would cost the quorum. The other keyspaces keep five voters.
+/// Reduces one keyspace to three replicas while only three of its five voters work. Removing a working voter first
+/// would lose the quorum. The other keyspaces keep five voters.
 pub(super) async fn fewer_replicas(script: &mut Script<'_>) -> Outcome {
     let down = script.kill(Target::Zone, &[2, 5]).await?;
     reduce_replicas(script).await?;
@@ -168,7 +172,8 @@ pub(super) async fn fewer_replicas(script: &mut Script<'_>) -> Outcome {
     replicas_are_reduced(script).await
 }
 
-/// `system` and `default` lose their quorum. The survivors are a quorum of the load's keyspace, so it must lose no write.
+/// Loses three of five nodes and recovers the cluster. `system` and `default` lose their quorum. The workload's
+/// keyspace keeps its quorum, so it must lose no write.
 pub(super) async fn quorum_lost(script: &mut Script<'_>) -> Outcome {
     reduce_replicas(script).await?;
     replicas_are_reduced(script).await?;
@@ -197,7 +202,7 @@ pub(super) async fn quorum_lost(script: &mut Script<'_>) -> Outcome {
         return Err(script.violation("cluster-id-kept", text));
     }
 
-    // Together they are a quorum of the former cluster.
+    // Restart the lost nodes. Together they are a quorum of the old cluster.
     script.end(dead).await?;
     let (what, nodes) = ("the lost nodes are members again", script.active.ids());
     let returned = script.heals(what, (Instant::now(), PLACED_WITHIN), |roster| {
@@ -211,7 +216,8 @@ pub(super) async fn quorum_lost(script: &mut Script<'_>) -> Outcome {
     Ok(())
 }
 
-/// Nodes 1 and 2 each lead a keyspace and lose each other. Both still reach node 3, so no majority suspects a leader.
+/// Breaks the link between nodes 1 and 2, which each lead a keyspace. Both still reach node 3, so no majority suspects
+/// a leader.
 pub(super) async fn faulty_switch(script: &mut Script<'_>) -> Outcome {
     let (terms, since) = (script.terms().await, Instant::now());
     let reset = LinkFault {

@@ -1,6 +1,6 @@
-//! An incident in which a user tries what it may not, through every node.
+//! An incident in which a user tries forbidden requests through every node.
 //!
-//! It uses the keyspace [`BALLAST`], because the checkers must know every write in the keyspace of the load.
+//! It uses the keyspace [`BALLAST`], because the checkers must know every write in the workload's keyspace.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::script::{BALLAST, Outcome, Script};
 
-/// The user, its role and its password.
+/// The name of the restricted user, which is also its role and its password.
 const GUEST: &str = "guest";
 const OWN: &str = "guest/own";
 const FOREIGN: &str = "guest/foreign";
@@ -20,7 +20,8 @@ const REVOKED_WITHIN: Duration = Duration::from_secs(5);
 /// How long a node may take to end a watch or to send an event.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
-/// No transaction gets past a permission, and no watch outlives one, even on a node that missed the revocation.
+/// Checks that no transaction bypasses a permission. Also checks that a watch ends with its permission, even on a node
+/// that was paused during the revocation.
 pub(super) async fn permission_ends(script: &mut Script<'_>) -> Outcome {
     script.load_ballast(0).await?;
     let root = script.client().keyspace(BALLAST)?;
@@ -44,13 +45,13 @@ pub(super) async fn permission_ends(script: &mut Script<'_>) -> Outcome {
             .timeout(ANSWERS_WITHIN)
             .connect()
             .await?;
-        oversteps_in_vain(script, &guest).await?;
+        check_forbidden_txns(script, &guest).await?;
         watches.push((node.id, guest.watch(OWN).await?));
     }
     script.held("no transaction got past a permission".to_owned());
 
     let paused = script.pause(3).await?;
-    // Unlike a revocation, a grant is safe to repeat while a leader is elected. This one replaces the right to read.
+    // Remove the read right with a write-only grant. Unlike a revocation, a grant is safe to retry during an election.
     let only_write = Permission {
         perm_type: PermissionType::Write.into(),
         key: OWN.into(),
@@ -70,7 +71,7 @@ pub(super) async fn permission_ends(script: &mut Script<'_>) -> Outcome {
     Ok(())
 }
 
-async fn oversteps_in_vain(script: &Script<'_>, guest: &Client) -> Outcome {
+async fn check_forbidden_txns(script: &Script<'_>, guest: &Client) -> Outcome {
     let own = || Op::from(Get::new(OWN));
     guest.txn().and_then([own()]).await?;
     let nested = Txn::new().and_then([own(), Get::new(FOREIGN).into()]);
@@ -91,7 +92,7 @@ async fn oversteps_in_vain(script: &Script<'_>, guest: &Client) -> Outcome {
     Ok(())
 }
 
-/// What a watch does instead of ending.
+/// Returns `None` if the watch ends. Otherwise describes what it did instead.
 async fn goes_on(mut watch: WatchStream) -> Option<&'static str> {
     match timeout(ANSWERS_WITHIN, watch.message()).await {
         Ok(Ok(Some(_))) => Some("got an event"),

@@ -7,7 +7,7 @@ use tokio::{process::Command, time::timeout};
 use super::script::{Ended, Outcome};
 pub(super) use crate::cluster::programs::{holdfast, holdfastctl};
 
-/// How long a command may take.
+/// Timeout for one `holdfast` or `holdfastctl` command.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
 /// Runs a command that must succeed.

@@ -1,7 +1,7 @@
-//! The incident in which `holdfastctl rolling-restart` meets a sick node.
+//! The incident in which `holdfastctl rolling-restart` runs while a node is sick.
 //!
-//! The harness owns the processes. So the restart command only prints the node's id and waits for a line of input,
-//! which the harness sends when it has restarted that node.
+//! Only the harness can restart the processes. So the restart command just prints the node's id and waits for a line of
+//! input. The harness sends that line when it has restarted the node.
 
 use std::{io, process::Stdio, time::Duration};
 
@@ -24,16 +24,17 @@ use crate::{
     },
 };
 
-/// Start of the line with which the command asks for a restart.
+/// Prefix of the line with which the restart command asks the harness to restart a node.
 const REQUEST: &str = "restart-member ";
-/// Exit code of a restart that stops because the cluster is at risk.
+/// Exit code of a rolling restart that stops because the cluster is at risk.
 const AT_RISK: i32 = 6;
 /// How long a node takes to report that its disk hangs.
 const REPORTED_AFTER: Duration = Duration::from_secs(2);
 /// The node whose disk hangs. It is the last one to be restarted.
 const SICK: NodeId = 3;
 
-/// With one of three nodes sick, the restart of another one would cost the quorum.
+/// Checks that a rolling restart stops while one of three nodes is sick, because restarting another would lose the
+/// quorum.
 pub(super) async fn sick_upgrade(script: &mut Script<'_>) -> Outcome {
     let since = Instant::now();
     script.hang_disk(SICK).await?;
@@ -79,7 +80,7 @@ async fn expect(
     let text = format!("a rolling restart {when} restarted nodes {restarted:?}");
     if restarted != nodes || status.code() != Some(code) {
         let text = format!(
-            "Expected were nodes {nodes:?} and exit code {code}, but {text} and ended with {status}: {last_line}"
+            "Expected nodes {nodes:?} and exit code {code}, but {text} and ended with {status}: {last_line}"
         );
         return Err(script.violation("wrong-restarts", text));
     }

@@ -1,4 +1,4 @@
-//! The steps from which incidents are written. `checks.rs` has what they expect of the cluster.
+//! The steps that incidents are built from. `checks.rs` has the checks of the cluster's behaviour.
 
 mod checks;
 
@@ -30,21 +30,21 @@ use crate::{
 
 /// How long placement may take once it is allowed to act.
 pub(super) const PLACED_WITHIN: Duration = Duration::from_secs(60);
-/// How long the effect of a step is looked for.
+/// How long the harness watches for the effect of a step's fault.
 const SHOWS_WITHIN: Duration = Duration::from_secs(1);
-/// How long a restarted node may take to serve, and a request of the script to be answered.
+/// Timeout for a restarted node to serve, and for each request of the script.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
-/// Load before the first fault, so that there is something to lose.
+/// How long the workload runs before the first fault, so that the cluster has data to lose.
 const WARM_UP: Duration = Duration::from_secs(1);
-/// A keyspace with enough data that a copy takes some seconds. No client of the load knows it.
+/// A keyspace with enough data that copying it takes a few seconds. The workload does not use it.
 pub(super) const BALLAST: &str = "ballast";
 const BALLAST_VALUE_BYTES: usize = 64 << 10;
 
 /// Why an incident ends early.
 pub(super) enum Ended {
-    /// The cluster broke a rule, which is noted.
+    /// The cluster broke a rule. The violation has been recorded.
     Violation,
-    /// The harness could not go on.
+    /// The harness could not continue, for this reason.
     Harness(String),
 }
 
@@ -62,12 +62,12 @@ impl From<holdfast_client::Error> for Ended {
 
 pub(super) type Outcome<T = ()> = Result<T, Ended>;
 
-/// A fault of the script.
+/// A handle to one fault that the incident's script has injected.
 #[derive(Clone, Copy)]
 pub(super) struct Step {
     id: u64,
     fault: Fault,
-    /// Just before it was injected.
+    /// The time just before the fault was injected.
     pub(super) since: Instant,
 }
 
@@ -90,7 +90,7 @@ impl<'a> Script<'a> {
         }
     }
 
-    /// A client that any node may answer.
+    /// Returns a client that may use any node.
     pub(super) fn client(&self) -> Client {
         self.active.observer().client().with_timeout(ANSWERS_WITHIN)
     }
@@ -113,24 +113,25 @@ impl<'a> Script<'a> {
     pub(super) async fn finish(&mut self) -> Outcome {
         let since = Instant::now();
         self.end_all().await?;
-        self.whole("all is whole", since, PLACED_WITHIN).await?;
-        let looks = self.monitor.0.lock().looks;
-        self.held(format!("{looks} lists of members checked"));
+        self.whole("the cluster has full redundancy", since, PLACED_WITHIN)
+            .await?;
+        let lists_checked = self.monitor.0.lock().lists_checked;
+        self.held(format!("{lists_checked} member lists checked"));
         Ok(())
     }
 
-    /// Notes a broken rule, which ends the incident.
+    /// Records a violated rule. Returns the error that ends the incident.
     pub(super) fn violation(&self, name: &str, text: String) -> Ended {
         self.active.healing().violated(name, text);
         Ended::Violation
     }
 
-    /// Notes a condition that held.
+    /// Records a check that passed, for the report.
     pub(super) fn held(&self, text: String) {
         self.active.healing().held.push(text);
     }
 
-    /// Injects a fault and records it. `inject` gets the number of the fault.
+    /// Injects a fault and records it in the history. `inject` receives the fault's id.
     pub(super) async fn step<F>(
         &mut self,
         fault: Fault,
@@ -150,7 +151,7 @@ impl<'a> Script<'a> {
         shared.tell(fault, id, Phase::Broken, &injected.nodes, &injected.detail);
         let (_never, stop) = watch::channel(false);
         let effect = held
-            .look(&self.active, &injected, SHOWS_WITHIN, &stop)
+            .check(&self.active, &injected, SHOWS_WITHIN, &stop)
             .await;
         shared.tell(fault, id, effect.phase(), &injected.nodes, effect.words());
         let step = Step { id, fault, since };
@@ -158,7 +159,7 @@ impl<'a> Script<'a> {
         Ok(step)
     }
 
-    /// Ends a fault.
+    /// Heals the fault of `step`, unless it has already ended.
     pub(super) async fn end(&mut self, step: Step) -> Outcome {
         let Some(at) = self.open.iter().position(|(open, _)| open.id == step.id) else {
             return Ok(());
@@ -211,7 +212,7 @@ impl<'a> Script<'a> {
         .await
     }
 
-    /// Harms the links between `nodes` and `others`.
+    /// Applies the fault `harm` to the links between `nodes` and `others`.
     pub(super) async fn links(
         &mut self,
         fault: Fault,
@@ -227,7 +228,7 @@ impl<'a> Script<'a> {
         .await
     }
 
-    /// Limits each link between `nodes` and the other members to so many MiB per second.
+    /// Limits each link between `nodes` and the other members to `mib` MiB per second.
     pub(super) async fn throttle(&mut self, nodes: &[NodeId], mib: u64) -> Outcome<Step> {
         let mut others = self.active.ids();
         others.retain(|node| !nodes.contains(node));
@@ -247,7 +248,7 @@ impl<'a> Script<'a> {
         self.end(step).await
     }
 
-    /// Removes a member. If the fault `down` holds its node, that fault ends once the member is gone.
+    /// Removes a member. If `down` is a fault that keeps its node down, that fault ends after the removal.
     pub(super) async fn remove(&mut self, node: NodeId, down: Option<Step>) -> Outcome {
         let step = self.step(Fault::Remove, |active, _| async move {
             join_and_remove::take_out(&active, node).await
@@ -260,7 +261,8 @@ impl<'a> Script<'a> {
         self.end(step).await
     }
 
-    /// Nodes come back with empty disks, and must vote again within `limit`. The faults `down` end for that.
+    /// Restarts nodes with empty disks, and checks that they vote again within `limit`. Ends the faults in `down`, so
+    /// that the nodes can start.
     pub(super) async fn wipe(
         &mut self,
         nodes: &[NodeId],
@@ -304,7 +306,7 @@ impl<'a> Script<'a> {
         self.end(step).await
     }
 
-    /// Creates the keyspace [`BALLAST`] with so many MiB that cannot be compressed.
+    /// Creates the keyspace [`BALLAST`] with `mib` MiB of incompressible data.
     pub(super) async fn load_ballast(&self, mib: usize) -> Outcome {
         let client = self.client();
         client.create_keyspace(BALLAST, Default::default()).await?;

@@ -1,6 +1,6 @@
 //! Incidents in which data is wrong: in one replica, or in a whole keyspace.
 //!
-//! They harm the keyspace [`BALLAST`]. The load runs in another one, which must not notice.
+//! They damage the keyspace [`BALLAST`]. The workload uses another keyspace, which must not be affected.
 
 use std::{fs, time::Duration};
 
@@ -21,14 +21,14 @@ use crate::{
 
 /// A key that [`Script::load_ballast`] writes.
 const KEY: &str = "0";
-/// How long it may take to find and rebuild a small replica that differs.
+/// Time limit for detecting and rebuilding a small replica that differs.
 const REBUILT_WITHIN: Duration = Duration::from_secs(30);
-/// Writes that the restore undoes.
+/// Number of writes after the snapshot, which the restore must undo.
 const WRONG_WRITES: usize = 20;
-/// Time between two looks at a condition.
+/// Time between two comparisons of the replicas' hashes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The files of the replica are valid, so only a comparison with the others can find the wrong value.
+/// Alters one value in one replica. Its files stay valid, so only a comparison with the other replicas can find it.
 pub(super) async fn replica_differs(script: &mut Script<'_>) -> Outcome {
     const NODE: NodeId = 2;
     script.load_ballast(1).await?;
@@ -75,7 +75,7 @@ pub(super) async fn replica_differs(script: &mut Script<'_>) -> Outcome {
     script.check_served(stopped.since, &[1, 3])
 }
 
-/// A snapshot replaces a keyspace. Its clients have seen later revisions, which must not be used again.
+/// Replaces a keyspace with an older snapshot. Clients have seen later revisions, so those must not be reused.
 pub(super) async fn restore_in_place(script: &mut Script<'_>) -> Outcome {
     script.load_ballast(1).await?;
     let ballast = script.client().keyspace(BALLAST)?;
@@ -90,7 +90,7 @@ pub(super) async fn restore_in_place(script: &mut Script<'_>) -> Outcome {
         seen = header.map_or(seen, |header| header.revision);
     }
 
-    // The restore must not need all nodes.
+    // The restore must work while one node is down.
     let down = script.kill(Target::One, &[3]).await?;
     let since = Instant::now();
     let mut restore = programs::holdfastctl(script.active.cluster());

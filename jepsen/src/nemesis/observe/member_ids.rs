@@ -1,6 +1,6 @@
-//! Questions about members, and the translation of member ids into the harness's numbers for nodes.
+//! Queries the cluster's members, and maps member ids to the harness's node numbers.
 //!
-//! A node gets a new member id when it joins again. No id is given twice, so every id that was seen is remembered.
+//! A node gets a new member id when it joins again. Ids are never reused, so every id that was seen is kept.
 
 use std::time::Duration;
 
@@ -21,23 +21,23 @@ use crate::{
     tls::Channel,
 };
 
-/// Longest wait for a list of members. The node asks its peers, of which some may be silent.
+/// Timeout for a member list. The node queries its peers for it, and some of them may not answer.
 const LISTED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Observer {
-    /// Remembers that a node has answered under a member id.
+    /// Records that `node` has used the member id `member`.
     pub(super) fn learn(&self, member: u64, node: NodeId) {
         if member != 0 {
             self.nodes_of_members.lock().insert(member, node);
         }
     }
 
-    /// The node that has, or had, a member id.
+    /// Returns the node that has or had this member id.
     pub fn node_of(&self, member: u64) -> Option<NodeId> {
         self.nodes_of_members.lock().get(&member).copied()
     }
 
-    /// The nodes of these members, in order. Ids that no node was seen to have are left out.
+    /// Returns the sorted nodes of these members. Unknown member ids are skipped.
     pub async fn nodes_of(&self, members: &[u64]) -> Vec<NodeId> {
         if members.iter().any(|id| self.node_of(*id).is_none()) {
             join_all(self.nodes.iter().map(|node| self.member_id(node.id))).await;
@@ -48,7 +48,8 @@ impl Observer {
         nodes
     }
 
-    /// Those of `nodes` that vote in a keyspace. All of them if the cluster does not say it.
+    /// Returns those of `nodes` that are voters of a keyspace. Returns all of them if the cluster does not report its
+    /// voters.
     pub async fn holders(&self, keyspace: KeyspaceId, nodes: &[NodeId]) -> Vec<NodeId> {
         let name = match keyspace {
             0 => DEFAULT_KEYSPACE.to_owned(),
@@ -58,15 +59,15 @@ impl Observer {
         let told = join_all(asked).await.into_iter().flatten();
         let groups = told.flat_map(|told| told.groups);
         let groups = groups.filter(|group| group.keyspace == name && !group.voters.is_empty());
-        let Some(newest) = groups.max_by_key(|group| group.applied_index) else {
+        let Some(latest) = groups.max_by_key(|group| group.applied_index) else {
             return nodes.to_vec();
         };
-        let mut voters = self.nodes_of(&newest.voters).await;
+        let mut voters = self.nodes_of(&latest.voters).await;
         voters.retain(|node| nodes.contains(node));
         voters
     }
 
-    /// The member id under which a node answers now.
+    /// Asks a node for its current member id.
     pub async fn member_id(&self, node: NodeId) -> Option<u64> {
         let found = self.nodes.iter().find(|n| n.id == node)?;
         let client = self.client.with_timeout(OPERATOR_WAITS);
@@ -76,14 +77,14 @@ impl Observer {
         Some(member).filter(|member| *member != 0)
     }
 
-    /// All member ids that a node has had so far, the newest last.
+    /// Returns all member ids that a node was seen with, the latest last.
     pub fn known_ids(&self, node: NodeId) -> Vec<u64> {
         let known = self.nodes_of_members.lock();
         let of_node = known.iter().filter(|(_, of)| **of == node);
         of_node.map(|(member, _)| *member).collect()
     }
 
-    /// A client of one node's service `Membership`, with a connection of its own.
+    /// Returns a client for one node's `Membership` service, on its own connection.
     pub(in crate::nemesis) fn membership(
         &self,
         node: NodeId,
@@ -96,7 +97,7 @@ impl Observer {
         Some(MembershipClient::new(crate::tls::channel(&endpoint)))
     }
 
-    /// Whether the cluster keeps its members itself. Only then can nodes join, leave and heal.
+    /// Returns whether the cluster has the feature `members` enabled. Only then can nodes join, leave and rejoin.
     pub async fn manages_members(&self) -> bool {
         let asked = self.nodes.iter().map(async |node| {
             let mut client = self.membership(node.id, OPERATOR_WAITS)?;
@@ -107,7 +108,8 @@ impl Observer {
         features.any(|feature| feature.name == "members" && feature.is_enabled)
     }
 
-    /// The members as one node lists them. A node that has just joined may lack keyspaces of the run, and is not believed.
+    /// Returns one node's member list. Returns `None` if the list lacks a keyspace of the run, as on a node that has
+    /// just joined.
     pub async fn roster(&self, node: NodeId) -> Option<Roster> {
         let mut client = self.membership(node, LISTED_WITHIN)?;
         let listed = client.list_members(ListMembersRequest {}).await.ok()?;
@@ -143,11 +145,11 @@ impl Observer {
         }
     }
 
-    /// Asks `nodes` in turn until the list of one of them meets a condition. Returns that list.
+    /// Polls `nodes` in turn until the member list of one satisfies `condition`. Returns that list.
     ///
     /// # Errors
     ///
-    /// The deadline has passed; says what was missing last.
+    /// The deadline has passed. The message is the last unmet condition.
     pub async fn until_listed(
         &self,
         nodes: &[NodeId],

@@ -25,7 +25,7 @@ fn a_list_is_read_in_order_and_none_is_nothing() {
     assert!(Nemesis::parse_list("kill,unheard-of").is_err());
 }
 
-/// Makes a fault and heals it at once.
+/// Injects a fault and heals it at once.
 async fn struck(shared: &Shared, fault: Fault, seed: u64) {
     let (_stop, mut stopped) = watch::channel(false);
     let mut rng = StdRng::seed_from_u64(seed);
@@ -43,7 +43,7 @@ fn events(shared: &Shared) -> Vec<FaultEvent> {
 }
 
 #[tokio::test]
-async fn the_node_that_is_killed_first_is_alone_in_that_and_started_first() {
+async fn a_staggered_kill_kills_one_node_first_and_restarts_it_first() {
     for seed in 0..3 {
         let (shared, actions, _dir) = fake();
         struck(&shared, Fault::KillStaggered, seed).await;
@@ -65,7 +65,7 @@ async fn the_node_that_is_killed_first_is_alone_in_that_and_started_first() {
 }
 
 #[tokio::test]
-async fn who_lags_goes_on_when_the_leader_is_gone_and_the_leader_comes_back_last() {
+async fn lagging_nodes_resume_after_the_leader_is_killed_and_before_it_restarts() {
     let (shared, actions, _dir) = fake();
     let active = shared.active.of(Fault::LaggingCandidate);
     let injected = process::leave_behind(&active, 1, 3, vec![2]).await.unwrap();
@@ -75,7 +75,7 @@ async fn who_lags_goes_on_when_the_leader_is_gone_and_the_leader_comes_back_last
     heal(&active, 1, &injected).await.unwrap();
     assert_eq!(actions.lock()[steps.len()..], [("start", 3)]);
 
-    // Where not all can be paused nobody is, and the leader is let be.
+    // If one pause fails, the other node is resumed and the leader is not killed.
     let (shared, actions, _dir) = fake();
     let active = shared.active.of(Fault::LaggingCandidate);
     let failed = process::leave_behind(&active, 1, 3, vec![1, 2]).await;
@@ -84,7 +84,7 @@ async fn who_lags_goes_on_when_the_leader_is_gone_and_the_leader_comes_back_last
 }
 
 #[tokio::test]
-async fn the_power_goes_while_all_syncs_stall_and_comes_back_to_disks_that_work() {
+async fn power_is_cut_while_syncs_stall_and_syncs_are_healed_before_the_restart() {
     let (shared, actions, _dir) = fake();
     struck(&shared, Fault::PowerStalled, 1).await;
     let done = actions.lock().clone();
@@ -140,7 +140,7 @@ async fn a_disk_becomes_slower_when_its_node_installs_and_not_before() {
         while steps() != ["kill", "stall", "start"] {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        // What another process of the node installed before is not it.
+        // An install that was logged before the restart must not trigger the long delay.
         tokio::time::sleep(Duration::from_millis(150)).await;
         assert_eq!(steps(), ["kill", "stall", "start"]);
         let node = actions.lock()[0].1;
@@ -168,7 +168,7 @@ async fn a_node_that_ends_only_after_its_fsync_is_healed_is_started_again() {
         loop {
             let synced: Vec<Action> = actions.lock().clone();
             if let [_, ("sync", node)] = synced[..] {
-                // It met the failure, and takes a while to say its last words.
+                // The node has hit the sync failure, and takes a moment to exit.
                 tokio::time::sleep(Duration::from_millis(150)).await;
                 actions.lock().push(("kill", node));
                 return node;
@@ -180,16 +180,19 @@ async fn a_node_that_ends_only_after_its_fsync_is_healed_is_started_again() {
     assert_eq!(actions.lock().last(), Some(&("start", node)));
     let healed = events(&shared).pop().unwrap();
     assert_eq!(healed.phase, Phase::Healed);
-    assert!(healed.detail.contains("had stopped over it"), "{healed:?}");
+    assert!(
+        healed.detail.contains("had stopped because of the fault"),
+        "{healed:?}"
+    );
     assert!(shared.active.ended_by_themselves().await.is_empty());
-    // It has no excuse any more.
+    // After the healing, another exit of the node is unexpected.
     actions.lock().push(("kill", node));
     let ended = shared.active.ended_by_themselves().await;
     assert!(ended.into_keys().eq([node]));
 }
 
 #[tokio::test]
-async fn a_node_that_ended_by_itself_is_told_although_a_fault_took_it_down_later() {
+async fn a_node_that_ended_by_itself_is_reported_although_a_fault_took_it_down_later() {
     let (shared, actions, _dir) = fake();
     actions.lock().push(("exit 101", 2));
     struck(&shared, Fault::Kill(Target::All), 1).await;
@@ -198,7 +201,7 @@ async fn a_node_that_ended_by_itself_is_told_although_a_fault_took_it_down_later
     assert!(ended.keys().eq([&2]), "{ended:?}");
     assert!(ended[&2].contains("101"), "{ended:?}");
 
-    // One that a fault left no other way is excused, unless it ended in another way than it promises.
+    // An exit that a fault forced is accepted, but only with a documented exit code.
     for (how, is_told) in [("exit 4", false), ("exit 101", true)] {
         let (shared, actions, _dir) = fake();
         shared.active.may_end(2).await;
@@ -210,7 +213,7 @@ async fn a_node_that_ended_by_itself_is_told_although_a_fault_took_it_down_later
 }
 
 #[tokio::test]
-async fn a_node_stays_out_over_damage_only_if_it_ends_as_it_promises() {
+async fn a_damaged_node_may_exit_only_with_a_documented_code() {
     let (shared, actions, _dir) = fake();
     actions.lock().extend([("exit 4", 1), ("exit 101", 2)]);
     let active = &shared.active;
@@ -220,12 +223,12 @@ async fn a_node_stays_out_over_damage_only_if_it_ends_as_it_promises() {
         matches!(&failed, FaultError::Failed(why) if why.contains("101")),
         "{failed}"
     );
-    // The others go on without it.
+    // The run continues without the crashed node.
     assert!(active.out().await.contains_key(&2));
 }
 
 #[tokio::test]
-async fn what_is_done_to_a_leader_is_not_done_where_nobody_knows_one() {
+async fn faults_of_the_leader_are_skipped_without_a_leader() {
     for fault in [Fault::KillLeaderLast, Fault::LoseAnswers] {
         let (shared, actions, _dir) = fake();
         struck(&shared, fault, 1).await;
@@ -235,10 +238,10 @@ async fn what_is_done_to_a_leader_is_not_done_where_nobody_knows_one() {
     }
 }
 
-/// What is done on a fake cluster whose blast radius is a minority.
+/// Creates a fake cluster whose blast radius is a minority.
 fn within_a_minority() -> (Arc<Shared>, tempfile::TempDir) {
     let (shared, _, dir) = fake();
-    let mut shared = Arc::into_inner(shared).expect("nobody else has it");
+    let mut shared = Arc::into_inner(shared).expect("there is no other reference");
     shared.active = shared.active.within(BlastRadius::Minority);
     (Arc::new(shared), dir)
 }
@@ -272,7 +275,7 @@ async fn two_nemeses_take_turns_where_a_minority_is_all_they_may_take() {
     }
     stop.send_replace(true);
     torments.join_all().await;
-    // Two that find room at the same moment may both have it where they drew the same node.
+    // Two faults may be active together if they started at the same moment and chose the same node.
     let mut broken: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
     for event in events(&shared) {
         match event.phase {
@@ -289,14 +292,14 @@ async fn two_nemeses_take_turns_where_a_minority_is_all_they_may_take() {
 }
 
 #[tokio::test]
-async fn faults_that_wait_for_room_get_it_in_the_order_in_which_they_asked() {
+async fn faults_wait_for_the_blast_radius_in_order_of_arrival() {
     let (shared, _dir) = within_a_minority();
     shared.active.kill(&[1]).await.unwrap();
     let kill = Nemesis::parse_list("kill-one").unwrap()[0].faults[0];
     let cut = Nemesis::parse_list("partition-one").unwrap()[0].faults[0];
     let mut first = Box::pin(struck(&shared, kill, 1));
     assert!((&mut first).now_or_never().is_none());
-    // The second one asks just when there is room again, and before the first one looks.
+    // The second fault arrives just when capacity is free again, before the first one polls.
     shared.active.start(&[1]).await.unwrap();
     let mut second = Box::pin(struck(&shared, cut, 1));
     assert!((&mut second).now_or_never().is_none());
@@ -308,7 +311,7 @@ async fn faults_that_wait_for_room_get_it_in_the_order_in_which_they_asked() {
 }
 
 #[tokio::test]
-async fn a_nemesis_that_takes_all_by_its_name_may() {
+async fn a_fault_may_take_as_many_nodes_as_its_name_implies() {
     let (shared, _dir) = within_a_minority();
     for fault in [
         Fault::Kill(Target::All),
@@ -325,7 +328,7 @@ async fn a_nemesis_that_takes_all_by_its_name_may() {
         .map(|event| event.nodes.len())
         .collect();
     assert_eq!(broken, [3, 2, 3, 3], "{events:?}");
-    // What is there already counts.
+    // Nodes that are already down count against the radius.
     shared.active.kill(&[1]).await.unwrap();
     let skipped = shared.active.pause(&[2]).await;
     assert!(
@@ -388,10 +391,10 @@ async fn damage_is_done_while_nothing_else_is_broken() {
             Phase::Broken | Phase::Seen | Phase::Unseen | Phase::Disproved | Phase::Heal => {}
         }
     }
-    assert!(overlaps > 0, "the other two never met");
+    assert!(overlaps > 0, "the other two faults never overlapped");
 }
 
-/// The pairs of zones between which every link is cut in both directions, and that no other link is.
+/// Returns the pairs of zones with cut links. Asserts that all links of each such pair are cut.
 fn cut_zones(links: &Links, nodes: &[Node]) -> BTreeSet<(String, String)> {
     let zone = |end: End| match end {
         End::Node(id) => nodes[id as usize - 1].zone.clone(),
@@ -443,7 +446,7 @@ async fn a_zone_is_killed_or_cut_off_as_a_whole_and_stays_whole_within() {
                 .iter()
                 .any(|(from, to)| from == to || from == "clients" || to == "clients")
         );
-        // A second zone does not fit beside it.
+        // The cut zone fills the blast radius, so a node of another zone cannot be killed.
         let second = active.kill(&[cut.nodes[0] % 3 + 1]).await;
         assert!(matches!(second, Err(FaultError::Skipped(_))), "{second:?}");
         heal(&active, 2, &cut).await.unwrap();
@@ -452,7 +455,7 @@ async fn a_zone_is_killed_or_cut_off_as_a_whole_and_stays_whole_within() {
 }
 
 #[tokio::test]
-async fn links_are_healed_by_whoever_comes_after_a_task_that_was_aborted_while_it_did() {
+async fn an_aborted_healing_of_links_is_completed_by_the_next_caller() {
     let (shared, _, links, _dir) = fake_of(3, 3, false);
     let nodes = shared.active.cluster().nodes().to_vec();
     let cut = network::between(&[1], &[2], network::CUT);
@@ -468,7 +471,7 @@ async fn links_are_healed_by_whoever_comes_after_a_task_that_was_aborted_while_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn links_that_flap_are_cut_and_whole_in_turn_and_whole_in_the_end() {
+async fn flapping_links_alternate_and_stay_healed_at_the_end() {
     let (shared, _, links, _dir) = fake_of(6, 3, false);
     let nodes = shared.active.cluster().nodes().to_vec();
     let active = shared.active.clone().within(BlastRadius::Minority);
@@ -488,7 +491,7 @@ async fn links_that_flap_are_cut_and_whole_in_turn_and_whole_in_the_end() {
     }
     heal(&active, 1, &flapping).await.unwrap();
     assert!(cut_zones(&links, &nodes).is_empty());
-    // Nobody is left who would cut them again.
+    // The flapping task has ended, so the links stay healed.
     tokio::time::sleep(Duration::from_millis(700)).await;
     assert!(cut_zones(&links, &nodes).is_empty());
 

@@ -1,4 +1,4 @@
-//! What an incident may expect of the cluster. A check that fails is noted as an anomaly, and ends the incident.
+//! The checks of an incident. A failed check is recorded as an anomaly and ends the incident.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,20 +15,21 @@ use crate::{
     workload::store::REFUSALS,
 };
 
-/// How much longer than its limit a healing is waited for, to tell a late one from none.
+/// Extra time to wait after a healing's limit, to distinguish a late healing from none.
 const LATE_BY_MAX: Duration = Duration::from_secs(30);
-/// Longest time without an answer that a keyspace with a quorum may have: one failover, and one request that times out.
+/// The longest time without an answer that is allowed for a keyspace with a quorum: one failover plus one request
+/// timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 impl Script<'_> {
-    /// The members as a working node lists them while every keyspace has a leader.
+    /// Waits until every keyspace has a leader, and returns the member list of a working node.
     pub async fn roster(&self) -> Outcome<Roster> {
         let deadline = Instant::now() + ANSWERS_WITHIN;
         self.until("every keyspace has a leader", deadline, Roster::is_led)
             .await
     }
 
-    /// Waits until a working node lists a state.
+    /// Waits until the member list of a working node satisfies `condition`. Records a violation at the `deadline`.
     pub async fn until(
         &self,
         what: &str,
@@ -46,7 +47,7 @@ impl Script<'_> {
             .map_err(|why| self.violation("not-healed", text(why)))
     }
 
-    /// The cluster must reach a state within `limit` after `since`. Notes how long it took.
+    /// Checks that the member list satisfies `condition` within `limit` after `since`. Records how long it took.
     pub async fn heals(
         &self,
         what: &str,
@@ -59,7 +60,7 @@ impl Script<'_> {
         Ok(())
     }
 
-    /// Every keyspace must get all its voters on working nodes, within `limit` after `since`.
+    /// Checks that every keyspace has all its voters on working nodes within `limit` after `since`.
     pub async fn whole(&self, what: &str, since: Instant, limit: Duration) -> Outcome {
         let working = self.active.working().await;
         let wanted = self.monitor.0.lock().voters_min.clone();
@@ -76,10 +77,12 @@ impl Script<'_> {
         .await
     }
 
-    /// Waits until the cluster is whole. From then on no keyspace may have fewer voters.
+    /// Waits until the cluster has full redundancy. From then on, no keyspace may have fewer voters than now.
     pub async fn settle(&self) -> Outcome {
         let (working, deadline) = (self.active.working().await, Instant::now() + PLACED_WITHIN);
-        let whole = self.until("all is whole", deadline, |roster| roster.is_whole(&working));
+        let whole = self.until("the cluster has full redundancy", deadline, |roster| {
+            roster.is_whole(&working)
+        });
         let roster = whole.await?;
         let mut watched = self.monitor.0.lock();
         for (name, voters) in roster.voters() {
@@ -96,7 +99,8 @@ impl Script<'_> {
         served.map_err(|why| self.violation("not-healed", text(why)))
     }
 
-    /// Since `since`, each keyspace must have taken writes, and each of `nodes` must have answered for each keyspace.
+    /// Checks the history after `since` for outages. Each keyspace must have kept accepting writes, and each of `nodes`
+    /// must have kept answering.
     pub fn check_served(&self, since: Instant, nodes: &[NodeId]) -> Outcome {
         let recorder = &self.shared.recorder;
         let end = recorder.elapsed();
@@ -106,27 +110,27 @@ impl Script<'_> {
             recorder.with_events(|events| longest_silence(events, (start, end), keyspaces, nodes));
         let (longest, of) = silence;
         if longest > SILENCE_MAX {
-            let text = format!("Although a quorum worked, {of} for {longest:.1?}.");
+            let text = format!("Although a quorum was available, {of} for {longest:.1?}.");
             return Err(self.violation("outage", text));
         }
         self.held(format!("longest wait of clients {longest:.1?}"));
         Ok(())
     }
 
-    /// The term of each keyspace.
+    /// Returns the current Raft term of each keyspace.
     pub async fn terms(&self) -> BTreeMap<String, u64> {
         let groups = self.active.observer().leaders_of_groups().await.into_iter();
         groups.map(|(name, (_, term))| (name, term)).collect()
     }
 
-    /// No keyspace may have had more than `most` elections since it had the terms `before`.
+    /// Checks that no keyspace has had more than `most` elections since it had the terms in `before`.
     pub async fn check_elections(&self, before: &BTreeMap<String, u64>, most: u64) -> Outcome {
         let now = self.terms().await;
         let counts = before
             .iter()
             .filter_map(|(name, term)| Some((now.get(name)?.saturating_sub(*term), name)));
         let Some((count, name)) = counts.max() else {
-            return Err(Ended::Harness("no node tells its terms".to_owned()));
+            return Err(Ended::Harness("no node reports its terms".to_owned()));
         };
         if count > most {
             let text = format!("{name} had {count} elections, and at most {most} are expected.");
@@ -137,8 +141,9 @@ impl Script<'_> {
     }
 }
 
-/// The longest time in a window in which a keyspace took no write, or a node that has clients answered none for it.
-/// A conflict or a failed comparison is an answer, but no write.
+/// Returns the longest gap in a time window, with a description. A gap is a time in which a keyspace accepted no write,
+/// or one of `nodes` answered no client for it. A conflict or a failed comparison counts as an answer, but not as a
+/// write.
 fn longest_silence(
     events: &[Event],
     (start, end): (Duration, Duration),
