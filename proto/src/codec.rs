@@ -1,7 +1,7 @@
-//! The codec of the services: prost's, with buffers of the size of the messages.
+//! The gRPC codec of all services: prost's codec with smaller initial buffers.
 //!
-//! tonic makes a buffer for each direction of each call. Its own are 8 KiB, and most messages here are a
-//! few hundred bytes; a larger message makes its buffer grow.
+//! tonic allocates a buffer for each direction of each call. Its default size is 8 KiB, but most messages have a few
+//! hundred bytes. A buffer grows for a larger message.
 
 use std::marker::PhantomData;
 
@@ -9,9 +9,9 @@ use prost::Message;
 use tonic::codec::{BufferSettings, Codec};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
-/// What a buffer starts with.
+/// The initial capacity of a buffer.
 const BUFFER_BYTES: usize = 1024;
-/// What a stream gathers before it sends, as tonic's own buffers do.
+/// A stream collects this many bytes before it sends them. This is tonic's default.
 const STREAM_CHUNK_BYTES: usize = 32 * 1024;
 
 /// Encodes `T` and decodes `U`.

@@ -1,4 +1,4 @@
-//! Messages as gRPC sends them: each with a flag and its length before it.
+//! gRPC's message framing: a compression flag and the length precede each message.
 //!
 //! ```text
 //!   0 (not compressed)   length, 4 bytes, big-endian   message
@@ -9,11 +9,11 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
-/// Length of what stands before a message.
+/// The length of the prefix (flag and length) before each gRPC message.
 pub const PREFIX_BYTES: usize = 5;
 
-/// A message that is not compressed, with what stands before it. `None` if it has 4 GiB or more, whose length
-/// cannot be said.
+/// Encodes a message with its gRPC prefix, uncompressed. Returns `None` for 4 GiB or more, which the prefix cannot
+/// express.
 pub fn framed(message: &impl Message) -> Option<Bytes> {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
@@ -29,7 +29,7 @@ mod tests {
     use crate::etcdserverpb::PutRequest;
 
     #[test]
-    fn a_message_stands_behind_its_length() {
+    fn a_message_follows_its_length() {
         let put = PutRequest {
             value: vec![7; 300].into(),
             ..Default::default()

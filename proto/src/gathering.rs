@@ -1,16 +1,16 @@
-//! Writes of one connection that go out together, for servers and clients.
+//! Combines small writes to one connection into one system call, for servers and clients.
 //!
-//! An answer that becomes ready wakes the task of its connection, and the runtime polls a task that was
-//! just woken before all others. So when a hundred answers become ready at once, the connection would write
-//! each by itself: a system call, a packet and a wake-up of the client for every answer.
+//! A finished response wakes the task of its connection, and the runtime polls the task that was woken last first. So
+//! if a hundred responses finish at once, the connection would write each one separately. Each would cost a system
+//! call, a packet and a wake-up of the client.
 //!
 //! ```text
-//!   write ─▶ held          flush, the first time: back of the queue of tasks ─▶ more answers, more writes
-//!                          flush, the second time: all that is held, in one system call
+//!   write ─▶ buffer        first flush: yield to the other tasks ─▶ more responses, more writes
+//!                          second flush: send the whole buffer in one system call
 //! ```
 //!
-//! Where nothing else is ready the connection is polled again at once, so waiting costs a poll and no time.
-//! What is large goes out as it comes. Requests of a client are written in the same way.
+//! If no other task is ready, the connection is polled again at once, so the yield adds no delay. Large writes are not
+//! buffered. A client's requests are combined in the same way.
 
 use std::{
     io::{self, IoSlice},
@@ -26,22 +26,22 @@ use tokio::{
 use tonic::transport::{Channel, Endpoint, server::Connected};
 use tower::util::MapResponse;
 
-/// Bytes that a connection holds back at most. At the bound: they go out.
+/// The most bytes that a connection buffers. At the limit, the buffer is sent.
 const GATHERED_BYTES_MAX: usize = 16 * 1024;
 
-/// Room for some answers.
+/// The initial capacity of the buffer, enough for several responses.
 const HELD_BYTES_FIRST: usize = 2048;
 
-/// A connection whose small writes wait for each other.
+/// A connection that buffers small writes and sends them together.
 ///
-/// - Bytes go out in the order in which they were written: nothing is written beside what is held.
-/// - No memory is held while nothing is.
+/// - Bytes are sent in the order in which they were written. No write bypasses the buffer while it has data.
+/// - An empty buffer has no allocation.
 pub struct Gathering<S> {
     inner: S,
     held: Vec<u8>,
-    /// How much of `held` has gone out.
+    /// The number of bytes of `held` that are already sent.
     sent: usize,
-    /// Whether what is held has waited for others.
+    /// Whether a flush has already yielded once for the buffered bytes.
     has_waited: bool,
 }
 
@@ -58,7 +58,7 @@ impl<S> Gathering<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Gathering<S> {
-    /// Writes out what is held.
+    /// Sends the buffered bytes.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.sent < self.held.len() {
             let written = Pin::new(&mut self.inner).poll_write(cx, &self.held[self.sent..]);
@@ -147,15 +147,16 @@ impl<S: Connected> Connected for Gathering<S> {
     }
 }
 
-/// A channel to an endpoint whose requests are gathered. It connects when it is first used.
+/// Returns a channel to `endpoint` that combines small writes. It connects when it is first used.
 pub fn connect_lazy(endpoint: &Endpoint) -> Channel {
     let gathered = |socket: TokioIo<TcpStream>| TokioIo::new(Gathering::new(socket.into_inner()));
     endpoint.connect_with_connector_lazy(MapResponse::new(tcp_connector(endpoint), gathered))
 }
 
-/// A connector with the TCP settings of `endpoint`, which tonic applies only to its own connector.
+/// Returns a connector with the TCP settings of `endpoint`. tonic applies them only to its own connector.
 ///
-/// The addresses of a name share the time to connect, so a silent one does not keep the next from being tried.
+/// The connect timeout is divided among the addresses of a host name, so an unresponsive address does not prevent
+/// trying the next.
 pub fn tcp_connector(endpoint: &Endpoint) -> HttpConnector {
     let mut http = HttpConnector::new();
     http.enforce_http(false);

@@ -1,12 +1,10 @@
 //! Messages and gRPC services of Holdfast.
 //!
-//! The `.proto` files under `proto/` are the source; this crate holds the code generated from
-//! them. Three families live here:
+//! This crate holds the code that is generated from the `.proto` files under `proto/`. There are three groups:
 //!
-//! - [`etcdserverpb`] and [`mvccpb`]: wire-compatible with the etcd v3 API, so that every etcd
-//!   client is a Holdfast client;
-//! - [`v1`]: the administrative API that etcd has no words for (zones, groups, events);
-//! - [`peer`] and [`command`]: what nodes say to each other, and what stands in the Raft log.
+//! - [`etcdserverpb`] and [`mvccpb`]: wire-compatible with the etcd v3 API, so every etcd client works with Holdfast;
+//! - [`v1`]: the administrative API, which has no equivalent in etcd (zones, groups, events);
+//! - [`peer`] and [`command`]: the calls between nodes, and the commands in the Raft log.
 //!
 //! Without the feature `grpc` only the messages are compiled, without tonic.
 
@@ -50,7 +48,7 @@ pub mod v3electionpb {
     include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
 }
 
-// Nested as the packages are nested, because generated code refers to its neighbours by path.
+// The modules are nested like the protobuf packages, because generated code refers to other packages by relative path.
 mod holdfast {
     pub mod v1 {
         include!(concat!(env!("OUT_DIR"), "/holdfast.v1.rs"));

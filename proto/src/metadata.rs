@@ -1,6 +1,6 @@
-//! Keys of the gRPC metadata that Holdfast gives a meaning to, each written once: here.
+//! The gRPC metadata keys that Holdfast uses. Each is defined only here.
 //!
-//! `docs/client-protocol.md` describes them for those who write a client of their own.
+//! `docs/client-protocol.md` describes them for authors of clients.
 //!
 //! ```text
 //!   client ──▶ node   KEYSPACE  CLIENT_ID  REQUEST_SEQ  RETRY  HAS_LEADER  TIMEOUT  MAX_STALENESS  TOKEN  TRACEPARENT
@@ -8,13 +8,13 @@
 //!   node   ──▶ node   CLUSTER_ID  NODE_ID  INCARNATION  PROCESS_ID  TO_NODE  CALLER  CALLER_ADDRESS
 //! ```
 
-/// Name of the keyspace that a request is for; without it `default`.
+/// The name of the request's keyspace. If it is missing, the keyspace is `default`.
 pub const KEYSPACE: &str = "holdfast-keyspace";
 /// Id of the client that sends a write, for the retry table.
 pub const CLIENT_ID: &str = "holdfast-client-id";
 /// Number of the write under its client id, a decimal number counted from 1.
 pub const REQUEST_SEQ: &str = "holdfast-request-seq";
-/// With the value `1`: an earlier sending of this write may have taken effect.
+/// With the value `1`: an earlier attempt of this write may have taken effect.
 pub const RETRY: &str = "holdfast-retry";
 /// With the value `true`: refuse at once when the node sees no leader. etcd's own key.
 pub const HAS_LEADER: &str = "hasleader";
@@ -25,20 +25,20 @@ pub const TIMEOUT: &str = "grpc-timeout";
 /// The trace that a request belongs to (W3C Trace Context).
 pub const TRACEPARENT: &str = "traceparent";
 
-/// How old the answer to a serializable read may be, as [`staleness::parse`] reads it.
+/// The maximum staleness that a serializable read accepts, in the format of [`staleness::parse`].
 pub const MAX_STALENESS: &str = "holdfast-max-staleness";
-/// How old the answer to a serializable read may be at most, in milliseconds, if the node knows.
+/// In the response to a serializable read: an upper bound on its staleness in milliseconds, if the node knows one.
 pub const STALENESS_MS: &str = "holdfast-staleness-ms";
 
 /// Values of [`MAX_STALENESS`].
 pub mod staleness {
     use std::time::Duration;
 
-    /// What a bound must look like, for whoever is refused.
+    /// Describes the format of a staleness limit, for error messages.
     pub const RULE: &str =
         "must be a whole number of at most nine digits and ms, s, m or h, such as 500ms";
 
-    /// Reads a bound. `0ms` asks for all that was acknowledged before the read.
+    /// Parses a staleness limit. `0ms` requires every write that was acknowledged before the read.
     pub fn parse(text: &str) -> Option<Duration> {
         let unit_at = text.find(|c: char| !c.is_ascii_digit())?;
         let (digits, unit) = text.split_at(unit_at);
@@ -55,7 +55,7 @@ pub mod staleness {
         })
     }
 
-    /// Writes a bound that is not longer than `max`.
+    /// Formats a staleness limit. It rounds down, so the result never exceeds `max`.
     pub fn write(max: Duration) -> String {
         const DIGITS_MAX: u128 = 999_999_999;
         match max.as_millis() {
@@ -114,33 +114,33 @@ pub mod staleness {
     }
 }
 
-/// What a refusal says of the request's effect, in a form that nothing between node and client
-/// makes up: one of the values in [`outcome`]. Without it a refusal vouches for nothing.
+/// In an error response: whether the request took effect, as one of the values in [`outcome`]. A proxy can produce any
+/// status code, but not this key. So an error without it leaves the outcome unknown.
 pub const OUTCOME: &str = "holdfast-outcome";
 
 /// Values of [`OUTCOME`].
 pub mod outcome {
-    /// The state machine refused the request. This is the answer of every sending of the request
-    /// under its retry id, so none of them took effect.
+    /// The state machine refused the request. Every attempt with this retry id gets the same answer, so none took
+    /// effect.
     pub const REFUSED: &str = "refused";
-    /// This sending was not appended to the log: it took no effect. It says nothing of others.
+    /// This attempt was not appended to the log, so it took no effect. Other attempts may have taken effect.
     pub const NOT_APPENDED: &str = "not-appended";
-    /// The client id is not known: this sending took no effect, and what became of earlier ones is
-    /// forgotten. The client registers, and may send under its new id what it sent once only.
+    /// The client id is unknown. This attempt took no effect, but the outcome of earlier attempts is lost. The client
+    /// must register again. It may resend the request under the new id only if this was the first attempt.
     pub const CLIENT_UNKNOWN: &str = "client-unknown";
 }
 
-/// Cluster of the sender of a message between nodes.
+/// In a call between nodes: the id of the sender's cluster.
 pub const CLUSTER_ID: &str = "holdfast-cluster-id";
-/// Node that sends it.
+/// In a call between nodes: the member id of the sender.
 pub const NODE_ID: &str = "holdfast-node-id";
 /// Incarnation of the sender's data directory.
 pub const INCARNATION: &str = "holdfast-incarnation";
-/// Random id of the sending process. It tells a node from a copy of it.
+/// The random id of the sending process. It distinguishes a node from a copy of that node.
 pub const PROCESS_ID: &str = "holdfast-process-id";
-/// Node that it is meant for.
+/// In a call between nodes: the member id of the intended receiver.
 pub const TO_NODE: &str = "holdfast-to-node";
-/// Beside a forwarded request: who sent it, signed with the secret of the cluster.
+/// In a forwarded request: the identity of the client, signed with the cluster's secret.
 pub const CALLER: &str = "holdfast-caller";
-/// Beside a forwarded request: the address of its client, for the audit log.
+/// In a forwarded request: the address of the client, for the audit log.
 pub const CALLER_ADDRESS: &str = "holdfast-caller-address";

@@ -1,4 +1,4 @@
-//! What was written arrives, in order, and small writes arrive together.
+//! Tests that all bytes arrive in order, and that small writes are combined.
 
 use std::{
     collections::VecDeque,
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A socket that takes as many bytes at a time as it is told to; none means that it is full.
+/// A mock socket. `takes` lists how many bytes each write accepts; 0 means that the socket is full.
 #[derive(Default)]
 struct Socket {
     writes: Vec<Vec<u8>>,
@@ -70,7 +70,7 @@ fn flush(connection: &mut Gathering<Socket>) {
 }
 
 #[test]
-fn what_is_written_before_the_turn_comes_again_goes_out_in_one_piece() {
+fn writes_before_the_second_flush_are_sent_together() {
     let mut connection = Gathering::new(Socket::default());
     let wakes = Arc::new(Wakes::default());
     let waker = Waker::from(wakes.clone());
@@ -78,7 +78,11 @@ fn what_is_written_before_the_turn_comes_again_goes_out_in_one_piece() {
     assert_eq!(write(&mut connection, b"one "), 4);
     let first = Pin::new(&mut connection).poll_flush(&mut cx);
     assert!(first.is_pending());
-    assert_eq!(wakes.0.load(Ordering::Relaxed), 1, "it has another turn");
+    assert_eq!(
+        wakes.0.load(Ordering::Relaxed),
+        1,
+        "the task is woken again"
+    );
     write(&mut connection, b"two ");
     write(&mut connection, b"three");
     assert!(connection.inner.writes.is_empty());
@@ -92,13 +96,13 @@ fn what_is_written_before_the_turn_comes_again_goes_out_in_one_piece() {
 }
 
 #[test]
-fn what_is_large_goes_out_as_it_comes_and_after_what_came_before() {
+fn a_large_write_is_sent_at_once_after_the_buffered_bytes() {
     let mut connection = Gathering::new(Socket::default());
     let large = vec![7; GATHERED_BYTES_MAX + 1];
     write(&mut connection, b"small");
     write(&mut connection, &large);
     assert_eq!(connection.inner.writes, [&b"small"[..], &large]);
-    // No more is held than may be.
+    // The buffer never exceeds its limit.
     for _ in 0..3 {
         write(&mut connection, &large[..GATHERED_BYTES_MAX / 2]);
     }
@@ -107,7 +111,7 @@ fn what_is_large_goes_out_as_it_comes_and_after_what_came_before() {
 }
 
 #[test]
-fn what_is_held_goes_out_before_the_connection_ends() {
+fn the_buffer_is_sent_before_shutdown() {
     let mut connection = Gathering::new(Socket::default());
     write(&mut connection, b"last");
     let mut cx = Context::from_waker(Waker::noop());
