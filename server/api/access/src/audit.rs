@@ -4,8 +4,8 @@
 //!   Entry ─ rules ─▶ line ─▶ bounded queue ─▶ thread ─▶ file or standard output
 //! ```
 //!
-//! A request can be refused before its keys are read. The rules then assume that it had any keys, so that they miss no
-//! refusal.
+//! A request can be refused before its keys are parsed. The rules then assume that it could have had any key, so that
+//! no refusal is missed.
 //!
 //! An entry has no field for a value, a password or a token. A request never waits for the log: lines that do not fit
 //! into the queue are dropped, and the log says how many.
@@ -20,33 +20,33 @@ use serde::Serialize;
 use self::writer::Writer;
 use crate::{Mode, Use, limits};
 
-/// What is known about one request.
+/// The audit record of one request.
 #[derive(Clone, Debug, Serialize)]
 pub struct Entry {
-    /// The user, if the request has proven one.
+    /// The authenticated user, if there is one.
     pub user: Option<Arc<str>>,
     /// The address of the client.
     pub from: String,
-    /// What the request is.
+    /// The category of the request, which the audit rules match.
     pub kind: AuditKind,
     /// The service and the method, such as `KV/Put`.
     pub method: &'static str,
     /// The keyspace that the request names.
     pub keyspace: String,
-    /// What else it is about: a user, a role, a lease, a member or a keyspace.
+    /// The subject of the request, if it is a user, a role, a lease, a member or a keyspace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub about: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     keys: Vec<Keys>,
     #[serde(skip_serializing_if = "Option::is_none")]
     more_keys: Option<usize>,
-    /// For each rule with a prefix, by its place: whether a key has matched, and whether one has not.
+    /// For each rule with a prefix, by index: whether any key was inside the prefix, and whether any key was outside.
     #[serde(skip)]
     matches: Vec<(bool, bool)>,
-    /// Whether it is a write if one of its keys is written, as a transaction is.
+    /// True for a request that counts as a write if it writes any of its keys, such as a transaction.
     #[serde(skip)]
     pub may_write: bool,
-    /// Whether it has failed before any of its keys was noted.
+    /// Whether the request failed before any of its keys was recorded.
     #[serde(skip)]
     keys_unknown: bool,
 }
@@ -69,7 +69,7 @@ struct Line<'a> {
 }
 
 impl Entry {
-    /// An entry without a user and without keys.
+    /// Creates an entry without a user and without keys.
     pub fn new(kind: AuditKind, method: &'static str, keyspace: &str, from: String) -> Self {
         Self {
             user: None,
@@ -87,7 +87,7 @@ impl Entry {
     }
 }
 
-/// Bytes as text, cut to the bound. A backslash is doubled, and a byte that is not UTF-8 becomes `\xNN`.
+/// Converts bytes to text, truncated to the limit. A backslash is doubled, and a byte that is not UTF-8 becomes `\xNN`.
 pub fn text(bytes: &[u8]) -> String {
     let shown = &bytes[..bytes.len().min(limits::AUDIT_TEXT_BYTES_MAX)];
     let mut text = String::new();
@@ -116,7 +116,7 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Opens the log that a resolved configuration names. `None` if it names none.
+    /// Opens the audit log of a resolved configuration. Returns `None` if no audit log is configured.
     pub fn open(config: &AuditConfig, node: u64) -> io::Result<Option<Self>> {
         if config.to.as_os_str().is_empty() {
             return Ok(None);
@@ -131,17 +131,17 @@ impl AuditLog {
         }))
     }
 
-    /// Whether the lines or the rules depend on the keys of a request.
+    /// Returns whether the lines or the rules depend on the keys of a request.
     pub fn needs_keys(&self) -> bool {
         self.shows_keys || self.rules.iter().any(|rule| rule.prefix.is_some())
     }
 
-    /// Adds a use of keys to an entry. The rules see it even if the line does not show it.
+    /// Records a key access in an entry. The rules match on it even if the log does not show keys.
     pub fn note(&self, entry: &mut Entry, used: Use<'_>) {
         if used.mode == Mode::Write && entry.kind == AuditKind::Read {
             entry.kind = AuditKind::Write;
         }
-        // One place at least, so that `matches` tells whether a key was noted.
+        // `matches` gets at least one element, so that it is empty only if no key was recorded.
         entry
             .matches
             .resize(self.rules.len().max(1), (false, false));
@@ -167,7 +167,8 @@ impl AuditLog {
         });
     }
 
-    /// The first rule that matches decides. One key is enough to log a request, but all keys must match to skip it.
+    /// Returns whether an entry is logged. The first matching rule decides. One matching key is enough to log a
+    /// request, but all keys must match to skip it.
     fn selects(&self, entry: &Entry) -> bool {
         let matches = |(at, rule): &(usize, &AuditRule)| {
             let without_keys = (entry.keys_unknown, entry.keys_unknown);
@@ -210,12 +211,12 @@ impl AuditLog {
             .send(serde_json::to_vec(&line).expect("a line has only text and numbers"));
     }
 
-    /// Lines that were lost since the start, because the queue was full or the file failed.
+    /// Returns the number of lines that were lost since the start, because the queue was full or a write failed.
     pub fn dropped(&self) -> u64 {
         self.writer.dropped()
     }
 
-    /// Waits until the queued lines are written, for a moment at most. It blocks.
+    /// Blocks until the queued lines are written, for at most one second.
     pub fn flush(&self) {
         self.writer.flush();
     }

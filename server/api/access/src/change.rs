@@ -78,7 +78,7 @@ fn role_mut<'a>(record: &'a mut PolicyRecord, name: &str) -> Result<&'a mut Role
     record.roles.get_mut(name).ok_or(Refusal::RoleNotFound)
 }
 
-/// What tells the permissions of a role apart, and orders them.
+/// Returns the keyspace, key and range end, which identify and order the permissions of a role.
 fn place(given: &KeyspacePermission) -> (&str, &[u8], &[u8]) {
     match &given.perm {
         Some(perm) => (&given.keyspace, &perm.key, &perm.range_end),
@@ -87,7 +87,7 @@ fn place(given: &KeyspacePermission) -> (&str, &[u8], &[u8]) {
 }
 
 impl Change {
-    /// Changes a record. After a refusal, the record must not be stored.
+    /// Applies this change to a record. If it is refused, the record must not be stored.
     pub fn apply(&self, record: &mut PolicyRecord) -> Result<(), Refusal> {
         if record.secret.is_empty() {
             record.secret = new_secret();
@@ -110,7 +110,7 @@ impl Change {
             }
             Self::RotateSecret => {
                 record.secret = new_secret();
-                // This also ends open streams, and tokens that the operator's key has signed.
+                // This also invalidates open streams, and tokens that were signed with the operator's key.
                 end_tokens_before(record, next);
             }
             Self::AddUser {
@@ -196,7 +196,7 @@ impl Change {
                     Some(at) => permissions[at] = granted,
                     None => permissions.push(granted),
                 }
-                // Permissions with one key stay in the order in which they were granted, as in etcd.
+                // Permissions with the same key stay in the order in which they were granted, as in etcd.
                 permissions.sort_by(|a, b| (place(a).0, place(a).1).cmp(&(place(b).0, place(b).1)));
             }
             Self::RevokePermission {
@@ -217,7 +217,7 @@ impl Change {
     }
 }
 
-/// For the audit log and the events. It shows neither a password nor a key.
+/// Describes the change for the audit log and the cluster events. It shows neither a password nor a key.
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

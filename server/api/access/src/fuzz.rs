@@ -1,4 +1,4 @@
-//! Fuzzes what callers send to prove who they are, and the record of the policy.
+//! Fuzzes the parsing of credentials and of the policy record.
 
 use std::{panic::AssertUnwindSafe, time::SystemTime};
 
@@ -10,7 +10,7 @@ use prost::Message;
 
 use crate::{Change, Identity, Mode, Policy, Tokens, password, policy::tests::enabled};
 
-/// With a fixed secret, so that every run has the same inputs.
+/// Returns a policy record with a fixed secret, so that every run has the same inputs.
 fn record() -> PolicyRecord {
     PolicyRecord {
         secret: vec![7; 32].into(),

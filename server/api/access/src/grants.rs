@@ -1,4 +1,4 @@
-//! What one user may do: the permissions of all its roles, joined so that a check is one binary search.
+//! The rights of one user. The permissions of all the user's roles are merged, so that a check is one binary search.
 
 use std::collections::HashMap;
 
@@ -23,14 +23,14 @@ struct KeyspaceGrants {
     writable: Ranges,
 }
 
-/// The first key after a range.
+/// The exclusive end of a key range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     Before(Bytes),
     Never,
 }
 
-/// After `join`: sorted, and no range touches the next.
+/// Key ranges. After `join`, they are sorted and neither overlap nor touch.
 #[derive(Debug, Default)]
 struct Ranges(Vec<(Bytes, End)>);
 
@@ -67,7 +67,7 @@ impl Ranges {
 }
 
 impl Grants {
-    /// All rights.
+    /// Returns the rights of root, who may do everything.
     pub(crate) fn root() -> Self {
         Self {
             is_root: true,
@@ -98,17 +98,17 @@ impl Grants {
         }
     }
 
-    /// Whether the caller may do everything.
+    /// Returns whether the caller may do everything.
     pub fn is_root(&self) -> bool {
         self.is_root
     }
 
-    /// Whether the caller has any permission in a keyspace.
+    /// Returns whether the caller has any permission in a keyspace.
     pub fn reaches(&self, keyspace: &str) -> bool {
         self.is_root || self.keyspaces.contains_key(keyspace)
     }
 
-    /// Whether every key of this use is permitted.
+    /// Returns whether the caller may access every key of `used`.
     pub fn allows(&self, keyspace: &str, used: Use<'_>) -> bool {
         self.is_root
             || self.keyspaces.get(keyspace).is_some_and(|grants| {
@@ -120,7 +120,7 @@ impl Grants {
             })
     }
 
-    /// Whether every key of a keyspace is permitted.
+    /// Returns whether the caller may access every key of a keyspace in this mode.
     pub fn allows_all(&self, keyspace: &str, mode: Mode) -> bool {
         self.allows(keyspace, Use::new(mode, b"\0", b"\0"))
     }

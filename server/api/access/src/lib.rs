@@ -1,13 +1,14 @@
-//! Who may do what. This crate knows neither consensus nor gRPC; the node stores the policy and asks it.
+//! Authentication and authorization. This crate depends on neither consensus nor gRPC. The node stores the policy and
+//! calls this crate to check requests.
 //!
 //! ```text
 //!   password ─ Passwords ─▶ token ─ Tokens ─┐
 //!   certificate ────────────────────────────┼─▶ Identity ─ Policy ─▶ Grants ─▶ allowed, or a Refusal
-//!   a peer's signed word ───────────────────┘                 ▲
+//!   caller signed by a peer ────────────────┘                 ▲
 //!                                                  Change ────┘
 //! ```
 //!
-//! [`audit`] writes down what callers did, and [`Quotas`] bounds what each of them may use.
+//! [`audit`] logs what callers did, and [`Quotas`] limits the resources of each caller.
 
 pub mod audit;
 mod change;

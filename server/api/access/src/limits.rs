@@ -12,11 +12,11 @@ pub const PASSWORD_BYTES_MAX: usize = 72;
 pub const HASHES_WAITING_MAX: usize = 256;
 /// Verified tokens that a node remembers. At the bound: a token is verified again, and its use no longer extends it.
 pub const TOKENS_REMEMBERED_MAX: usize = 16_384;
-/// Time for which a client over its rate is held back. At the bound: its request is refused.
+/// How long a request above the client's rate limit is delayed. At the bound: the request is refused.
 pub const RATE_DELAY_MAX: Duration = Duration::from_secs(1);
-/// Bytes of audit lines that wait for their file. At the bound: lines are dropped and counted.
+/// Bytes of audit lines that are not written yet. At the bound: lines are dropped and counted.
 pub const AUDIT_QUEUE_BYTES_MAX: usize = 16 << 20;
-/// Keys in one audit line. At the bound: the others are counted.
+/// Keys in one audit line. At the bound: further keys are only counted.
 pub const AUDIT_KEYS_MAX: usize = 256;
-/// Bytes of one key or name in an audit line. At the bound: cut.
+/// Bytes of one key or name in an audit line. At the bound: the text is truncated.
 pub const AUDIT_TEXT_BYTES_MAX: usize = 1024;

@@ -1,4 +1,4 @@
-//! Hashes and checks passwords. The work runs beside the event loop, on at most half of the cores.
+//! Hashes and checks passwords. The work runs on blocking threads, on at most half of the cores.
 
 use std::sync::{Arc, OnceLock};
 
@@ -12,7 +12,8 @@ pub struct Passwords {
     cost: u32,
     waiting: Semaphore,
     working: Arc<Semaphore>,
-    /// Checked for a user who does not exist, so that the time of the answer does not tell.
+    /// A dummy hash that is checked for an unknown user, so that the response time does not reveal whether a user
+    /// exists.
     decoy: Arc<OnceLock<String>>,
 }
 
@@ -23,7 +24,7 @@ fn hash(password: &str, cost: u32) -> String {
 }
 
 impl Passwords {
-    /// New hashes get this cost.
+    /// Creates a hasher that uses this bcrypt cost for new hashes.
     pub fn new(cost: u32) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
@@ -34,7 +35,7 @@ impl Passwords {
         }
     }
 
-    /// The hash to store. As in etcd, `hashed` counts if the password is empty.
+    /// Returns the hash to store for a password. As in etcd, `hashed` is used if the password is empty.
     pub async fn hash(&self, password: String, hashed: &str) -> Result<String, Refusal> {
         if password.is_empty() && !hashed.is_empty() {
             return parse_hash(hashed);
@@ -66,7 +67,7 @@ impl Passwords {
     ) -> Result<T, Refusal> {
         let _waiting = self.waiting.try_acquire().or(Err(Refusal::TooManyHashes))?;
         let turn = self.working.clone().acquire_owned().await;
-        // The turn lasts as long as the work, even if the caller gives up.
+        // The permit is held until the work ends, even if the caller is cancelled.
         let done = tokio::task::spawn_blocking(move || (work(), turn).0).await;
         done.or(Err(Refusal::TooManyHashes))
     }

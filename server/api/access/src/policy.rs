@@ -1,4 +1,4 @@
-//! One version of all users, roles and permissions. It never changes; a new record makes a new policy.
+//! One immutable version of all users, roles and permissions. Each new record creates a new policy.
 
 use std::{
     collections::HashMap,
@@ -11,17 +11,17 @@ use ring::hmac;
 
 use crate::{Grants, Identity, ROOT, Refusal};
 
-/// Ends the client id that the retry table knows. The signature of its owner follows.
+/// In a client id, separates the retry table's id from the signature that binds it to a user.
 const OWNER_SEPARATOR: char = '~';
-/// Bytes of that signature.
+/// The length of the signature in a client id, before base64 encoding.
 const OWNER_SIGNATURE_BYTES: usize = 12;
 
-/// Users, roles and permissions, ready to answer.
+/// Users, roles and permissions, indexed for access checks.
 pub struct Policy {
     record: PolicyRecord,
     key: hmac::Key,
     all_rights: Grants,
-    /// Each is computed at its first use, so that a change costs nothing for idle users.
+    /// The rights of each user. They are computed at first use, so that a policy change costs nothing for idle users.
     users: HashMap<String, OnceLock<Grants>>,
 }
 
@@ -35,7 +35,7 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// The policy that a record holds.
+    /// Builds the policy from its stored record.
     pub fn new(record: PolicyRecord) -> Self {
         let users = record.users.keys();
         Self {
@@ -46,17 +46,17 @@ impl Policy {
         }
     }
 
-    /// The record behind it.
+    /// Returns the record that the policy was built from.
     pub fn record(&self) -> &PolicyRecord {
         &self.record
     }
 
-    /// Whether callers need an identity.
+    /// Returns whether authentication is on.
     pub fn is_enabled(&self) -> bool {
         self.record.is_enabled
     }
 
-    /// The rights of a caller. Everybody has all rights while authentication is off.
+    /// Returns the rights of a caller. While authentication is off, every caller has all rights.
     pub fn grants(&self, identity: &Identity) -> Result<&Grants, Refusal> {
         let (name, signed_in_at) = match identity {
             _ if !self.is_enabled() => return Ok(&self.all_rights),
@@ -104,7 +104,8 @@ impl Policy {
         }
     }
 
-    /// Tells another node who a caller is. Only a peer port accepts the text.
+    /// Signs a caller's identity for a request that is forwarded to another node. Only the peer port accepts the
+    /// result.
     pub fn sign_caller(&self, identity: &Identity) -> Option<String> {
         let claim = match identity {
             Identity::Anonymous | Identity::Invalid => return None,
@@ -117,7 +118,7 @@ impl Policy {
         Some(format!("{claim}.{}", BASE64.encode(signature)))
     }
 
-    /// Reads what [`Self::sign_caller`] wrote.
+    /// Verifies and decodes the output of [`Self::sign_caller`].
     pub fn verify_caller(&self, text: &[u8]) -> Identity {
         let verified = || {
             let (claim, signature) = str::from_utf8(text).ok()?.rsplit_once('.')?;
@@ -136,7 +137,7 @@ impl Policy {
         identity.unwrap_or(Identity::Invalid)
     }
 
-    /// The client id that a caller is given for an id of the retry table. No other user can use it.
+    /// Binds an id of the retry table to the caller, and returns the client id to hand out. No other user can use it.
     pub fn sign_client_id(&self, id: &str, identity: &Identity) -> String {
         let Some(user) = identity.user().filter(|_| self.is_enabled()) else {
             return id.to_owned();
@@ -146,7 +147,7 @@ impl Policy {
         format!("{id}{OWNER_SEPARATOR}{signature}")
     }
 
-    /// The id in the retry table, if the caller may use this client id.
+    /// Returns the retry table's id within a client id, if the caller may use that client id.
     pub fn verify_client_id<'a>(&self, given: &'a str, identity: &Identity) -> Option<&'a str> {
         let id = given.rsplit_once(OWNER_SEPARATOR);
         let id = id.filter(|(_, signature)| signature.len() == OWNER_SIGNATURE_BYTES / 3 * 4);
@@ -154,7 +155,7 @@ impl Policy {
         if !self.is_enabled() {
             return Some(id);
         }
-        // Signed again, so that the time of the comparison tells nothing about the expected signature.
+        // Compare the HMACs of both ids, so that the timing reveals nothing about the expected signature.
         let blinded = hmac::sign(&self.key, &signed("compare", given));
         let expected = signed("compare", &self.sign_client_id(id, identity));
         let is_owner = hmac::verify(&self.key, &expected, blinded.as_ref()).is_ok();
@@ -162,7 +163,8 @@ impl Policy {
     }
 }
 
-/// A signature for one purpose is useless for another. No token starts like this, because tokens have no space.
+/// Returns the bytes to sign: `text` prefixed with `purpose`, so that a signature is valid for one purpose only. The
+/// result cannot be mistaken for a token, because tokens contain no space.
 fn signed(purpose: &str, text: &str) -> Vec<u8> {
     [purpose.as_bytes(), b" ", text.as_bytes()].concat()
 }
@@ -172,7 +174,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::Change;
 
-    /// Authentication is on, with the users `root` and `ann`.
+    /// Returns a policy with authentication on, and the users `root` and `ann`.
     pub(crate) fn enabled() -> Policy {
         let mut record = Policy::default().record;
         let add = |user: &str| Change::AddUser {
@@ -217,7 +219,7 @@ pub(crate) mod tests {
         assert_eq!(policy.verify_client_id(&given, &ann), Some("17"));
         assert_eq!(policy.verify_client_id(&given, &root), None);
         assert_eq!(policy.verify_client_id("17", &root), None);
-        // Its retries stay safe when authentication is switched off.
+        // A signed client id stays valid when authentication is turned off, so retries stay safe.
         assert_eq!(Policy::default().verify_client_id(&given, &ann), Some("17"));
     }
 

@@ -1,7 +1,7 @@
-//! What each user and each address may use of one node: connections, watches and requests per second.
+//! Limits per user and per IP address on one node: connections, watches and requests per second.
 //!
-//! A client over its rate waits, so it slows only itself. It is refused if it would have to wait long. Nothing is counted
-//! where no limit is set.
+//! Requests above a client's rate limit are delayed, so the client slows only itself. They are refused if the delay
+//! would be long. Nothing is counted where no limit is set.
 
 use std::{
     collections::HashMap,
@@ -16,10 +16,10 @@ use parking_lot::Mutex;
 
 use crate::limits;
 
-/// A client that was idle may send the requests of this time at once.
+/// A client that was idle may send the request allowance of this period at once.
 const BURST: Duration = Duration::from_secs(1);
 
-/// Whom a limit applies to.
+/// The user or address that a limit applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Client {
     /// All connections from one IP address.
@@ -37,7 +37,7 @@ impl fmt::Display for Client {
     }
 }
 
-/// What a client holds for a time.
+/// A resource that a client holds, and whose number is limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
     /// An open connection.
@@ -46,22 +46,22 @@ pub enum Resource {
     Watch,
 }
 
-/// A client is at a limit.
+/// The error for a client that has reached a limit.
 #[derive(Debug, thiserror::Error)]
 #[error("too many {what}: {client} may have {max} on this node")]
 pub struct Exceeded {
     client: Client,
     what: &'static str,
     max: u32,
-    /// When a request would be accepted again.
+    /// For a rate limit: how long until a request would be accepted again.
     pub wait: Option<Duration>,
 }
 
 #[derive(Default)]
 struct Usage {
-    /// By [`Resource`].
+    /// How many of each resource the client holds, indexed by [`Resource`].
     held: [u32; 2],
-    /// When the requests so far are paid for.
+    /// The time at which the rate limit would have allowed all requests accepted so far.
     busy_until: Option<Instant>,
 }
 
@@ -89,7 +89,7 @@ pub struct Quotas {
     table: Arc<Mutex<Table>>,
 }
 
-/// A resource that counts until this is dropped.
+/// A guard that counts a resource against its client's limit until it is dropped.
 pub struct Held {
     table: Arc<Mutex<Table>>,
     client: Client,
@@ -97,7 +97,7 @@ pub struct Held {
 }
 
 impl Held {
-    /// Who holds it.
+    /// Returns the client that the resource is counted against.
     pub fn client(&self) -> &Client {
         &self.client
     }
@@ -112,7 +112,7 @@ impl Drop for Held {
 }
 
 impl Quotas {
-    /// With these limits.
+    /// Creates the quotas, with no usage counted yet.
     pub fn new(config: ClientsConfig) -> Self {
         Self {
             config,
@@ -120,12 +120,12 @@ impl Quotas {
         }
     }
 
-    /// Whether any limit is set.
+    /// Returns whether any limit is set.
     pub fn are_set(&self) -> bool {
         self.config != ClientsConfig::default()
     }
 
-    /// Takes a resource. `None` if it has no limit.
+    /// Counts a resource against the client's limit. Returns `None` if no limit is set for it.
     pub fn hold(&self, client: Client, resource: Resource) -> Result<Option<Held>, Exceeded> {
         let config = &self.config;
         let (what, max) = match (&client, resource) {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_counts_until_it_is_dropped_and_idle_clients_are_forgotten() {
+    fn a_resource_counts_until_it_is_dropped_and_idle_clients_are_removed() {
         let quotas = Quotas::new(ClientsConfig {
             user_watches_max: 1,
             ..ClientsConfig::default()

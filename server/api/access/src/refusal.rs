@@ -1,4 +1,4 @@
-//! Why a caller or a change is refused. Clients of etcd match these words.
+//! The errors of authentication and authorization. etcd clients match on these messages.
 
 use crate::limits;
 

@@ -1,9 +1,9 @@
-//! Tokens. Each is a JWT with etcd's claims, so every node can verify it and none has to store it.
+//! Authentication tokens. Each is a JWT with etcd's claims, so every node can verify it and no node has to store it.
 //!
-//! - A simple token is signed with the secret of the cluster. As in etcd, each use extends its life on that node.
-//! - With `--auth-token jwt`, it is signed with the operator's key, and ends at its stated time.
+//! - A simple token is signed with the cluster's secret. As in etcd, each use extends its lifetime on that node.
+//! - With `--auth-token jwt`, a token is signed with the operator's key, and expires at its stated time.
 //!
-//! A token only proves when a password was checked. The [`Policy`] decides whether that still counts.
+//! A token only proves when a password was checked. The [`Policy`] decides whether that check is still valid.
 
 use std::{
     path::{Path, PathBuf},
@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Identity, Policy, limits};
 
-/// A key for tokens that cannot be used.
+/// The error for a token key file that cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("auth.token: {}: {why}", file.display())]
 pub struct KeyError {
@@ -34,7 +34,7 @@ pub struct KeyError {
 struct Claims {
     username: String,
     revision: u64,
-    /// In seconds since 1970.
+    /// The expiry time, in seconds since 1970.
     exp: u64,
 }
 
@@ -42,7 +42,7 @@ type FromPem<K> = fn(&[u8]) -> jsonwebtoken::errors::Result<K>;
 
 struct Keys {
     algorithm: Algorithm,
-    /// A node without it only verifies.
+    /// The private key. A node without it can verify tokens, but not issue them.
     signing: Option<EncodingKey>,
     verifying: DecodingKey,
 }
@@ -50,13 +50,13 @@ struct Keys {
 struct Verified {
     identity: Identity,
     expires_at: AtomicU64,
-    /// The secret of the cluster at that time. After a rotation, the token is verified again.
+    /// The cluster's secret when the token was verified. After a rotation, the token is verified again.
     secret: Bytes,
 }
 
 /// Issues and verifies the tokens of one node.
 pub struct Tokens {
-    /// `None` for simple tokens.
+    /// The operator's JWT keys. `None` for simple tokens.
     keys: Option<Keys>,
     life_seconds: u64,
     verified: Cache<Vec<u8>, Arc<Verified>>,
@@ -88,7 +88,8 @@ impl Tokens {
         }
     }
 
-    /// A token for a user whose password was checked against `policy`. `None` if this node has no private key.
+    /// Issues a token for a user whose password was checked against `policy`. Returns `None` if this node has no
+    /// private key.
     pub fn issue(&self, policy: &Policy, user: &str, now: SystemTime) -> Option<String> {
         let claims = Claims {
             username: user.to_owned(),
@@ -98,12 +99,12 @@ impl Tokens {
         self.with_keys(policy, |keys| keys.sign(&claims))
     }
 
-    /// Whom a token stands for.
+    /// Verifies a token, and returns its user or [`Identity::Invalid`].
     pub fn identify(&self, policy: &Policy, token: &[u8], now: SystemTime) -> Identity {
         let secret = &policy.record().secret;
         let remembered = self.verified.get(token).filter(|it| it.secret == *secret);
         let verified = remembered.or_else(|| {
-            // Anybody could sign with an empty secret.
+            // An empty secret is rejected, because anyone could sign with it.
             let has_secret = !secret.is_empty();
             let claims = self.with_keys(policy, |keys| keys.verify(token));
             let claims = claims.filter(|_| has_secret)?;
@@ -113,7 +114,7 @@ impl Tokens {
                     signed_in_at: Some(claims.revision),
                 },
                 expires_at: claims.exp.into(),
-                // Copied, because the secret shares the memory of its whole record.
+                // Copy the secret, because a slice would keep the whole policy record in memory.
                 secret: Bytes::copy_from_slice(secret),
             });
             self.verified.insert(token.to_vec(), verified.clone());
@@ -185,7 +186,7 @@ impl Keys {
         ) {
             (Some(file), None) => Err(refused(
                 file,
-                format!("it does not fit pub-key or {method}"),
+                format!("it does not match pub-key or {method}"),
             )),
             _ => Ok(keys),
         }
@@ -195,7 +196,7 @@ impl Keys {
         jsonwebtoken::encode(&Header::new(self.algorithm), claims, self.signing.as_ref()?).ok()
     }
 
-    /// The caller checks the time.
+    /// Verifies a token's signature and returns its claims. The caller checks the expiry time.
     fn verify(&self, token: &[u8]) -> Option<Claims> {
         let mut validation = Validation::new(self.algorithm);
         validation.validate_exp = false;
@@ -282,7 +283,7 @@ mod tests {
                 .err()
                 .unwrap()
                 .to_string()
-                .contains("does not fit")
+                .contains("does not match")
         );
         let token = signer(&pair).unwrap().issue(&policy, "ann", at(0)).unwrap();
         let verifier = load(&verifier).unwrap();

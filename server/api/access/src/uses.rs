@@ -1,4 +1,4 @@
-//! The keys that a request uses. Permissions and the audit log both look at these.
+//! Lists the keys that a request accesses, for permission checks and the audit log.
 
 use holdfast_planted::planted;
 use holdfast_proto::etcdserverpb::{
@@ -6,30 +6,30 @@ use holdfast_proto::etcdserverpb::{
     RangeRequest, TxnRequest, WatchCreateRequest, request_op::Request,
 };
 
-/// What is done with keys.
+/// The kind of access to keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// They are read, compared or watched.
+    /// The keys are read, compared or watched.
     Read,
-    /// They are written or deleted.
+    /// The keys are written or deleted.
     Write,
 }
 
-/// One use of a key or a range.
+/// One access to a key or a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Use<'a> {
-    /// What is done.
+    /// Whether the keys are read or written.
     pub mode: Mode,
     /// The key, or the start of the range.
     pub key: &'a [u8],
-    /// As in etcd: empty for one key, and a zero byte for no end.
+    /// The end of the range, as in etcd: empty for a single key, and a zero byte for an unbounded range.
     pub end: &'a [u8],
     /// The lease to which the key is attached, or 0.
     pub lease: i64,
 }
 
 impl<'a> Use<'a> {
-    /// A use without a lease.
+    /// Creates an access without a lease.
     pub fn new(mode: Mode, key: &'a [u8], end: &'a [u8]) -> Self {
         Self {
             mode,
@@ -39,16 +39,16 @@ impl<'a> Use<'a> {
         }
     }
 
-    /// Whether it can touch a key with this prefix.
+    /// Returns whether this access can touch a key with this prefix.
     pub(crate) fn overlaps_prefix(&self, prefix: &[u8]) -> bool {
         let reaches = !self.end.is_empty() && (self.end == b"\0" || self.end > prefix);
         self.key.starts_with(prefix) || (self.key < prefix && reaches)
     }
 
-    /// Whether it can touch only keys with this prefix, which is text.
+    /// Returns whether this access touches only keys with this prefix. The prefix must be UTF-8.
     pub(crate) fn is_within_prefix(&self, prefix: &[u8]) -> bool {
         let mut after = prefix.to_vec();
-        // No byte of UTF-8 is 0xff.
+        // The increment cannot overflow, because no byte of UTF-8 is 0xff.
         after.last_mut().into_iter().for_each(|last| *last += 1);
         self.key.starts_with(prefix) && self.end != b"\0" && self.end <= &after[..]
     }
@@ -56,7 +56,7 @@ impl<'a> Use<'a> {
 
 /// A request that uses keys.
 pub trait UsesKeys {
-    /// Visits every use that the request can make.
+    /// Calls `visit` for every key access that the request can make.
     fn uses<'a>(&'a self, visit: &mut dyn FnMut(Use<'a>));
 }
 
@@ -98,7 +98,7 @@ impl UsesKeys for DeleteRangeRequest {
     }
 }
 
-/// Both branches count, as in etcd. The decoder bounds the depth.
+/// Visits both branches, as in etcd. The protobuf decoder limits the nesting depth.
 impl UsesKeys for TxnRequest {
     fn uses<'a>(&'a self, visit: &mut dyn FnMut(Use<'a>)) {
         for compare in &self.compare {
@@ -117,7 +117,7 @@ impl UsesKeys for TxnRequest {
     }
 }
 
-/// Only `root` compacts.
+/// A compaction names no keys. Only `root` may compact.
 impl UsesKeys for CompactionRequest {
     fn uses<'a>(&'a self, _: &mut dyn FnMut(Use<'a>)) {}
 }
@@ -126,7 +126,7 @@ impl UsesKeys for LeaseGrantRequest {
     fn uses<'a>(&'a self, _: &mut dyn FnMut(Use<'a>)) {}
 }
 
-/// The keys of a lease are in the state, so its service checks them.
+/// A revocation does not name the lease's keys. The lease service reads them from the state and checks them.
 impl UsesKeys for LeaseRevokeRequest {
     fn uses<'a>(&'a self, _: &mut dyn FnMut(Use<'a>)) {}
 }

@@ -1,10 +1,10 @@
-//! The files of the console, and the headers that confine them.
+//! Serves the console's static files, with security headers.
 
 use http::{Response, StatusCode, Uri, header};
 
 use crate::Site;
 
-/// Where the console is served.
+/// The URL path under which the console is served.
 pub const PATH: &str = "/console";
 
 macro_rules! files {
@@ -53,10 +53,10 @@ fn content_type(name: &str) -> &'static str {
 }
 
 impl Site<'_> {
-    /// The response for what follows [`PATH`], if there is such a file.
+    /// Returns the response for `path`, which is relative to [`PATH`]. Returns `None` if there is no such file.
     pub fn file(&self, path: &str) -> Option<Response<&'static [u8]>> {
         let response = match path {
-            // Relative, so that it works below the path of a proxy.
+            // The redirect is relative, so that it also works behind a proxy that adds a path prefix.
             "" => Response::builder()
                 .status(StatusCode::FOUND)
                 .header(header::LOCATION, "console/")
@@ -78,7 +78,7 @@ impl Site<'_> {
     }
 
     fn policy(&self) -> String {
-        // Another character could end the list and add a rule.
+        // Any other character in a URL could inject a rule into the Content-Security-Policy.
         let is_plain = |c: char| c.is_ascii_alphanumeric() || ":/.-".contains(c);
         let urls = self.member_urls.iter().map(String::as_str);
         let urls = urls.filter(|url| url.chars().all(is_plain) && url.parse::<Uri>().is_ok());

@@ -1,7 +1,8 @@
-//! Decides which page has made a browser send a request.
+//! Determines which web page caused a browser's request, to block cross-site requests.
 //!
-//! A browser sends `Origin` with every POST, and no page can change it. That leaves DNS rebinding: a hostile site
-//! points its own name at a node. With TLS the certificate prevents it. Without TLS the name must be a known one.
+//! A browser sends `Origin` with every POST, and a page cannot change it. The remaining attack is DNS rebinding, in
+//! which a hostile site points its own name at a node. With TLS, the certificate prevents that. Without TLS, the host
+//! name must be one that the node knows.
 
 use std::net::IpAddr;
 
@@ -9,19 +10,19 @@ use http::{HeaderMap, HeaderValue, Request, Uri, header};
 
 use crate::Site;
 
-/// The page behind a request.
+/// The web page that caused a request.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Sender {
     /// The console of this node.
     OwnPage,
     /// The console of another member, with its origin.
     MemberPage(HeaderValue),
-    /// Any other page, with the reason to refuse it.
+    /// Any other page. The text is the reason for the refusal.
     Foreign(&'static str),
 }
 
 impl Site<'_> {
-    /// Judges a request that has the header `Origin`.
+    /// Classifies the sender of a request that has the header `Origin`.
     pub fn sender<B>(&self, request: &Request<B>) -> Sender {
         const FOREIGN: Sender = Sender::Foreign("a page of another origin must not use this node");
         let headers = request.headers();
@@ -34,7 +35,7 @@ impl Site<'_> {
         };
         let host = request.uri().authority().map(|it| it.as_str().as_bytes());
         let host = host.or(headers.get(header::HOST).map(HeaderValue::as_bytes));
-        // A proxy may change `Host`, so the browser's own word counts first.
+        // A proxy may change `Host`, so prefer `Sec-Fetch-Site`, which the browser sets.
         let is_same = match headers.get("sec-fetch-site") {
             Some(site) => site == "same-origin",
             None => host.is_some_and(|it| it.eq_ignore_ascii_case(authority.as_str().as_bytes())),
@@ -69,7 +70,7 @@ impl Site<'_> {
     }
 }
 
-/// Lets the page of this origin send a token and read the response.
+/// Adds the CORS headers that let pages of this origin send a token and read the response.
 pub fn share_with(origin: HeaderValue, headers: &mut HeaderMap) {
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     for (name, value) in [

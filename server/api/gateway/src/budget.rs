@@ -1,9 +1,9 @@
-//! The memory that the request bodies of a node share, in JSON and in gRPC.
+//! The memory budget that all request bodies of a node share, in JSON and in gRPC.
 //!
 //! - A body is charged for the bytes that have arrived. Announcing a size reserves nothing.
-//! - A small body is free, so a full budget never stops small requests.
-//! - A body that does not fit is refused. It must not wait: HTTP/2 would go on buffering its bytes, and bodies that
-//!   have arrived in part could wait for each other.
+//! - A small body is not charged, so an exhausted budget never stops small requests.
+//! - A body that does not fit is refused. It must not wait: HTTP/2 would keep buffering its bytes, and partly received
+//!   bodies could deadlock.
 
 use std::sync::Arc;
 
@@ -13,23 +13,23 @@ use tonic::{Status, metadata::MetadataValue};
 
 use crate::limits;
 
-/// The bytes that are free. Clones share them.
+/// The memory that is still available for request bodies. Clones share one budget.
 #[derive(Clone)]
 pub struct Budget(Arc<Semaphore>);
 
-/// The bytes of one body. They count until this is dropped.
+/// One request body's part of the [`Budget`]. It is released on drop.
 pub struct Share {
     budget: Budget,
     bytes: usize,
 }
 
 impl Budget {
-    /// A budget of so many bytes.
+    /// Creates a budget of `bytes` bytes.
     pub fn new(bytes: usize) -> Self {
         Self(Arc::new(Semaphore::new(bytes)))
     }
 
-    /// An empty share.
+    /// Returns a share of zero bytes, for a new request body.
     pub fn share(&self) -> Share {
         Share {
             budget: self.clone(),
@@ -39,7 +39,7 @@ impl Budget {
 }
 
 impl Share {
-    /// Sets the size of the body. Fails with etcd's status for overload if the budget lacks the bytes.
+    /// Sets the size of the body. Fails with etcd's "too many requests" status if the budget is exhausted.
     pub fn resize(&mut self, bytes: usize) -> Result<(), Status> {
         let bytes = bytes.saturating_sub(limits::BODY_SMALL_BYTES_MAX);
         if bytes > self.bytes {

@@ -5,9 +5,9 @@
 //!   client     ◀─ responses: gRPC frames to JSON ◀──────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The descriptors drive the translation, so this crate knows no message. Keyspaces, forwarding, deadlines and
-//! limits are handled behind the gRPC entry, as for any client. No body is read before the entry has admitted its
-//! caller.
+//! The translation uses protobuf descriptors, so this crate has no code for any specific message. Keyspaces,
+//! forwarding, deadlines and limits are handled by the node's gRPC entry point, as for any client. A body is read only
+//! after the entry point has authenticated the caller.
 
 mod budget;
 pub mod limits;
@@ -44,10 +44,11 @@ use self::{requests::Requests, responses::Messages};
 
 /// HTTP headers with this prefix carry gRPC metadata, in both directions.
 const METADATA_PREFIX: &str = "grpc-metadata-";
-/// Holdfast's own metadata needs no other prefix in a request.
+/// Request headers with this prefix are passed on as gRPC metadata, even without [`METADATA_PREFIX`].
 const OWN_PREFIX: &str = "holdfast-";
 
-/// The gRPC entry of the node. The body of the request is still JSON. The entry converts it if it admits the caller.
+/// The node's gRPC entry point. It gets a request whose body is still JSON, and converts the body if it admits the
+/// caller.
 pub type Grpc =
     Box<dyn Fn(Request<Body>, Conversion) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
@@ -62,12 +63,13 @@ pub struct Gateway {
 pub struct Conversion {
     method: MethodDescriptor,
     bounds: Bounds,
-    /// Tells the response why a request was refused.
+    /// Passes the reason for a refused request to the code that builds the response.
     report: mpsc::Sender<Status>,
 }
 
 impl Conversion {
-    /// Waits for the first request. The caller keeps the share until the call is answered.
+    /// Converts a JSON body to gRPC frames, and waits for the first request. The caller must keep the returned share of
+    /// the budget until the call is answered.
     pub async fn frames(self, json: Body) -> Result<(Body, Option<Share>), Status> {
         let mut requests = Requests::new(json, self.method.input(), self.bounds);
         let converted = if self.method.is_client_streaming() {
@@ -83,7 +85,7 @@ impl Conversion {
 }
 
 impl Gateway {
-    /// A gateway that calls `grpc` with requests within `bounds`.
+    /// Creates a gateway that passes requests to `grpc` and enforces `bounds` on them.
     pub fn new(descriptors: &DescriptorPool, bounds: Bounds, grpc: Grpc) -> Self {
         Self {
             routes: routes::resolve(descriptors),
@@ -128,13 +130,13 @@ impl Gateway {
     }
 }
 
-/// The body of a call with a stream of requests. A bad request ends it, and is reported to the response.
+/// Builds the gRPC body of a client-streaming call. An invalid request ends the body and is sent to `report`.
 fn frames(first: Bytes, rest: Requests, report: mpsc::Sender<Status>) -> Body {
     let rest = stream::unfold((rest, report), async |(mut rest, report)| {
         match rest.next().await {
             Ok(frame) => Some((frame?, (rest, report))),
             Err(refusal) => {
-                // It fails only if the response has ended.
+                // Sending fails only if the response has already ended.
                 let _ = report.try_send(refusal);
                 None
             }
@@ -145,7 +147,7 @@ fn frames(first: Bytes, rest: Requests, report: mpsc::Sender<Status>) -> Body {
     Body::new(StreamBody::new(frames))
 }
 
-/// The gRPC call for an HTTP request.
+/// Builds the gRPC request for an HTTP request.
 fn call(uri: &Uri, head: &Parts, json: Body) -> Request<Body> {
     let mut call = Request::new(json);
     *call.method_mut() = Method::POST;
@@ -173,7 +175,7 @@ fn call(uri: &Uri, head: &Parts, json: Body) -> Request<Body> {
     call
 }
 
-/// Shows Holdfast's metadata of a gRPC response, such as the age of a serializable read.
+/// Copies Holdfast's metadata, such as the staleness of a read, from a gRPC response to the HTTP headers.
 fn copy_metadata(from: &HeaderMap, to: &mut HeaderMap) {
     for (name, value) in from {
         if name.as_str().starts_with(OWN_PREFIX)

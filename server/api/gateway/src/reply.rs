@@ -10,7 +10,7 @@ pub const JSON: &str = "application/json";
 /// The content type of plain text.
 pub const TEXT: &str = "text/plain; charset=utf-8";
 
-/// A response whose length is known.
+/// Builds a response with a complete body and `Content-Length`.
 pub fn whole(
     status: StatusCode,
     content_type: &'static str,

@@ -1,8 +1,7 @@
 //! Turns the JSON objects of an HTTP body into gRPC frames.
 //!
-//! Each object is bounded in size, in elements and in the time that it takes to arrive. A large one needs a share of
-//! the [`Budget`], and is parsed off the event loop. Unknown fields and unknown names of enum values are ignored, as in
-//! etcd.
+//! The size, the number of elements and the arrival time of each object are limited. A large object is charged to the
+//! [`Budget`], and is parsed on a blocking thread. Unknown fields and unknown enum names are ignored, as in etcd.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,7 +18,7 @@ use crate::{
     limits,
 };
 
-/// What bounds the JSON requests of a node.
+/// The limits for the JSON requests of a node.
 #[derive(Clone)]
 pub struct Bounds {
     message_bytes_max: usize,
@@ -30,7 +29,8 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// For gRPC messages of up to `message_bytes_max`, and transactions of up to `txn_ops_max`.
+    /// Derives the limits from the maximum size of a gRPC message and the maximum number of operations in a
+    /// transaction.
     pub fn new(message_bytes_max: usize, txn_ops_max: usize, budget: Budget) -> Self {
         let of_transaction = txn_ops_max * limits::JSON_ELEMENTS_PER_OPERATION;
         Self {
@@ -43,13 +43,13 @@ impl Bounds {
     }
 }
 
-/// The requests in one HTTP body.
+/// Reads the JSON requests in one HTTP body.
 pub(super) struct Requests {
     body: Body,
     ended: bool,
     descriptor: MessageDescriptor,
     bounds: Bounds,
-    /// What has arrived and is not converted yet.
+    /// Bytes that have arrived but are not converted yet.
     buffer: BytesMut,
     share: Share,
 }
@@ -66,7 +66,8 @@ impl Requests {
         }
     }
 
-    /// The request of a method that takes one, with its share of the budget. An empty body is an empty request.
+    /// Reads the request of a unary method, and returns it with its share of the budget. An empty body is an empty
+    /// request.
     pub(super) async fn only(mut self) -> Result<(Bytes, Share), Status> {
         let announced = self.body.size_hint().lower();
         self.check_size(usize::try_from(announced).unwrap_or(usize::MAX))?;
@@ -84,7 +85,7 @@ impl Requests {
         Ok((frame, self.share))
     }
 
-    /// The next request of a stream. A stream may pause for any time between two requests.
+    /// Reads the next request of a stream. The client may pause for any time between two requests.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         while self.buffer.trim_ascii_start().is_empty() {
             // An idle stream keeps no large buffer.
@@ -121,7 +122,7 @@ impl Requests {
         let frame = self.body.frame().await;
         self.ended = !matches!(frame, Some(Ok(_)));
         let frame = frame.transpose().map_err(|error| {
-            // A status without a source is the node's own refusal of the body.
+            // A status without a source comes from the node itself, which has refused the body.
             if std::error::Error::source(&error).is_none() {
                 return error;
             }
@@ -152,7 +153,7 @@ impl Requests {
             parse()?
         } else {
             let turn = self.bounds.parsers.clone().acquire_owned().await;
-            // The turn lasts as long as the work, even if the client gives up.
+            // The permit is held until parsing ends, even if the client disconnects.
             let parsed = tokio::task::spawn_blocking(move || (parse(), turn).0).await;
             parsed
                 .map_err(|error| Status::internal(format!("holdfast: parsing failed: {error}")))??
@@ -162,9 +163,9 @@ impl Requests {
     }
 }
 
-/// Bounds the memory that the parser needs for the first object.
+/// Refuses a JSON object with more than `max` elements, which bounds the parser's memory.
 fn check_elements(json: &[u8], max: usize) -> Result<(), Status> {
-    // Each element takes a byte.
+    // Each element takes at least one byte, so a short text needs no scan.
     if json.len() <= max {
         return Ok(());
     }
@@ -179,7 +180,7 @@ fn check_elements(json: &[u8], max: usize) -> Result<(), Status> {
     Ok(())
 }
 
-/// Gives the status that etcd's gateway passes on from its gRPC server.
+/// Refuses an oversized request with the same status as etcd's gateway.
 fn check_size(bytes: usize, max: usize) -> Result<(), Status> {
     if bytes > max {
         return Err(Status::resource_exhausted(format!(
@@ -195,9 +196,9 @@ fn too_slow(limit: Duration) -> Status {
     ))
 }
 
-/// Converts the first JSON value. What follows it is ignored, as in etcd.
+/// Converts the first JSON value to a gRPC frame. Any text after it is ignored, as in etcd.
 pub(super) fn to_frame(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
-    /// An error quotes the bad value, which may be huge.
+    /// The length to which a parse error is truncated. It quotes the bad value, which may be huge.
     const ERROR_CHARACTERS: usize = 256;
     if !json.trim_ascii_start().starts_with(b"{") {
         let why = "holdfast: bad JSON request: expected an object";
@@ -216,20 +217,20 @@ pub(super) fn to_frame(descriptor: &MessageDescriptor, json: &[u8]) -> Result<By
     framed(&message).ok_or_else(|| Status::resource_exhausted("holdfast: the request is too large"))
 }
 
-/// Finds the end of a JSON object that arrives in pieces. It looks at each byte once, and leaves validation to the
-/// parser.
+/// Finds the end of a JSON object that arrives in pieces. It scans each byte once, and leaves validation to the parser.
 #[derive(Default)]
 pub(super) struct Scanner {
     seen: usize,
     depth: usize,
     in_string: bool,
     escaped: bool,
-    /// The objects, lists and commas so far.
+    /// The number of objects, lists and commas seen so far.
     elements: usize,
 }
 
 impl Scanner {
-    /// Returns the length of the first object. Anything else ends at its first byte, so it is refused at once.
+    /// Returns the length of the first JSON object once it is complete. Any other value ends at its first byte, so that
+    /// it is refused at once.
     pub(super) fn find_end(&mut self, bytes: &[u8]) -> Option<usize> {
         for byte in &bytes[self.seen..] {
             self.seen += 1;

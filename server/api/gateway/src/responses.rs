@@ -22,7 +22,7 @@ use crate::{
     reply::{JSON, response, whole},
 };
 
-/// The messages of a gRPC response.
+/// Reads the messages of a gRPC response.
 pub(super) struct Messages {
     body: Body,
     buffer: BytesMut,
@@ -39,7 +39,8 @@ impl Messages {
         }
     }
 
-    /// Waits until the buffer has so many bytes. Returns false if the response ended without an error before.
+    /// Waits until the buffer holds at least `bytes` bytes. Returns false if the response ends successfully before
+    /// that.
     async fn fill(&mut self, bytes: usize) -> Result<bool, Status> {
         while self.buffer.len() < bytes {
             match &self.status {
@@ -70,13 +71,13 @@ impl Messages {
         Ok(self.buffer.split_to(bytes).freeze())
     }
 
-    /// The length of the next message, whose prefix stays in the buffer.
+    /// Returns the length of the next message, without consuming its prefix.
     async fn next_length(&mut self) -> Result<Option<usize>, Status> {
         let has_next = self.fill(PREFIX_BYTES).await?;
         Ok(has_next.then(|| (&self.buffer[1..]).get_u32() as usize))
     }
 
-    /// The next message. Dropping the future loses nothing.
+    /// Returns the next message. It is safe to cancel.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(length) = self.next_length().await? else {
             return Ok(None);
@@ -105,7 +106,7 @@ fn write_json(
     written.map_err(malformed)
 }
 
-/// The HTTP status that etcd's gateway gives a gRPC code.
+/// Maps a gRPC code to the same HTTP status as etcd's gateway.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
@@ -129,7 +130,7 @@ fn error_json(status: &Status) -> Value {
     json!({"code": i32::from(status.code()), "message": status.message()})
 }
 
-/// The response for a failed call.
+/// Builds the JSON response for a failed call.
 pub fn error(status: &Status) -> Response<Body> {
     let body = error_json(status).to_string();
     whole(http_status(status.code()), JSON, body)
@@ -140,7 +141,7 @@ fn chunked(chunks: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -
     response(StatusCode::OK, JSON, Body::new(StreamBody::new(frames)))
 }
 
-/// The response of a method that returns one message.
+/// Builds the JSON response of a unary method.
 pub(super) async fn unary(mut messages: Messages, descriptor: MessageDescriptor) -> Response<Body> {
     let converted = async move {
         let length = messages.next_length().await?.ok_or_else(cut_off)?;
@@ -152,11 +153,11 @@ pub(super) async fn unary(mut messages: Messages, descriptor: MessageDescriptor)
                 bytes_left: length,
                 open: Open::Nothing,
             };
-            // The status is sent already, so an error closes the connection.
+            // The HTTP status is sent before the chunks, so a later error can only close the connection.
             return Ok(chunked(stream::try_unfold(fields, Fields::next_chunk)));
         }
         let message = messages.next().await?.ok_or_else(cut_off)?;
-        // The status follows the message.
+        // Read on to the trailers, which carry the gRPC status.
         messages.next().await?;
         let mut json = Vec::new();
         write_json(&descriptor, message, &mut json)?;
@@ -166,7 +167,8 @@ pub(super) async fn unary(mut messages: Messages, descriptor: MessageDescriptor)
     converted.unwrap_or_else(|status| error(&status))
 }
 
-/// Converts one message field by field. The elements of a list follow each other, as every encoder writes them.
+/// Converts one large message to JSON field by field. It assumes that the elements of a repeated field are adjacent, as
+/// every encoder writes them.
 struct Fields {
     messages: Messages,
     descriptor: MessageDescriptor,
@@ -174,19 +176,19 @@ struct Fields {
     open: Open,
 }
 
-/// What the JSON that was written so far leaves open.
+/// The brackets that are still open in the JSON written so far.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Open {
     Nothing,
     Object,
-    /// The object, and in it the list with this protobuf key.
+    /// The outer object is open, and so is the list of the field with this protobuf key.
     List(usize),
 }
 
 impl Fields {
     async fn next_chunk(mut self) -> Result<Option<(Bytes, Self)>, Status> {
         if self.bytes_left == 0 {
-            // The status follows the message.
+            // Read on to the trailers, which carry the gRPC status.
             return self.messages.next().await.map(|_| None);
         }
         let mut chunk = Vec::new();
@@ -204,7 +206,7 @@ impl Fields {
     }
 
     async fn convert_field(&mut self, chunk: &mut Vec<u8>) -> Result<(), Status> {
-        /// A key and a length: two varints.
+        /// The maximum size of a protobuf field's key and length, which are two varints.
         const HEAD_BYTES: usize = 20;
         const VARINT: usize = 0;
         const LENGTH_DELIMITED: usize = 2;
@@ -220,7 +222,7 @@ impl Fields {
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(cut_off)?;
         let field = self.messages.take(bytes).await?;
 
-        // A field alone is a message: `{"name":value}`, `{"name":[element]}` or `{}`.
+        // One encoded field is a valid message. Its JSON is `{"name":value}`, `{"name":[element]}` or `{}`.
         let mut json = Vec::new();
         write_json(&self.descriptor, field, &mut json)?;
         let member = &json[1..json.len() - 1];
@@ -247,7 +249,7 @@ impl Fields {
     }
 }
 
-/// The response of a method that returns a stream. It waits for the first message, so that an early error gets its
+/// Builds the response of a server-streaming method. It waits for the first message, so that an early error sets the
 /// HTTP status.
 pub(super) async fn streamed(
     messages: Messages,
@@ -281,7 +283,7 @@ fn error_line(status: &Status) -> Bytes {
 struct Lines {
     messages: Messages,
     descriptor: MessageDescriptor,
-    /// Why a later request of the stream was refused.
+    /// Receives the error if a later request of the client's stream is refused.
     bad_request: mpsc::Receiver<Status>,
 }
 

@@ -1,4 +1,4 @@
-//! The path of each gRPC method, as etcd has it, and of those of Holdfast that the console uses.
+//! Maps HTTP paths to gRPC methods: etcd's paths, and those of Holdfast's methods that the console uses.
 
 use std::collections::HashMap;
 
@@ -118,7 +118,7 @@ const ROUTES: &[(&str, &[(&str, &str)])] = &[
     ),
 ];
 
-/// Whether a route changes nothing and shows no keys.
+/// Returns whether a route is a report, which changes nothing and shows no keys.
 pub fn only_reports(route: &str) -> bool {
     route.starts_with("holdfast/report/")
 }

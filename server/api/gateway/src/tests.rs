@@ -1,4 +1,4 @@
-//! The gateway against a scripted gRPC entry.
+//! Tests the gateway against a mock of the gRPC entry point.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn pool() -> DescriptorPool {
     DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap()
 }
 
-/// A body of these pieces that never ends.
+/// Returns a body that yields these pieces and then stays open.
 fn open_body(pieces: &[&'static str]) -> Body {
     let pieces = pieces.iter().map(|piece| Frame::data(Bytes::from(*piece)));
     let pieces: Vec<Result<_, Status>> = pieces.map(Ok).collect();
@@ -32,7 +32,7 @@ fn open_body(pieces: &[&'static str]) -> Body {
     ))
 }
 
-/// A gateway whose every call returns these bytes, in small pieces, and then this status.
+/// Returns a gateway whose backend answers every call with `frames`, in small pieces, and then with `status`.
 fn scripted(frames: Bytes, status: Status) -> Gateway {
     let grpc = move |_, _| {
         let mut trailers = HeaderMap::new();
@@ -46,7 +46,7 @@ fn scripted(frames: Bytes, status: Status) -> Gateway {
     Gateway::new(&pool(), bounds(1 << 20), Box::new(grpc))
 }
 
-/// For messages of 1 MiB, with a budget of so many bytes.
+/// Returns limits for messages of 1 MiB, with a memory budget of `budget_bytes`.
 fn bounds(budget_bytes: usize) -> Bounds {
     Bounds::new(1 << 20, 128, Budget::new(budget_bytes))
 }

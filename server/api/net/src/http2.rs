@@ -4,16 +4,16 @@
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Length of the header of a frame (RFC 9113, 4.1).
 pub const FRAME_HEADER: usize = 9;
-/// Kind of the frame that begins a request (RFC 9113, 6.2).
+/// The type of the frame that begins a request (RFC 9113, 6.2).
 pub const HEADERS: u8 = 1;
-/// Kind of the frame that tells or acknowledges settings (RFC 9113, 6.5).
+/// The type of the frame that sends or acknowledges settings (RFC 9113, 6.5).
 pub const SETTINGS: u8 = 4;
 /// Flag of the frame that acknowledges settings (RFC 9113, 6.5).
 pub const ACK: u8 = 1;
 
-/// A frame as a client sends it: of the connection, or of its first request.
+/// Encodes a client's HTTP/2 frame. DATA and HEADERS frames go to stream 1, and all others to stream 0.
 pub fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
-    // Data is of kind 0.
+    // DATA has the type 0, and HEADERS the type 1.
     let stream = u8::from(kind <= HEADERS);
     let length = u32::try_from(payload.len()).expect("a payload of a frame is short");
     let mut frame = length.to_be_bytes()[1..].to_vec();

@@ -1,4 +1,4 @@
-//! What the client port and the peer port share: listening, the limit of connections, and stopping.
+//! Code that the client port and the peer port share: listening, TLS, the connection limit and shutdown.
 
 pub mod http2;
 pub mod limits;

@@ -4,26 +4,26 @@ use std::time::Duration;
 
 /// Longest time in which a connection must finish its handshake. At the bound: closed.
 pub const CONNECTION_SETTLES_MAX: Duration = Duration::from_secs(10);
-/// Connections that were told to go and are not closed yet. At the bound the new one is closed.
+/// Connections that were evicted but are not closed yet. At the bound: a new connection is closed.
 pub const EVICTIONS_MAX: usize = 8;
 /// Interval between two HTTP/2 pings to a client that is silent.
 pub const CLIENT_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// Time in which a client must answer a ping; then its connection is given up.
+/// Time in which a client must answer a ping. At the bound: its connection is closed.
 pub const CLIENT_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time between two looks at the TLS files.
+/// The interval at which the TLS files are checked for changes.
 pub const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-/// A certificate that ends within this time is a warning.
+/// The node warns about a certificate that expires within this time.
 pub const CERTIFICATE_WARNS_BEFORE: Duration = Duration::from_secs(14 * 24 * 3600);
-/// A warning about TLS that still holds is logged again after this time.
+/// A TLS warning that still applies is logged again after this time.
 pub const WARNING_REPEATS_AFTER: Duration = Duration::from_secs(3600);
 
-/// HTTP/2 streams (concurrent requests) of one client connection. At the bound the client's own
-/// HTTP/2 stack waits for a stream to end.
+/// HTTP/2 streams (concurrent requests) of one client connection. At the bound: the client's HTTP/2 library waits for a
+/// stream to end.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 4096;
-/// Requests of one connection that were given up before the server looked at them. At the bound the
-/// connection is closed. All that a connection may carry may run out of time together; h2's own 20
-/// would then break the connection, and with it the requests that still have time.
+/// Requests of one connection that the client cancelled before the server accepted them. At the bound: the connection
+/// is closed. All streams of a connection can time out together. h2's default of 20 would then close the connection,
+/// and fail its other requests too.
 pub const STREAMS_GIVEN_UP_MAX: usize = STREAMS_PER_CONNECTION_MAX as usize;
-/// Bytes of metadata on the wire. It is above what the API accepts, so that too much gets a status. Beyond: the
-/// stream or the connection ends.
+/// The size of a request's metadata on the wire. It exceeds the API's own limit, so that oversized metadata normally
+/// gets a gRPC status. At the bound: the stream or the connection is closed.
 pub const METADATA_WIRE_BYTES_MAX: u32 = 1024 * 1024;

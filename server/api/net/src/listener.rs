@@ -1,7 +1,7 @@
 //! Accepts connections on a port and bounds their number.
 //!
 //! ```text
-//!   accept ─▶ room?       ─▶ unverified ── handshake or signed call ──▶ verified ("settled")
+//!   accept ─▶ capacity?   ─▶ unverified ── handshake or signed call ──▶ verified ("settled")
 //!              no: close the oldest unverified connection, or else the new one
 //!                                      └─ not within limits::CONNECTION_SETTLES_MAX: closed
 //! ```
@@ -10,14 +10,14 @@
 //! speaks the protocol. On the client port, it must finish the HTTP handshake ([`handshake`]). On the peer port, it
 //! must carry a call that a member has signed ([`Admission::settle`]).
 //!
-//! TLS ends here, in [`opening`], so everything above reads plain bytes. That module also hands the connection of a
-//! failure detector to the detector's [`Doorway`]. It then no longer counts towards the bound.
+//! [`opening`] terminates TLS, so the layers above read plain bytes. It also hands the connections of failure detectors
+//! to the detector's [`Doorway`]. These then no longer count towards the limit.
 //!
 //! Guarantees:
 //!
 //! - At most `connections_max` connections are open, plus at most [`limits::EVICTIONS_MAX`] that are being closed.
-//! - Unverified connections never keep a new one out: it replaces the oldest of them.
-//! - A verified connection is never closed to make room.
+//! - Unverified connections never block a new one. It replaces the oldest of them.
+//! - A verified connection is never evicted.
 //! - After an error of `accept`, the port pauses briefly and continues to accept.
 
 use std::{
@@ -58,22 +58,22 @@ use crate::limits;
 mod handshake;
 mod opening;
 
-/// A connection as the server of its port gets it.
+/// An accepted connection, after TLS, as the port's server receives it.
 pub type Opened = Connection<holdfast_tls::Stream>;
 
-/// Pause after `accept` has failed for want of something: it would fail again at once.
+/// The pause after `accept` has failed. The cause is usually a lack of resources, so an immediate retry would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// When a connection counts as verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settles {
-    /// Once it has finished the handshake of HTTP/2, or the head of a request of HTTP/1.
+    /// After the HTTP/2 handshake, or after the head of the first HTTP/1 request.
     ByHandshake,
-    /// Once [`Admission::settle`] is called.
+    /// After a call that a member has signed, for which the server calls [`Admission::settle`].
     BySignature,
 }
 
-/// Takes connections as long as it is polled. All `sockets` share one bound.
+/// Returns a stream of accepted connections. It accepts only while it is polled. All `sockets` share one limit.
 pub fn accept(
     sockets: Vec<TcpListener>,
     name: &'static str,
@@ -82,24 +82,25 @@ pub fn accept(
     tls: PortTls,
     detector: Option<Doorway>,
 ) -> BoxStream<'static, io::Result<Opened>> {
-    let entrance = Entrance {
+    let acceptor = Acceptor {
         sockets: sockets.into_iter().map(TcpListenerStream::new).collect(),
         limiter: Arc::new(ConnectionLimiter::new(name, connections_max, settles)),
         tls,
         detector,
         opening: JoinSet::new(),
     };
-    futures_util::stream::unfold(entrance, async move |mut entrance| {
-        let connection = entrance.next().await;
-        Some((Ok(connection), entrance))
+    futures_util::stream::unfold(acceptor, async move |mut acceptor| {
+        let connection = acceptor.next().await;
+        Some((Ok(connection), acceptor))
     })
     .boxed()
 }
 
-/// Where connections come in.
+/// Accepts the connections of one port.
 ///
-/// - `opening` waits for first bytes and TLS handshakes. These connections count towards the bound of the limiter.
-struct Entrance {
+/// - `opening` holds the connections that wait for their first byte or their TLS handshake. They count towards the
+///   limit.
+struct Acceptor {
     sockets: SelectAll<TcpListenerStream>,
     limiter: Arc<ConnectionLimiter>,
     tls: PortTls,
@@ -107,8 +108,8 @@ struct Entrance {
     opening: JoinSet<Option<Opened>>,
 }
 
-impl Entrance {
-    /// The next connection for the server.
+impl Acceptor {
+    /// Waits for the next connection that is ready for the server.
     async fn next(&mut self) -> Opened {
         loop {
             let accepted = tokio::select! {
@@ -120,23 +121,23 @@ impl Entrance {
             };
             match accepted {
                 Ok(stream) => {
-                    // One that is gone already fails at its first read.
+                    // Ignore the error: if the connection is already closed, its first read fails.
                     let _ = stream.set_nodelay(true);
                     if self.limiter.settles == Settles::ByHandshake {
-                        // HTTP/1 has no pings. A watch of a client whose machine is gone must end too.
+                        // HTTP/1 has no pings. TCP keepalive ends the watches of a client whose machine has died.
                         let probes = TcpKeepalive::new()
                             .with_time(limits::CLIENT_KEEPALIVE_INTERVAL)
                             .with_interval(limits::CLIENT_KEEPALIVE_TIMEOUT);
                         let _ = SockRef::from(&stream).set_tcp_keepalive(&probes);
                     }
-                    let Some(place) = self.limiter.enter(()) else {
+                    let Some(slot) = self.limiter.enter(()) else {
                         continue;
                     };
                     if self.tls.credentials.is_none() && self.detector.is_none() {
-                        return place.with(Either::Left(stream));
+                        return slot.with(Either::Left(stream));
                     }
                     let (tls, detector) = (self.tls.clone(), self.detector.clone());
-                    let opened = opening::open(place, stream, tls, detector);
+                    let opened = opening::open(slot, stream, tls, detector);
                     self.opening.spawn(opened);
                 }
                 Err(error) => {
@@ -154,16 +155,18 @@ struct ConnectionLimiter {
     connections_max: usize,
     settles: Settles,
     /// How long a connection may stay unverified.
-    patience: Duration,
-    inside: Mutex<Inside>,
+    timeout: Duration,
+    state: Mutex<LimiterState>,
 }
 
-/// - `open` counts every connection that is not closed, `leaving` those of them that were told to go.
-/// - `unverified` are ordered by their arrival, and none of them is leaving.
+/// The connection counts of a port.
+///
+/// - `open` counts every connection that is not closed. `closing` counts those among them that were evicted.
+/// - `unverified` is ordered by arrival, and contains no evicted connection.
 #[derive(Default)]
-struct Inside {
+struct LimiterState {
     open: usize,
-    leaving: usize,
+    closing: usize,
     arrivals: u64,
     unverified: BTreeMap<u64, oneshot::Sender<()>>,
 }
@@ -174,21 +177,22 @@ impl ConnectionLimiter {
             name,
             connections_max,
             settles,
-            patience: limits::CONNECTION_SETTLES_MAX,
-            inside: Mutex::default(),
+            timeout: limits::CONNECTION_SETTLES_MAX,
+            state: Mutex::default(),
         }
     }
 
-    /// Lets a connection in, if there is room or can be made. One that is not let in is closed.
+    /// Admits a connection, and evicts the oldest unverified one if the port is full. If that is not possible, it
+    /// closes the new connection and returns `None`.
     fn enter<S>(self: &Arc<Self>, socket: S) -> Option<Connection<S>> {
-        let mut inside = self.inside.lock();
+        let mut state = self.state.lock();
         let mut evicted = None;
-        if inside.open - inside.leaving >= self.connections_max {
-            if inside.leaving < limits::EVICTIONS_MAX {
-                evicted = inside.unverified.pop_first();
+        if state.open - state.closing >= self.connections_max {
+            if state.closing < limits::EVICTIONS_MAX {
+                evicted = state.unverified.pop_first();
             }
             if evicted.is_none() {
-                drop(inside);
+                drop(state);
                 tracing::warn!(
                     server = self.name,
                     connections_max = self.connections_max,
@@ -196,24 +200,24 @@ impl ConnectionLimiter {
                 );
                 return None;
             }
-            inside.leaving += 1;
+            state.closing += 1;
         }
-        inside.open += 1;
-        inside.arrivals += 1;
-        let number = inside.arrivals;
-        let (evict, told_to_go) = oneshot::channel();
-        inside.unverified.insert(number, evict);
-        drop(inside);
+        state.open += 1;
+        state.arrivals += 1;
+        let number = state.arrivals;
+        let (evict, eviction) = oneshot::channel();
+        state.unverified.insert(number, evict);
+        drop(state);
         if let Some((_, evict)) = evicted {
-            // One that has closed in this moment makes room as well.
+            // Sending fails if the connection has just closed, which frees its slot too.
             let _ = evict.send(());
             tracing::warn!(
                 server = self.name,
                 connections_max = self.connections_max,
-                "too many connections: the oldest that has not shown who it is was closed"
+                "too many connections: the oldest unverified one was closed"
             );
         }
-        let admission = Admission(Arc::new(Place {
+        let admission = Admission(Arc::new(Slot {
             limiter: self.clone(),
             number,
             settled: AtomicBool::new(false),
@@ -223,8 +227,8 @@ impl ConnectionLimiter {
             socket,
             unverified: Some(Unverified {
                 handshake: Handshake::default(),
-                told_to_go,
-                patience: Box::pin(tokio::time::sleep(self.patience)),
+                eviction,
+                timeout: Box::pin(tokio::time::sleep(self.timeout)),
             }),
             admission: admission.clone(),
             held: Held(admission),
@@ -232,31 +236,33 @@ impl ConnectionLimiter {
     }
 }
 
-/// - `settled` is changed under the lock of the limiter, together with removing the number from `unverified`.
-struct Place {
+/// One connection's slot in the limiter.
+///
+/// - `settled` changes under the limiter's lock, together with the removal of `number` from `unverified`.
+struct Slot {
     limiter: Arc<ConnectionLimiter>,
     number: u64,
     settled: AtomicBool,
     certificate: OnceLock<Certificate>,
 }
 
-/// The place of a connection, beside every request that comes through it.
+/// A handle to a connection's slot in the limiter. It is attached to every request on that connection.
 #[derive(Clone)]
-pub struct Admission(Arc<Place>);
+pub struct Admission(Arc<Slot>);
 
 impl Admission {
-    /// The connection is one that belongs here. It keeps its place.
+    /// Marks the connection as verified, so that it is never evicted.
     pub fn settle(&self) {
         if !self.is_settled() {
-            let mut inside = self.0.limiter.inside.lock();
-            // One that was told to go meanwhile goes.
-            if inside.unverified.remove(&self.0.number).is_some() {
+            let mut state = self.0.limiter.state.lock();
+            // A connection that was already evicted stays evicted.
+            if state.unverified.remove(&self.0.number).is_some() {
                 self.0.settled.store(true, Ordering::Relaxed);
             }
         }
     }
 
-    /// The certificate that the other side has shown. On a port that requires one, every connection has it.
+    /// Returns the certificate that the remote side presented. On a port that requires one, every connection has it.
     pub fn certificate(&self) -> Option<&Certificate> {
         self.0.certificate.get()
     }
@@ -265,14 +271,13 @@ impl Admission {
         self.0.settled.load(Ordering::Relaxed)
     }
 
-    /// The connection is closed.
+    /// Frees the slot of a closed connection.
     fn leave(&self) {
-        let inside = &mut *self.0.limiter.inside.lock();
-        inside.open -= 1;
-        let was_told_to_go =
-            inside.unverified.remove(&self.0.number).is_none() && !self.is_settled();
-        if was_told_to_go {
-            inside.leaving -= 1;
+        let state = &mut *self.0.limiter.state.lock();
+        state.open -= 1;
+        let was_evicted = state.unverified.remove(&self.0.number).is_none() && !self.is_settled();
+        if was_evicted {
+            state.closing -= 1;
         }
     }
 }
@@ -280,21 +285,21 @@ impl Admission {
 /// The state of a connection that is not verified yet.
 struct Unverified {
     handshake: Handshake,
-    told_to_go: oneshot::Receiver<()>,
-    patience: Pin<Box<Sleep>>,
+    eviction: oneshot::Receiver<()>,
+    timeout: Pin<Box<Sleep>>,
 }
 
-/// A connection that was let in.
+/// A connection that the limiter has admitted.
 pub struct Connection<S> {
     socket: S,
-    /// There until the connection is settled.
+    /// `None` once the connection is verified.
     unverified: Option<Unverified>,
     admission: Admission,
     held: Held,
 }
 
 impl Opened {
-    /// The address of the other side.
+    /// Returns the remote address.
     pub fn address(&self) -> io::Result<SocketAddr> {
         match &self.socket {
             Either::Left(plain) => plain.peer_addr(),
@@ -302,14 +307,14 @@ impl Opened {
         }
     }
 
-    /// The certificate that the other side has shown.
+    /// Returns the certificate that the remote side presented.
     pub fn certificate(&self) -> Option<&Certificate> {
         self.admission.certificate()
     }
 }
 
 impl Connection<()> {
-    /// Gives this place to a socket.
+    /// Attaches a socket to this reserved slot.
     fn with<S>(self, socket: S) -> Connection<S> {
         Connection {
             socket,
@@ -320,7 +325,7 @@ impl Connection<()> {
     }
 }
 
-/// Frees the place of a connection when it is dropped.
+/// Frees a connection's slot when it is dropped.
 struct Held(Admission);
 
 impl Drop for Held {
@@ -342,11 +347,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
         let Some(unverified) = &mut this.unverified else {
             return Pin::new(&mut this.socket).poll_read(cx, buf);
         };
-        // A sender that is gone means that the connection is settled.
-        if let Poll::Ready(Ok(())) = Pin::new(&mut unverified.told_to_go).poll(cx) {
+        // A dropped sender means that the connection was verified.
+        if let Poll::Ready(Ok(())) = Pin::new(&mut unverified.eviction).poll(cx) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        if unverified.patience.as_mut().poll(cx).is_ready() {
+        if unverified.timeout.as_mut().poll(cx).is_ready() {
             tracing::debug!(
                 server = this.admission.0.limiter.name,
                 "a connection did not finish its handshake in time"

@@ -4,44 +4,41 @@ use std::{net::SocketAddr, time::Duration};
 
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
 
-/// Why a server does not serve.
+/// Why a server could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// The address cannot be had.
+    /// The listening address cannot be bound.
     #[error("{field} {address}: {source}")]
     Bind {
-        /// Field of the configuration that names it.
+        /// The name of the setting that gave the address.
         field: &'static str,
-        /// The address.
+        /// The IP address and port that could not be bound.
         address: SocketAddr,
-        /// What the system said.
+        /// The error from the operating system.
         source: std::io::Error,
     },
-    /// The description of the services does not load.
+    /// The service descriptors for gRPC reflection cannot be loaded.
     #[error("server reflection: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
-/// A server that runs until it is told to stop.
+/// A handle to a running server.
 pub struct Serving {
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
 impl Serving {
-    /// Takes no new requests, and waits for those under way, up to `patience`.
-    pub async fn stop(mut self, patience: Duration) {
+    /// Stops accepting requests, and waits up to `timeout` for those in progress.
+    pub async fn stop(mut self, timeout: Duration) {
         self.stop.send_replace(true);
-        if tokio::time::timeout(patience, &mut self.task)
-            .await
-            .is_err()
-        {
+        if tokio::time::timeout(timeout, &mut self.task).await.is_err() {
             self.task.abort();
         }
     }
 }
 
-/// Listens on `address`, which the setting `field` gave.
+/// Listens on `address`. `field` names its setting in errors.
 pub async fn bind(field: &'static str, address: SocketAddr) -> Result<TcpListener, ServeError> {
     TcpListener::bind(address)
         .await
@@ -52,7 +49,7 @@ pub async fn bind(field: &'static str, address: SocketAddr) -> Result<TcpListene
         })
 }
 
-/// Runs the server that `start` returns. `start` gets the future that tells it to stop.
+/// Runs the server that `start` returns. `start` gets a future that completes when the server must stop.
 pub fn run(
     name: &'static str,
     start: impl FnOnce(
@@ -63,7 +60,7 @@ pub fn run(
 ) -> Serving {
     let (stop, mut stopping) = watch::channel(false);
     let serving = start(Box::pin(async move {
-        // A sender that is gone means that nobody waits for the server any more.
+        // A dropped sender means that the `Serving` handle was dropped, which also stops the server.
         let _ = stopping.wait_for(|stop| *stop).await;
     }));
     let task = tokio::spawn(async move {

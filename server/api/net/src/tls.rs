@@ -1,7 +1,7 @@
-//! The certificates of this node. It loads them, follows their files, and says what an operator should change.
+//! This node's TLS certificates. The module loads them, reloads changed files, and produces warnings for operators.
 //!
-//! A node keeps its connections when its files change, so an unusable certificate would show only at a restart. A reload
-//! therefore never replaces a certificate that works with one that does not.
+//! A node keeps its connections when its files change, so an unusable certificate would be noticed only at a restart. A
+//! reload therefore never replaces a working certificate with a broken one.
 
 use std::{
     collections::BTreeMap,
@@ -17,26 +17,26 @@ use parking_lot::Mutex;
 
 use crate::limits;
 
-/// The TLS of one port.
+/// The TLS settings of one port.
 #[derive(Clone, Debug, Default)]
 pub struct PortTls {
-    /// Without them, the port has no TLS.
+    /// The port's certificate, key and CAs. `None` if the port has no TLS.
     pub credentials: Option<Arc<Credentials>>,
-    /// Whether it also accepts plain connections while it has credentials.
+    /// Whether the port accepts plain connections even though it has credentials.
     pub allows_plain: bool,
-    /// Which certificates of its CAs the peer port accepts.
+    /// The names that the peer port requires in a certificate, in addition to a trusted CA.
     pub allowed: Allowed,
 }
 
-/// The names that the certificate of a peer must have one of.
+/// The allowed names of peers. A peer's certificate must have one of them.
 #[derive(Clone, Debug, Default)]
 pub enum Allowed {
-    /// There is no list.
+    /// Any name is allowed.
     #[default]
     Any,
-    /// `--peer-cert-allowed-cn`.
+    /// The common names from `--peer-cert-allowed-cn`.
     CommonNames(Arc<[String]>),
-    /// `--peer-cert-allowed-hostname`. The common name does not count as a host.
+    /// The host names from `--peer-cert-allowed-hostname`. A certificate's common name does not count as a host.
     Hosts(Arc<[String]>),
 }
 
@@ -68,12 +68,13 @@ impl Allowed {
 }
 
 impl PortTls {
-    /// Whether the port serves nothing but TLS.
+    /// Returns whether the port refuses connections without TLS.
     pub fn is_required(&self) -> bool {
         self.credentials.is_some() && !self.allows_plain
     }
 
-    /// Refuses a certificate of a trusted CA that cannot be a node's. It applies to both sides of a connection.
+    /// Refuses a certificate that a trusted CA issued but that cannot belong to a node. Both ends of a connection check
+    /// it.
     pub fn check_peer(&self, certificate: &Certificate) -> Result<(), String> {
         if !certificate.may_serve {
             return Err("its certificate is that of a client, not of a node".to_owned());
@@ -82,16 +83,16 @@ impl PortTls {
     }
 }
 
-/// The TLS of both ports.
+/// The TLS settings of a node's client port and peer port.
 #[derive(Debug, Default)]
 pub struct NodeTls {
-    /// That of the client port.
+    /// The settings of the client port.
     pub clients: PortTls,
-    /// That of the peer port, and of calls to peers.
+    /// The settings of the peer port, and of outgoing calls to peers.
     pub peers: PortTls,
-    /// Warnings that follow from the configuration.
+    /// Warnings about ports that accept connections without TLS.
     open_ports: Vec<String>,
-    /// Whether the certificate of the client port was from a CA of the clients at the start. It need not be.
+    /// Whether the client port's certificate was issued by one of its trusted CAs at startup. That is not required.
     shared_ca_with_clients: bool,
     /// Why the last reload failed, and what is wrong with the files in use.
     file_problems: Mutex<Vec<String>>,
@@ -134,7 +135,7 @@ impl NodeTls {
         Ok(this)
     }
 
-    /// Fails if a node with the same CA file would refuse this one. A node starts regardless, with a warning.
+    /// Fails if a node with the same CA file would refuse this node. Such a node still starts, but warns.
     pub fn check(&self) -> Result<(), FileError> {
         let peers = self.peers.credentials.as_deref();
         peers.map_or(Ok(()), |peers| check_for_peers(peers, peers))
@@ -145,21 +146,21 @@ impl NodeTls {
         ports.filter_map(|port| port.credentials.as_ref())
     }
 
-    /// When each certificate file and CA file in use stops working.
+    /// Returns the expiry time of each certificate file and CA file in use.
     pub fn expiries(&self) -> BTreeMap<&Path, SystemTime> {
         self.credentials().flat_map(|it| it.expiries()).collect()
     }
 
-    /// What an operator should change.
+    /// Returns the TLS problems that an operator should fix.
     pub fn warnings(&self) -> Vec<String> {
         let now = SystemTime::now();
         let mut warnings = self.open_ports.clone();
         for (file, end) in self.expiries() {
             if end < now + limits::CERTIFICATE_WARNS_BEFORE {
-                let ends = if end < now { "has ended" } else { "ends" };
+                let verb = if end < now { "expired" } else { "expires" };
                 let (file, end) = (file.display(), humantime::format_rfc3339_seconds(end));
                 warnings.push(format!(
-                    "the certificate in {file} {ends} at {end}; renew it"
+                    "the certificate in {file} {verb} at {end}; renew it"
                 ));
             }
         }
@@ -170,7 +171,7 @@ impl NodeTls {
 
     /// Reloads changed files, and logs each warning when it appears and then at intervals. It never ends.
     ///
-    /// `further` gives a warning about certificates that the files do not show.
+    /// `further` returns an extra warning about certificates, for problems that the files do not show.
     pub async fn follow_files(self: Arc<Self>, further: impl Fn() -> Option<String>) {
         let mut logged = BTreeMap::<String, Instant>::new();
         loop {
@@ -190,13 +191,13 @@ impl NodeTls {
             }
             tokio::time::sleep(limits::TLS_RELOAD_INTERVAL).await;
             let this = self.clone();
-            // Fails only while the runtime shuts down.
+            // The task fails only while the runtime shuts down.
             let _ = tokio::task::spawn_blocking(move || this.reload()).await;
         }
     }
 
     fn reload(&self) {
-        // The peer port is first, because the client port may need its new CAs.
+        // Reload the peer port first, because the check of the client port may need the peer port's new CAs.
         let is_listed: Check<'_> = &|it| self.check_listed(it);
         let for_peers: Check<'_> = &|it| check_for_peers(it, it);
         let for_clients: Check<'_> = &|it| self.check_for_clients(it);
@@ -207,7 +208,7 @@ impl NodeTls {
         *self.file_problems.lock() = problems;
     }
 
-    /// Checks that the certificate of a port is on the list of allowed peers, if its file is that of the peer port.
+    /// Checks that a port's certificate has an allowed peer name, if the peer port uses the same certificate file.
     fn check_listed(&self, holder: &Credentials) -> Result<(), FileError> {
         let peers = self.peers.credentials.as_deref();
         if peers.is_none_or(|it| it.files().cert != holder.files().cert) {
@@ -255,7 +256,7 @@ impl NodeTls {
 
 type Check<'a> = &'a dyn Fn(&Credentials) -> Result<(), FileError>;
 
-/// Takes the changed files of a port if they pass each check that the files in use pass.
+/// Switches a port to its changed TLS files if they pass every check that the current files pass.
 fn reload_port(name: &str, port: &PortTls, checks: [Check<'_>; 2]) -> Option<String> {
     let used = port.credentials.as_deref()?;
     let mut passed = checks.iter().filter(|check| check(used).is_ok());
@@ -267,7 +268,7 @@ fn reload_port(name: &str, port: &PortTls, checks: [Check<'_>; 2]) -> Option<Str
     None
 }
 
-/// Checks that the CAs of `peers` accept the certificate of `holder` as that of a node.
+/// Checks that the CAs of `peers` accept the certificate of `holder` as a node certificate.
 fn check_for_peers(holder: &Credentials, peers: &Credentials) -> Result<(), FileError> {
     check_own_certificate(holder, |own| {
         let checked = peers.check_both_sides(own);
@@ -303,7 +304,7 @@ fn open_port(name: &str, tls: &PortTls, addresses: &[SocketAddr]) -> Option<Stri
     }
     let address = addresses.iter().find(|it| !it.ip().is_loopback())?;
     Some(format!(
-        "the {name} port {address} has no TLS, so whoever reaches it can read and write all data; see docs/security.md"
+        "the {name} port {address} has no TLS, so anyone with access can read and write all data; see docs/security.md"
     ))
 }
 

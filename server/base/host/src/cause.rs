@@ -9,26 +9,26 @@ pub enum Cause {
     NoSpace,
     /// The disk failed, or does not hold what was written to it.
     Disk,
-    /// Anything else: permissions, limits of the process, a lock, a peer.
+    /// Any other error, such as missing permissions, a process limit, a lock or a failed peer.
     Other,
 }
 
 impl Cause {
-    /// Advice for the operator after the process has exited for this cause. Empty if the error itself is enough.
+    /// Returns advice for the operator, to append to the exit message. It is empty if the error needs no advice.
     pub fn remedy(self) -> &'static str {
         match self {
             Self::NoSpace => {
-                "; make room on the disk of the data directory and start the node again: what it \
-                 acknowledged is there"
+                "; free space on the disk of the data directory and restart the node: no \
+                 acknowledged write is lost"
             }
             Self::Disk => {
-                "; check the disk. Start the node again only on a disk that keeps what is written to it"
+                "; check the disk. Restart the node only on a disk that stores data reliably"
             }
             Self::Other => "",
         }
     }
 
-    /// The cause of an error of the operating system, or of the error that it wraps.
+    /// Classifies an I/O error, or the error that it wraps.
     pub fn of(error: &io::Error) -> Self {
         Self::of_wrapped(error, |_| None)
     }
@@ -43,7 +43,7 @@ impl Cause {
             Some(
                 libc::EIO | libc::EROFS | libc::ENXIO | libc::ENODEV | libc::ESTALE | libc::EBADMSG,
             ) => return Self::Disk,
-            // What file systems say of themselves: "structure needs cleaning".
+            // The file system has detected its own corruption ("structure needs cleaning").
             #[cfg(target_os = "linux")]
             Some(libc::EUCLEAN) => return Self::Disk,
             Some(_) => return Self::Other,
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_wraps_an_error_does_not_hide_its_cause() {
+    fn a_wrapped_error_keeps_its_cause() {
         let full = || io::Error::from_raw_os_error(libc::ENOSPC);
         assert_eq!(Cause::of(&io::Error::other(full())), Cause::NoSpace);
     }

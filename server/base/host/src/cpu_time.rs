@@ -1,9 +1,9 @@
-//! Measures the CPU time of work, for background tasks that must keep to a share of it.
+//! Measures CPU time, for background tasks that must stay within a share of the CPU.
 
 use std::time::{Duration, Instant};
 
-/// Runs `work` and returns the CPU time that this thread used for it. Where the system cannot tell, it is the elapsed
-/// time, which is never less.
+/// Runs `work` and returns the CPU time that this thread used for it. If the system cannot measure that, it returns the
+/// elapsed time, which is never less.
 pub fn measure<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     let (began, before) = (Instant::now(), of_this_thread());
     let result = work();

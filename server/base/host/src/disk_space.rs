@@ -2,16 +2,16 @@
 //!
 //! ```text
 //!   free space of a file system
-//!   ├── slack ──┤── promised ──┤─────── reserve ───────┤
-//!               ▲              what memory tables hold and the disk does not yet
-//!               └ below 0: short; at a quarter of the reserve again: not short any more
+//!   ├── slack ──┤── unflushed ─┤─────── reserve ───────┤
+//!               ▲              (unflushed: the space that the memory tables will need)
+//!               └ below 0, the node is short of space until the slack is a quarter of the reserve
 //! ```
 //!
 //! A node that is short of space refuses such writes. The reserve leaves space for deletions, compactions, votes and
 //! the flush of acknowledged data. The node accepts writes again by itself when space is free.
 //!
-//! A follower cannot refuse what its leader has accepted. So every node tells its leaders whether it is short. A
-//! leader accepts growth while the voters with enough space form a quorum.
+//! A follower cannot refuse writes that its leader has accepted. So every node reports to its leaders whether it is
+//! short of space. A leader accepts growth while the voters with enough space form a quorum.
 
 use std::{
     collections::BTreeSet,
@@ -25,23 +25,23 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// Bytes that the disk takes for one byte of a memory table: the engine writes a batch beside its
-/// records, and pages anew, before it frees what they replace.
+/// The disk space that flushing one byte of a memory table may need. The engine writes the batch in addition to its
+/// records, and rewrites pages before it frees the old ones.
 const BYTES_ON_DISK_PER_TABLE_BYTE: u64 = 4;
-/// Bytes of disk space that a proposed byte takes until it is seen in the free space: in the log, and then in
-/// the engine.
+/// The disk space that is assumed for each proposed byte until the next measurement: its copy in the log, plus its
+/// flush to the engine.
 const BYTES_ON_DISK_PER_PROPOSED_BYTE: u64 = 1 + BYTES_ON_DISK_PER_TABLE_BYTE;
-/// The reserve is at most this fraction of a file system, so that a small one is of use too.
+/// The reserve is at most the file system's size divided by this, so that small file systems stay usable.
 const RESERVE_FRACTION: u64 = 4;
-/// Part of the reserve by which the slack must have come back before growth is accepted again.
+/// A node that is short of space accepts growth again when its slack reaches the reserve divided by this.
 const HYSTERESIS_FRACTION: u64 = 4;
 
 /// The current size and free space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// What this process may still write.
+    /// The bytes that this process may still write.
     pub free: u64,
-    /// The total size.
+    /// The size of the file system, in bytes.
     pub total: u64,
 }
 
@@ -62,7 +62,7 @@ impl Space {
     }
 }
 
-/// A change between refusing and accepting growth.
+/// A transition into or out of a shortage of disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
     /// The node has become short of space.
@@ -75,10 +75,10 @@ pub enum Turn {
 #[derive(Debug)]
 pub struct DiskSpace {
     reserve_bytes: u64,
-    /// Bytes that may be taken until the next look.
+    /// The estimated bytes that may still be written before the reserve is reached. Each measurement resets it.
     slack: AtomicI64,
     short: watch::Sender<bool>,
-    /// Nodes that said they are short, in their last answer to a leader here.
+    /// The peers that reported a shortage of space in their last response to a leader on this node.
     short_peers: Mutex<BTreeSet<u64>>,
     any_short_peer: AtomicBool,
 }
@@ -95,21 +95,21 @@ impl DiskSpace {
         }
     }
 
-    /// The bytes that stay free on a file system of this size.
+    /// Returns the bytes that are kept free on a file system of size `total`.
     pub fn reserve(&self, total: u64) -> u64 {
         self.reserve_bytes.min(total / RESERVE_FRACTION)
     }
 
     /// Records a measurement of the file systems that the node writes to, and of the bytes in memory tables.
     pub fn look(&self, spaces: &[Space], table_bytes: u64) -> Option<Turn> {
-        let promised = table_bytes.saturating_mul(BYTES_ON_DISK_PER_TABLE_BYTE);
+        let unflushed = table_bytes.saturating_mul(BYTES_ON_DISK_PER_TABLE_BYTE);
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         let mut short = false;
         let mut enough = true;
         let mut slack = i64::MAX;
         for space in spaces {
             let reserve = self.reserve(space.total);
-            let left = signed(space.free) - signed(reserve.saturating_add(promised));
+            let left = signed(space.free) - signed(reserve.saturating_add(unflushed));
             slack = slack.min(left);
             short |= left < 0;
             enough &= left >= signed(reserve / HYSTERESIS_FRACTION);
@@ -139,27 +139,27 @@ impl DiskSpace {
         debug_assert!(before.is_ok(), "the update always gives a value");
     }
 
-    /// Whether this node must refuse growth, by its latest estimate.
+    /// Returns whether this node must refuse writes that add data, by its latest estimate.
     pub fn is_short(&self) -> bool {
         *self.short.borrow() || self.slack.load(Ordering::Relaxed) < 0
     }
 
-    /// Whether this many bytes fit without using the reserve, by the latest estimate.
+    /// Returns whether `bytes` fit on the disk without using the reserve, by the latest estimate.
     pub fn fits(&self, bytes: u64) -> bool {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         !self.is_short() && self.slack.load(Ordering::Relaxed) >= bytes
     }
 
-    /// Subscribes to whether the node is short. Each measurement updates the value.
+    /// Returns a receiver that tells whether the node is short of space. Only measurements update it.
     pub fn watch(&self) -> watch::Receiver<bool> {
         self.short.subscribe()
     }
 
-    /// Whether the slack is less than memory tables may need. They should then be flushed early, while they are
-    /// small.
+    /// Returns whether the slack is less than the space that the memory tables may need. They should then be flushed
+    /// early, while they are small.
     pub fn is_tight(&self, table_bytes: u64) -> bool {
-        let promised = table_bytes.saturating_mul(BYTES_ON_DISK_PER_TABLE_BYTE);
-        self.slack.load(Ordering::Relaxed) < i64::try_from(promised).unwrap_or(i64::MAX)
+        let unflushed = table_bytes.saturating_mul(BYTES_ON_DISK_PER_TABLE_BYTE);
+        self.slack.load(Ordering::Relaxed) < i64::try_from(unflushed).unwrap_or(i64::MAX)
     }
 
     /// Records whether a peer reported that it is short of space.
@@ -177,7 +177,7 @@ impl DiskSpace {
             .store(!peers.is_empty(), Ordering::Relaxed);
     }
 
-    /// The peers that reported being short of space, ascending.
+    /// Returns the peers that have reported a shortage of space.
     pub fn short_peers(&self) -> BTreeSet<u64> {
         if !self.any_short_peer.load(Ordering::Relaxed) {
             return BTreeSet::new();
@@ -206,7 +206,11 @@ mod tests {
         assert!(!disk.is_short());
         assert_eq!(disk.look(&[space(255, 20_000)], 0), Some(Turn::Short));
         assert!(disk.is_short());
-        assert_eq!(disk.look(&[space(300, 20_000)], 0), None, "not for a crumb");
+        assert_eq!(
+            disk.look(&[space(300, 20_000)], 0),
+            None,
+            "a little more free space is not enough"
+        );
         assert!(disk.is_short());
         assert_eq!(disk.look(&[space(320, 20_000)], 0), Some(Turn::Ample));
         assert!(!disk.is_short());
@@ -221,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_memory_is_promised_space_and_the_worst_file_system_counts() {
+    fn memory_tables_count_as_used_space_and_the_fullest_file_system_decides() {
         let disk = DiskSpace::new(100 * MIB);
         assert_eq!(disk.look(&[space(200, 1000)], 20 * MIB), None);
         assert_eq!(disk.look(&[space(200, 1000)], 30 * MIB), Some(Turn::Short));
@@ -231,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_between_two_looks_is_counted() {
+    fn a_burst_between_two_measurements_is_counted() {
         let disk = DiskSpace::new(100 * MIB);
         disk.look(&[space(110, 1000)], 0);
         disk.take(2 * MIB as usize);
@@ -239,7 +243,10 @@ mod tests {
         disk.take(MIB as usize);
         assert!(disk.is_short(), "15 MiB of 10 are taken");
         assert_eq!(disk.look(&[space(109, 1000)], 0), None);
-        assert!(!disk.is_short(), "the disk took less than was feared");
+        assert!(
+            !disk.is_short(),
+            "the writes took less space than estimated"
+        );
     }
 
     #[test]
@@ -250,11 +257,14 @@ mod tests {
         disk.peer_is_short(3, true);
         disk.peer_is_short(2, false);
         assert_eq!(disk.short_peers(), [3].into());
-        assert!(!disk.is_short(), "a reserve of nothing is never touched");
+        assert!(
+            !disk.is_short(),
+            "a peer's shortage does not make this node short"
+        );
     }
 
     #[test]
-    fn the_space_of_a_directory_is_told() {
+    fn the_space_of_a_directory_is_measured() {
         let dir = tempfile::tempdir().unwrap();
         let space = Space::of(dir.path()).unwrap();
         assert!(0 < space.total && space.free <= space.total, "{space:?}");

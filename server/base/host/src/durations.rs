@@ -12,7 +12,7 @@ impl Default for Durations {
     fn default() -> Self {
         // etcd's buckets from 1 ms to 8 s, and three below them for fast disks.
         let buckets = exponential_buckets(0.000_125, 2.0, 17).expect("the buckets are valid");
-        // The exporter gives it its name.
+        // The name is a placeholder. The metrics exporter sets the real one.
         let options = HistogramOpts::new("durations", "durations").buckets(buckets);
         Self(Histogram::with_opts(options).expect("the options are valid"))
     }
@@ -29,7 +29,7 @@ impl Durations {
         (self.0.get_sample_count(), self.0.get_sample_sum())
     }
 
-    /// Returns the buckets.
+    /// Returns the histogram as a Prometheus metric.
     pub fn metric(&self) -> proto::Metric {
         self.0.metric()
     }

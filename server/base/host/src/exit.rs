@@ -2,22 +2,20 @@
 
 pub use crate::Cause;
 
-/// Exit code of a command that ran and failed: a node could not start, or could not go on for a reason
-/// that has no code of its own.
+/// The exit code of a failure that has no specific code, such as a node that could not start or continue.
 pub const EXIT_FAILED: u8 = 1;
-/// Exit code of a command line or configuration that was refused; nothing was done.
+/// The exit code for an invalid command line or configuration. Nothing was done.
 pub const EXIT_REFUSED: u8 = 2;
-/// Exit code of a node that cannot go on because its disk is full. It may be started again when there
-/// is room; what it acknowledged is there.
+/// The exit code of a node whose disk is full. It can be restarted once space is free, and has lost no acknowledged
+/// write.
 pub const EXIT_NO_SPACE: u8 = 3;
-/// Exit code of a node whose disk failed or holds damage: an I/O error, a failed sync, a record that
-/// is not what was written.
+/// The exit code of a node whose disk has failed or is corrupt: an I/O error, a failed sync or a damaged record.
 pub const EXIT_DISK: u8 = 4;
-/// Exit code of a node whose stop was forced, by a second signal or because the stated time had passed.
-/// A message said what it waited for.
+/// The exit code of a node whose shutdown was forced by a second signal or a timeout. A message names what it was
+/// waiting for.
 pub const EXIT_FORCED: u8 = 5;
 
-/// Exit code of a node that cannot go on for this cause.
+/// Returns the exit code of a node that cannot continue because of `cause`.
 pub fn exit_code(cause: Cause) -> u8 {
     match cause {
         Cause::NoSpace => EXIT_NO_SPACE,

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-/// Whether `path` no longer leads to `file`. A temporary error of the system does not count as a loss.
+/// Returns whether `path` no longer refers to the open `file`. A temporary system error does not count as a loss.
 pub fn is_lost(file: &File, path: &Path) -> bool {
     match fs::metadata(path) {
         Ok(named) => file

@@ -1,6 +1,6 @@
 //! Checks of the machine under a node, shared by the log, the state store and the failure detector.
 //!
-//! This crate classifies disk errors and repeats reads. It also watches free space, lost files and stalled work.
+//! This crate classifies disk errors and retries reads. It also monitors free space, deleted files and stalled work.
 
 mod cause;
 pub mod cpu_time;

@@ -1,4 +1,4 @@
-//! Bounds of the checks of the machine.
+//! Limits and timeouts for read retries, stall detection and shutdown.
 //!
 //! The comment of each bound says what happens when it is reached.
 
@@ -6,17 +6,17 @@ use std::time::Duration;
 
 // ---- repeated reads -----------------------------------------------------------------------------
 
-/// Longest time that a read from the disk is repeated while descriptors or memory are short. At the bound: the
-/// read fails, and its group stops on this node.
+/// How long a disk read is retried while file descriptors or memory are exhausted. At the bound: the read fails, and
+/// its group stops on this node.
 pub const READ_RETRY_MAX: Duration = Duration::from_secs(10);
-/// Time between two attempts of a read that failed because descriptors or memory were short.
+/// The pause before retrying a read that failed because file descriptors or memory were exhausted.
 pub const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 // ---- stalls -------------------------------------------------------------------------------------
 
 /// State machines whose progress is monitored at the same time. At the bound: further ones are not monitored.
 pub const APPLIES_WATCHED_MAX: usize = 64;
-/// A leader transfers its leadership when a part of its node has been stalled for this long.
+/// A leader transfers its leadership when a component of its node has been stalled for this long.
 pub const SICK_AFTER: Duration = Duration::from_millis(800);
 /// A sync of the log that takes this long is slow.
 pub const SLOW_SYNC_MIN: Duration = Duration::from_millis(300);
@@ -27,10 +27,9 @@ pub const SLOW_IDLE_MAX: Duration = Duration::from_secs(5);
 
 // ---- stops --------------------------------------------------------------------------------------
 
-/// Longest time that a supervisor waits for a node which was asked to stop, in milliseconds. At the
-/// bound it is killed.
+/// How long a supervisor waits for a node to shut down, in milliseconds. At the bound: the node is killed.
 pub const NODE_STOP_MS_MAX: u64 = 12_000;
-/// Signals this soon after the first one are the same request to stop.
+/// Signals that arrive within this time after the first one count as the same request to stop.
 ///
-/// `timeout` signals a process and then its process group, so the process gets two.
+/// The program `timeout` signals a process and then its process group, so the process gets two signals.
 pub const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(250);

@@ -1,8 +1,8 @@
-//! Repeats reads that fail because file descriptors or memory are short for a moment.
+//! Retries reads that fail because file descriptors or memory are briefly exhausted.
 //!
-//! A failed read stops its group until a restart. These errors say nothing about the data and usually pass, so a
-//! read is repeated for up to [`limits::READ_RETRY_MAX`]. Writes are never repeated: the effect of a failed write
-//! is unknown.
+//! A failed read stops its group until a restart. These errors say nothing about the data and are usually temporary, so
+//! a read is retried for up to [`limits::READ_RETRY_MAX`]. Writes are never retried, because the effect of a failed
+//! write is unknown.
 
 use std::{
     io,
@@ -13,9 +13,9 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::limits;
 
-/// An error of a read.
+/// A read error that may be temporary.
 pub trait ReadError: std::fmt::Display {
-    /// Whether the same read may succeed later.
+    /// Returns whether the same read may succeed later.
     fn is_temporary(&self) -> bool;
 }
 
@@ -53,7 +53,7 @@ fn read_within<T, E: ReadError>(
     }
 }
 
-/// Sleeps and lets other tasks run: they may free what the read needs.
+/// Sleeps between two attempts. Other tasks keep running, because they may free the resources that the read needs.
 fn pause() {
     let sleep = || std::thread::sleep(limits::READ_RETRY_PAUSE);
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {

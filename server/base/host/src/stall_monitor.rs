@@ -1,9 +1,10 @@
-//! Detects stalls of this node's own parts. A node knows better than its peers that its disk hangs.
+//! Detects stalls of this node's own components. A node can notice a hung disk better than its peers can.
 //!
-//! A part reports when it starts and ends work that may hang. The failure detector reads from its own thread how long
-//! that work has lasted. No call blocks or allocates.
+//! A component reports when it starts and ends work that may hang. The failure detector, on its own thread, reads how
+//! long that work has lasted. No call blocks or allocates.
 //!
-//! A disk that is slow but makes progress counts too. Several slow syncs in a row are one stall, until a sync is fast.
+//! A disk that is slow but makes progress counts too. Several slow syncs in a row count as one stall, until a sync is
+//! fast.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -12,10 +13,10 @@ use std::{
 
 use crate::limits;
 
-/// A part of a node that may hang.
+/// A component of a node that may hang.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// The writer of the log: its disk.
+    /// The thread that writes and syncs the log.
     LogSync,
     /// The state machine of a group.
     Apply,
@@ -24,28 +25,28 @@ pub enum Part {
 }
 
 impl Part {
-    /// All parts.
+    /// Every component that is monitored.
     pub const ALL: [Self; 3] = [Self::LogSync, Self::Apply, Self::EventLoop];
 }
 
-/// Records since when each part of a node has been working.
+/// Records when each component of a node began its current work.
 ///
-/// - A time is in nanoseconds since `epoch`, plus one. 0 means no time.
+/// - Times are stored in nanoseconds since `epoch`, plus one. 0 means that no time is set.
 #[derive(Debug)]
 pub struct StallMonitor {
     epoch: Instant,
-    /// When the write or the sync under way began. A node has one log, and that one writer.
-    syncs: Places<1>,
+    /// When the current write or sync of the log began. One slot is enough, because a node has one log writer.
+    syncs: Slots<1>,
     /// Slow syncs in a row.
     slow_syncs: AtomicU64,
-    /// When there were enough of them to count as a stall, and when the last one ended.
+    /// When the run of slow syncs became a stall, and when the last slow sync ended.
     slow_since: AtomicU64,
     slow_until: AtomicU64,
-    /// When the state machines at work began. One that finds no place is not watched.
-    applies: Places<{ limits::APPLIES_WATCHED_MAX }>,
-    /// When the event loop ran last.
+    /// When each busy state machine began to apply. If all slots are taken, further ones are not monitored.
+    applies: Slots<{ limits::APPLIES_WATCHED_MAX }>,
+    /// When the event loop last ran.
     beat: AtomicU64,
-    /// The node takes no part in its cluster any more, though it runs.
+    /// The node still runs, but has withdrawn from its cluster.
     stays_out: AtomicBool,
 }
 
@@ -53,11 +54,11 @@ impl Default for StallMonitor {
     fn default() -> Self {
         Self {
             epoch: Instant::now(),
-            syncs: Places::default(),
+            syncs: Slots::default(),
             slow_syncs: AtomicU64::new(0),
             slow_since: AtomicU64::new(0),
             slow_until: AtomicU64::new(0),
-            applies: Places::default(),
+            applies: Slots::default(),
             beat: AtomicU64::new(0),
             stays_out: AtomicBool::new(false),
         }
@@ -71,7 +72,7 @@ impl StallMonitor {
         work()
     }
 
-    /// Like [`Self::while_the_log_works`], and notes whether the sync was slow. Only the writer of the log calls this.
+    /// Like [`Self::while_the_log_works`], but also records whether the sync was slow. Only the log writer calls this.
     pub fn while_the_log_syncs<T>(&self, sync: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         let result = self.while_the_log_works(sync);
@@ -92,7 +93,8 @@ impl StallMonitor {
         self.slow_until.store(self.time(ended), Ordering::Relaxed);
     }
 
-    /// Since when the disk counts as slow. An idle disk cannot show that it has recovered, so that is forgotten.
+    /// Returns the time since which the disk counts as slow. The state expires while the disk is idle, because an idle
+    /// disk cannot show that it has recovered.
     fn slow(&self, now: Instant) -> Option<u64> {
         let idle = self
             .time(now)
@@ -122,12 +124,12 @@ impl StallMonitor {
         self.stays_out.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the node has withdrawn from its cluster.
+    /// Returns whether the node has withdrawn from its cluster.
     pub fn stays_out(&self) -> bool {
         self.stays_out.load(Ordering::Relaxed)
     }
 
-    /// The part that has made no progress for the longest time, and that time.
+    /// Returns the component that has made no progress for the longest time, and that time.
     pub fn worst(&self, now: Instant) -> Option<(Part, Duration)> {
         let ages = Part::ALL.into_iter().filter_map(|part| {
             let since = match part {
@@ -138,7 +140,7 @@ impl StallMonitor {
                     at => Some(at),
                 },
             };
-            // A part that began after `now` was taken has no age.
+            // Work that began after `now` has the age 0.
             let age = self.time(now).saturating_sub(since?);
             Some((part, Duration::from_nanos(age)))
         });
@@ -151,39 +153,39 @@ impl StallMonitor {
     }
 }
 
-/// Places for work that is under way, each with the time when it began; 0 is free.
+/// Slots for work in progress. Each holds the start time of its work, or 0 if it is free.
 #[derive(Debug)]
-struct Places<const N: usize>([AtomicU64; N]);
+struct Slots<const N: usize>([AtomicU64; N]);
 
-impl<const N: usize> Default for Places<N> {
+impl<const N: usize> Default for Slots<N> {
     fn default() -> Self {
         Self(std::array::from_fn(|_| AtomicU64::new(0)))
     }
 }
 
-impl<const N: usize> Places<N> {
+impl<const N: usize> Slots<N> {
     fn take(&self, now: u64) -> Working<'_> {
-        let free = self.0.iter().find(|place| {
-            let taken = place.compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed);
+        let free = self.0.iter().find(|slot| {
+            let taken = slot.compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed);
             taken.is_ok()
         });
         Working(free)
     }
 
     fn oldest(&self) -> Option<u64> {
-        let times = self.0.iter().map(|place| place.load(Ordering::Relaxed));
+        let times = self.0.iter().map(|slot| slot.load(Ordering::Relaxed));
         times.filter(|time| *time != 0).min()
     }
 }
 
-/// Work that is under way until this is dropped.
+/// A guard that marks work as in progress until it is dropped.
 #[must_use]
 pub struct Working<'a>(Option<&'a AtomicU64>);
 
 impl Drop for Working<'_> {
     fn drop(&mut self) {
-        if let Some(place) = self.0 {
-            place.store(0, Ordering::Relaxed);
+        if let Some(slot) = self.0 {
+            slot.store(0, Ordering::Relaxed);
         }
     }
 }
@@ -193,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_part_that_hangs_longest_is_told_until_it_is_done() {
+    fn the_longest_stall_is_reported_until_it_ends() {
         let monitor = StallMonitor::default();
         let start = monitor.epoch;
         assert_eq!(monitor.worst(start), None);
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn work_that_finds_no_place_is_not_watched() {
+    fn work_without_a_free_slot_is_not_monitored() {
         let monitor = StallMonitor::default();
         let all: Vec<_> = (0..limits::APPLIES_WATCHED_MAX)
             .map(|_| monitor.applies())
@@ -243,11 +245,11 @@ mod tests {
         assert_eq!(monitor.worst(later), None);
         drop(beyond);
         drop(monitor.applies());
-        assert_eq!(monitor.worst(later), None, "every place is free again");
+        assert_eq!(monitor.worst(later), None, "every slot is free again");
     }
 
     #[test]
-    fn what_begins_after_the_look_has_no_age() {
+    fn work_that_begins_after_the_check_has_the_age_zero() {
         let monitor = StallMonitor::default();
         let before = monitor.epoch;
         let _applying = monitor.applies();

@@ -1,4 +1,4 @@
-//! Starts tasks.
+//! Spawns tokio tasks with less generated code.
 
 use futures_util::FutureExt;
 use tokio::task::JoinHandle;

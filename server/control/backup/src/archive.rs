@@ -5,13 +5,14 @@
 //!   KEYSPACE/HISTORY/changes/THROUGH-AFTER-TIME      the events of the revisions AFTER + 1 ..= THROUGH
 //! ```
 //!
-//! A history is the life of one keyspace in one cluster. A restored keyspace starts a new one, and so does a
-//! keyspace whose data no longer matches its history. `archive/receipts.rs` has the other files of a history.
+//! A history is the sequence of backups of one keyspace in one cluster. A restored keyspace starts a new history, and
+//! so does a keyspace whose data no longer matches its history. `archive/receipts.rs` describes the other files of a
+//! history.
 //!
 //! - An object appears whole or not at all, and is never changed.
 //! - An object holds only committed revisions. So two leaders that write at the same time cannot contradict each other.
 //!   Their objects may overlap, and a reader skips what it has seen.
-//! - Pruning deletes only what lies before a complete base. A wrong wall clock cannot make it delete more.
+//! - Pruning deletes only objects before a complete base. A wrong wall clock cannot make it delete more.
 
 pub mod catalog;
 mod choice;
@@ -52,7 +53,7 @@ pub struct Archive {
     identities: Identities,
 }
 
-/// The backups of one keyspace of one cluster.
+/// The backups of one keyspace of one cluster: full snapshots (bases) and the changes between them.
 #[derive(Clone)]
 pub struct History {
     store: Arc<dyn ObjectStore>,
@@ -60,34 +61,34 @@ pub struct History {
     path: Path,
 }
 
-/// A base, or a set of changes. It leads from the revision `after` to the revision `through`; a base leads from 0.
+/// A file in an archive: a full snapshot (base), or a set of changes. It covers the revisions `after + 1 ..= through`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Object {
-    /// The last revision before it.
+    /// The last revision before this object. It is 0 for a base.
     pub after: i64,
-    /// Its last revision.
+    /// The last revision in this object.
     pub through: i64,
-    /// A time by which `through` was written.
+    /// A time by which the revision `through` had been written, in milliseconds since 1970.
     pub time_ms: u64,
-    /// Its size; 0 before it is written.
+    /// The stored size. It is 0 until the object is written.
     pub bytes: u64,
 }
 
-/// Which bases are kept, each with the changes after it.
+/// The retention policy: which full snapshots (bases) are kept, each with the changes after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
-    /// All that a restore to any time within this period needs.
+    /// Keeps everything that a restore to any time within this period needs.
     Period(Duration),
-    /// So many of the newest.
+    /// Keeps this number of the newest bases.
     Bases(usize),
 }
 
-/// The present, by two clocks. Pruning needs both to agree that a base is old.
+/// The current time on two independent clocks. A base is pruned only if it is old on both.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// The wall clock.
+    /// The wall-clock time, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The age of the history. Each writer adds the time on its monotonic clock to the last age that it finds. So it
+    /// The age of the history. Each writer continues from the last recorded age with its monotonic clock. So the age
     /// never runs ahead of real time, but it stands still while no node writes the history.
     pub age_ms: u64,
 }
@@ -96,7 +97,7 @@ pub struct Now {
 pub struct Upload(BufWriter, Sealer, Stored);
 
 impl Archive {
-    /// Opens an archive. `create` makes a missing directory.
+    /// Opens an archive. With `create`, a missing directory is created.
     pub async fn open(location: &Location, create: bool) -> Result<Self, Error> {
         let location = location.clone();
         let store = tokio::task::spawn_blocking(move || location.open(create)).await;
@@ -106,12 +107,12 @@ impl Archive {
         })
     }
 
-    /// Reads encrypted objects with these keys.
+    /// Sets the private keys for reading encrypted objects.
     pub fn with_identities(self, identities: Identities) -> Self {
         Self { identities, ..self }
     }
 
-    /// One history of a keyspace. It may be empty.
+    /// Returns a handle to one history of a keyspace. The history may be empty.
     pub fn history(&self, keyspace: &str, id: &str) -> History {
         History {
             store: self.store.clone(),
@@ -120,7 +121,8 @@ impl Archive {
         }
     }
 
-    /// The names of the keyspaces, sorted. Folders that no keyspace can be named after, such as `lost+found`, are left out.
+    /// Lists the names of the keyspaces, sorted. Skips folders whose names are not valid for a keyspace, such as
+    /// `lost+found`.
     pub async fn keyspaces(&self) -> Result<Vec<String>, Error> {
         let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         let mut names = self.folders(None).await?;
@@ -128,7 +130,7 @@ impl Archive {
         Ok(names)
     }
 
-    /// All histories of a keyspace.
+    /// Lists all histories of a keyspace.
     pub async fn histories(&self, keyspace: &str) -> Result<Vec<History>, Error> {
         let ids = self.folders(Some(&Path::from_iter([keyspace]))).await?;
         Ok(ids.iter().map(|id| self.history(keyspace, id)).collect())
@@ -152,7 +154,7 @@ impl Object {
         self.after == 0
     }
 
-    /// The names sort by the last revision.
+    /// Returns the file name. Names sort by their last revision.
     fn name(&self) -> String {
         let (through, after, time_ms) = (self.through, self.after, self.time_ms);
         if self.is_base() {
@@ -162,7 +164,7 @@ impl Object {
         }
     }
 
-    /// `None` for a file that no node wrote.
+    /// Parses an object's file name. Returns `None` for a foreign file.
     fn of(meta: &ObjectMeta) -> Option<Self> {
         let name = meta.location.filename()?;
         let (through, rest) = name.split_once('-')?;
@@ -184,7 +186,7 @@ impl fmt::Display for Object {
     }
 }
 
-/// Of `changes`, in order, those that continue from `revision` without a gap.
+/// Returns, in order, the objects of `changes` that continue from `revision` without a gap.
 pub fn chain(mut revision: i64, changes: &[Object]) -> Vec<Object> {
     let continues = |object: &&Object| {
         let continues = object.after <= revision && revision < object.through;
@@ -197,17 +199,17 @@ pub fn chain(mut revision: i64, changes: &[Object]) -> Vec<Object> {
 }
 
 impl History {
-    /// Its name among the histories of its keyspace.
+    /// Returns the history's folder name, which is unique within its keyspace.
     pub fn id(&self) -> &str {
         self.path.filename().unwrap_or_default()
     }
 
-    /// The bases, oldest first.
+    /// Lists the full snapshots (bases), oldest first.
     pub async fn bases(&self) -> Result<Vec<Object>, Error> {
         self.list(BASES, 0).await
     }
 
-    /// The sets of changes that end after `revision`, ordered by their ends.
+    /// Lists the sets of changes that end after `revision`, ordered by their last revision.
     pub async fn changes_after(&self, revision: i64) -> Result<Vec<Object>, Error> {
         self.list(CHANGES, revision).await
     }
@@ -245,7 +247,7 @@ impl History {
         let (store, path, bytes) = (self.store.clone(), self.path_of(object), object.bytes);
         let name = path.to_string();
         let starts = stream::iter((0..bytes).step_by(limits::READ_BYTES_MAX as usize));
-        // A short request fits into the store's timeout, however slowly the reader goes on.
+        // Read in small ranges, so that each request finishes within the store's timeout even if the consumer is slow.
         let pieces = starts.then(move |start| {
             let (store, path) = (store.clone(), path.clone());
             let range = start..bytes.min(start + limits::READ_BYTES_MAX);
@@ -260,7 +262,7 @@ impl History {
             .boxed()
     }
 
-    /// Deletes what `keep` does not need. The newest base always stays.
+    /// Deletes the objects that the retention policy `keep` does not need. The newest base always stays.
     pub async fn prune(&self, keep: Keep, now: Now) -> Result<(), Error> {
         let bases = self.bases().await?;
         let first_kept = match keep {
@@ -272,7 +274,7 @@ impl History {
                 let old = (0..bases.len()).take_while(|&at| {
                     // A base without a receipt is at least as old as the next one.
                     let receipt = bases[at..].iter().find_map(|it| receipts.of(it).last());
-                    // A time in the future is wrong, and must not keep everything for good.
+                    // A timestamp in the future is wrong, and must not prevent pruning forever.
                     let time_ms = bases[at].time_ms;
                     receipt.is_some_and(|it| is_over(now.age_ms, it.age_ms))
                         && (is_over(now.time_ms, time_ms) || time_ms > now.time_ms)
@@ -284,7 +286,7 @@ impl History {
             return Ok(());
         }
         self.note_beginning(bases[0].time_ms).await?;
-        // The changes go first. If this is interrupted, the old bases make the next call go on.
+        // Delete the changes first. If pruning is interrupted, the old bases remain, so the next call resumes it.
         let mut changes = self.changes_after(0).await?;
         changes.retain(|object| object.through <= bases[first_kept].through);
         self.delete(&changes).await?;
@@ -312,7 +314,7 @@ impl History {
 }
 
 impl Upload {
-    /// Adds bytes. It waits while the store is behind.
+    /// Appends bytes. Waits while the store cannot keep up.
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
         let sealed = self.1.seal(bytes);
         self.2.add(&sealed);
@@ -324,7 +326,7 @@ impl Upload {
         self.finish_after(|_| async { Ok(()) }).await
     }
 
-    /// The same, but `record` comes first. It is told about all stored bytes.
+    /// Like [`Self::finish`], but first calls `record` with the size and checksum of the stored bytes.
     async fn finish_after<F>(mut self, record: impl FnOnce(Stored) -> F) -> Result<(), Error>
     where
         F: Future<Output = Result<(), Error>>,
@@ -339,7 +341,7 @@ impl Upload {
         Ok(self.0.shutdown().await?)
     }
 
-    /// Removes what was sent so far, if the store can be reached.
+    /// Cancels the upload, and removes the uploaded parts if the store is reachable.
     pub async fn abort(mut self) {
         let _ = self.0.abort().await;
     }

@@ -1,7 +1,8 @@
-//! Reads a state from a history although some of its objects are damaged.
+//! Reads a state from a backup history even if some of its objects are damaged.
 //!
-//! An older base and the changes after it lead to the same state as a newer base. Sets of changes of two leaders can
-//! overlap. So a damaged object is left out, and the state is read again. The result is never an older state.
+//! An older base plus the changes after it gives the same state as a newer base. The sets of changes of two leaders can
+//! also overlap. So a damaged object is skipped, and the state is read from other objects. The result is never an older
+//! state than requested.
 
 use crate::{
     Contents, Error, Source,
@@ -11,16 +12,17 @@ use crate::{
 
 /// A state of an archive that was read and checked.
 pub struct Checked {
-    /// The state.
+    /// The checked state, ready to be restored.
     pub source: Source,
-    /// What it holds.
+    /// A summary of each keyspace in the state.
     pub contents: Vec<Contents>,
-    /// Why objects were left out.
+    /// The errors of the objects that were skipped.
     pub passed_over: Vec<Error>,
 }
 
 impl History {
-    /// Reads and checks a state on any way that leads to it. `progress` is told the number of keys so far.
+    /// Reads and checks the state at `at`, avoiding damaged objects if possible. Calls `progress` with the number of
+    /// keys so far.
     pub async fn checked(&self, at: At, mut progress: impl FnMut(u64)) -> Result<Checked, Error> {
         let mut route = self.route(at, &[]).await?;
         route.refuse_gap(self)?;

@@ -1,21 +1,21 @@
-//! A number that stands for all live keys of a keyspace at one revision.
+//! A digest of all live keys of a keyspace at one revision.
 //!
-//! It is the sum of one hash for each key. So a base gives it by adding all keys, and an event changes it without
-//! reading the others. The hash includes a secret of the cluster, so the digest tells nothing about encrypted data.
+//! The digest is the sum of one hash per key. So it can be computed from a snapshot, and an event updates it without
+//! reading other keys. The hash includes a secret of the cluster, so the digest reveals nothing about encrypted data.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_proto::mvccpb::{Event, KeyValue, event::EventType};
 use ring::digest::{Context, SHA256};
 
-/// A digest that is being computed.
+/// A running digest of a keyspace's live keys.
 pub struct Digest {
     secret: Context,
     sum: AtomicU64,
 }
 
 impl Digest {
-    /// Starts at `value`. An empty keyspace has the digest 0.
+    /// Creates a digest that starts at `value`. An empty keyspace has the digest 0.
     pub fn new(secret: &[u8], value: u64) -> Self {
         let mut context = Context::new(&SHA256);
         context.update(secret);
@@ -25,7 +25,7 @@ impl Digest {
         }
     }
 
-    /// The digest so far.
+    /// Returns the digest of the keys added so far.
     pub fn value(&self) -> u64 {
         self.sum.load(Ordering::Relaxed)
     }
@@ -35,7 +35,7 @@ impl Digest {
         self.sum.fetch_add(self.hash(kv), Ordering::Relaxed);
     }
 
-    /// Follows an event. It must have its `prev_kv`, unless it creates the key.
+    /// Updates the digest for an event. The event must have `prev_kv`, unless it creates the key.
     pub fn apply(&self, event: &Event) {
         if let Some(previous) = &event.prev_kv {
             self.sum.fetch_sub(self.hash(previous), Ordering::Relaxed);
@@ -45,7 +45,7 @@ impl Digest {
         }
     }
 
-    /// This is a part of the format of an archive.
+    /// Hashes one key with its value and revisions. This hash is part of the archive format and must not change.
     fn hash(&self, kv: &KeyValue) -> u64 {
         let mut context = self.secret.clone();
         for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {

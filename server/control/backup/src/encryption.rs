@@ -1,7 +1,7 @@
 //! Encryption of backups, in the format of [age](https://age-encryption.org).
 //!
-//! Whoever writes a backup needs only public keys, so a node cannot read its own archive. A whole file or object is one
-//! message of age. New keys are its post-quantum kind, because a stolen backup can be kept for years. The classic keys of
+//! Writing a backup needs only public keys, so a node cannot read its own archive. Each file or object is one age
+//! message. New keys use age's post-quantum type, because a stolen backup can be kept for years. Classic keys from
 //! `age-keygen` work too.
 
 #![allow(
@@ -30,21 +30,21 @@ pub(crate) const MAGIC: &[u8] = b"age-encryption.org/";
 /// The public keys for which a backup is encrypted. Without any, it is not encrypted.
 #[derive(Clone, Default)]
 pub struct Recipients {
-    // At most one of the two has keys. age refuses a mix, because the classic key would weaken the other.
+    // At most one list has keys. age refuses a mix, because a classic key would weaken the post-quantum ones.
     post_quantum: Vec<pq::Recipient>,
     classic: Vec<x25519::Recipient>,
 }
 
-/// The private keys with which backups are read. With any, a backup that is not encrypted is still read.
+/// The private keys for reading backups. An unencrypted backup can be read whether or not there are keys.
 #[derive(Clone, Default)]
 pub struct Identities(Arc<[Identity]>);
 
 type Identity = Box<dyn age::Identity + Send + Sync>;
 
-/// Encrypts a stream, piece by piece. Without recipients, it passes the pieces on.
+/// Encrypts a stream, piece by piece. Without recipients, it passes the pieces through unchanged.
 pub struct Sealer(Option<(StreamWriter<Output>, std::sync::mpsc::Receiver<Vec<u8>>)>);
 
-/// Hands on what age writes, which keeps its writer until the end.
+/// Sends age's output to a channel, because age owns its writer until the stream ends.
 struct Output(std::sync::mpsc::Sender<Vec<u8>>);
 
 impl Write for Output {
@@ -98,7 +98,7 @@ impl Recipients {
         Identities(Arc::new([own]))
     }
 
-    /// Begins one file or object.
+    /// Returns the encryptor for one file or object.
     pub fn sealer(&self) -> Sealer {
         let post_quantum = self
             .post_quantum
@@ -121,7 +121,7 @@ impl Recipients {
 const IN_MEMORY: &str = "the output is memory";
 
 impl Sealer {
-    /// The next bytes of the output. There may be none yet.
+    /// Encrypts the next piece, and returns the output that is ready. The output may be empty.
     pub fn seal(&mut self, bytes: Bytes) -> Bytes {
         let Some((writer, written)) = &mut self.0 else {
             return bytes;
@@ -130,7 +130,7 @@ impl Sealer {
         written.try_iter().collect::<Vec<_>>().concat().into()
     }
 
-    /// The last bytes.
+    /// Ends the encrypted stream, and returns the remaining output.
     pub fn finish(self) -> Bytes {
         let Some((writer, written)) = self.0 else {
             return Bytes::new();
@@ -140,7 +140,7 @@ impl Sealer {
     }
 }
 
-/// A new key: the text of its file, as `age-keygen` writes it, and its public key.
+/// Generates a key pair. Returns the key file's text, in the format of `age-keygen`, and the public key.
 pub fn generate_key() -> (String, String) {
     let identity = pq::Identity::generate();
     let public = identity.to_public().to_string();
@@ -179,7 +179,8 @@ impl Identities {
         (!keys.is_empty()).then_some(Self(keys))
     }
 
-    /// The plain bytes of a stream. It may be encrypted or not. Its first piece must hold [`MAGIC`] if it is.
+    /// Decrypts a stream, or passes it through if it is not encrypted. The first piece of an encrypted stream must
+    /// contain all of [`MAGIC`].
     pub(crate) fn open(
         &self,
         input: impl Stream<Item = Result<Bytes, Error>> + Send + 'static,
@@ -217,7 +218,7 @@ fn not_opened(error: DecryptError) -> Error {
     match error {
         DecryptError::NoMatchingKeys => Error::WrongKey,
         DecryptError::Io(error) => not_read(error),
-        _ => Error::damaged("the header of its encryption is wrong"),
+        _ => Error::damaged("its encryption header is invalid"),
     }
 }
 

@@ -6,45 +6,45 @@ pub enum Error {
     /// The first bytes belong to no known format.
     #[error("it is neither a backup of Holdfast nor a snapshot of etcd")]
     NotABackup,
-    /// A later version of Holdfast wrote it.
+    /// A later version of Holdfast wrote the backup.
     #[error("it has format {0}, which needs a later version of Holdfast")]
     LaterFormat(u8),
-    /// Its end is missing.
+    /// The backup is truncated.
     #[error("it is cut short")]
     CutShort,
-    /// Its bytes were changed, or its contents are impossible.
+    /// The backup is corrupt, or its contents are invalid.
     #[error("it is damaged: {0}")]
     Damaged(String),
-    /// A database of etcd does not end with a checksum.
+    /// An etcd database file does not end with a checksum.
     #[error(
         "it has no checksum: it is cut short, or it was copied from etcd's data directory \
          (then pass --skip-hash-check)"
     )]
     NoChecksum,
-    /// It is encrypted, and no key was given.
+    /// The backup is encrypted, and no key was given.
     #[error("it is encrypted; give its private key with --identity")]
     NeedsKey,
-    /// It is encrypted for other keys.
-    #[error("it is encrypted for another key than those of --identity")]
+    /// The backup is encrypted, and none of the given keys matches.
+    #[error("it is encrypted for another key, which is not in --identity")]
     WrongKey,
-    /// A key is not one of age.
+    /// A key is not a valid age key.
     #[error("{0}")]
     Key(String),
     /// The location of an archive is wrong or incomplete.
     #[error("{0}")]
     Location(String),
-    /// The archive does not have what was asked for.
+    /// The archive does not have the requested state.
     #[error("{0}")]
     Missing(String),
-    /// More than one history could be meant.
+    /// More than one backup history matches the request.
     #[error("{0}")]
     Ambiguous(String),
     /// An object of an archive cannot be used.
     #[error("{name}: {error}")]
     Object {
-        /// Its name in the archive.
+        /// The object's path in the archive.
         name: String,
-        /// The cause.
+        /// Why the object cannot be used.
         error: Box<Error>,
     },
     /// A file cannot be read or written.
@@ -60,7 +60,7 @@ impl Error {
         Self::Damaged(why.to_string())
     }
 
-    /// Whether the bytes are wrong. Neither a key nor a later attempt can help then.
+    /// Returns whether the stored bytes are invalid, so that neither another key nor a retry can help.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Object { error, .. } => error.is_damage(),

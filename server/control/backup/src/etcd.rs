@@ -34,9 +34,9 @@ const REVISION_BYTES: usize = 17;
 pub struct Accounts {
     /// Whether authentication was on.
     pub is_enabled: bool,
-    /// With the hashes of their passwords.
+    /// The users, with their password hashes.
     pub users: Vec<User>,
-    /// With their permissions.
+    /// The roles, with their permissions.
     pub roles: Vec<Role>,
 }
 
@@ -63,7 +63,7 @@ impl Accounts {
     }
 }
 
-/// The contents of a snapshot.
+/// An opened etcd snapshot.
 pub(crate) struct Snapshot<R> {
     file: R,
     pub revision: i64,
@@ -125,7 +125,7 @@ impl<R: ReadAt> Snapshot<R> {
         if !has_keys {
             return Err(Error::NotABackup);
         }
-        // A compaction can remove the last change, if that was a deletion.
+        // A compaction can remove the newest record if it is a deletion, so the compacted revision may be the highest.
         database.walk_bucket("meta", |entry| {
             if entry.key == "finishedCompactRev" || entry.key == "scheduledCompactRev" {
                 revision = revision.max(main_revision(&entry.value)?);
@@ -134,7 +134,7 @@ impl<R: ReadAt> Snapshot<R> {
         })?;
         let mut leases = Vec::new();
         database.walk_bucket("lease", |entry| {
-            // etcd's message has the same fields.
+            // etcd's lease message has the same fields as `LeaseRecord`.
             leases.push(LeaseRecord::decode(entry.value).map_err(Error::damaged)?);
             Ok(())
         })?;
@@ -147,7 +147,7 @@ impl<R: ReadAt> Snapshot<R> {
         })
     }
 
-    /// A chunk of the live keys, without the first `skipped` ones. It is empty at the end. It blocks.
+    /// Reads the next chunk of live keys, after the first `skipped` ones. Returns no keys at the end. It blocks.
     pub fn keys(&self, skipped: usize) -> Result<Vec<KeyValue>, Error> {
         let (mut keys, mut bytes) = (Vec::new(), 0);
         for &(position, length, checksum) in &self.live[skipped..] {

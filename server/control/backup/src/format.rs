@@ -1,4 +1,4 @@
-//! The bytes of a backup. Snapshot files and the objects of an archive share this format.
+//! The file format of a backup. Snapshot files and the objects of an archive share it.
 //!
 //! ```text
 //!   "HFBACKUP" 01 │ frame │ frame │ … │ 00 00 00 00 │ zeros up to a multiple of 512 │ SHA-256 of all before
@@ -26,14 +26,14 @@ const FORMAT: u8 = 1;
 /// The length of a stream without its SHA-256 is a multiple of this.
 pub(crate) const BLOCK_BYTES: u64 = 512;
 
-/// The parts of a backup. The stream ends without an error only if the whole backup was intact.
+/// A stream of a backup's decoded frames. It ends without an error only if the whole backup was intact.
 pub type Parts = BoxStream<'static, Result<Part, Error>>;
 
 fn padding_after(bytes: u64) -> usize {
     (bytes.next_multiple_of(BLOCK_BYTES) - bytes) as usize
 }
 
-/// Turns parts into bytes.
+/// Encodes the parts of a backup into the file format.
 pub struct Encoder {
     hash: Context,
     written: u64,
@@ -49,7 +49,7 @@ impl Default for Encoder {
 }
 
 impl Encoder {
-    /// The bytes for the next part.
+    /// Encodes the next part as one frame. The first call also writes the file header.
     pub fn encode(&mut self, part: Part) -> Bytes {
         let frame = BackupFrame { part: Some(part) };
         let length = frame.encoded_len();
@@ -69,7 +69,7 @@ impl Encoder {
         out.into()
     }
 
-    /// The last bytes.
+    /// Returns the end of the backup: the end marker, the padding and the SHA-256.
     pub fn finish(mut self) -> Bytes {
         let mut out = self.begin(0);
         out.put_u32(0);
@@ -89,11 +89,11 @@ impl Encoder {
     }
 }
 
-/// Turns bytes into parts. The bytes may arrive in pieces of any size.
+/// Decodes the file format into the parts of a backup. The bytes may arrive in pieces of any size.
 pub struct Decoder {
     buffer: BytesMut,
     hash: Context,
-    /// Bytes that have left the buffer.
+    /// The number of bytes that were consumed from the buffer.
     read: u64,
     is_complete: bool,
 }
@@ -115,7 +115,7 @@ impl Decoder {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next part; `None` if it needs more bytes or the backup has ended.
+    /// Returns the next part, or `None` if more bytes are needed or the backup has ended.
     pub fn next_part(&mut self) -> Result<Option<Part>, Error> {
         if self.read == 0 && !self.read_magic()? {
             return Ok(None);

@@ -20,27 +20,27 @@ pub const READS_RUNNING_MAX: usize = 16;
 pub const VERIFY_BYTES_PER_SECOND_MAX: u64 = 16 * MIB as u64;
 /// Size of a note in a history. Beyond: it counts as missing.
 pub const NOTE_BYTES_MAX: u64 = 1024;
-/// Objects that a restore leaves out because it cannot read them. Beyond: the restore fails.
+/// Unreadable objects that a restore may skip. Beyond: the restore fails.
 pub const OBJECTS_PASSED_OVER_MAX: usize = 16;
-/// Time by which a history may seem to outlast the start of its successor, because clocks differ. Beyond: a restore
-/// asks which one is meant.
+/// How long a history may appear to stay active after its successor began, to allow for clock skew. Beyond: a restore
+/// fails as ambiguous.
 pub const HISTORY_OVERLAP_MS_MAX: u64 = 10_000;
-/// Repeats of a request to S3. At the bound: the request fails.
+/// Retries of a request to S3. At the bound: the request fails.
 pub const STORE_RETRIES_MAX: usize = 3;
-/// Time after which a request to S3 is not repeated any more.
+/// Time after which a request to S3 is no longer retried.
 pub const STORE_RETRY_TIME_MAX: Duration = Duration::from_secs(15);
-/// Time for a request to S3 that moves little data. At the bound: the request fails.
+/// The timeout of a small request to S3. At the bound: the request fails.
 pub const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
-/// Bytes that such a request moves. Beyond: it is a transfer.
+/// The most bytes that a small request to S3 carries. Beyond: [`TRANSFER_TIME_MAX`] applies.
 pub const REQUEST_BYTES_MAX: u64 = MIB as u64 / 4;
-/// Time for a transfer to or from S3. It is enough for all parts of an upload, or all reads of a restore, to share a link
-/// of 2 Mbit/s. At the bound: the request fails.
+/// The timeout of a large transfer to or from S3. It lets all parts of an upload, or all reads of a restore, share a
+/// link of 2 Mbit/s. At the bound: the request fails.
 pub const TRANSFER_TIME_MAX: Duration = Duration::from_secs(300);
 /// Objects in one bulk delete. S3 accepts no more. At the bound: the next request follows.
 pub const DELETES_MAX: usize = 1000;
 /// Catalogs of one cluster in an archive. At the bound: the oldest are deleted.
 pub const CATALOGS_MAX: usize = 10_000;
-/// Catalogs that stay whatever their age, so that a wrong clock cannot delete the recent ones.
+/// The number of newest catalogs that are kept regardless of age, so that a wrong clock cannot delete them.
 pub const CATALOGS_MIN: usize = 16;
 /// Size of a file with private keys. At the bound: the rest is not read.
 pub const KEY_FILE_BYTES_MAX: u64 = 1 << 20;

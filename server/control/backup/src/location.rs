@@ -1,4 +1,4 @@
-//! The place of an archive: a directory, or a bucket of an S3-compatible store.
+//! The location of an archive: a directory, or a bucket of an S3-compatible store.
 //!
 //! ```text
 //!   /var/backups/holdfast
@@ -23,7 +23,7 @@ use object_store::{
 use self::s3::S3Store;
 use crate::{Error, limits};
 
-/// Where an archive is.
+/// The directory or S3 bucket that holds an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location(Place);
 
@@ -48,7 +48,7 @@ fn refused(why: impl Into<String>) -> Error {
 }
 
 fn environment(name: &str) -> Option<String> {
-    // A file of variables that was saved with CRLF leaves a carriage return.
+    // An environment file with CRLF line ends leaves a carriage return in the value.
     let value = std::env::var(name).ok()?.trim().to_owned();
     Some(value).filter(|value| !value.is_empty())
 }
@@ -68,7 +68,7 @@ impl FromStr for Location {
 }
 
 impl Location {
-    /// Checks that the credentials are there. It sends no request.
+    /// Checks that the S3 credentials are set. It sends no request.
     pub fn check(&self) -> Result<(), Error> {
         match &self.0 {
             Place::Directory(_) => Ok(()),
@@ -76,14 +76,14 @@ impl Location {
         }
     }
 
-    /// It blocks. `create` makes a missing directory.
+    /// Opens the object store. With `create`, a missing directory is created. It blocks.
     pub(crate) fn open(&self, create: bool) -> Result<Arc<dyn ObjectStore>, Error> {
         match &self.0 {
             Place::Directory(path) => {
                 if create {
                     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
                 }
-                // The store would take an unreadable directory for an empty one.
+                // Fail early, because the store would treat an unreadable directory as empty.
                 std::fs::read_dir(path)?;
                 Ok(Arc::new(
                     LocalFileSystem::new_with_prefix(path)?.with_fsync(true),
@@ -157,7 +157,7 @@ impl Bucket {
             builder = builder.with_endpoint(url).with_allow_http(is_plain);
         }
         if let Some(url) = &self.endpoint {
-            // The library prefers this key, and has read it from `AWS_ENDPOINT_URL_S3` for a role.
+            // The library prefers `S3Endpoint`, which it may have read from `AWS_ENDPOINT_URL_S3` when a role is used.
             builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, url);
         }
         // A bucket with Object Lock refuses uploads without a checksum.
@@ -202,7 +202,7 @@ mod tests {
         }
     }
 
-    /// Only builders are made here, so no request can be sent.
+    /// This test creates only builders, so it sends no request.
     #[test]
     fn a_bucket_needs_both_keys_and_a_valid_endpoint() {
         let refusal = |text, set: &[&str]| {

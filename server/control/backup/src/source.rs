@@ -33,14 +33,14 @@ enum Kind {
     Archive(Arc<Point>),
 }
 
-/// What a backup holds of one keyspace.
+/// A summary of one keyspace in a backup.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Contents {
-    /// Name, settings, revision and time.
+    /// The keyspace's name, settings, revision and backup time.
     pub header: BackupHeader,
-    /// The number of keys.
+    /// The number of keys in the backup.
     pub keys: u64,
-    /// The number of leases.
+    /// The number of leases in the backup.
     pub leases: u64,
     /// The size of all keys and values.
     pub bytes: u64,
@@ -62,7 +62,7 @@ impl From<Point> for Source {
 }
 
 impl Source {
-    /// Opens a snapshot file. `skip_hash_check` accepts a database of etcd that has no checksum.
+    /// Opens a snapshot file. With `skip_hash_check`, an etcd database without a checksum is accepted.
     pub async fn open(
         path: &Path,
         skip_hash_check: bool,
@@ -100,12 +100,12 @@ impl Source {
         .await
     }
 
-    /// Whether etcd wrote it. Its one keyspace is called `default` then.
+    /// Returns whether this is an etcd snapshot. Its only keyspace is then called `default`.
     pub fn is_of_etcd(&self) -> bool {
         matches!(self.0, Kind::Etcd(_))
     }
 
-    /// The users and roles in a snapshot of etcd.
+    /// Returns the users and roles, if this is an etcd snapshot.
     pub fn accounts(&self) -> Option<&Accounts> {
         match &self.0 {
             Kind::Etcd(snapshot) => Some(&snapshot.accounts),
@@ -113,7 +113,7 @@ impl Source {
         }
     }
 
-    /// Reads it from the start: each keyspace, followed by its records.
+    /// Streams the backup from the start: each keyspace's header, followed by its records.
     pub fn parts(&self) -> Parts {
         match &self.0 {
             Kind::Holdfast {
@@ -126,7 +126,7 @@ impl Source {
         }
     }
 
-    /// Reads and checks all of it. `progress` is told the number of keys so far.
+    /// Reads and checks the whole backup. Calls `progress` with the number of keys so far.
     pub async fn check(&self, mut progress: impl FnMut(u64)) -> Result<Vec<Contents>, Error> {
         let (mut all, mut previous, mut keys) = (Vec::<Contents>::new(), KeyValue::default(), 0);
         let mut names = std::collections::HashSet::new();
@@ -153,7 +153,7 @@ impl Source {
 }
 
 impl Contents {
-    /// Refuses all that the state machine would refuse in the middle of a restore.
+    /// Counts records. Refuses any record that the state machine would refuse in the middle of a restore.
     fn add(&mut self, records: BackupRecords, previous: &mut KeyValue) -> Result<(), Error> {
         if records.leases.iter().any(|lease| lease.id == 0) {
             return Err(Error::damaged("a lease has the id 0"));

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// The last millisecond of the year 9999. Later times cannot be printed.
 const LATEST_MS: u64 = 253_402_300_799_999;
 
-/// The present time.
+/// Returns the current wall-clock time.
 pub fn now_ms() -> u64 {
     ms(SystemTime::now())
 }
@@ -15,13 +15,13 @@ fn ms(time: SystemTime) -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The time in RFC 3339, in UTC.
+/// Formats a time in RFC 3339, in UTC.
 pub fn show(time_ms: u64) -> String {
     let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(LATEST_MS));
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-/// Reads a time in RFC 3339. The zone is required, because a wrong guess would restore the wrong data.
+/// Parses a time in RFC 3339. The time zone is required, because a wrong guess would restore the wrong data.
 pub fn parse(text: &str) -> Option<u64> {
     let in_utc = |text| humantime::parse_rfc3339_weak(text).ok().map(ms);
     if let Some(text) = text.strip_suffix('Z') {

@@ -70,7 +70,7 @@ fn the_first_rule_that_matches_decides() {
         ("ann", "a", &[read(b"a", b"secret/")], false),
         ("ann", "b", &[read(b"secret/x", b"")], false),
         ("ann", "b", &[write(b"tmp/", b"tmp0")], false),
-        // A skipped prefix hides no other key.
+        // A rule that skips a prefix does not skip a request that also has other keys.
         ("ann", "b", &[write(b"tmp/", b"z")], true),
         ("ann", "b", &[write(b"tmp/x", b""), write(b"x", b"")], true),
     ] {
@@ -83,7 +83,7 @@ fn the_first_rule_that_matches_decides() {
 }
 
 #[test]
-fn a_request_that_was_refused_before_its_keys_were_read_can_have_had_any() {
+fn a_request_refused_before_its_keys_were_read_may_have_had_any_key() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("audit");
     let rules = [

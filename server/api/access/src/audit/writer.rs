@@ -14,12 +14,12 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::limits;
 
-/// A node that stops waits this long for a file that hangs.
+/// How long a stopping node waits for a write to the audit file that hangs.
 const FLUSH_WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct Queue {
-    /// Whole lines.
+    /// Complete lines that are not written yet.
     bytes: Vec<u8>,
     dropped: u64,
     is_writing: bool,
@@ -32,7 +32,7 @@ struct Shared {
     changed: Condvar,
 }
 
-/// Takes lines without waiting. Its thread ends when it is dropped.
+/// Queues audit lines without blocking. Its thread ends when the writer is dropped.
 pub(super) struct Writer(Arc<Shared>);
 
 impl Writer {
@@ -127,7 +127,7 @@ fn open(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// `PATH` is the newest file, and `PATH.1` the one before it. No line is split.
+/// A file that is rotated by size. `PATH` is the newest file, and `PATH.1` the one before it. No line is split.
 struct RotatingFile {
     file: File,
     path: PathBuf,
@@ -160,9 +160,13 @@ impl Write for RotatingFile {
     /// Writes the whole lines that fit. A pipe or a device has no length, so it is never rotated.
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
         let length = self.file.metadata()?.len();
-        let room = usize::try_from(self.bytes_max.saturating_sub(length)).unwrap_or(usize::MAX);
+        let space_left =
+            usize::try_from(self.bytes_max.saturating_sub(length)).unwrap_or(usize::MAX);
         let is_end = |byte: &u8| *byte == b'\n';
-        let end = match lines[..lines.len().min(room)].iter().rposition(is_end) {
+        let end = match lines[..lines.len().min(space_left)]
+            .iter()
+            .rposition(is_end)
+        {
             Some(last) => last + 1,
             None if length == 0 => lines
                 .iter()

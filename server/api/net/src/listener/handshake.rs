@@ -5,24 +5,24 @@
 
 use crate::http2::{ACK, FRAME_HEADER, HEADERS, PREFACE, SETTINGS};
 
-/// Follows the frames of one connection.
+/// Parses the first bytes of one connection to find the end of its handshake.
 ///
-/// - `preface` bytes of the preface have come; while it is not complete nothing else has.
-/// - `header` bytes of the next frame's header have come, after the payload of the one before.
+/// - `preface` counts the received bytes of the HTTP/2 preface. No frame is parsed until it is complete.
+/// - `header` counts the received bytes of the next frame's header, which follows the previous frame's payload.
 #[derive(Debug, Default)]
 pub(crate) struct Handshake {
     preface: usize,
     frame: [u8; FRAME_HEADER],
     header: usize,
     payload_left: usize,
-    /// What came is no HTTP/2. If it is no HTTP/1 either, the library closes the connection.
+    /// The bytes are not HTTP/2. If they are not HTTP/1 either, the HTTP library closes the connection.
     is_http1: bool,
-    /// The last byte of HTTP/1 ended a line. Carriage returns do not count.
+    /// In HTTP/1: the last byte, ignoring carriage returns, was a newline.
     line_ended: bool,
 }
 
 impl Handshake {
-    /// Takes what came. Whether the handshake is done with it.
+    /// Consumes received bytes, and returns whether they complete the handshake.
     pub(crate) fn is_done_after(&mut self, mut bytes: &[u8]) -> bool {
         while let [byte, rest @ ..] = bytes {
             if self.is_http1 {
@@ -63,7 +63,8 @@ mod tests {
     use super::*;
     use crate::http2::frame;
 
-    /// The number of bytes after which the handshake is done, fed in pieces of any size.
+    /// Returns the number of bytes after which the handshake is done. Checks that it is also found with other chunk
+    /// sizes.
     fn done_after(bytes: &[u8]) -> Option<usize> {
         let at = |step: usize| {
             let mut handshake = Handshake::default();
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_http_never_ends_a_handshake() {
+    fn other_protocols_never_end_a_handshake() {
         let late = [&PREFACE[..10], &frame(SETTINGS, ACK, &[])].concat();
         assert_eq!(done_after(&late), None);
         assert_eq!(done_after(b""), None);

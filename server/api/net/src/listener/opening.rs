@@ -1,4 +1,4 @@
-//! Finds out what a new connection speaks, and does its TLS handshake.
+//! Detects the protocol of a new connection, and performs its TLS handshake.
 //!
 //! ```text
 //!   first byte ─┬─ TLS ─▶ handshake ─▶ ALPN ─┬─▶ the detector
@@ -12,28 +12,28 @@ use tokio::net::TcpStream;
 use super::{Admission, Connection, Opened};
 use crate::tls::PortTls;
 
-/// Returns the connection if it is for the server of the port.
+/// Detects the protocol and performs the TLS handshake. Returns the connection if it is for the port's server.
 pub(super) async fn open(
-    mut place: Connection<()>,
+    mut slot: Connection<()>,
     socket: TcpStream,
     tls: PortTls,
     detector: Option<Doorway>,
 ) -> Option<Opened> {
     let from = socket.peer_addr().ok()?.ip();
     let opening = Opening {
-        admission: &place.admission,
+        admission: &slot.admission,
         detector,
     };
-    let unverified = place.unverified.as_mut()?;
+    let unverified = slot.unverified.as_mut()?;
     let sorted = tokio::select! {
-        Ok(()) = &mut unverified.told_to_go => return None,
-        () = &mut unverified.patience => return None,
+        Ok(()) = &mut unverified.eviction => return None,
+        () = &mut unverified.timeout => return None,
         sorted = opening.sort(socket, &tls) => sorted,
     };
     match sorted {
-        Ok(stream) => Some(place.with(stream?)),
+        Ok(stream) => Some(slot.with(stream?)),
         Err(why) => {
-            let server = place.admission.0.limiter.name;
+            let server = slot.admission.0.limiter.name;
             tracing::warn!(server, %from, why, "a connection was refused");
             None
         }
@@ -46,7 +46,8 @@ struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// `None` if the connection has ended, or belongs to the detector. An error is for the operator.
+    /// Routes a connection by its first byte. Returns `None` if it has closed or belongs to the failure detector. An
+    /// error is a message for the log.
     async fn sort(&self, socket: TcpStream, tls: &PortTls) -> Result<Option<Stream>, String> {
         let mut first = [0];
         if !matches!(socket.peek(&mut first).await, Ok(1)) {
@@ -97,7 +98,7 @@ impl Opening<'_> {
         session: Option<rustls::Connection>,
     ) -> Result<Option<Stream>, String> {
         let detector = self.detector.as_ref();
-        let detector = detector.ok_or("it is from a node, and this is no peer port")?;
+        let detector = detector.ok_or("it comes from a node, but this is not a peer port")?;
         let socket = socket.into_std().map_err(|error| error.to_string())?;
         detector.enter(socket, session);
         Ok(None)

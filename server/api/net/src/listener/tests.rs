@@ -1,12 +1,11 @@
-//! Who is let in, who has to go, and that every place is given back.
+//! Tests which connections are admitted or evicted, and that every slot is freed.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
 use crate::http2::{ACK, PREFACE, SETTINGS, frame};
 
-/// What a client has sent that has finished its handshake: the preface, and the settings of the server
-/// acknowledged.
+/// Returns the bytes of a finished client handshake: the preface, and the acknowledgement of the server's settings.
 fn handshake() -> Vec<u8> {
     [PREFACE, &frame(SETTINGS, ACK, &[])].concat()
 }
@@ -26,17 +25,17 @@ async fn settled(limiter: &Arc<ConnectionLimiter>) -> (Connection<DuplexStream>,
     (connection, far)
 }
 
-/// A limiter with a short timeout, which is still long enough for a handshake.
-fn impatient(settles: Settles) -> ConnectionLimiter {
+/// Returns a limiter with a short timeout, which is still long enough for a handshake.
+fn with_short_timeout(settles: Settles) -> ConnectionLimiter {
     ConnectionLimiter {
-        patience: Duration::from_secs(2),
+        timeout: Duration::from_secs(2),
         ..ConnectionLimiter::new("test", 3, settles)
     }
 }
 
 fn counts(limiter: &ConnectionLimiter) -> (usize, usize, usize) {
-    let inside = limiter.inside.lock();
-    (inside.open, inside.leaving, inside.unverified.len())
+    let state = limiter.state.lock();
+    (state.open, state.closing, state.unverified.len())
 }
 
 #[tokio::test]
@@ -49,12 +48,12 @@ async fn a_newcomer_takes_the_place_of_the_oldest_unverified_connection_only() {
 
     let newcomer = enter(&limiter).unwrap();
     assert_eq!(counts(&limiter), (4, 1, 2));
-    let told = old.read_u8().await.unwrap_err();
-    assert_eq!(told.kind(), io::ErrorKind::ConnectionAborted);
+    let error = old.read_u8().await.unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     drop(old);
     assert_eq!(counts(&limiter), (3, 0, 2));
 
-    // All are settled: now the newcomer has to go.
+    // Once all connections are verified, a new one is refused.
     young.admission.settle();
     newcomer.0.admission.settle();
     assert!(enter(&limiter).is_none());
@@ -64,36 +63,36 @@ async fn a_newcomer_takes_the_place_of_the_oldest_unverified_connection_only() {
 }
 
 #[tokio::test]
-async fn those_who_were_told_to_go_are_bounded_too() {
+async fn evicted_connections_are_bounded_too() {
     let limiter = Arc::new(ConnectionLimiter::new("test", 100, Settles::ByHandshake));
-    let inside: Vec<_> = (0..100).map(|_| enter(&limiter).unwrap()).collect();
+    let admitted: Vec<_> = (0..100).map(|_| enter(&limiter).unwrap()).collect();
     let more: Vec<_> = (0..100).filter_map(|_| enter(&limiter)).collect();
     assert_eq!(more.len(), limits::EVICTIONS_MAX);
-    drop(inside);
+    drop(admitted);
     drop(more);
     assert_eq!(counts(&limiter), (0, 0, 0));
 }
 
 #[tokio::test]
-async fn an_unverified_connection_goes_in_time_and_a_settled_connection_stays() {
-    let limiter = Arc::new(impatient(Settles::ByHandshake));
+async fn an_unverified_connection_times_out_and_a_verified_one_stays() {
+    let limiter = Arc::new(with_short_timeout(Settles::ByHandshake));
     let (mut verified, mut far) = settled(&limiter).await;
     let (mut silent, _silent) = enter(&limiter).unwrap();
     let (mut half, mut half_far) = enter(&limiter).unwrap();
     half_far.write_all(&handshake()[..24]).await.unwrap();
     half.read_exact(&mut [0; 24]).await.unwrap();
     for unverified in [&mut silent, &mut half] {
-        let told = unverified.read_u8().await.unwrap_err();
-        assert_eq!(told.kind(), io::ErrorKind::TimedOut);
+        let error = unverified.read_u8().await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
-    tokio::time::sleep(2 * limiter.patience).await;
+    tokio::time::sleep(2 * limiter.timeout).await;
     far.write_u8(7).await.unwrap();
     assert_eq!(verified.read_u8().await.unwrap(), 7);
 }
 
 #[tokio::test]
-async fn where_signatures_count_a_handshake_settles_nobody() {
-    let limiter = Arc::new(impatient(Settles::BySignature));
+async fn a_handshake_does_not_verify_a_connection_that_needs_a_signature() {
+    let limiter = Arc::new(with_short_timeout(Settles::BySignature));
     let (mut peer, mut far) = settled(&limiter).await;
     let (mut unverified, _far) = settled(&limiter).await;
     assert_eq!(counts(&limiter), (2, 0, 2));
@@ -105,11 +104,11 @@ async fn where_signatures_count_a_handshake_settles_nobody() {
     far.write_u8(7).await.unwrap();
     assert_eq!(peer.read_u8().await.unwrap(), 7);
     drop((peer, unverified));
-    assert_eq!(counts(&limiter), (0, 0, 0), "requests hold no place");
+    assert_eq!(counts(&limiter), (0, 0, 0), "requests hold no slot");
 }
 
 #[tokio::test]
-async fn a_connection_that_shows_who_it_is_too_late_goes_and_gives_back_one_place() {
+async fn a_connection_verified_after_its_eviction_closes_and_frees_one_slot() {
     let limiter = Arc::new(ConnectionLimiter::new("test", 1, Settles::BySignature));
     let (mut first, _far) = enter(&limiter).unwrap();
     let second = enter(&limiter).unwrap();

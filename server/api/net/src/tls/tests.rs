@@ -4,7 +4,7 @@ use holdfast_testing::certificates::{Ca, Usage};
 
 use super::*;
 
-/// Both ports trust `ca.pem`. The peer port has the certificate `node`.
+/// Loads TLS settings in which both ports trust `ca.pem`, and the peer port has the certificate `node`.
 fn load(dir: &Path, for_clients: &str, change: impl FnOnce(&mut TlsConfig)) -> NodeTls {
     let path = |name: &str| dir.join(format!("{name}.pem"));
     let mut config = Config {
@@ -27,7 +27,7 @@ fn certificate(port: &PortTls) -> Certificate {
     port.credentials.as_ref().unwrap().certificate().unwrap()
 }
 
-/// The common names in use on the client port and the peer port after a reload.
+/// Reloads the files, and returns the common names in use on the client port and the peer port.
 fn reloaded(tls: &NodeTls) -> [String; 2] {
     tls.reload();
     [&tls.clients, &tls.peers].map(|port| certificate(port).common_name)
@@ -82,7 +82,7 @@ fn a_renewal_that_leaves_the_list_of_allowed_peers_is_not_taken() {
     };
     let shared = allowing("node", &["first", "third"]);
     let separate = allowing("server", &["first", "server"]);
-    // A list may name only the other nodes.
+    // A node's list of allowed peers does not have to include the node itself.
     let unlisted = allowing("node", &["another"]);
 
     ca.issue("node", "second", Usage::Both, &[]);

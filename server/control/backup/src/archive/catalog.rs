@@ -4,8 +4,8 @@
 //!   system/CLUSTER/catalogs/NUMBER-TIME      a snapshot without records
 //! ```
 //!
-//! A cluster writes a whole catalog after each change. Its number is one above the highest in the archive. So the last
-//! one written is the newest, also after a clock or the disks of the cluster went back.
+//! A cluster writes a complete catalog after each change, numbered one above the highest in the archive. So the last
+//! one written has the highest number, even after a clock or the cluster's disks were set back.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -25,7 +25,7 @@ use crate::{
 /// The folder of all catalogs. No keyspace can have this name.
 const FOLDER: &str = "system";
 
-/// All that operators have entered into a cluster, except its keys and members.
+/// A backup of a cluster's configuration: users, roles and keyspace settings, but no keys or members.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Catalog {
     /// Users, roles, and whether authentication is on.
@@ -37,9 +37,9 @@ pub struct Catalog {
 /// One catalog in the archive.
 #[derive(Clone, Debug)]
 pub struct Version {
-    /// It rises with each catalog of a cluster.
+    /// The sequence number, which increases with each catalog of a cluster.
     pub number: u64,
-    /// When it was written, by the clock of its node, in milliseconds since 1970.
+    /// When the catalog was written, in milliseconds since 1970 on the writing node's clock.
     pub time_ms: u64,
     meta: ObjectMeta,
 }
@@ -50,7 +50,7 @@ pub struct Catalogs {
     path: Path,
 }
 
-/// The cluster that has written a history.
+/// Returns the id of the cluster that wrote a history, from the history's name.
 pub fn cluster_of(history: &str) -> &str {
     history
         .split_once('-')
@@ -62,7 +62,7 @@ fn name(number: u64, time_ms: u64) -> String {
 }
 
 impl Version {
-    /// `None` for a file that no node wrote.
+    /// Parses a catalog's file name. Returns `None` for a foreign file.
     fn of(meta: ObjectMeta) -> Option<Self> {
         let filename = meta.location.filename()?;
         let (number, time_ms) = filename.split_once('-')?;
@@ -75,7 +75,8 @@ impl Version {
         })
     }
 
-    /// The time from this catalog to a later one: the shorter of what the nodes and the store say.
+    /// Returns the time from this catalog to a later one. It is measured by the nodes' clocks and by the store's, and
+    /// the shorter result is used.
     fn time_until(&self, later: &Self) -> Duration {
         let by_nodes = Duration::from_millis(later.time_ms.saturating_sub(self.time_ms));
         let by_store = later.meta.last_modified - self.meta.last_modified;
@@ -84,7 +85,7 @@ impl Version {
 }
 
 impl Archive {
-    /// The catalogs of a cluster. There may be none.
+    /// Returns a handle to the catalogs of a cluster. There may be none.
     pub fn catalogs(&self, cluster: &str) -> Catalogs {
         Catalogs {
             archive: self.clone(),
@@ -92,12 +93,12 @@ impl Archive {
         }
     }
 
-    /// The clusters that have written catalogs.
+    /// Lists the clusters that have written catalogs.
     pub async fn clusters_with_catalogs(&self) -> Result<Vec<String>, Error> {
         self.folders(Some(&Path::from(FOLDER))).await
     }
 
-    /// Whether the last catalog that any cluster has written here is encrypted.
+    /// Returns whether the newest catalog in the archive, of any cluster, is encrypted.
     pub async fn is_encrypted(&self) -> Result<bool, Error> {
         let mut newest = Vec::new();
         for cluster in self.clusters_with_catalogs().await? {
@@ -114,7 +115,7 @@ impl Archive {
 }
 
 impl Catalogs {
-    /// The catalogs with this number or a higher one, oldest first.
+    /// Lists the catalogs whose number is at least `number`, oldest first.
     pub async fn versions_from(&self, number: u64) -> Result<Vec<Version>, Error> {
         let offset = self.path.clone().join(format!("{number:020}"));
         let mut listing = (self.archive.store).list_with_offset(Some(&self.path), &offset);
@@ -126,7 +127,7 @@ impl Catalogs {
         Ok(versions)
     }
 
-    /// The newest catalog that was written by this time.
+    /// Returns the newest catalog that was written at or before `time_ms`.
     pub async fn version_at(&self, time_ms: u64) -> Result<Option<Version>, Error> {
         let mut versions = self.versions_from(0).await?.into_iter();
         Ok(versions.rfind(|version| version.time_ms <= time_ms))
@@ -163,7 +164,7 @@ impl Catalogs {
         Ok(stored)
     }
 
-    /// Whether the newest catalog has at least this number, and exactly these stored bytes.
+    /// Returns whether the newest catalog has at least this number, and exactly these stored bytes.
     pub async fn ends_with(&self, number: u64, stored: &[u8]) -> Result<bool, Error> {
         match self.versions_from(number).await?.pop() {
             Some(Version { meta, .. }) if meta.size == stored.len() as u64 => {
@@ -221,7 +222,7 @@ impl Catalogs {
     }
 }
 
-/// How many of the oldest catalogs are no longer needed.
+/// Returns how many of the oldest catalogs are no longer needed.
 fn expired(versions: &[Version], period: Duration) -> usize {
     let Some(newest) = versions.last() else {
         return 0;

@@ -1,27 +1,28 @@
-//! Chooses the history that a restore reads. Where two histories could be meant, it refuses and names them.
+//! Chooses the backup history that a restore reads. If the choice is ambiguous, it fails and lists the candidates.
 //!
-//! An archive can hold the histories of several clusters: of a lost one and its successor, or of a rehearsal.
+//! An archive can hold the histories of several clusters, such as a lost cluster, its successor and a rehearsal.
 //!
-//! - The cluster that is restored into uses its own history, unless it was written to before it was restored.
-//! - Otherwise exactly one cluster must have the state.
-//! - A copy of a cluster's disks has the same cluster id. So the history that the keyspace writes now comes first.
-//! - Otherwise the histories of one cluster must follow each other in time. A revision must be in only one of them.
-//! - If a history has lost the state, an earlier history does not stand in for it.
+//! - The target cluster uses its own history, unless it was written to before it was restored.
+//! - Otherwise exactly one cluster must have the requested state.
+//! - A copy of a cluster's disks has the same cluster id. So the history that the keyspace currently writes is
+//!   preferred.
+//! - Otherwise the histories of one cluster must not overlap in time. A requested revision must be in only one of them.
+//! - If a history no longer has the requested state, an earlier history is not used in its place.
 
 use super::{Archive, History, Object, chain};
 use crate::{Error, limits, time};
 
-/// A history that begins above this revision was restored or recovered. No keyspace gets there by writes.
+/// A history that begins above this revision was restored or recovered. No keyspace reaches it by writes alone.
 const JUMPED_REVISION_MIN: i64 = 1_000_000_000_000;
 
-/// The state that a restore asks for.
+/// The point in time that a restore asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum At {
-    /// The newest that the archive has.
+    /// The newest state in the archive.
     Latest,
     /// Exactly this revision.
     Revision(i64),
-    /// The newest that was written by this time, in milliseconds since 1970.
+    /// The newest state that was written at or before this time, in milliseconds since 1970.
     Time(u64),
 }
 
@@ -35,34 +36,36 @@ impl At {
     }
 }
 
-/// What a restore asks for.
+/// The criteria for choosing the history that a restore reads.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted<'a> {
-    /// The keyspace in the archive.
+    /// The name of the keyspace in the archive.
     pub keyspace: &'a str,
-    /// The id of a history, or only the [cluster](History::cluster) in it.
+    /// Limits the choice to the history with this id, or to the histories of this [cluster](History::cluster).
     pub history: Option<&'a str>,
-    /// The state.
+    /// The revision or time to restore.
     pub at: At,
-    /// The cluster that is restored into, if it is known.
+    /// The id of the target cluster, if it is known.
     pub own_cluster: Option<&'a str>,
-    /// The history that the keyspace writes in that cluster, if it is known.
+    /// The history that the keyspace currently writes in the target cluster, if it is known.
     pub own_history: Option<&'a str>,
 }
 
-/// A history that has an object.
+/// A non-empty history that is a candidate for a restore.
 struct Listed {
     history: History,
-    /// Its oldest base, or its oldest set of changes if it has no base.
+    /// The history's oldest base, or its oldest set of changes if it has no base.
     first: Object,
-    /// Its last object within the wanted state. `None` if it never had that state.
+    /// The history's last object up to the requested state. `None` if the history never had that state.
     last: Option<Object>,
-    /// It had the state, but the base for it was pruned or has vanished. `last` then tells when the history began.
+    /// The history had the requested state, but its base was pruned or is missing. `last` then gives the history's
+    /// start time.
     has_lost_state: bool,
 }
 
 impl Listed {
-    /// A base from a clock that was ahead must not make an old history look new.
+    /// Returns when the history began. It takes the earlier of `first` and `last`, so that a base from a fast clock
+    /// cannot make an old history look new.
     fn began_ms(&self) -> u64 {
         let last_ms = self.last.as_ref().map_or(u64::MAX, |it| it.time_ms);
         self.first.time_ms.min(last_ms)
@@ -70,12 +73,12 @@ impl Listed {
 }
 
 impl History {
-    /// The part of its id that tells which cluster wrote it.
+    /// Returns the id of the cluster that wrote this history, which is the first part of the history's id.
     pub fn cluster(&self) -> &str {
         self.id().split('-').next().unwrap_or_default()
     }
 
-    /// The object with its highest revision.
+    /// Returns the object with the highest revision.
     pub async fn newest_object(&self) -> Result<Option<Object>, Error> {
         let base = self.bases().await?.pop();
         let after = base.as_ref().map_or(0, |base| base.through);
@@ -115,7 +118,7 @@ impl History {
         }))
     }
 
-    /// When a leader last wrote or verified it.
+    /// Returns when a leader last wrote or verified this history.
     async fn last_active_ms(&self) -> Result<u64, Error> {
         let written_ms = self.newest_object().await?.map_or(0, |it| it.time_ms);
         Ok(written_ms.max(self.verified().await?.time_ms))
@@ -123,7 +126,7 @@ impl History {
 }
 
 impl Archive {
-    /// The one history that has the wanted state. [`Error::Missing`] if none has it.
+    /// Returns the one history that has the requested state. Fails with [`Error::Missing`] if there is none.
     pub async fn choose(&self, wanted: Wanted<'_>) -> Result<History, Error> {
         let mut all = Vec::new();
         for history in self.histories(wanted.keyspace).await? {
@@ -145,7 +148,7 @@ impl Archive {
             None => Err(ambiguous(&having, wanted)),
             Some(chosen) if chosen.has_lost_state => Err(Error::Missing(format!(
                 "history {} of keyspace {:?} no longer has the base for that state; `holdfastctl restore --list` \
-                 shows what there is, and --history chooses an earlier history",
+                 lists the backups, and --history chooses an earlier history",
                 chosen.history.id(),
                 wanted.keyspace
             ))),
@@ -154,14 +157,16 @@ impl Archive {
     }
 }
 
-/// Both lists are ordered by their beginnings.
+/// Chooses the cluster whose history is restored, or returns `None` if that is ambiguous. Both lists must be sorted by
+/// start time.
 fn choose_cluster<'a>(all: &[Listed], having: &[&'a Listed], own: Option<&str>) -> Option<&'a str> {
     let is_own = |it: &Listed| Some(it.history.cluster()) == own;
     let has_jumped = |it: &Listed| it.first.through >= JUMPED_REVISION_MIN;
     let own_having = having.iter().rfind(|it| is_own(it));
     let oldest_own = all.iter().find(|it| is_own(it));
     if oldest_own.is_some_and(|it| !has_jumped(it)) {
-        // This keyspace descends from no other cluster. An older history may be the one that it should continue.
+        // The target's keyspace was not restored from another cluster. If another cluster has an older history, the
+        // user may mean that one.
         let is_oldest = all.iter().find(|it| is_own(it) || it.last.is_some());
         let own_having = own_having.filter(|it| has_jumped(it) || is_oldest.is_some_and(is_own));
         return own_having.map(|it| it.history.cluster());
@@ -171,7 +176,8 @@ fn choose_cluster<'a>(all: &[Listed], having: &[&'a Listed], own: Option<&str>) 
     (own_having.is_some() || is_only).then_some(cluster)
 }
 
-/// The one that is written now. Otherwise the last one to begin, unless another one went on beside it.
+/// Chooses among the histories of one cluster. It prefers the one that is currently written. Otherwise it takes the one
+/// that began last, unless an earlier one stayed active after that.
 async fn choose_in_cluster<'a>(
     having: &[&'a Listed],
     wanted: Wanted<'_>,
@@ -202,7 +208,7 @@ pub(super) fn missing(keyspace: &str, at: At) -> Error {
         At::Time(time_ms) => format!(" from {} or before", time::show(time_ms)),
     };
     Error::Missing(format!(
-        "there is no backup of keyspace {keyspace:?}{wanted}; `holdfastctl restore --list` shows what there is"
+        "there is no backup of keyspace {keyspace:?}{wanted}; `holdfastctl restore --list` lists the backups"
     ))
 }
 

@@ -9,21 +9,21 @@ use holdfast_proto::mvccpb::event::EventType;
 use super::{History, Object, chain};
 use crate::{Error, format::Part, limits};
 
-/// What one revision deleted under a prefix.
+/// The keys that one revision deleted under a prefix.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Deletion {
-    /// The revision.
+    /// The revision of the deletion.
     pub revision: i64,
-    /// The number of keys that it deleted.
+    /// The number of keys that were deleted under the prefix.
     pub count: u64,
-    /// Those of them that no later revision in the archive has written.
+    /// The deleted keys that no later revision in the archive has written again.
     pub untouched: BTreeSet<Bytes>,
 }
 
 impl History {
-    /// Of the revisions after `after`, the first that deleted the most keys under `prefix`. With `prefers_next`, the
-    /// revision `after + 1` wins if it deleted any. Otherwise a gap in the changes is an error, because it can hide
-    /// the deletion.
+    /// Finds the revision after `after` that deleted the most keys under `prefix`, or the first of several. With
+    /// `prefers_next`, the revision `after + 1` is chosen if it deleted any. Otherwise a gap in the changes is an
+    /// error, because it could hide the deletion.
     pub async fn deletion(
         &self,
         prefix: &[u8],
@@ -43,7 +43,7 @@ impl History {
         let mut begun = stream::iter(changes)
             .map(begin)
             .buffered(limits::READS_RUNNING_MAX);
-        // The keys that are deleted so far, each with its revision, and the deletes of each revision.
+        // `deleted` maps each deleted key to its revision. `counts` has the number of deletions of each revision.
         let (mut deleted, mut counts) = (BTreeMap::new(), BTreeMap::<i64, u64>::new());
         let mut seen = after;
         while let Some((object, (times, mut parts))) = begun.next().await {
@@ -59,7 +59,7 @@ impl History {
                         continue;
                     }
                     if is_delete {
-                        // A slice would keep its whole frame in memory.
+                        // Copy the key, because a slice would keep its whole frame in memory.
                         deleted.insert(Bytes::copy_from_slice(&kv.key), kv.mod_revision);
                         *counts.entry(kv.mod_revision).or_default() += 1;
                     } else {

@@ -1,4 +1,4 @@
-//! The notes of a history about its past. Each is a file with one line.
+//! Notes: small metadata files of a backup history, each with one line.
 //!
 //! ```text
 //!   HISTORY/began        the time of the first base; written before that base is pruned
@@ -15,14 +15,14 @@ const BEGAN: &str = "began";
 const KEYS: &str = "keys";
 const VERIFIED: &str = "verified";
 
-/// The last verification of a history. The archive keeps it, so that a new leader knows it.
+/// The last verification of a backup history. It is stored in the archive, so that a new leader can read it.
 #[derive(Clone, Copy, Default)]
 pub struct Verified {
     /// The revision that was verified.
     pub revision: i64,
-    /// When, in milliseconds since 1970.
+    /// When the verification happened, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The age of the history at that time.
+    /// The age of the history at the verification. See [`Now::age_ms`](super::Now::age_ms).
     pub age_ms: u64,
 }
 
@@ -35,12 +35,12 @@ fn hash_of(keys: &[String]) -> String {
 }
 
 impl History {
-    /// The time of the first base, if that base was pruned.
+    /// Returns the time of the history's first base, if that base was pruned.
     pub(super) async fn began_ms(&self) -> Result<Option<u64>, Error> {
         Ok(self.note(BEGAN).await?.parse().ok())
     }
 
-    /// Keeps the time of the first base. Later calls change nothing.
+    /// Records the time of the history's first base. Later calls change nothing.
     pub(super) async fn note_beginning(&self, time_ms: u64) -> Result<(), Error> {
         if self.began_ms().await?.is_none() {
             self.write_note(BEGAN, time_ms.to_string()).await?;
@@ -48,7 +48,7 @@ impl History {
         Ok(())
     }
 
-    /// Whether the newest base was written for exactly these public keys.
+    /// Returns whether the newest base was encrypted for exactly these public keys.
     pub async fn has_keys(&self, keys: &[String]) -> Result<bool, Error> {
         Ok(self.note(KEYS).await? == hash_of(keys))
     }
@@ -61,7 +61,7 @@ impl History {
         Ok(())
     }
 
-    /// The last verification; all 0 if there was none.
+    /// Returns the last verification. All fields are 0 if there was none.
     pub async fn verified(&self) -> Result<Verified, Error> {
         let note = self.note(VERIFIED).await?;
         let mut fields = note.split(' ');
@@ -75,7 +75,7 @@ impl History {
         Ok(parse().unwrap_or_default())
     }
 
-    /// Records a good verification.
+    /// Records a successful verification.
     pub async fn note_verified(&self, verified: Verified) -> Result<(), Error> {
         let note = format!(
             "{} {} {}",

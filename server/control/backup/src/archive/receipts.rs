@@ -1,15 +1,15 @@
-//! What a writer records beside its objects, so that a node can verify them without a private key.
+//! Receipts: checksums that are stored beside the objects, so that a node can verify them without a private key.
 //!
 //! ```text
-//!   HISTORY/base-receipts/OBJECT_DIGEST_AGE_CHECKSUM      empty; a listing returns all that they say
+//!   HISTORY/base-receipts/OBJECT_DIGEST_AGE_CHECKSUM      empty files; the name holds the data
 //!   HISTORY/change-receipts/OBJECT_DIGEST_AGE_CHECKSUM
-//!   HISTORY/writer, and those of `notes.rs`               notes: one line each, which is overwritten
-//!   holdfast-archive                                      marks a directory as the shared one
+//!   HISTORY/writer, and those of `notes.rs`               notes: one line each, overwritten in place
+//!   holdfast-archive                                      marks the directory as an archive
 //! ```
 //!
-//! - A receipt is written before its object appears. So an object without one is of an older program.
+//! - A receipt is written before its object appears. So an object without one comes from an older version.
 //! - A repeated upload can leave several receipts for one object.
-//! - A restore needs none of these to read a history.
+//! - A restore needs none of these files to read a history.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -24,7 +24,7 @@ const BASE_RECEIPTS: &str = "base-receipts";
 const CHANGE_RECEIPTS: &str = "change-receipts";
 const MARK: &str = "holdfast-archive";
 
-/// What the writer of an object has recorded.
+/// The checksum and digest that the writer of an archive object has recorded for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
     /// The last revision of the object.
@@ -41,7 +41,7 @@ pub struct Receipt {
 #[derive(Default)]
 pub struct Receipts(BTreeMap<String, Vec<Receipt>>);
 
-/// The size and the checksum of the bytes that are stored.
+/// A running size and SHA-256 of the bytes that are written to the store.
 pub(super) struct Stored(u64, Context);
 
 impl Default for Stored {
@@ -68,7 +68,7 @@ impl Receipt {
         format!("{object}_{digest:016x}_{age_ms}_{checksum:032x}")
     }
 
-    /// The name of the object, and its receipt. `None` for a file that no node wrote.
+    /// Parses a receipt's file name into the object's name and the receipt. Returns `None` for a foreign file.
     fn parse(name: &str) -> Option<(&str, Self)> {
         let mut fields = name.split('_');
         let object = fields.next()?;
@@ -83,19 +83,19 @@ impl Receipt {
 }
 
 impl Receipts {
-    /// Those of one object.
+    /// Returns the receipts of one object.
     pub fn of(&self, object: &Object) -> &[Receipt] {
         self.0.get(&object.name()).map_or(&[], Vec::as_slice)
     }
 
-    /// All of them, ordered by revision.
+    /// Returns all receipts, ordered by revision.
     pub fn all(&self) -> impl Iterator<Item = &Receipt> {
         self.0.values().flatten()
     }
 }
 
 impl Archive {
-    /// Marks the location as an archive, unless it is marked.
+    /// Writes the file that marks the location as an archive, unless it exists.
     pub async fn mark(&self) -> Result<(), Error> {
         if !self.is_marked().await? {
             self.store.put(&MARK.into(), PutPayload::new()).await?;
@@ -103,7 +103,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Whether a node has marked the location. A directory that is not mounted lacks the mark.
+    /// Returns whether a node has marked the location as an archive. A directory that is not mounted lacks the mark.
     pub async fn is_marked(&self) -> Result<bool, Error> {
         match self.store.head(&MARK.into()).await {
             Ok(_) => Ok(true),
@@ -154,7 +154,7 @@ impl History {
         self.path.clone().join(folder)
     }
 
-    /// The receipts of the objects that end at `revision` or later.
+    /// Lists the receipts of the objects that end at `revision` or later.
     pub async fn receipts_from(&self, revision: i64) -> Result<Receipts, Error> {
         let mut receipts = self.list_receipts(true, revision).await?;
         let mut of_changes = self.list_receipts(false, revision).await?;
@@ -203,7 +203,7 @@ impl History {
         Ok(receipts.of(object).iter().any(|it| it.checksum == checksum))
     }
 
-    /// Whether an object is encrypted.
+    /// Returns whether an object is encrypted, judging by its first bytes.
     pub async fn is_encrypted(&self, object: &Object) -> Result<bool, Error> {
         let magic = crate::encryption::MAGIC;
         if object.bytes < magic.len() as u64 {
@@ -213,7 +213,7 @@ impl History {
         Ok(self.store.get_range(&path, 0..magic.len() as u64).await? == magic)
     }
 
-    /// Reads a note. It is empty if it is missing or too long.
+    /// Reads a note (a one-line metadata file). Returns an empty string if it is missing or too long.
     pub async fn note(&self, name: &str) -> Result<String, Error> {
         match self.store.get(&self.path.clone().join(name)).await {
             Ok(found) if found.meta.size <= limits::NOTE_BYTES_MAX => {
@@ -224,7 +224,7 @@ impl History {
         }
     }
 
-    /// Writes or replaces a note.
+    /// Writes or replaces a note (a one-line metadata file).
     pub async fn write_note(&self, name: &str, text: String) -> Result<(), Error> {
         let path = self.path.clone().join(name);
         Ok(self.store.put(&path, text.into()).await.map(drop)?)

@@ -1,11 +1,12 @@
-//! Finds a point in an archive, and reads the keyspace as it was there.
+//! Finds a point in time in an archive, and rebuilds the keyspace as it was then.
 //!
 //! ```text
 //!   changes up to the point ─▶ last state of each changed key (in memory) ─┐
 //!   base ──────────────────── keys in order (streamed) ───────────────────┴─▶ merged keys, then their leases
 //! ```
 //!
-//! The changes do not record grants and revocations. So after any change, only leases that have keys are restored.
+//! The changes do not record lease grants and revocations. So if any change is replayed, only leases that have keys are
+//! restored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,19 +28,19 @@ use crate::{
     limits,
 };
 
-/// One state of a keyspace: a base, and what has changed since.
+/// A keyspace at one point in time: a full snapshot (base), plus the changes since.
 pub struct Point {
     history: History,
     base: Object,
     revision: i64,
     time_ms: u64,
-    /// `None` for a key that was deleted.
+    /// The last version of each key that changed after the base. `None` for a deleted key.
     changed: BTreeMap<Bytes, Option<KeyValue>>,
     leases: BTreeMap<i64, LeaseRecord>,
 }
 
 impl Archive {
-    /// Whether a keyspace has a base at or before this point.
+    /// Returns whether a keyspace has a base at or before `at`.
     pub async fn has(&self, keyspace: &str, at: At) -> Result<bool, Error> {
         for history in self.histories(keyspace).await? {
             let bases = history.bases().await?;
@@ -70,12 +71,12 @@ impl Archive {
     }
 }
 
-/// The objects that lead to a state, or as near to it as the archive allows.
+/// The base and the sets of changes that lead to a requested state, or as close to it as the archive allows.
 pub(crate) struct Route {
     pub base: Object,
     pub changes: Vec<Object>,
     at: At,
-    /// The archive has later changes that belong to the state, but lacks those in between.
+    /// The route stops at a gap: the archive has later changes that the state needs, but lacks those in between.
     ends_at_gap: bool,
 }
 
@@ -87,7 +88,7 @@ impl History {
         route.replay(self).await
     }
 
-    /// The route from the newest fitting base, without the objects that are `left_out`.
+    /// Returns the route to `at` from the newest usable base, avoiding the objects in `left_out`.
     pub(crate) async fn route(&self, at: At, left_out: &[Object]) -> Result<Route, Error> {
         let is_within = |it: &Object| at.includes(it.through, it.time_ms);
         let mut bases = self.bases().await?.into_iter();
@@ -120,14 +121,14 @@ impl History {
         first.map(|it| it.as_ref().to_owned()).unwrap_or_default()
     }
 
-    /// The name of an object in errors.
+    /// Returns the path of an object, for error messages.
     pub(crate) fn name_of(&self, object: &Object) -> String {
         self.path_of(object).to_string()
     }
 }
 
 impl Route {
-    /// The last revision that is read.
+    /// Returns the last revision that the route reaches.
     pub fn end(&self) -> i64 {
         let end = self.changes.last().unwrap_or(&self.base).through;
         match self.at {
@@ -153,7 +154,7 @@ impl Route {
 }
 
 impl Point {
-    /// The revision of this state.
+    /// Returns the keyspace's revision at this point.
     pub fn revision(&self) -> i64 {
         self.revision
     }
@@ -211,7 +212,7 @@ impl Point {
     fn not_as_named(&self, object: &Object) -> Error {
         Error::Object {
             name: self.history.name_of(object),
-            error: Box::new(Error::damaged("it does not hold what its name says")),
+            error: Box::new(Error::damaged("its contents do not match its name")),
         }
     }
 
@@ -245,7 +246,7 @@ impl Point {
     fn change(&mut self, event: Event) {
         let is_put = event.r#type() == EventType::Put;
         let kv = event.kv.unwrap_or_default();
-        // Slices would keep their whole frames in memory.
+        // Copy the key and the value, because slices would keep their whole frames in memory.
         let key = Bytes::copy_from_slice(&kv.key);
         let kv = is_put.then(|| KeyValue {
             key: key.clone(),
@@ -255,7 +256,7 @@ impl Point {
         self.changed.insert(key, kv);
     }
 
-    /// The keyspace at this point, as a snapshot has it.
+    /// Streams the keyspace at this point, in the form of a snapshot.
     pub(crate) fn parts(self: Arc<Self>) -> Parts {
         let base = self.history.read(&self.base);
         if self.revision == self.base.through {
@@ -280,10 +281,10 @@ impl Point {
     }
 }
 
-/// Lays the changes over the parts of a base.
+/// Merges the replayed changes into the parts of a base.
 struct Merge {
     point: Arc<Point>,
-    /// The last key of the base so far. No key is empty.
+    /// The last key of the base that is merged so far. It starts empty, which sorts before every key.
     merged_through: Bytes,
     base_leases: BTreeMap<i64, LeaseRecord>,
     used_leases: BTreeSet<i64>,
@@ -314,7 +315,7 @@ impl Merge {
         }
     }
 
-    /// The changed keys that live, after those that are merged, up to `last`.
+    /// Returns the changed keys after `merged_through` and up to `last`, except deleted ones.
     fn changed_keys(&self, last: Option<&Bytes>) -> Vec<KeyValue> {
         let changed = self.point.changed.range(self.merged_through.clone()..);
         changed

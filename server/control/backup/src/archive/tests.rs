@@ -1,4 +1,4 @@
-//! Archives of a made-up history. Revision N is written at the time 100 * N.
+//! Tests with archives of a synthetic history. Revision N is written at the time 100 * N.
 
 use std::collections::BTreeMap;
 
@@ -102,7 +102,7 @@ async fn archive(objects: &[(i64, i64)]) -> (TempDir, Archive, History) {
     (dir, archive, history)
 }
 
-/// Returns the revision that was found, after it has compared the keys.
+/// Restores the state at `at`, checks its keys, and returns its revision.
 async fn restored(archive: &Archive, at: At) -> Result<i64, String> {
     let point = archive.find("orders", None, at).await;
     let source = Source::from(point.map_err(|error| error.to_string())?);
@@ -157,7 +157,7 @@ async fn a_missing_or_damaged_object_is_never_passed_over() {
     assert_eq!(restored(&archive, At::Revision(12)).await, Ok(12));
 }
 
-/// The present, while both clocks are right.
+/// Returns a time at which the wall clock and the history's age agree.
 fn now(time_ms: u64) -> Now {
     let age_ms = time_ms;
     Now { time_ms, age_ms }
@@ -178,7 +178,7 @@ async fn one_wrong_clock_prunes_nothing_and_does_not_stop_pruning() {
     assert_eq!(left_after(0, 2100).await, 3);
     let receipts = history.receipts_from(0).await.unwrap();
     assert!(receipts.all().all(|it| it.revision >= 10));
-    // Bases of an older program have no receipts, so their age is unknown.
+    // Bases from an older version have no receipts, so their age is unknown.
     std::fs::remove_dir_all(dir.path().join("orders/first/base-receipts")).unwrap();
     assert_eq!(left_after(u64::MAX, u64::MAX).await, 3);
 }

@@ -9,8 +9,8 @@
 //!   bucket:  root page (8) │ sequence (8) │ if the root page is 0: a leaf page
 //! ```
 //!
-//! Numbers are little-endian. An offset counts from its element. Pages 0 and 1 are meta pages; the later one counts.
-//! The file is not trusted. A walk reads no more bytes than the file has, so it ends also if pages form a cycle.
+//! Numbers are little-endian. An offset is relative to its element. Pages 0 and 1 are meta pages, and the newer one is
+//! used. The file is not trusted. A walk reads no more bytes than the file has, so it ends even if pages form a cycle.
 
 use std::{fs::File, io, os::unix::fs::FileExt};
 
@@ -26,7 +26,7 @@ const BRANCH: u64 = 0x01;
 const LEAF: u64 = 0x02;
 const META_BYTES: usize = 64;
 
-/// Bytes that can be read at any position.
+/// A source of bytes with random access, such as a file.
 pub(crate) trait ReadAt {
     fn read_at(&self, position: u64, length: usize) -> io::Result<Bytes>;
 }
@@ -54,7 +54,7 @@ pub(super) struct Database<'a, R> {
     root: u64,
 }
 
-/// Whether a file that begins with these bytes is a bbolt database.
+/// Returns whether a file that begins with these bytes is a bbolt database.
 pub(crate) fn is_database(start: &[u8]) -> bool {
     number(start, HEADER_BYTES, 4).is_ok_and(|magic| magic == MAGIC)
 }
@@ -91,7 +91,7 @@ impl<'a, R: ReadAt> Database<'a, R> {
         Ok(database)
     }
 
-    /// The transaction of a meta page, and the database as that left it.
+    /// Reads a meta page. Returns its transaction id, and the database as of that transaction.
     fn of_meta(file: &'a R, position: u64) -> Result<(u64, Self), Error> {
         let meta = file.read_at(position + HEADER_BYTES as u64, META_BYTES);
         let meta = meta.map_err(|error| match error.kind() {
@@ -186,7 +186,7 @@ impl<'a, R: ReadAt> Database<'a, R> {
     }
 }
 
-/// Where the elements of a page begin.
+/// Returns the offsets of a page's elements.
 fn elements(page: &[u8]) -> Result<impl DoubleEndedIterator<Item = usize>, Error> {
     let count = number(page, 10, 2)? as usize;
     Ok((0..count).map(|index| HEADER_BYTES + index * ELEMENT_BYTES))

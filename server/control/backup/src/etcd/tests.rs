@@ -86,7 +86,7 @@ fn fuzz_never_panics() {
     });
 }
 
-/// Random changes seldom hit the few bytes that give a page its structure.
+/// Flips each byte at the start of every page, because the fuzzer seldom hits these few structural bytes.
 #[test]
 fn no_changed_header_of_a_page_panics() {
     let mut refused = 0;

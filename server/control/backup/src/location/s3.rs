@@ -41,9 +41,9 @@ fn with_times(builder: AmazonS3Builder, timeout: Duration, retries: Duration) ->
 }
 
 impl S3Store {
-    /// `timeout` is that of the quick client. It sends no request.
+    /// Creates both clients, without sending a request. `timeout` applies to the quick client.
     pub fn new(builder: AmazonS3Builder, timeout: Duration) -> Result<Self> {
-        // This fails only if a provider is already installed.
+        // Ignore the error, which only means that a crypto provider is already installed.
         #[allow(deprecated, reason = "the other provider needs a much longer build")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let quick = with_times(builder.clone(), timeout, limits::STORE_RETRY_TIME_MAX).build()?;
@@ -66,7 +66,8 @@ impl S3Store {
         }
     }
 
-    /// Stores refuse a bulk delete with different errors, so single deletes follow any error.
+    /// Deletes objects in bulk, and falls back to single deletes after any error. Stores without bulk delete refuse it
+    /// with different errors.
     async fn delete_all(
         self,
         paths: Vec<Result<Path>>,

@@ -1,13 +1,13 @@
-//! Which history a restore reads, and how it gets around damage.
+//! Tests which history a restore reads, and how it avoids damaged objects.
 
 use std::fs;
 
 use super::*;
 
-/// A revision as after a restore.
+/// A revision as high as those of a restored keyspace.
 const JUMPED: i64 = 2_000_000_000_000;
 
-/// An archive with one base for each history. Only its name is read.
+/// Creates an archive with these bases. The files are empty, because only their names are read.
 async fn with_bases(bases: &[(&str, i64, u64)]) -> (TempDir, Archive) {
     let (dir, archive, _) = archive(&[]).await;
     for &(id, through, time_ms) in bases {
@@ -25,7 +25,8 @@ async fn with_bases(bases: &[(&str, i64, u64)]) -> (TempDir, Archive) {
     (dir, archive)
 }
 
-/// The id of the chosen history; `?` if the restore asks. `own` is a cluster, or the history that it writes.
+/// Returns the id of the chosen history, or `?` if the choice is ambiguous. `own` is the target cluster, or the history
+/// that it writes.
 async fn chosen(archive: &Archive, own: &str, history: Option<&str>, at: At) -> String {
     let wanted = Wanted {
         keyspace: "orders",
@@ -55,7 +56,7 @@ async fn a_rehearsal_is_never_taken_for_production() {
         chosen(&archive, "prod", None, At::Revision(JUMPED)).await,
         "?"
     );
-    // A restored cluster goes back to the time before its restore.
+    // A restored cluster can go back to a time before its restore, using the original's history.
     assert_eq!(
         chosen(&archive, "test", None, At::Time(150)).await,
         "prod-2"
@@ -142,7 +143,7 @@ async fn a_damaged_object_is_passed_over_only_on_a_way_to_the_same_state() {
 
 #[tokio::test]
 async fn a_deletion_leaves_out_the_keys_that_were_written_later() {
-    // Revisions 8, 12 and 16 delete one key each. Revision 15 writes that of revision 8 again.
+    // Revisions 8, 12 and 16 delete one key each. Revision 15 rewrites the key that revision 8 deleted.
     let (_dir, _, history) = archive(&[(0, 5), (5, 9), (5, 7), (7, 16)]).await;
     let found = async |after| {
         let deletion = history.deletion(b"key-", after, false).await.unwrap();

@@ -1,4 +1,4 @@
-//! The requests that an S3 store gets. A mock on loopback answers them.
+//! Tests the requests that the S3 store sends, against a mock on loopback.
 
 use std::sync::{Arc, Mutex};
 
@@ -11,20 +11,20 @@ use tokio::{
 use super::*;
 use crate::location::Bucket;
 
-/// More than a quick request moves.
+/// A size just above the limit of the quick client.
 const LARGE_BYTES: usize = limits::REQUEST_BYTES_MAX as usize + 1;
 
-/// How the mock behaves, and the heads of the requests that it got, in lower case.
+/// A mock S3 server. It records the heads of its requests in lower case.
 #[derive(Default)]
 struct Mock {
     has_bulk_delete: bool,
-    /// The time that a download, or an upload of more than a few bytes, takes.
+    /// The simulated duration of a download, or of an upload of more than 100 bytes.
     transfer: Duration,
     heads: Mutex<Vec<String>>,
 }
 
 impl Mock {
-    /// Returns a store for it. Only the two keys are in its environment.
+    /// Starts the mock, and returns a store that talks to it. The store's environment has only two dummy keys.
     async fn start(self, options: &str, timeout: Duration) -> (Arc<Self>, S3Store) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -149,7 +149,7 @@ async fn objects_are_deleted_one_by_one_only_without_bulk_delete() {
     }
 }
 
-/// Only a builder is made here, so no request can be sent.
+/// This test creates only a builder, so it sends no request.
 #[test]
 fn the_endpoint_of_the_location_wins_over_both_variables() {
     let url = "http://127.0.0.1:1";
