@@ -102,11 +102,11 @@ pub enum DevCommand {
     },
 }
 
-/// Highest base port whose last peer port (21 above) is still a port.
+/// The highest base port that leaves space for the third node's peer port, which is 21 higher.
 const LAST_BASE_PORT: i64 = 65_535 - 21;
 
 impl DevArgs {
-    /// How many nodes there are, and where.
+    /// Returns the layout of the cluster: zones, nodes, ports and distances.
     pub fn shape(&self) -> Shape {
         Shape {
             base_port: self.base_port,
@@ -117,7 +117,7 @@ impl DevArgs {
         }
     }
 
-    /// Checks what concerns more than one value.
+    /// Checks the rules that involve more than one flag.
     pub fn check(&self) -> Result<(), String> {
         let shape = self.shape();
         distance::check(&self.rtt, shape.zones())?;
@@ -131,14 +131,13 @@ impl DevArgs {
         }
         if self.demo && self.zones < 3 {
             return Err(format!(
-                "--demo takes a zone away, and of {} none can be spared: give --zones 3 or more",
+                "--demo kills a zone, which a cluster of {} cannot survive: give --zones 3 or more",
                 self.zones
             ));
         }
         if self.demo && !self.restart {
             return Err(
-                "--demo starts the killed node again, so it cannot go with --restart=false"
-                    .to_owned(),
+                "--demo restarts the killed node, so it conflicts with --restart=false".to_owned(),
             );
         }
         if self.demo && self.demo_time < Duration::from_secs(3) {

@@ -1,4 +1,4 @@
-//! The certificates of `holdfast dev --tls`. The CA is kept between runs, and all others are made anew.
+//! The certificates of `holdfast dev --tls`. The CA is kept between runs, and the other certificates are issued again.
 
 use std::{ffi::OsString, path::Path, time::SystemTime};
 
@@ -13,7 +13,7 @@ fn node_name(id: u64) -> String {
     format!("node-{id}")
 }
 
-/// Makes the certificates of these nodes and of one client.
+/// Issues certificates for these nodes and for one client.
 pub fn make(dir: &Path, nodes: impl IntoIterator<Item = u64>) -> Result<(), FileError> {
     let (ca, until) = (
         Authority::open(dir)?,
@@ -25,17 +25,17 @@ pub fn make(dir: &Path, nodes: impl IntoIterator<Item = u64>) -> Result<(), File
     ca.issue(CLIENT, Holder::Client, until).map(drop)
 }
 
-/// The files of the client.
+/// Returns the paths of the client's TLS files.
 pub fn of_client(dir: &Path) -> Files {
     authority::files(dir, CLIENT)
 }
 
-/// The flags of a node.
+/// Returns the TLS flags for a node's command line.
 pub fn node_flags(dir: &Path, id: u64) -> Vec<OsString> {
     authority::node_flags(&authority::files(dir, &node_name(id)))
 }
 
-/// Tells people how to connect.
+/// Returns a line that shows users the TLS flags for their clients.
 pub fn hint(dir: &Path) -> String {
     let Files { cert, key, ca } = of_client(dir);
     let [ca, cert, key] = [ca, cert, key].map(Option::unwrap_or_default);

@@ -3,12 +3,12 @@
 //! ```text
 //! supervisor ─ spawn ─▶ process ── output ──▶ <data-dir>/node-N.log
 //!      │                   ▲
-//!      └─ signal(SIGTERM) ─┴─ task `attend` owns the process: signals it, waits for it, and
+//!      └─ signal(SIGTERM) ─┴─ task `monitor` owns the process: signals it, waits for it, and
 //!                             reports how it ended
 //! ```
 //!
-//! The task that waits for the process is also the only one that signals it, so a signal can never
-//! reach a process that has taken over the number of a dead one.
+//! The task that waits for the process is also the only one that signals it. So a signal never reaches another process
+//! that has reused the pid.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -22,31 +22,30 @@ use tokio::sync::mpsc;
 use super::layout::{NodePlan, start_args};
 use holdfast_config::settings::SETTINGS;
 
-/// A log file larger than this is moved aside (one old file is kept) before the node starts.
+/// A log file larger than this is rotated before the node starts. One old file is kept.
 const LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Most bytes that [`Process::output_tail`] looks at.
+/// The most bytes that [`Process::output_tail`] reads.
 const TAIL_BYTES_MAX: u64 = 8 * 1024;
-/// Most lines that [`Process::output_tail`] returns.
+/// The most lines that [`Process::output_tail`] returns.
 const TAIL_LINES_MAX: usize = 12;
 
-/// A running node, or one whose end has not been reported yet.
+/// The process of a node, from its start until its exit has been handled.
 #[derive(Debug)]
 pub struct Process {
-    /// Its process id.
+    /// The operating system's process id.
     pub pid: u32,
-    /// The task has room for all the signals a supervisor ever sends to one process; beyond that
-    /// they would say nothing new and are dropped.
+    /// Signals for the task that owns the process. The capacity covers all signals that a supervisor sends to one
+    /// process. Further ones would be duplicates, and are dropped.
     signals: mpsc::Sender<libc::c_int>,
     log_file: PathBuf,
     log_start: u64,
 }
 
 impl Process {
-    /// Starts a node. `ended` is called once, with how it ended.
+    /// Starts a node. `ended` is called once, with the exit status.
     ///
-    /// Must be called on a thread that lives as long as the supervisor, because the kernel binds
-    /// the parent-death signal to the thread that forked and not to its process: the supervisor
-    /// calls it on the main thread.
+    /// Call this on a thread that lives as long as the supervisor, such as the main thread. The kernel sends the
+    /// parent-death signal when the forking thread exits, not its process.
     pub fn spawn(
         node: &NodePlan,
         all: &[NodePlan],
@@ -60,10 +59,10 @@ impl Process {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // Ctrl-C in the terminal is for the supervisor, which stops the nodes one by one.
+            // A separate process group, so that Ctrl-C reaches only the supervisor, which stops the nodes one by one.
             .process_group(0)
             .kill_on_drop(true);
-        // Who and where a node is comes from the plan, whatever the surroundings say.
+        // The node's identity and addresses come from the plan. Environment variables must not override them.
         command.env_remove("HOLDFAST_CONFIG");
         for setting in SETTINGS
             .iter()
@@ -77,7 +76,7 @@ impl Process {
             .id()
             .ok_or_else(|| io::Error::other("the process ended while it was started"))?;
         let (signals, orders) = mpsc::channel(8);
-        tokio::spawn(attend(child, orders, ended));
+        tokio::spawn(monitor(child, orders, ended));
         Ok(Process {
             pid,
             signals,
@@ -91,15 +90,14 @@ impl Process {
         let _ = self.signals.try_send(signal);
     }
 
-    /// The last lines that the process wrote.
+    /// Returns the last lines that the process wrote to its log file.
     pub fn output_tail(&self) -> String {
         tail(&self.log_file, self.log_start).unwrap_or_default()
     }
 }
 
-/// Waits for the process and passes signals on. When the supervisor is gone, the process is dropped
-/// and with it killed.
-async fn attend(
+/// Waits for the process and forwards signals to it. If the supervisor drops its sender, the process is killed.
+async fn monitor(
     mut child: Child,
     mut orders: mpsc::Receiver<libc::c_int>,
     ended: impl FnOnce(ExitStatus),
@@ -109,14 +107,14 @@ async fn attend(
             status = child.wait() => {
                 match status {
                     Ok(status) => ended(status),
-                    // The process is out of reach; for the supervisor that is the same as dead.
+                    // If waiting fails, treat the process as killed.
                     Err(_) => ended(ExitStatus::from_raw(libc::SIGKILL)),
                 }
                 return;
             }
             order = orders.recv() => {
                 let Some(signal) = order else { return };
-                // Known until `wait` has returned, so it is still this process's number.
+                // The pid is available only until `wait` has returned, so it cannot have been reused.
                 if let Some(pid) = child.id().and_then(|pid| libc::pid_t::try_from(pid).ok()) {
                     // SAFETY: kill takes two integers and touches no memory of ours.
                     unsafe { libc::kill(pid, signal) };
@@ -126,8 +124,7 @@ async fn attend(
     }
 }
 
-/// Has the kernel kill the child when this process dies, even by SIGKILL: nodes that nobody
-/// supervises would keep the ports.
+/// Makes the kernel kill the child when this process dies, even by SIGKILL. Orphaned nodes would keep their ports.
 #[cfg(target_os = "linux")]
 fn die_with_this_process(command: &mut Command) {
     let parent = std::process::id();
@@ -136,24 +133,23 @@ fn die_with_this_process(command: &mut Command) {
         if unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) } != 0 {
             return Err(io::Error::last_os_error());
         }
-        // If the parent died before the call above, no signal will come: this process has another
-        // parent by now.
+        // If the parent died before the call above, no signal will come. A changed parent pid detects that.
         // SAFETY: getppid has no arguments and cannot fail.
         if u32::try_from(unsafe { libc::getppid() }) != Ok(parent) {
             return Err(io::Error::from_raw_os_error(libc::ESRCH));
         }
         Ok(())
     };
-    // SAFETY: between fork and exec only async-signal-safe functions may be called: the closure
-    // calls prctl and getppid, and neither allocates nor takes a lock, in its errors neither.
+    // SAFETY: only async-signal-safe functions may be called between fork and exec. The closure calls prctl and
+    // getppid. It neither allocates nor takes a lock, even on its error paths.
     unsafe { command.pre_exec(prepare) };
 }
 
-/// Elsewhere the kernel knows no such thing; `kill_on_drop` covers all ends but SIGKILL.
+/// Does nothing, because other systems have no parent-death signal. `kill_on_drop` covers every exit except SIGKILL.
 #[cfg(not(target_os = "linux"))]
 fn die_with_this_process(_command: &mut Command) {}
 
-/// Opens the log to append to it. Returns where the new output begins.
+/// Opens a node's log file for appending. Also returns the offset at which the new output begins.
 fn open_log(path: &Path) -> io::Result<(File, u64)> {
     if std::fs::metadata(path).is_ok_and(|metadata| metadata.len() > LOG_BYTES_MAX) {
         std::fs::rename(path, path.with_extension("log.1"))?;
@@ -163,7 +159,7 @@ fn open_log(path: &Path) -> io::Result<(File, u64)> {
     Ok((file, start))
 }
 
-/// The last lines of a file, from an offset on.
+/// Returns the last lines of a file, ignoring everything before the offset `from`.
 fn tail(path: &Path, from: u64) -> io::Result<String> {
     let mut file = File::open(path)?;
     let end = file.metadata()?.len();
@@ -176,7 +172,7 @@ fn tail(path: &Path, from: u64) -> io::Result<String> {
     Ok(lines[lines.len().saturating_sub(TAIL_LINES_MAX)..].join("\n"))
 }
 
-/// How a process ended, in words.
+/// Describes an exit status for the user.
 pub fn describe(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(0), _) => "has stopped".to_owned(),
@@ -227,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_are_told_in_words() {
+    fn exit_statuses_are_described() {
         assert_eq!(describe(ExitStatus::from_raw(0)), "has stopped");
         assert_eq!(
             describe(ExitStatus::from_raw(2 << 8)),

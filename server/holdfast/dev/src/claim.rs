@@ -1,4 +1,4 @@
-//! What `holdfast dev` needs for itself before it starts anything: the data directory and the ports.
+//! Locks the data directory and checks the ports before `holdfast dev` starts any node.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -10,16 +10,16 @@ use anyhow::{Context, bail};
 
 use super::layout::NodePlan;
 
-/// Claims the data directory, and makes sure that the ports are free.
+/// Locks the data directory, and checks that the ports are free.
 pub fn claim(data_dir: &Path, nodes: &[NodePlan]) -> anyhow::Result<DirectoryLock> {
     create_directory(data_dir)?;
-    // First, because another supervisor there has the ports too, and is the better reason.
+    // Lock first. If another supervisor runs here, the ports are busy too, but the lock gives the clearer error.
     let lock = DirectoryLock::take(data_dir)?;
     check_ports(nodes)?;
     Ok(lock)
 }
 
-/// Makes the data directory usable for a supervisor.
+/// Creates the data directory if it does not exist.
 fn create_directory(data_dir: &Path) -> anyhow::Result<()> {
     if data_dir.exists() && !data_dir.is_dir() {
         bail!(
@@ -31,15 +31,14 @@ fn create_directory(data_dir: &Path) -> anyhow::Result<()> {
         .with_context(|| format!("cannot create {}", data_dir.display()))
 }
 
-/// The right to run nodes in a data directory. Ends when it is dropped, or with the process however
-/// it ends, because the kernel holds it (`flock`).
+/// An exclusive `flock` on a data directory. It is released on drop, or by the kernel when the process exits.
 #[derive(Debug)]
 pub struct DirectoryLock {
     _file: File,
 }
 
 impl DirectoryLock {
-    /// Takes the lock, or says who has it.
+    /// Takes the lock. If it is taken, the error names the process that holds it.
     fn take(data_dir: &Path) -> anyhow::Result<DirectoryLock> {
         let path = data_dir.join("dev.lock");
         let mut file = OpenOptions::new()
@@ -66,7 +65,7 @@ impl DirectoryLock {
                 data_dir.display()
             );
         }
-        // Only for the message above; the lock itself is the kernel's.
+        // The pid in the file is only for the error message above. The lock does not depend on it.
         file.rewind()?;
         file.set_len(0)?;
         writeln!(file, "{}", std::process::id())?;
@@ -74,19 +73,19 @@ impl DirectoryLock {
     }
 }
 
-/// Fails if a port is taken, naming the port and, when it can be found, who has it. A node would
-/// fail with less to say.
+/// Fails if a port is in use. The error names the port and, if possible, the process that holds it. A node would give a
+/// less helpful error.
 fn check_ports(nodes: &[NodePlan]) -> anyhow::Result<()> {
     for node in nodes {
         let own = [
             ("the client port".to_owned(), node.client_port),
             ("the peer port".to_owned(), node.peer_port),
         ];
-        let ways = node.ways.iter().flat_map(|way| {
-            [("client", way.client_port), ("peer", way.peer_port)]
-                .map(|(what, port)| (format!("from {} the {what} port", way.zone), port))
+        let routes = node.routes.iter().flat_map(|route| {
+            [("client", route.client_port), ("peer", route.peer_port)]
+                .map(|(what, port)| (format!("the {what} port (from {})", route.zone), port))
         });
-        for (what, port) in own.into_iter().chain(ways) {
+        for (what, port) in own.into_iter().chain(routes) {
             let Err(error) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)) else {
                 continue;
             };
@@ -102,7 +101,7 @@ fn check_ports(nodes: &[NodePlan]) -> anyhow::Result<()> {
                 .map(|holder| format!(" by {holder}"))
                 .unwrap_or_default();
             bail!(
-                "port {port}, {what} of {}, is in use{holder}: stop that, or move all ports with --base-port",
+                "port {port}, {what} of {}, is in use{holder}: stop that process, or move all ports with --base-port",
                 node.name()
             );
         }
@@ -110,7 +109,7 @@ fn check_ports(nodes: &[NodePlan]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Who listens on a port, from /proc; `None` where that does not tell.
+/// Returns the process that listens on a port, or `None` if /proc does not show it.
 fn listener_of(port: u16) -> Option<String> {
     let inodes: Vec<String> = ["/proc/net/tcp", "/proc/net/tcp6"]
         .iter()
@@ -150,8 +149,8 @@ fn listener_of(port: u16) -> Option<String> {
     None
 }
 
-/// Inodes of the listening sockets on a port, from the text of /proc/net/tcp (proc(5)): field 1 is
-/// the local address, field 3 the state (0A: listening), field 9 the inode.
+/// Returns the inodes of the sockets that listen on a port, from the text of /proc/net/tcp (proc(5)). Field 1 is the
+/// local address, field 3 the state (0A: listening), and field 9 the inode.
 fn listening_inodes(table: &str, port: u16) -> Vec<String> {
     let suffix = format!(":{port:04X}");
     table

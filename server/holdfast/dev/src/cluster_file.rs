@@ -1,7 +1,7 @@
 //! `cluster.json`: the running nodes, for scripts and tests.
 //!
-//! Replaced as a whole by a rename, so that a reader sees the old or the new contents and never a
-//! part. It is rewritten when a node is started again and removed when the cluster is stopped.
+//! The file is replaced by a rename, so a reader never sees partial contents. It is rewritten when a node restarts, and
+//! removed when the cluster stops.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -9,46 +9,46 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// Contents of the file.
+/// The contents of `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterFile {
-    /// The nodes, by id.
+    /// The nodes, sorted by id.
     pub nodes: Vec<NodeEntry>,
 }
 
-/// One node.
+/// One node in `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeEntry {
-    /// Number of the node.
+    /// The node's number, from 1.
     pub id: u64,
-    /// Its zone.
+    /// The name of the node's zone, such as `zone-a`.
     pub zone: String,
-    /// Its process, or its last one while it is down.
+    /// The id of the node's process, or of its last process while it is down.
     pub pid: u32,
-    /// How clients reach it.
+    /// The URL for clients, without simulated delay.
     pub client_url: String,
-    /// The same for clients of zones that lie apart, who feel the distance there.
+    /// For each zone with a simulated distance (`--rtt`): the client URL that adds that zone's delay.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub client_urls_from: BTreeMap<String, String>,
-    /// How other nodes reach it.
+    /// The URL for other nodes, without simulated delay.
     pub peer_url: String,
-    /// Its data directory, absolute.
+    /// The absolute path of the node's data directory.
     pub data_dir: PathBuf,
 }
 
-/// Path of the file in a data directory.
+/// Returns the path of `cluster.json` in a data directory.
 pub fn path_in(data_dir: &Path) -> PathBuf {
     data_dir.join("cluster.json")
 }
 
 impl ClusterFile {
-    /// Reads the file of a running cluster.
+    /// Reads the `cluster.json` of a running cluster.
     pub fn read(data_dir: &Path) -> io::Result<ClusterFile> {
         let text = std::fs::read(path_in(data_dir))?;
         serde_json::from_slice(&text).map_err(io::Error::from)
     }
 
-    /// Replaces the file.
+    /// Replaces `cluster.json` atomically.
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let path = path_in(data_dir);
         let temporary = data_dir.join("cluster.json.new");
@@ -58,7 +58,7 @@ impl ClusterFile {
         std::fs::rename(&temporary, &path)
     }
 
-    /// Removes the file, if it is there: the processes it names are gone.
+    /// Removes `cluster.json` if it exists. Call it when the listed processes have exited.
     pub fn remove(data_dir: &Path) -> io::Result<()> {
         match std::fs::remove_file(path_in(data_dir)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_has_the_promised_form_and_is_replaced_as_a_whole() {
+    fn the_file_has_the_documented_format_and_is_replaced_atomically() {
         let dir = tempfile::tempdir().unwrap();
         let mut file = ClusterFile {
             nodes: vec![NodeEntry {

@@ -1,4 +1,4 @@
-//! `holdfast dev --demo`: what the loss of a zone costs, measured on the running cluster.
+//! `holdfast dev --demo`: measures the effect of losing a zone on the running cluster.
 //!
 //! ```text
 //!  0 ── writers: one client per zone ─────────────────────────────────────────────── time
@@ -9,11 +9,11 @@
 //!                            supervisor
 //! ```
 //!
-//! Where zones lie apart (`--rtt`), the client of a zone is as far from the others as its nodes are.
+//! With `--rtt`, a zone's client has the same delays to other zones as that zone's nodes.
 //!
-//! Every write has a key of its own and carries a retry id, so that a write whose fate is unknown can
-//! be sent again and still takes effect once. A write counts as acknowledged when its answer has
-//! arrived; from then on it must be found with its revision and value, on every node, with version 1.
+//! Every write has its own key and a retry id. So a write with an unknown outcome can be retried and still takes effect
+//! once. A write is acknowledged when its response arrives. Every node must then have it with that revision and value,
+//! and with version 1.
 
 mod report;
 
@@ -32,45 +32,45 @@ use super::supervisor::{Order, Status, until_over};
 use report::CatchUp;
 pub use report::Report;
 
-/// Time between the live lines.
+/// The interval between two lines that show the current write rates.
 const LIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// Longest time from the first start of the nodes until all groups have leaders.
+/// The longest time from the first start of the nodes until all groups have leaders.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest time from the restart of the killed node until it has caught up.
+/// The longest time from the restart of a killed node until it has caught up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest time that writes of unknown fate are sent again after the writers have stopped.
+/// How long writes with an unknown outcome are still retried after the writers have stopped.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest time for a write, however often it is sent again.
+/// The timeout of a write, including all retries.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest time for a request of the audit, and for a node to apply what was acknowledged before it.
-const AUDIT_PATIENCE: Duration = Duration::from_secs(10);
-/// Longest time for a question whether a node has caught up.
+/// The timeout of each request of the final check, and of its wait for a node to apply the acknowledged writes.
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of one read that checks whether a node has caught up.
 const CATCH_UP_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time between two such questions.
+/// The interval between two checks whether a node has caught up.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What the operator chose.
+/// The command-line options of the demonstration.
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
     /// Writes per second through each zone.
     pub rate: u32,
-    /// Time of writing.
+    /// How long the writers run.
     pub time: Duration,
-    /// Time until the supervisor starts the killed node again.
+    /// The time until the supervisor restarts a killed node.
     pub restart_delay: Duration,
 }
 
 /// A zone and its nodes.
 #[derive(Debug, Clone)]
 pub struct Zone {
-    /// Its name.
+    /// The zone's name, such as `zone-a`.
     pub name: &'static str,
-    /// Its nodes.
+    /// The nodes in this zone.
     pub nodes: Vec<NodePlan>,
 }
 
 impl Zone {
-    /// The zones of these nodes, in the order of their first ones.
+    /// Groups nodes by zone. The zones are in the order of their first nodes.
     pub fn all(nodes: &[NodePlan]) -> Vec<Zone> {
         let mut zones: Vec<Zone> = Vec::new();
         for node in nodes {
@@ -89,19 +89,19 @@ impl Zone {
         self.nodes.iter().any(|own| own.id == node)
     }
 
-    /// What people call its nodes.
+    /// Returns the display names of the zone's nodes, separated by commas.
     pub fn names(&self) -> String {
         let names: Vec<String> = self.nodes.iter().map(NodePlan::name).collect();
         names.join(", ")
     }
 
-    /// Whether a client in it finds a node there.
+    /// Returns whether any node of the zone is serving.
     fn serves(&self, status: &Status) -> bool {
         self.nodes.iter().any(|node| status.serves(node.id))
     }
 }
 
-/// Runs the demonstration, then has the supervisor stop the nodes.
+/// Runs the demonstration, and then tells the supervisor to stop the nodes.
 pub async fn run(
     settings: Settings,
     nodes: Vec<NodePlan>,
@@ -129,7 +129,7 @@ async fn perform(
         let client = Client::builder()
             .endpoints(nodes.iter().map(|node| node.client_url_from(zone.name)))
             .tls(nodes[0].client_tls())
-            // The nodes tell their own addresses, where no distance is felt.
+            // Discovery would return the nodes' direct addresses, which bypass the simulated delay.
             .discover(false)
             .zone(zone.name)
             .timeout(WRITE_TIMEOUT)
@@ -142,8 +142,8 @@ async fn perform(
         zones.len()
     ));
     let prefix = format!("demo/{:016x}/", rand::random::<u64>());
-    // A client goes down with its zone: it sends nothing new until its node serves again. What it had under
-    // way is sent again through the other zones, because somebody waits for the answer.
+    // A client goes down with its zone: it starts no new writes until a node there serves again. Its writes in flight
+    // are retried through the other zones, because their callers still wait for a response.
     let (known, seen) = (zones.clone(), status.clone());
     let is_up = move |zone: usize| known[zone].serves(&seen.borrow());
     let writers = Writers::paced(&prefix, &clients, settings.rate, is_up);
@@ -157,7 +157,7 @@ async fn perform(
     ));
 
     tokio::time::sleep(settings.time / 3).await;
-    // On a machine with too much to do the first writes take their time.
+    // On an overloaded machine, the first writes can take long.
     let begins = Instant::now();
     while require_writes(&zones, &ledger).is_err()
         && ledger.refusal().is_none()
@@ -173,7 +173,7 @@ async fn perform(
     let victim = zones
         .iter()
         .position(|zone| zone.has(leader))
-        .context("the leader is none of the nodes")?;
+        .context("the leader is not one of this cluster's nodes")?;
     let lost = &zones[victim];
     require_writes(&zones, &ledger)?;
     let revision_at_kill = ledger.highest_revision();
@@ -208,8 +208,8 @@ async fn perform(
             tokio::time::timeout(CATCH_UP_TIMEOUT, catch_up(node, ledger, started))
                 .await
                 .with_context(|| {
-                    let patience = short(CATCH_UP_TIMEOUT);
-                    format!("{} did not catch up within {patience}", node.name())
+                    let limit = short(CATCH_UP_TIMEOUT);
+                    format!("{} did not catch up within {limit}", node.name())
                 })?
         }
     });
@@ -217,7 +217,7 @@ async fn perform(
     let mut catch_up = returns
         .into_iter()
         .max_by_key(|node| node.caught_up)
-        .context("a zone without nodes led")?;
+        .context("the leader's zone has no nodes")?;
     catch_up.missed -= revision_at_kill;
     screen.event(format!(
         "demo: {} has caught up {} after its start; it had missed {} revisions",
@@ -234,9 +234,7 @@ async fn perform(
     let ended = Instant::now();
     let history = writers.stop_within(DRAIN_TIMEOUT).await;
     live.abort();
-    screen.event(
-        "demo: the writers have stopped; every acknowledged write is looked for on every node",
-    );
+    screen.event("demo: the writers have stopped; checking every acknowledged write on every node");
     let audited = nodes
         .iter()
         .map(|node| {
@@ -244,7 +242,7 @@ async fn perform(
                 node.name(),
                 node.client_url(),
                 node.client_tls(),
-                AUDIT_PATIENCE,
+                AUDIT_TIMEOUT,
             )
         })
         .collect::<anyhow::Result<Vec<_>>>()?;
@@ -263,7 +261,7 @@ async fn perform(
     })
 }
 
-/// Without writes the loss of a zone would show nothing.
+/// Fails unless every zone has an acknowledged write and none was refused. Otherwise losing a zone would prove nothing.
 fn require_writes(zones: &[Zone], ledger: &Ledger) -> anyhow::Result<()> {
     if let Some(refusal) = ledger.refusal() {
         bail!("a write was refused: {refusal}");
@@ -276,8 +274,8 @@ fn require_writes(zones: &[Zone], ledger: &Ledger) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until the node answers, and then until its own state holds what had been acknowledged by
-/// then. `missed` is the highest acknowledged revision when the process was started.
+/// Waits until a restarted node answers, and then until it has applied all writes that were acknowledged by that time.
+/// In the result, `missed` is the highest acknowledged revision when the process started.
 async fn catch_up(node: &NodePlan, ledger: &Ledger, started: Instant) -> anyhow::Result<CatchUp> {
     let missed = ledger.highest_revision();
     let client = Client::builder()
@@ -287,7 +285,8 @@ async fn catch_up(node: &NodePlan, ledger: &Ledger, started: Instant) -> anyhow:
         .max_attempts(1)
         .timeout(CATCH_UP_ANSWER_TIMEOUT)
         .connect_lazy()?;
-    // Fixed at the first answer: a follower is always some moments behind what is acknowledged.
+    // Fix the target revision at the first response, because a follower is always slightly behind the latest
+    // acknowledged write.
     let mut first: Option<(Duration, i64)> = None;
     loop {
         if let Ok(read) = client.get(ledger.prefix().to_owned()).serializable().await {
@@ -305,7 +304,7 @@ async fn catch_up(node: &NodePlan, ledger: &Ledger, started: Instant) -> anyhow:
     }
 }
 
-/// Shows the write rate of each zone and who leads, until it is aborted.
+/// Prints each zone's write rate and the leader at intervals, until it is aborted.
 async fn live_lines(
     zones: Vec<Zone>,
     ledger: Arc<Ledger>,
@@ -350,7 +349,7 @@ async fn live_lines(
 }
 
 impl Report {
-    /// Fails if there is nothing to report about: a demonstration without writes shows nothing.
+    /// Fails if a write was refused, or if a zone had no acknowledged writes before or after the loss.
     pub fn require_writes(&self) -> anyhow::Result<()> {
         if let Some(refused) = self.history.refused.first() {
             bail!("a write was refused: {refused:?}");

@@ -7,15 +7,15 @@ use std::{collections::BTreeSet, fmt, str::FromStr, time::Duration};
 
 use holdfast_config::quantity::{MS_FORM, parse_ms};
 
-/// Longest round trip between two zones, in milliseconds: the timers of the nodes allow for ten of them.
+/// The longest allowed round trip between two zones, in milliseconds. The nodes' timers allow for ten of them.
 const ROUND_TRIP_MS_MAX: u64 = 300;
 
-/// How far two zones are from each other.
+/// The simulated round-trip time between two zones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Distance {
-    /// The zones.
+    /// The names of the two zones, in any order.
     pub zones: [String; 2],
-    /// Time there and back.
+    /// The delay of a request plus that of its response.
     pub round_trip: Duration,
 }
 
@@ -46,7 +46,7 @@ impl fmt::Display for Distance {
     }
 }
 
-/// Checks that distances are between two of these zones, and given once.
+/// Checks that each distance connects two different known zones, and that no pair is given twice.
 pub fn check(distances: &[Distance], zones: &[&str]) -> Result<(), String> {
     let mut known = BTreeSet::new();
     for distance in distances {
@@ -68,7 +68,7 @@ pub fn check(distances: &[Distance], zones: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
-/// The time from one zone to another and back; none if nothing was said.
+/// Returns the round-trip time between two zones, or zero if none was given.
 pub fn between(distances: &[Distance], one: &str, other: &str) -> Duration {
     let of_both =
         |distance: &&Distance| distance.zones == [one, other] || distance.zones == [other, one];
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_distance_is_refused_with_what_would_be_one() {
+    fn an_invalid_distance_is_refused_with_a_hint() {
         for (text, part) in [
             ("zone-a=60ms", "must be ZONE:ZONE=TIME"),
             ("zone-a:zone-b", "must be ZONE:ZONE=TIME"),

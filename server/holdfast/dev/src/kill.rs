@@ -25,15 +25,15 @@ use super::layout::NodePlan;
 use super::supervisor::{Order, Status};
 
 const SOCKET: &str = "dev.sock";
-/// How long each side waits for the other.
+/// How long `holdfast dev kill` and the supervisor wait for each other.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// More than the name of any zone or node needs.
+/// The size limit of a kill request. It exceeds the name of any zone or node.
 const NAME_BYTES_MAX: u64 = 4096;
 
 /// The supervisor's answer, with a text for the user.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Reply {
-    /// The nodes are dead.
+    /// The named nodes have exited.
     Killed(String),
     /// The cluster has no zone or node of that name.
     UnknownName(String),
@@ -72,7 +72,7 @@ pub async fn request(data_dir: &Path, name: &str) -> anyhow::Result<Reply> {
 
 /// Answers requests until the supervisor has ended. The caller must hold the lock of `data_dir`.
 ///
-/// `orders` is weak because the supervisor stops when its last sender is gone.
+/// `orders` is a weak sender, because the supervisor stops when its last sender is dropped.
 pub async fn serve(
     data_dir: PathBuf,
     nodes: Vec<NodePlan>,
@@ -84,15 +84,16 @@ pub async fn serve(
         status,
         orders,
     };
-    // Some file systems have no sockets. The cluster is still useful there.
+    // Some file systems do not support sockets. The cluster then runs without `holdfast dev kill`.
     if let Err(error) = cluster.listen(&data_dir).await {
         crate::warn(format!("`holdfast dev kill` is not available: {error}"));
     }
-    // A socket that stays behind refuses connections, which is the right answer.
+    // Ignore the error: a leftover socket refuses connections, which correctly reports that no cluster runs.
     let _ = fs::remove_file(data_dir.join(SOCKET));
 }
 
-/// A socket address holds about 100 bytes. On Linux, the open directory has a path that always fits.
+/// Returns the address of the socket. An address is limited to about 100 bytes, so on Linux it uses the short path of
+/// the open directory in /proc.
 fn address(data_dir: &Path, opened: &File) -> PathBuf {
     if cfg!(target_os = "linux") {
         format!("/proc/self/fd/{}/{SOCKET}", opened.as_raw_fd()).into()
@@ -120,7 +121,7 @@ impl Cluster {
                 // This wait ends only when the supervisor is gone.
                 _ = self.status.wait_for(|_| false) => return Ok(()),
             };
-            // The client reports a missing answer.
+            // Ignore errors: `holdfast dev kill` reports a missing reply itself.
             let _ = timeout(TIMEOUT, self.answer(stream)).await;
         }
     }

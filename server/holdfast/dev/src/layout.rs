@@ -1,4 +1,4 @@
-//! Where the nodes of `holdfast dev` live: ids, zones, ports, directories, flags.
+//! The layout of the nodes of `holdfast dev`: ids, zones, ports, directories and flags.
 //!
 //! ```text
 //! <data-dir>/dev.lock        held while a supervisor runs
@@ -9,8 +9,8 @@
 //! <data-dir>/node-1.log      what node 1 wrote to standard output and error
 //! ```
 //!
-//! Each node has ten ports in a row: for clients, for peers, and the same two once more for each other zone,
-//! where zones lie apart.
+//! Each node has ten consecutive ports. The first two are its client port and its peer port. With `--rtt`, each other
+//! zone gets a further pair, which adds that zone's delay.
 
 use std::{
     num::NonZero,
@@ -25,25 +25,25 @@ use super::{
     distance::{Distance, between},
 };
 
-/// The zones that there can be.
+/// The names of all possible zones.
 const ZONES: [&str; 5] = ["zone-a", "zone-b", "zone-c", "zone-d", "zone-e"];
-/// Most zones, and most nodes in each.
+/// The maximum number of zones, and of nodes per zone.
 pub const ZONES_MAX: u16 = ZONES.len() as u16;
-/// Ports of a node: two, seen from as many zones as there can be.
+/// The number of ports reserved per node: a client port and a peer port for each possible zone.
 const PORT_STEP: u16 = 2 * ZONES_MAX;
 const WORKER_THREADS: &str = "--worker-threads";
 const WORST_VOTER_RTT: &str = "--worst-voter-rtt-ms";
 
-/// How many nodes there are, and where.
+/// The layout of a local cluster: zones, nodes, ports and distances.
 #[derive(Debug, Clone)]
 pub struct Shape {
     /// Client port of the first node.
     pub base_port: u16,
-    /// Number of zones.
+    /// The number of zones, at most [`ZONES_MAX`].
     pub zones: u16,
-    /// Nodes in each of them.
+    /// The number of nodes in each zone, at most [`ZONES_MAX`].
     pub nodes_per_zone: u16,
-    /// How far zones are from each other.
+    /// The simulated round-trip times between zones.
     pub distances: Vec<Distance>,
     /// Whether all ports use TLS.
     pub tls: bool,
@@ -62,15 +62,15 @@ impl Default for Shape {
 }
 
 impl Shape {
-    /// Names of the zones.
+    /// Returns the names of the zones in use.
     pub fn zones(&self) -> &'static [&'static str] {
         &ZONES[..usize::from(self.zones)]
     }
 
-    /// The highest port that a node may use.
+    /// Returns the highest port that a node may use.
     pub fn last_port(&self) -> u32 {
         let nodes = u32::from(self.zones * self.nodes_per_zone);
-        // Without distance a node has two ports.
+        // Without `--rtt`, a node uses only two ports.
         let of_node = if self.distances.is_empty() {
             2
         } else {
@@ -80,37 +80,37 @@ impl Shape {
     }
 }
 
-/// How a node is reached from a zone that lies apart.
+/// The proxy ports through which a distant zone reaches a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Way {
-    /// The zone that it leads from.
+pub struct Route {
+    /// The zone whose clients and nodes use these ports.
     pub zone: &'static str,
-    /// Time there and back.
+    /// The round-trip time that the proxies add.
     pub round_trip: Duration,
-    /// Port for clients of that zone.
+    /// The proxy's port for clients in `zone`.
     pub client_port: u16,
-    /// Port for nodes of that zone.
+    /// The proxy's port for nodes in `zone`.
     pub peer_port: u16,
 }
 
-/// One node as it is planned.
+/// The ports and paths of one node of a local cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodePlan {
-    /// Number of the node.
+    /// The node's number, from 1.
     pub id: u64,
-    /// Its zone.
+    /// The name of the node's zone, such as `zone-a`.
     pub zone: &'static str,
-    /// Port for clients.
+    /// The port on which the node listens for clients.
     pub client_port: u16,
-    /// Port for other nodes.
+    /// The port on which the node listens for other nodes.
     pub peer_port: u16,
-    /// How it is reached from zones that lie apart; from others by the ports above.
-    pub ways: Vec<Way>,
-    /// Its data directory.
+    /// The proxy ports for each zone with a simulated distance. Other zones use the node's own ports.
+    pub routes: Vec<Route>,
+    /// The directory `node-N` in the cluster's data directory.
     pub data_dir: PathBuf,
-    /// File of its output.
+    /// The file that gets the node's standard output and standard error.
     pub log_file: PathBuf,
-    /// The directory of the certificates, if it uses TLS.
+    /// The directory of the certificates, if the node uses TLS.
     pub certs: Option<PathBuf>,
 }
 
@@ -120,46 +120,46 @@ impl NodePlan {
         format!("{scheme}://127.0.0.1:{port}")
     }
 
-    /// What its clients need for TLS.
+    /// Returns the TLS files that a client of this node needs, if it uses TLS.
     pub fn client_tls(&self) -> Option<TlsFiles> {
         self.certs.as_deref().map(certificates::of_client)
     }
 
-    /// How clients reach it.
+    /// Returns the URL for clients, without simulated delay.
     pub fn client_url(&self) -> String {
         self.url(self.client_port)
     }
 
-    /// How other nodes reach it.
+    /// Returns the URL for other nodes, without simulated delay.
     pub fn peer_url(&self) -> String {
         self.url(self.peer_port)
     }
 
-    fn way(&self, zone: &str) -> Option<&Way> {
-        self.ways.iter().find(|way| way.zone == zone)
+    fn route(&self, zone: &str) -> Option<&Route> {
+        self.routes.iter().find(|route| route.zone == zone)
     }
 
-    /// How clients of a zone reach it.
+    /// Returns the URL for clients in `zone`, with that zone's simulated delay.
     pub fn client_url_from(&self, zone: &str) -> String {
-        match self.way(zone) {
-            Some(way) => self.url(way.client_port),
+        match self.route(zone) {
+            Some(route) => self.url(route.client_port),
             None => self.client_url(),
         }
     }
 
-    /// How nodes of a zone reach it, if not at its own URL.
+    /// Returns the `--peer-route` value with which nodes in `zone` reach this node, if they must use a proxy.
     fn peer_route_from(&self, zone: &str) -> Option<String> {
-        let way = self.way(zone)?;
-        Some(format!("{}={}", self.id, self.url(way.peer_port)))
+        let route = self.route(zone)?;
+        Some(format!("{}={}", self.id, self.url(route.peer_port)))
     }
 
-    /// What people call it.
+    /// Returns the display name, such as `node-1 (zone-a)`.
     pub fn name(&self) -> String {
         format!("node-{} ({})", self.id, self.zone)
     }
 }
 
-/// The nodes, dealt to the zones in turn. [`Shape::last_port`] must be a port.
+/// Plans the nodes, and assigns them to the zones round-robin. [`Shape::last_port`] must not exceed 65535.
 pub fn plan(data_dir: &Path, shape: &Shape) -> Vec<NodePlan> {
     let zones = shape.zones();
     (1..=shape.zones * shape.nodes_per_zone)
@@ -167,10 +167,10 @@ pub fn plan(data_dir: &Path, shape: &Shape) -> Vec<NodePlan> {
             let zone = zones[usize::from(id - 1) % zones.len()];
             let client_port = shape.base_port + (id - 1) * PORT_STEP;
             let others = zones.iter().copied().filter(|other| *other != zone);
-            // Only a zone that lies apart has ports: there may be none left for others.
-            let ways = others.zip(1..).filter_map(|(other, at)| {
+            // Compute proxy ports only for zones with a distance. For the other zones, the port number could overflow.
+            let routes = others.zip(1..).filter_map(|(other, at)| {
                 let round_trip = between(&shape.distances, zone, other);
-                (!round_trip.is_zero()).then(|| Way {
+                (!round_trip.is_zero()).then(|| Route {
                     zone: other,
                     round_trip,
                     client_port: client_port + 2 * at,
@@ -182,7 +182,7 @@ pub fn plan(data_dir: &Path, shape: &Shape) -> Vec<NodePlan> {
                 zone,
                 client_port,
                 peer_port: client_port + 1,
-                ways: ways.collect(),
+                routes: routes.collect(),
                 data_dir: data_dir.join(format!("node-{id}")),
                 certs: shape.tls.then(|| data_dir.join("certs")),
                 log_file: data_dir.join(format!("node-{id}.log")),
@@ -191,7 +191,7 @@ pub fn plan(data_dir: &Path, shape: &Shape) -> Vec<NodePlan> {
         .collect()
 }
 
-/// The command line of one of the nodes, after the program.
+/// Returns the arguments of `holdfast` that start one node.
 pub fn start_args(
     node: &NodePlan,
     all: &[NodePlan],
@@ -236,7 +236,7 @@ pub fn start_args(
         args.push(route.into());
     }
     let is_given = |name: &str| node_flags.iter().any(|flag| flag.starts_with(name));
-    let farthest = node.ways.iter().map(|way| way.round_trip).max();
+    let farthest = node.routes.iter().map(|route| route.round_trip).max();
     if let Some(farthest) = farthest
         && !is_given(WORST_VOTER_RTT)
     {
@@ -244,7 +244,7 @@ pub fn start_args(
         args.push(farthest.as_millis().to_string().into());
     }
     if !is_given(WORKER_THREADS) {
-        // More threads than cores would only wake each other.
+        // Divide the cores among the nodes. More threads than cores would only add wake-ups.
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         args.push(WORKER_THREADS.into());
         args.push((cores / all.len()).max(1).to_string().into());
@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_and_directories_are_those_promised() {
+    fn ports_and_directories_are_as_documented() {
         let nodes = plan(Path::new("data"), &Shape::default());
         let ports: Vec<_> = nodes
             .iter()
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn every_port_of_zones_that_lie_apart_is_one_of_its_own() {
+    fn proxy_ports_are_all_distinct() {
         let far = |zones: [&str; 2]| Distance {
             zones: zones.map(str::to_owned),
             round_trip: Duration::from_millis(30),
@@ -297,9 +297,9 @@ mod tests {
         for node in &nodes {
             ports.extend([node.client_port, node.peer_port]);
             ports.extend(
-                node.ways
+                node.routes
                     .iter()
-                    .flat_map(|way| [way.client_port, way.peer_port]),
+                    .flat_map(|route| [route.client_port, route.peer_port]),
             );
         }
         ports.sort_unstable();

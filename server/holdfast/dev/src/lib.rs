@@ -1,8 +1,7 @@
-//! `holdfast dev`: a cluster of three zones on this machine, as three processes, or of more.
+//! `holdfast dev`: a cluster on this machine, with one process per node. By default it has three zones of one node.
 //!
-//! It exists so that the first minute with Holdfast shows the real thing: real processes with real
-//! fsync, which can really be killed. The nodes are the running program (`holdfast start`), told apart
-//! only by their flags, so nothing here is a mode of its own.
+//! It lets a new user try real processes with real fsync, and kill them. Each node is an ordinary `holdfast start` with
+//! its own flags. Nodes have no special development mode.
 //!
 //! ```text
 //! holdfast dev ──▶ claim      data directory (lock), ports
@@ -10,15 +9,17 @@
 //!              ──▶ proxies    delays between the zones     (only with --rtt)
 //!              ──▶ supervisor ── child ──▶ holdfast start ×3
 //!                     │      ◀─ watcher ── WatchGroups of each node
-//!                     └─ view (pure): observations ─▶ news ─▶ screen
+//!                     └─ view (pure): observations ─▶ notices ─▶ screen
 //!              ──▶ kill       socket for `holdfast dev kill`
 //!              ──▶ demo       writers ─▶ kill ─▶ audit ─▶ summary   (only with --demo)
-//!              ──▶ trials     the same for the leader, again and again (only with --trials)
+//!              ──▶ trials     the same for the leader, repeated N times (only with --trials)
 //! ```
 //!
-//! Promises: `ready` stands alone on a line of standard output once all groups have leaders;
-//! `cluster.json` always names the processes started last; no node outlives the supervisor, however
-//! that ends.
+//! Guarantees:
+//!
+//! - The line `ready` appears on standard output once all groups have leaders.
+//! - `cluster.json` always names the latest process of each node.
+//! - No node outlives the supervisor, however the supervisor exits.
 
 mod args;
 mod certificates;
@@ -29,7 +30,7 @@ mod demo;
 mod distance;
 pub mod kill;
 pub mod layout;
-mod news;
+mod notice;
 mod proxies;
 mod screen;
 mod signals;
@@ -52,16 +53,17 @@ use proxies::Proxies;
 use screen::Screen;
 use supervisor::{Plan, Supervisor};
 
-/// Runs the cluster until it is stopped, or the demonstration until it is over. Must be awaited on
-/// the main thread: the nodes die with the thread that started them. Returns whether all went well;
-/// an error is one of starting or of keeping the cluster running.
+/// Runs the cluster until it is stopped, or until the demonstration ends. Returns false if the demonstration or the
+/// trials failed, and an error if the cluster could not be started or kept running.
+///
+/// Await it on the main thread, because the nodes die with the thread that started them.
 pub async fn run(args: DevArgs) -> anyhow::Result<bool> {
     let screen = Screen::new();
     let directory = Directory::choose(&args)?;
     let shape = args.shape();
     let nodes = layout::plan(&directory.path, &shape);
     let claimed = claim::claim(&directory.path, &nodes);
-    // Nothing has run in it.
+    // If the claim fails, remove a temporary directory, because no node has run in it.
     let lock = claimed.inspect_err(|_| directory.remove(&screen))?;
     screen.plain(table(&nodes, &directory.path));
     if let Some(dir) = &nodes[0].certs {
@@ -76,7 +78,7 @@ pub async fn run(args: DevArgs) -> anyhow::Result<bool> {
         nodes: nodes.clone(),
         node_flags: args.node_flags.clone(),
         restart_after: args.restart.then_some(args.restart_delay),
-        // A demonstration ends by itself.
+        // A demonstration ends by itself, so it need not stop when the reader of its output exits.
         needs_reader: !args.demo,
     };
     let passed = supervise(&args, plan, screen).await;
@@ -96,10 +98,10 @@ async fn supervise(args: &DevArgs, plan: Plan, screen: Screen) -> anyhow::Result
         status.clone(),
         orders.downgrade(),
     );
-    // Waits for both, so that a request that kills the last node is still answered.
+    // Wait for both, so that a request that kills the last node is still answered.
     let running = async { tokio::join!(supervisor.run(inbox), requests).0 };
     if !args.demo {
-        // `orders` lives on here, so that its end is not taken for an order to stop.
+        // Keep `orders` alive, because the supervisor treats a closed channel as an order to stop.
         running.await?;
         screen.event("all nodes have stopped");
         drop(orders);
@@ -111,7 +113,7 @@ async fn supervise(args: &DevArgs, plan: Plan, screen: Screen) -> anyhow::Result
         let trials = trials::run(settings, nodes, data_dir, status, orders, screen);
         let trials = tokio::spawn(trials);
         running.await?;
-        let report = trials.await.context("the trials broke off")??;
+        let report = trials.await.context("the trials were aborted")??;
         screen.plain(report.to_string());
         return Ok(report.passed());
     }
@@ -122,7 +124,7 @@ async fn supervise(args: &DevArgs, plan: Plan, screen: Screen) -> anyhow::Result
     };
     let demo = tokio::spawn(demo::run(settings, nodes, status, orders, screen));
     running.await?;
-    let report = demo.await.context("the demonstration broke off")??;
+    let report = demo.await.context("the demonstration was aborted")??;
     screen.plain(report.to_string());
     Ok(report.passed())
 }
@@ -138,7 +140,7 @@ fn warn(warning: impl std::fmt::Display) {
     let _ = writeln!(std::io::stderr(), "warning: {warning}");
 }
 
-/// The data directory, and whether it goes away afterwards.
+/// The cluster's data directory, and whether it is temporary.
 struct Directory {
     path: PathBuf,
     temporary: bool,
@@ -154,7 +156,7 @@ impl Directory {
             (None, true) => {
                 let path = std::env::temp_dir()
                     .join(format!("holdfast-demo-{:08x}", rand::random::<u32>()));
-                // Fails if it is there already, so it is nobody else's.
+                // `create_dir` fails if the directory exists, so a directory of another program is never used.
                 std::fs::create_dir(&path)
                     .with_context(|| format!("cannot create {}", path.display()))?;
                 Ok(Directory {
@@ -165,7 +167,7 @@ impl Directory {
         }
     }
 
-    /// Removes a temporary directory, unless it shows what went wrong.
+    /// Removes a temporary directory after a successful run. After a failure, it is kept for debugging.
     fn finish(&self, passed: bool, screen: &Screen) {
         if passed {
             self.remove(screen);
@@ -177,7 +179,7 @@ impl Directory {
         }
     }
 
-    /// Removes it if it is a temporary one.
+    /// Removes the directory if it is temporary.
     fn remove(&self, screen: &Screen) {
         if self.temporary
             && let Err(error) = std::fs::remove_dir_all(&self.path)
@@ -190,9 +192,9 @@ impl Directory {
     }
 }
 
-/// Where clients of each zone find the nodes, if zones lie apart.
+/// Returns the table of client URLs and delays for each zone, if `--rtt` is set.
 fn distances(nodes: &[NodePlan], zones: &[&str]) -> Option<String> {
-    if nodes.iter().all(|node| node.ways.is_empty()) {
+    if nodes.iter().all(|node| node.routes.is_empty()) {
         return None;
     }
     let mut table = comfy_table::Table::new();
@@ -201,8 +203,8 @@ fn distances(nodes: &[NodePlan], zones: &[&str]) -> Option<String> {
     table.set_header(std::iter::once("node".to_owned()).chain(from));
     for node in nodes {
         let seen = zones.iter().map(|zone| {
-            let way = node.ways.iter().find(|way| way.zone == *zone);
-            let round_trip = way.map_or(Duration::ZERO, |way| way.round_trip);
+            let route = node.routes.iter().find(|route| route.zone == *zone);
+            let round_trip = route.map_or(Duration::ZERO, |route| route.round_trip);
             let url = node.client_url_from(zone);
             format!("{url} ({})", screen::short(round_trip))
         });
@@ -211,7 +213,7 @@ fn distances(nodes: &[NodePlan], zones: &[&str]) -> Option<String> {
     Some(table.to_string())
 }
 
-/// The table of nodes that is shown at the start.
+/// Returns the table of nodes that is printed at the start.
 fn table(nodes: &[NodePlan], data_dir: &Path) -> String {
     let mut table = comfy_table::Table::new();
     table.load_style(comfy_table::presets::UTF8_FULL_CONDENSED);

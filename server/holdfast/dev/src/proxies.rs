@@ -5,10 +5,9 @@
 //!                               ◀── half the round trip ◀────────────────────────────────
 //! ```
 //!
-//! For every other zone, a node has one client port and one peer port with a proxy behind it. So the port
-//! identifies the zone of the sender. `holdfast-links` carries the bytes, as in the fault-testing harness.
-//! The harness has a single port in front of a node and looks up the sender instead, because it breaks links
-//! between nodes that know only one address of each other.
+//! For each other zone, a node has one client port and one peer port with a proxy behind it. So the port identifies the
+//! sender's zone. `holdfast-links` carries the bytes, as in the fault-testing harness. The harness instead uses one
+//! port per node and looks up the sender, because its nodes know only one address of each peer.
 //!
 //! - All traffic between two zones passes a proxy: requests, replication and failure detection.
 //! - A proxy adds delay and does not limit the rate. A new connection costs a round trip before its first byte.
@@ -32,29 +31,29 @@ use tokio::{
 
 use super::{layout::NodePlan, screen::Screen, supervisor::Status};
 
-/// Time until a port is taken again after it could not be.
+/// The pause before a retry after `bind` or `accept` has failed.
 const BIND_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// The proxies between the zones. They and their connections end when this is dropped.
+/// The proxies between the zones. Dropping this closes them and their connections.
 pub struct Proxies {
     _tasks: JoinSet<()>,
 }
 
 impl Proxies {
-    /// Starts a proxy for each port that leads from one zone to a node of another.
+    /// Starts a client proxy and a peer proxy for each route from a distant zone to a node.
     pub fn start(nodes: &[NodePlan], status: &watch::Receiver<Status>, screen: Screen) -> Proxies {
         let mut tasks = JoinSet::new();
         for node in nodes {
-            for way in &node.ways {
+            for route in &node.routes {
                 for (port, target) in [
-                    (way.client_port, node.client_port),
-                    (way.peer_port, node.peer_port),
+                    (route.client_port, node.client_port),
+                    (route.peer_port, node.peer_port),
                 ] {
                     let proxy = Proxy {
                         node: node.id,
                         port,
                         target: (Ipv4Addr::LOCALHOST, target).into(),
-                        round_trip: way.round_trip,
+                        round_trip: route.round_trip,
                     };
                     tasks.spawn(proxy.run(status.clone(), screen));
                 }
@@ -64,7 +63,7 @@ impl Proxies {
     }
 }
 
-/// One port that leads to a node from another zone.
+/// A port that forwards connections from a distant zone to a node, with a delay.
 #[derive(Clone, Copy)]
 struct Proxy {
     node: u64,
@@ -74,7 +73,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// Listens whenever the process of the node runs. Ends with the supervisor.
+    /// Listens whenever the node's process runs. Returns when the supervisor has ended.
     async fn run(self, mut status: watch::Receiver<Status>, screen: Screen) {
         let link = Arc::new(LinkState::new(LinkFault::distance(self.round_trip / 2)));
         let mut connections = JoinSet::new();
@@ -83,7 +82,7 @@ impl Proxy {
                 Ok(listener) => listener,
                 Err(error) => {
                     screen.event(format!(
-                        "port {}, which leads to node-{} from another zone, cannot be used: {error}",
+                        "cannot listen on port {}, a proxy for node-{}: {error}",
                         self.port, self.node
                     ));
                     sleep(BIND_AGAIN_AFTER).await;
@@ -98,7 +97,7 @@ impl Proxy {
                         Ok((opener, _)) => {
                             connections.spawn(self.carry(opener, link.clone()));
                         }
-                        // Out of files, or the opener has gone already.
+                        // The process is out of file descriptors, or the client has already disconnected.
                         Err(_) => sleep(BIND_AGAIN_AFTER).await,
                     },
                     Some(_) = connections.join_next() => {}
@@ -108,14 +107,14 @@ impl Proxy {
     }
 
     async fn carry(self, opener: TcpStream, link: Arc<LinkState>) {
-        // The kernel has answered the handshake, which takes a round trip in earnest.
+        // The kernel completed the TCP handshake at once. On a real network, that takes a round trip.
         sleep(self.round_trip).await;
-        // Nothing about a link that is only long is random.
+        // The seed does not matter, because a link with only a delay uses no randomness.
         carry(opener, self.target, &link, &link, StdRng::seed_from_u64(0)).await;
     }
 }
 
-/// Waits until the cluster is as it should be. False if it is no more.
+/// Waits until the cluster's status meets a condition. Returns false if the supervisor has ended.
 async fn until(status: &mut watch::Receiver<Status>, is_so: impl Fn(&Status) -> bool) -> bool {
     status.wait_for(is_so).await.is_ok()
 }

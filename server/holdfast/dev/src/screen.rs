@@ -1,4 +1,4 @@
-//! What `holdfast dev` writes to standard output: plain lines, on a terminal or in a pipe.
+//! The output of `holdfast dev`: plain lines that work on a terminal and in a pipe.
 
 use std::fmt;
 use std::io::Write;
@@ -11,14 +11,14 @@ pub struct Screen {
 }
 
 impl Screen {
-    /// A screen whose clock starts now.
+    /// Creates a screen whose timestamps count from now.
     pub fn new() -> Screen {
         Screen {
             started: Instant::now(),
         }
     }
 
-    /// A line as it is.
+    /// Prints a line without a timestamp.
     pub fn plain(&self, text: impl AsRef<str>) {
         let _ = self.try_plain(text.as_ref());
     }
@@ -30,7 +30,7 @@ impl Screen {
         out.flush()
     }
 
-    /// A line with the time since the start in front.
+    /// Prints a line, prefixed with the time since the start.
     pub fn event(&self, text: impl fmt::Display) {
         let at = self.started.elapsed();
         self.plain(format!("{:>8.3}s  {}", at.as_secs_f64(), text));
@@ -43,7 +43,7 @@ impl Default for Screen {
     }
 }
 
-/// A duration as people read it: `312 ms`, `3.41 s`.
+/// Formats a duration briefly, such as `312 ms` or `3.41 s`.
 pub fn short(duration: Duration) -> String {
     match duration.as_secs_f64() {
         seconds if seconds < 1.0 => format!("{:.0} ms", seconds * 1000.0),

@@ -1,7 +1,7 @@
 //! The signals that end `holdfast dev`.
 //!
-//! SIGHUP, which a terminal sends as it closes, is one of them unless the process was started to ignore it, as `nohup`
-//! does: whoever listens for a signal ignores it no longer.
+//! A terminal sends SIGHUP when it closes. It is handled only if the process did not start with it ignored, as under
+//! `nohup`. Installing a handler would undo that.
 
 use std::{future::pending, io, mem::MaybeUninit, ptr, time::Instant};
 
@@ -13,18 +13,19 @@ use holdfast_host::limits::DUPLICATE_SIGNAL_WINDOW;
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
-    /// None if it is ignored.
+    /// `None` if SIGHUP was ignored when the process started.
     hangup: Option<Signal>,
     /// When the first signal arrived.
     first: Option<Instant>,
 }
 
 impl Signals {
-    /// Listens from now on.
+    /// Installs the signal handlers.
     pub fn new() -> io::Result<Signals> {
-        let hangup = match is_ignored(libc::SIGHUP)? {
-            true => None,
-            false => Some(signal(SignalKind::hangup())?),
+        let hangup = if is_ignored(libc::SIGHUP)? {
+            None
+        } else {
+            Some(signal(SignalKind::hangup())?)
         };
         Ok(Signals {
             interrupt: signal(SignalKind::interrupt())?,
@@ -34,7 +35,8 @@ impl Signals {
         })
     }
 
-    /// Waits for the next signal and names it. Duplicates of the first one are skipped.
+    /// Waits for the next signal and returns its name. Signals that closely follow the first one are skipped as
+    /// duplicates.
     pub async fn recv(&mut self) -> &'static str {
         loop {
             let name = self.next().await;
@@ -65,7 +67,7 @@ impl Signals {
 
 fn is_ignored(signal: libc::c_int) -> io::Result<bool> {
     let mut action = MaybeUninit::<libc::sigaction>::uninit();
-    // SAFETY: without a new action the call changes nothing, and writes the present one to where there is room for it.
+    // SAFETY: with a null new action, the call changes nothing. It only writes the current action to `action`.
     if unsafe { libc::sigaction(signal, ptr::null(), action.as_mut_ptr()) } != 0 {
         return Err(io::Error::last_os_error());
     }

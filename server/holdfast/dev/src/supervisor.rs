@@ -1,14 +1,14 @@
-//! Keeps the processes of `holdfast dev` running, tells what happens to them, and stops them.
+//! Keeps the processes of `holdfast dev` running, reports what happens to them, and stops them.
 //!
 //! ```text
 //!   child ended ─────┐                       ┌─▶ screen: a line per event, `ready`
 //!   WatchGroups ─────┼─▶ run(): one loop, ───┼─▶ cluster.json
-//!   signals, orders ─┤   one owner of all    ├─▶ Status (watch channel) ─▶ demo
+//!   signals, orders ─┤   owns all state      ├─▶ Status (watch channel) ─▶ demo
 //!   time ────────────┘                       └─▶ Process::spawn, Process::signal
 //! ```
 //!
-//! Stopping goes node by node: SIGTERM first to the one that leads most, so that it can hand over to
-//! the others while they are there, then the next. A node that takes too long is killed.
+//! The nodes are stopped one at a time with SIGTERM. The node that leads the most groups goes first, so that it can
+//! hand over to the others while they still run. A node that takes too long is killed.
 
 mod publish;
 mod restart;
@@ -32,61 +32,61 @@ use super::watcher;
 use holdfast_host::exit::EXIT_REFUSED;
 use holdfast_host::limits::NODE_STOP_MS_MAX;
 
-/// Events that wait for the loop. At the bound the watchers wait, which costs them nothing.
+/// The capacity of the supervisor's event queue. At the bound: the watchers wait, which is harmless.
 const EVENTS_MAX: usize = 256;
-/// A process that ends sooner than this after its start has failed to start.
+/// A process that exits within this time after its start counts as a failed start.
 const FAILED_START: Duration = Duration::from_secs(2);
 
-/// What the supervisor is to do.
+/// The supervisor's configuration.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Directory of it all; exists.
+    /// The cluster's data directory. It must exist.
     pub data_dir: PathBuf,
-    /// The nodes.
+    /// The nodes to start.
     pub nodes: Vec<NodePlan>,
-    /// Flags for all of them.
+    /// Extra flags of `holdfast start` for every node.
     pub node_flags: Vec<String>,
-    /// Time until a dead node is started again; `None` leaves it dead.
+    /// The delay before a dead node is restarted. `None` disables restarts.
     pub restart_after: Option<Duration>,
-    /// Stop if the reader of the output leaves before the line `ready`.
+    /// Stop the cluster if standard output is closed before the line `ready` is written.
     pub needs_reader: bool,
 }
 
-/// An order to the supervisor.
+/// A command to the supervisor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
     /// Kill a node with SIGKILL.
     Kill(u64),
-    /// Stop all nodes gracefully, then end.
+    /// Stop all nodes gracefully, and then exit.
     Stop,
 }
 
 /// The cluster as the supervisor sees it.
 #[derive(Debug, Clone, Default)]
 pub struct Status {
-    /// All nodes were up and all groups had leaders.
+    /// True once all nodes have been up and all groups have had leaders.
     pub ready: bool,
     /// Leader of the keyspace `default`.
     pub leader: Option<u64>,
     /// State of each node.
     pub nodes: BTreeMap<u64, NodeStatus>,
-    /// The end has begun.
+    /// The supervisor has begun to stop the nodes.
     pub stopping: bool,
 }
 
 impl Status {
-    /// The process of a node runs.
+    /// Returns whether a node's process is running.
     pub fn runs(&self, node: u64) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.runs)
     }
 
-    /// A node takes part in all its groups.
+    /// Returns whether a node participates in all its groups.
     pub fn serves(&self, node: u64) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.serves)
     }
 }
 
-/// Performs something on the cluster, unless that is stopped before, and has it stopped afterwards.
+/// Runs `performed`, and then tells the supervisor to stop the cluster. Fails if the cluster is stopped first.
 pub async fn until_over<T>(
     performed: impl Future<Output = anyhow::Result<T>>,
     mut status: watch::Receiver<Status>,
@@ -94,9 +94,9 @@ pub async fn until_over<T>(
 ) -> anyhow::Result<T> {
     let outcome = tokio::select! {
         outcome = performed => outcome,
-        _ = status.wait_for(|status| status.stopping) => Err(anyhow::anyhow!("stopped before it was over")),
+        _ = status.wait_for(|status| status.stopping) => Err(anyhow::anyhow!("stopped before the end of the run")),
     };
-    // A supervisor that has ended needs no order.
+    // Sending fails only if the supervisor has already ended.
     let _ = orders.send(Order::Stop).await;
     outcome
 }
@@ -104,25 +104,25 @@ pub async fn until_over<T>(
 /// A node as the supervisor sees it.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NodeStatus {
-    /// It has a process.
+    /// The node has a running process.
     pub runs: bool,
-    /// It takes part in all its groups.
+    /// The node participates in all its groups.
     pub serves: bool,
-    /// Processes started for it so far.
+    /// How often the node has been started.
     pub starts: u32,
-    /// When the last one was started.
+    /// When the node's latest process was started.
     pub started: Option<Instant>,
 }
 
 #[derive(Debug)]
 enum Event {
-    /// The process of the n-th start has ended.
+    /// A node's process has exited. `starts` identifies the process by its start number.
     Ended {
         node: u64,
         starts: u32,
         status: ExitStatus,
     },
-    /// Seen while the process of the n-th start ran.
+    /// A watcher has observed the process with the start number `starts`.
     Seen {
         starts: u32,
         observation: Observation,
@@ -137,36 +137,36 @@ struct Node {
     started: Option<Instant>,
     /// Last process id, for cluster.json.
     pid: u32,
-    /// Starts in a row that have failed.
+    /// The number of consecutive failed starts.
     failures: u32,
     restart_at: Option<Instant>,
 }
 
-/// The stop of one node after the other.
+/// The state of a shutdown, which stops one node at a time.
 struct Stopping {
-    /// Who is being stopped, and when it is killed instead.
+    /// The node that is being stopped, and the deadline at which it is killed.
     current: Option<(u64, Instant)>,
 }
 
-/// Owns the processes. Everything happens in [`Supervisor::run`], on one thread.
+/// Owns the node processes. All work happens in [`Supervisor::run`], on one thread.
 ///
-/// - events of an earlier process of a node are ignored: they carry the number of its start;
-/// - a node has a restart time only while it has no process and nothing is being stopped.
+/// - Each event carries the start number of its process. Events of a node's earlier processes are ignored.
+/// - A node has a restart time only while it has no process and the cluster is not stopping.
 pub struct Supervisor {
     plan: Plan,
     screen: Screen,
     nodes: BTreeMap<u64, Node>,
     view: View,
     events: mpsc::Receiver<Event>,
-    tell: mpsc::Sender<Event>,
+    sender: mpsc::Sender<Event>,
     status: watch::Sender<Status>,
     stopping: Option<Stopping>,
 }
 
 impl Supervisor {
-    /// A supervisor that has started nothing yet, and where its status can be watched.
+    /// Creates a supervisor and a receiver for its status. No node is started yet.
     pub fn new(plan: Plan, screen: Screen) -> (Supervisor, watch::Receiver<Status>) {
-        let (tell, events) = mpsc::channel(EVENTS_MAX);
+        let (sender, events) = mpsc::channel(EVENTS_MAX);
         let (status, watcher) = watch::channel(Status::default());
         let node = |plan: &NodePlan| Node {
             plan: plan.clone(),
@@ -191,7 +191,7 @@ impl Supervisor {
                 nodes,
                 view,
                 events,
-                tell,
+                sender,
                 status,
                 stopping: None,
             },
@@ -213,7 +213,7 @@ impl Supervisor {
             let deadline = self.next_deadline();
             tokio::select! {
                 Some(event) = self.events.recv() => self.on_event(event),
-                // Whoever has ordered a stop gives no more orders, and may be gone.
+                // Ignore `orders` during a shutdown, because its sender may have been dropped.
                 order = orders.recv(), if self.stopping.is_none() => match order {
                     Some(Order::Kill(id)) => self.signal(id, libc::SIGKILL),
                     Some(Order::Stop) | None => self.stop(),
@@ -246,17 +246,15 @@ impl Supervisor {
         };
         node.starts += 1;
         node.restart_at = None;
-        let (starts, tell) = (node.starts, self.tell.clone());
+        let (starts, sender) = (node.starts, self.sender.clone());
         let ended = move |status| {
-            // From a task of its own, so that a full channel does not hold up the caller.
-            tokio::spawn(async move {
-                tell.send(Event::Ended {
-                    node: id,
-                    starts,
-                    status,
-                })
-                .await
-            });
+            // Send from a separate task, so that a full channel does not block the caller.
+            let event = Event::Ended {
+                node: id,
+                starts,
+                status,
+            };
+            tokio::spawn(async move { sender.send(event).await });
         };
         let process = Process::spawn(&node.plan, &self.plan.nodes, &self.plan.node_flags, ended)
             .with_context(|| format!("cannot start {}", node.plan.name()))?;
@@ -272,16 +270,16 @@ impl Supervisor {
         node.watcher = Some(tokio::spawn(watcher::follow(
             id,
             channel,
-            self.tell.clone(),
+            self.sender.clone(),
             seen,
         )));
         if starts > 1 {
             let name = node.plan.name();
             self.screen
-                .event(format!("{name} is started again (process {})", node.pid));
+                .event(format!("{name} has been restarted (process {})", node.pid));
         }
-        let news = self.view.observe(now, Observation::Started(id));
-        self.publish_news(news);
+        let notices = self.view.observe(now, Observation::Started(id));
+        self.publish_notices(notices);
         Ok(())
     }
 
@@ -299,12 +297,12 @@ impl Supervisor {
                     | Observation::Silent(id) => *id,
                 };
                 let current = |node: &Node| node.starts == starts && node.process.is_some();
-                // A node that is being stopped closes its streams before it ends.
+                // A node closes its streams before it exits, so silence is expected during a shutdown.
                 let expected =
                     self.stopping.is_some() && matches!(observation, Observation::Silent(_));
                 if !expected && self.nodes.get(&id).is_some_and(current) {
-                    let news = self.view.observe(now, observation);
-                    self.publish_news(news);
+                    let notices = self.view.observe(now, observation);
+                    self.publish_notices(notices);
                 }
             }
             Event::Ended {
@@ -324,10 +322,10 @@ impl Supervisor {
 
     fn on_end(&mut self, now: Instant, id: u64, status: ExitStatus) {
         let served = self.view.serves(id);
-        let news = self
+        let notices = self
             .view
             .observe(now, Observation::Exited(id, describe(status)));
-        self.publish_news(news);
+        self.publish_notices(notices);
         let Some(node) = self.nodes.get_mut(&id) else {
             return;
         };
@@ -370,7 +368,7 @@ impl Supervisor {
                 let delay = restart::delay(delay, node.failures);
                 node.restart_at = Some(now + delay);
                 self.screen.event(format!(
-                    "{} is started again in {}",
+                    "{} will be restarted in {}",
                     node.plan.name(),
                     short(delay)
                 ));
@@ -378,7 +376,7 @@ impl Supervisor {
         }
     }
 
-    /// Does what is due.
+    /// Performs the restarts or the shutdown step that are due.
     fn on_time(&mut self) -> anyhow::Result<()> {
         let now = Instant::now();
         if self.stopping.is_some() {
@@ -416,7 +414,7 @@ impl Supervisor {
     fn on_signal(&mut self, name: &str) {
         if self.stopping.is_some() {
             self.screen
-                .event(format!("{name} again: all nodes are killed"));
+                .event(format!("{name} again: killing all nodes"));
             for node in self.nodes.values() {
                 if let Some(process) = &node.process {
                     process.signal(libc::SIGKILL);
@@ -424,7 +422,7 @@ impl Supervisor {
             }
         } else {
             self.screen.event(format!(
-                "{name}: all nodes are stopped; leaders hand over first"
+                "{name}: stopping all nodes; leaders hand over first"
             ));
             self.stop();
         }
@@ -445,7 +443,8 @@ impl Supervisor {
         }
     }
 
-    /// Kills who takes too long to stop, and begins with the next when one has stopped.
+    /// Advances the shutdown: kills the current node if its deadline has passed, and signals the next one when it is
+    /// done.
     fn stop_next(&mut self, now: Instant) {
         let current = self.stopping.as_ref().and_then(|stopping| stopping.current);
         if let Some((id, deadline)) = current
@@ -455,7 +454,7 @@ impl Supervisor {
                 return;
             }
             self.screen
-                .event(format!("node-{id} has not stopped in time: it is killed"));
+                .event(format!("node-{id} has not stopped in time: killing it"));
             process.signal(libc::SIGKILL);
         }
         let leaders = self.view.leaders();
@@ -468,7 +467,7 @@ impl Supervisor {
             })
             .map(|(id, _)| *id)
             .max_by_key(|id| led(*id))
-            // Only the one that has just been killed is left: its end is a matter of moments.
+            // If only the node that was just killed is left, keep waiting for its exit.
             .or(current
                 .map(|(id, _)| id)
                 .filter(|id| self.nodes[id].process.is_some()));

@@ -1,5 +1,5 @@
-//! `holdfast dev --demo --trials N`: how long writes stop when the node that leads is killed, paused or
-//! asked to stop, N times, and whether anything acknowledged was lost.
+//! `holdfast dev --demo --trials N`: kills, pauses or stops the leader N times. It measures how long writes stop, and
+//! checks that no acknowledged write was lost.
 //!
 //! ```text
 //!   until all nodes name one leader ─▶ 64 writers ─▶ fault ─▶ writes flow again ─▶ audit
@@ -7,10 +7,10 @@
 //!      └──────────────── the node is back: started by the supervisor, or resumed ◀───┘
 //! ```
 //!
-//! - Time runs from the fault to the first acknowledgement of a write that was *begun after it*, so that
-//!   answers already under way do not count.
-//! - Keys are unique, so an acknowledged write must be there with its revision and version 1: neither
-//!   lost nor applied twice.
+//! - The time runs from the fault to the first acknowledgement of a write that *began after the fault*. So responses
+//!   that were already in flight do not count.
+//! - Keys are unique, so each acknowledged write must exist with its revision and version 1: neither lost nor applied
+//!   twice.
 
 use std::{
     fmt,
@@ -34,19 +34,20 @@ use super::{
 };
 
 const WRITERS: usize = 64;
-/// Load before the fault.
+/// How long the writers run before the fault.
 const LEAD_IN: Duration = Duration::from_millis(1500);
-/// Load after it. Writes that flow again show the longest gap.
+/// The minimum time that the writers run after the fault, so that the longest gap between writes is seen.
 const LEAD_OUT: Duration = Duration::from_secs(2);
-/// A write that began this soon after the fault may have met a leader that was not hit yet.
+/// Writes that begin within this time after the signal are not counted, because the old leader may still have served
+/// them.
 const DYING: Duration = Duration::from_millis(2);
-/// Longest time until the nodes agree on a leader, and until writes flow again.
+/// The longest wait for the nodes to agree on a leader, and for writes to resume.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long the audit may read.
+/// The timeout of each read that checks the writes after a trial.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What hits the node that leads.
+/// The fault that each trial injects into the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
     /// SIGKILL: the process dies at once.
@@ -57,18 +58,18 @@ pub enum Fault {
     Term,
 }
 
-/// What the operator chose.
+/// The command-line options of the trials.
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
-    /// How often.
+    /// The number of trials to run.
     pub trials: u32,
-    /// What is done.
+    /// The fault that each trial injects.
     pub fault: Fault,
 }
 
-/// What one trial showed.
+/// The results of one trial.
 struct Trial {
-    /// From the fault to the first acknowledgement of a write begun after it.
+    /// The time from the fault to the first acknowledgement of a write that began after it.
     first: Duration,
     /// Longest time between two acknowledgements.
     gap: Duration,
@@ -76,17 +77,17 @@ struct Trial {
     failed: usize,
     lost: usize,
     twice: usize,
-    /// What was lost or is there twice, in words.
+    /// Descriptions of some writes that were lost or applied twice.
     examples: Vec<String>,
 }
 
-/// All trials, as a table.
+/// The results of all trials. It is displayed as a table.
 pub struct Report {
     fault: Fault,
     trials: Vec<Trial>,
 }
 
-/// Runs the trials, then has the supervisor stop the nodes.
+/// Runs the trials, and then tells the supervisor to stop the nodes.
 pub async fn run(
     settings: Settings,
     nodes: Vec<NodePlan>,
@@ -108,7 +109,7 @@ async fn perform(
 ) -> anyhow::Result<Report> {
     tokio::time::timeout(AGREEMENT_TIMEOUT, status.wait_for(|status| status.ready))
         .await
-        .context("the nodes did not come to serve all keyspaces")??;
+        .context("the cluster did not become ready")??;
     let mut report = Report {
         fault: settings.fault,
         trials: Vec::new(),
@@ -143,7 +144,7 @@ async fn trial(
     data_dir: &Path,
 ) -> anyhow::Result<Trial> {
     let urls: &Vec<String> = &nodes.iter().map(NodePlan::client_url).collect();
-    // A new client knows nothing of what earlier trials have seen.
+    // Use a new client, so that no state is carried over from earlier trials.
     let client = Client::builder().endpoints(urls).tls(nodes[0].client_tls());
     let client = client.connect().await?;
     let leader = until_one_leader(&client, urls).await?;
@@ -171,7 +172,7 @@ async fn trial(
     if fault == Fault::Pause {
         send(pid, libc::SIGCONT)?;
     }
-    flows_again.context("writes did not flow again")?;
+    flows_again.context("writes did not resume")?;
     let first = history.first_begun_after(hit + DYING);
     let contents = Contents::read(&client.with_timeout(AUDIT_TIMEOUT), &prefix, false).await?;
     let findings = contents.compare(&history);
@@ -180,14 +181,15 @@ async fn trial(
         gap: history.longest_gap(),
         acknowledged: history.acknowledged.len(),
         failed: history.failures(),
-        // What is there with another revision or value is not what was acknowledged.
+        // A key with a different revision or value counts as a lost write.
         lost: findings.lost + findings.wrong,
         twice: findings.twice,
         examples: findings.examples,
     })
 }
 
-/// Waits until every node answers and names the same leader. Returns its URL, because its member id can change.
+/// Waits until every node answers and names the same leader. Returns the leader's URL, because its member id can
+/// change.
 async fn until_one_leader(client: &Client, urls: &[String]) -> anyhow::Result<String> {
     let deadline = Instant::now() + AGREEMENT_TIMEOUT;
     while Instant::now() < deadline {
@@ -214,7 +216,7 @@ async fn until_one_leader(client: &Client, urls: &[String]) -> anyhow::Result<St
     )
 }
 
-/// The present process of a node.
+/// Returns the current pid of the node with this client URL.
 fn process_of(data_dir: &Path, client_url: &str) -> anyhow::Result<i32> {
     let file = ClusterFile::read(data_dir).context("cluster.json cannot be read")?;
     let entry = file
@@ -222,7 +224,9 @@ fn process_of(data_dir: &Path, client_url: &str) -> anyhow::Result<i32> {
         .iter()
         .find(|entry| entry.client_url == client_url);
     Ok(i32::try_from(
-        entry.context("the leader is none of these nodes")?.pid,
+        entry
+            .context("the leader is not one of this cluster's nodes")?
+            .pid,
     )?)
 }
 
@@ -234,7 +238,7 @@ fn send(pid: i32, signal: i32) -> anyhow::Result<()> {
 }
 
 impl Report {
-    /// Nothing acknowledged was lost or applied twice.
+    /// Returns whether no acknowledged write was lost or applied twice.
     pub fn passed(&self) -> bool {
         self.trials
             .iter()

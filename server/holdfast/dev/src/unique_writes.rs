@@ -1,7 +1,7 @@
-//! Writers that write every key once, what they were told, and the check that it is true.
+//! A workload that writes every key once, and a checker for its results.
 //!
-//! The demonstration, its trials and the process tests ask the same question: is everything that was
-//! acknowledged there, once, on every node? It is answered here, over `holdfast-client`.
+//! The demonstration, its trials and the process tests use it to check that every node has each acknowledged write
+//! exactly once. It works through `holdfast-client`.
 //!
 //! ```text
 //!   Writers ── put, each key once ──▶ cluster
@@ -11,11 +11,11 @@
 //!      │
 //!      ▼
 //!   Contents of a node ── compare ──▶ Findings: lost, twice, wrong
-//!   audit: both ways to read, on every node, and the hash of each
+//!   audit: linearizable and serializable reads on every node, and each node's hash
 //! ```
 //!
-//! A key is written once, so an acknowledged write must be there with its value, its revision and version
-//! 1. One of unknown effect may be there, once. One that was refused, or never made, must not.
+//! Each key is written once. So an acknowledged write must exist with its value and revision, and with `version` 1. A
+//! write with an unknown outcome may exist, once. A write that was refused or never sent must not exist.
 
 mod audit;
 mod compare;

@@ -1,35 +1,34 @@
-//! What the supervisor knows about the cluster, and what of it is news.
+//! The supervisor's view of the cluster, which turns observations into notices for the user.
 //!
-//! A pure function of what was observed and when: no clock, no I/O.
+//! The view depends only on the observations and their times. It reads no clock and does no I/O.
 //!
 //! ```text
 //! child started / exited ─┐
-//! WatchGroups report ─────┼─▶ View::observe(now, observation) ─▶ news, in order
+//! WatchGroups report ─────┼─▶ View::observe(now, observation) ─▶ notices, in order
 //! WatchGroups lost ───────┘
 //! ```
 //!
-//! A group's leader is the running node that says of itself that it leads, in the highest term that
-//! any such node names. What others say is not enough: survivors name a dead leader until they have
-//! elected another one.
+//! A group's leader is the running node that reports itself as leader with the highest term. Reports about other nodes
+//! are not enough, because survivors name a dead leader until they have elected a new one.
 //!
-//! A node has the number that it was started with. Its member id is the same until it heals a lost disk. Reports name
-//! leaders and voters by member id, so these are compared with the id in the node's own report.
+//! A node keeps the number that it was started with. Its member id is the same number until it rejoins after losing its
+//! disk. Reports name leaders and voters by member id, so they are compared with the id in the node's own report.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 use holdfast_proto::v1::GroupsResponse;
 
-use super::news::News;
+use super::notice::Notice;
 
-/// Something that was seen.
+/// An input to the view: a change of a node's process, or a report from the node.
 #[derive(Debug, Clone)]
 pub enum Observation {
     /// The process of a node was started.
     Started(u64),
     /// The process of a node ended, with the reason as text.
     Exited(u64, String),
-    /// A node told the state of its groups.
+    /// A node has reported the state of its groups.
     Report(u64, GroupsResponse),
     /// A node whose process runs has stopped answering.
     Silent(u64),
@@ -37,12 +36,12 @@ pub enum Observation {
 
 #[derive(Debug)]
 enum NodeState {
-    /// No process.
+    /// The node has no process.
     Down,
-    /// A process that has not yet served.
+    /// The node's process has started, but has not served yet.
     Starting,
     Serving,
-    /// A process that has served and does not answer.
+    /// The node's process has served, but has stopped answering.
     Silent,
 }
 
@@ -50,7 +49,7 @@ enum NodeState {
 struct Node {
     state: NodeState,
     started: Instant,
-    /// When it was lost, if it ever was since it last served.
+    /// When the node was lost. `None` once it serves again.
     lost: Option<Instant>,
     report: Option<GroupsResponse>,
 }
@@ -59,15 +58,15 @@ struct Node {
 struct Group {
     keyspace: String,
     leader: Option<(u64, u64)>,
-    /// Since when there is no leader, while there is none.
+    /// When the group last lost its leader. Meaningful only while `leader` is `None`.
     leaderless: Instant,
 }
 
-/// What is known about the cluster.
+/// The state of the nodes and groups, as far as the supervisor has observed it.
 ///
-/// - a node that is down, or silent, leads nothing;
-/// - `Ready` is told once;
-/// - `NodeUp` and `NodeBack` come only after a report in which the node takes part in every group.
+/// - A node that is down or silent leads no group.
+/// - `Ready` is emitted once.
+/// - `NodeUp` and `NodeBack` are emitted only after a report in which the node participates in all its groups.
 #[derive(Debug)]
 pub struct View {
     begun: Instant,
@@ -77,7 +76,7 @@ pub struct View {
 }
 
 impl View {
-    /// Nothing is known yet of these nodes.
+    /// Creates a view in which all these nodes are down.
     pub fn new(now: Instant, nodes: impl IntoIterator<Item = u64>) -> View {
         let node = || Node {
             state: NodeState::Down,
@@ -93,19 +92,19 @@ impl View {
         }
     }
 
-    /// All nodes were up and all groups had leaders, at some time.
+    /// Returns whether there was ever a time when all nodes were up and all groups had leaders.
     pub fn was_ready(&self) -> bool {
         self.ready
     }
 
-    /// The node takes part in every group that it has, as far as is known.
+    /// Returns whether the node participates in all its groups, as far as is known.
     pub fn serves(&self, node: u64) -> bool {
         self.nodes
             .get(&node)
             .is_some_and(|node| matches!(node.state, NodeState::Serving))
     }
 
-    /// Leader of a keyspace's group.
+    /// Returns the node that leads a keyspace.
     pub fn leader(&self, keyspace: &str) -> Option<u64> {
         let group = self
             .groups
@@ -114,7 +113,7 @@ impl View {
         group.leader.map(|(node, _)| node)
     }
 
-    /// Leader of each group.
+    /// Returns the leader of each group, ordered by group id.
     pub fn leaders(&self) -> Vec<Option<u64>> {
         self.groups
             .values()
@@ -122,9 +121,9 @@ impl View {
             .collect()
     }
 
-    /// Takes in what was seen at `now` and tells what is new.
-    pub fn observe(&mut self, now: Instant, observation: Observation) -> Vec<News> {
-        let mut news = Vec::new();
+    /// Records an observation made at `now`, and returns the resulting notices.
+    pub fn observe(&mut self, now: Instant, observation: Observation) -> Vec<Notice> {
+        let mut notices = Vec::new();
         match observation {
             Observation::Started(id) => {
                 if let Some(node) = self.nodes.get_mut(&id) {
@@ -133,26 +132,33 @@ impl View {
                     node.report = None;
                 }
             }
-            Observation::Exited(id, why) => self.lose(now, id, why, NodeState::Down, &mut news),
+            Observation::Exited(id, why) => self.lose(now, id, why, NodeState::Down, &mut notices),
             Observation::Silent(id) => {
                 if self.serves(id) {
                     let why = "does not answer, though its process runs".to_owned();
-                    self.lose(now, id, why, NodeState::Silent, &mut news);
+                    self.lose(now, id, why, NodeState::Silent, &mut notices);
                 }
             }
-            Observation::Report(id, report) => self.report(now, id, report, &mut news),
+            Observation::Report(id, report) => self.report(now, id, report, &mut notices),
         }
-        self.elect(now, &mut news);
+        self.elect(now, &mut notices);
         if !self.ready && self.is_ready() {
             self.ready = true;
-            news.push(News::Ready {
+            notices.push(Notice::Ready {
                 took: now - self.begun,
             });
         }
-        news
+        notices
     }
 
-    fn lose(&mut self, now: Instant, id: u64, why: String, state: NodeState, news: &mut Vec<News>) {
+    fn lose(
+        &mut self,
+        now: Instant,
+        id: u64,
+        why: String,
+        state: NodeState,
+        notices: &mut Vec<Notice>,
+    ) {
         let Some(node) = self.nodes.get_mut(&id) else {
             return;
         };
@@ -170,28 +176,25 @@ impl View {
                 led.push(group.keyspace.clone());
             }
         }
-        news.push(News::NodeLost { node: id, why, led });
+        notices.push(Notice::NodeLost { node: id, why, led });
     }
 
-    fn report(&mut self, now: Instant, id: u64, report: GroupsResponse, news: &mut Vec<News>) {
+    fn report(&mut self, now: Instant, id: u64, report: GroupsResponse, notices: &mut Vec<Notice>) {
         let Some(node) = self.nodes.get_mut(&id) else {
             return;
         };
         if matches!(node.state, NodeState::Down) {
-            // The last words of a process that has ended.
+            // Ignore a late report from a process that has exited.
             return;
         }
         let before = node.report.replace(report);
-        let report = node
-            .report
-            .as_ref()
-            .expect("a report was put there in the line above");
+        let report = node.report.as_ref().expect("the report was just stored");
         if !report.stays_out_because.is_empty()
             && before
                 .as_ref()
                 .is_none_or(|before| before.stays_out_because != report.stays_out_because)
         {
-            news.push(News::StaysOut {
+            notices.push(Notice::StaysOut {
                 node: id,
                 because: report.stays_out_because.clone(),
             });
@@ -204,7 +207,7 @@ impl View {
             if !group.stopped_because.is_empty()
                 && known.is_none_or(|known| known.stopped_because != group.stopped_because)
             {
-                news.push(News::GroupStopped {
+                notices.push(Notice::GroupStopped {
                     node: id,
                     keyspace: group.keyspace.clone(),
                     because: group.stopped_because.clone(),
@@ -219,12 +222,12 @@ impl View {
         if takes_part(report) && !matches!(node.state, NodeState::Serving) {
             let was_starting = matches!(node.state, NodeState::Starting);
             node.state = NodeState::Serving;
-            news.push(match node.lost.take() {
-                None => News::NodeUp {
+            notices.push(match node.lost.take() {
+                None => Notice::NodeUp {
                     node: id,
                     took: now - node.started,
                 },
-                Some(lost) => News::NodeBack {
+                Some(lost) => Notice::NodeBack {
                     node: id,
                     away: now - lost,
                     started: was_starting.then(|| now - node.started),
@@ -233,8 +236,8 @@ impl View {
         }
     }
 
-    /// Works out the leader of each group anew.
-    fn elect(&mut self, now: Instant, news: &mut Vec<News>) {
+    /// Recomputes the leader of each group from the latest reports.
+    fn elect(&mut self, now: Instant, notices: &mut Vec<Notice>) {
         for (id, group) in &mut self.groups {
             let leader = self
                 .nodes
@@ -251,7 +254,7 @@ impl View {
                 (before, Some((node, term))) => {
                     group.leader = leader;
                     let took = before.is_none().then(|| now - group.leaderless);
-                    news.push(News::Leader {
+                    notices.push(Notice::Leader {
                         keyspace: group.keyspace.clone(),
                         node,
                         term,
@@ -262,7 +265,7 @@ impl View {
                     group.leader = None;
                     group.leaderless = now;
                     if let Some((node, _)) = before {
-                        news.push(News::NoLeader {
+                        notices.push(Notice::NoLeader {
                             keyspace: group.keyspace.clone(),
                             node,
                         });
@@ -272,17 +275,17 @@ impl View {
         }
     }
 
-    /// Each node runs the groups in which it votes, and all agree on the leaders.
+    /// Returns whether each node runs the groups in which it votes, and all nodes agree on the leaders.
     fn is_ready(&self) -> bool {
         let reports = self.nodes.values().filter_map(|node| node.report.as_ref());
-        let told: Vec<_> = reports.flat_map(|report| &report.groups).collect();
+        let reported: Vec<_> = reports.flat_map(|report| &report.groups).collect();
         let member_id = |node: u64| Some(self.nodes.get(&node)?.report.as_ref()?.node_id);
         let agrees = |node: &Node| {
             let (NodeState::Serving, Some(report)) = (&node.state, &node.report) else {
                 return false;
             };
             let runs = |id| report.groups.iter().any(|group| group.id == id);
-            let mut votes_in = told
+            let mut votes_in = reported
                 .iter()
                 .filter(|group| group.voters.contains(&report.node_id));
             votes_in.all(|group| runs(group.id))
@@ -292,11 +295,11 @@ impl View {
                     leader == Some((group.leader, group.term))
                 })
         };
-        told.iter().any(|group| group.keyspace == "default") && self.nodes.values().all(agrees)
+        reported.iter().any(|group| group.keyspace == "default") && self.nodes.values().all(agrees)
     }
 }
 
-/// The node runs all its groups and knows a leader of each.
+/// Returns whether the reporting node runs all its groups and knows the leader of each.
 fn takes_part(report: &GroupsResponse) -> bool {
     report.stays_out_because.is_empty()
         && !report.groups.is_empty()

@@ -13,19 +13,18 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{layout::NodePlan, view::Observation};
 
-/// Time between attempts to reach a node that does not answer. Short, because it is also how late
-/// the start of a node is noticed.
+/// The interval between attempts to reach a node. It is short, because it also delays noticing that a node has started.
 const RETRY: Duration = Duration::from_millis(25);
 /// Time between attempts to sign in.
 const SIGN_IN_PAUSE: Duration = Duration::from_secs(5);
-/// A node that has not answered a ping for this long is taken for silent.
+/// A node that does not answer a ping within this time counts as silent.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time from the end of a stream until the node counts as silent. Most streams end because their
-/// process does, which is then reported by itself and says more.
+/// The delay from the end of a stream until the node counts as silent. Most streams end because the process exits, and
+/// that exit gives a more informative report.
 const SETTLE: Duration = Duration::from_millis(200);
 
-/// A channel to a node of this machine, connected on first use and again after it broke.
+/// Returns a channel to a local node. It connects on first use, and reconnects after a failure.
 pub fn channel(node: &NodePlan) -> anyhow::Result<Channel> {
     let credentials = node.client_tls().map(Credentials::load).transpose()?;
     let endpoint = Endpoint::from_shared(node.client_url())?
@@ -38,7 +37,7 @@ pub fn channel(node: &NodePlan) -> anyhow::Result<Channel> {
     Ok(dialer.channel(&endpoint))
 }
 
-/// Opens the stream. If the cluster asks for a user, it signs in as the one in `HOLDFAST_USER`.
+/// Opens the `WatchGroups` stream. If authentication is on, it signs in as the user in `HOLDFAST_USER`.
 async fn open(channel: &Channel) -> Result<Response<Streaming<GroupsResponse>>, Status> {
     let (mut client, mut request) = (
         AdminClient::new(channel.clone()),
@@ -59,10 +58,10 @@ async fn open(channel: &Channel) -> Result<Response<Streaming<GroupsResponse>>, 
         signed_in => signed_in,
     };
     let Ok(token) = signed_in.map(|answer| answer.into_inner().token) else {
-        static TOLD: Once = Once::new();
+        static PRINTED: Once = Once::new();
         let tip =
             "authentication is on; to see the cluster here, start with HOLDFAST_USER=NAME:PASSWORD";
-        TOLD.call_once(|| drop(writeln!(std::io::stderr(), "holdfast: {tip}")));
+        PRINTED.call_once(|| drop(writeln!(std::io::stderr(), "holdfast: {tip}")));
         // Each attempt costs the node a password check.
         tokio::time::sleep(SIGN_IN_PAUSE).await;
         return Err(Status::unauthenticated(tip));
@@ -73,19 +72,19 @@ async fn open(channel: &Channel) -> Result<Response<Streaming<GroupsResponse>>, 
     client.watch_groups(request).await
 }
 
-/// Reports what a node says of its groups, and when it stops saying it. Ends only with the receiver
-/// or when it is aborted.
+/// Forwards a node's reports about its groups, and reports when they stop. Runs until the receiver is dropped or the
+/// task is aborted.
 pub async fn follow<T>(
     node: u64,
     channel: Channel,
-    tell: mpsc::Sender<T>,
+    sender: mpsc::Sender<T>,
     event: impl Fn(Observation) -> T + Send + 'static,
 ) {
     loop {
         if let Ok(response) = open(&channel).await {
             let mut reports = response.into_inner();
             while let Ok(Some(report)) = reports.message().await {
-                if tell
+                if sender
                     .send(event(Observation::Report(node, report)))
                     .await
                     .is_err()
@@ -94,13 +93,13 @@ pub async fn follow<T>(
                 }
             }
             tokio::time::sleep(SETTLE).await;
-            if tell.send(event(Observation::Silent(node))).await.is_err() {
+            if sender.send(event(Observation::Silent(node))).await.is_err() {
                 return;
             }
         }
         tokio::select! {
             () = tokio::time::sleep(RETRY) => {}
-            () = tell.closed() => return,
+            () = sender.closed() => return,
         }
     }
 }

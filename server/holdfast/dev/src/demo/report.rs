@@ -8,45 +8,45 @@ use crate::unique_writes::{Acknowledged, Audit, History, longest_pause, rate};
 use super::Zone;
 use crate::screen::short;
 
-/// How the zone came back: of its nodes, the last.
+/// The recovery times of the killed zone's slowest node.
 #[derive(Debug, Clone, Copy)]
 pub struct CatchUp {
-    /// Revisions it lacked when its new process was started.
+    /// The number of revisions that the node lacked when its new process started.
     pub missed: i64,
-    /// From the start of the new process to its first answer.
+    /// The time from the start of the new process to its first response.
     pub answered: Duration,
-    /// From the start of the new process until its own state held all that had been acknowledged
-    /// when it first answered.
+    /// The time from the start of the new process until it had applied all writes that were acknowledged at its first
+    /// response.
     pub caught_up: Duration,
 }
 
-/// What the demonstration showed.
+/// The results of the demonstration.
 #[derive(Debug, Clone)]
 pub struct Report {
-    /// The zones.
+    /// All zones, in the order of their clients.
     pub zones: Vec<Zone>,
-    /// Index of the one that was killed.
+    /// The index in `zones` of the zone that was killed.
     pub victim: usize,
-    /// What came of all writes; the client of each is its zone.
+    /// The outcomes of all writes. A write's client number is the index of its zone.
     pub history: History,
-    /// How often a write was sent again.
+    /// The total number of retries of writes.
     pub resent: u64,
     /// When writing began.
     pub begun: Instant,
     /// When the zone was killed.
     pub killed: Instant,
-    /// When it had caught up.
+    /// When the killed zone had caught up.
     pub back: Instant,
     /// When writing ended.
     pub ended: Instant,
-    /// How it came back.
+    /// The recovery times of the killed zone.
     pub catch_up: CatchUp,
-    /// What was found afterwards.
+    /// The result of checking the acknowledged writes on every node.
     pub audit: Audit,
 }
 
 impl Report {
-    /// Nothing was lost, nothing is there twice, and all nodes agree.
+    /// Returns whether all zones wrote, no write was lost or applied twice, and all nodes agree.
     pub fn passed(&self) -> bool {
         self.audit.clean() && self.require_writes().is_ok()
     }
@@ -56,12 +56,12 @@ impl Report {
         acknowledged.filter(move |ack| ack.client == zone)
     }
 
-    /// Acknowledged writes per second of a zone between two moments.
+    /// Returns a zone's acknowledged writes per second between `from` and `to`.
     pub fn rate(&self, zone: usize, from: Instant, to: Instant) -> f64 {
         rate(self.acknowledged_by(zone), from, to)
     }
 
-    /// Longest time without an acknowledged write from the kill to the end, of a zone or of all.
+    /// Returns the longest time without an acknowledged write after the kill, for one zone or for all.
     fn pause(&self, zone: Option<usize>) -> Duration {
         let of_zone = |ack: &&Acknowledged| zone.is_none_or(|zone| ack.client == zone);
         let acknowledged = self.history.acknowledged.iter().filter(of_zone);
@@ -73,35 +73,38 @@ impl Report {
         format!("{}{killed}", self.zones[zone].name)
     }
 
-    /// How long the writes of a zone took that were answered between two moments, in order.
-    fn waits(&self, zone: usize, from: Instant, to: Instant) -> Vec<Duration> {
+    /// Returns the sorted latencies of a zone's writes that were acknowledged between `from` and `to`.
+    fn latencies(&self, zone: usize, from: Instant, to: Instant) -> Vec<Duration> {
         let acknowledged = self.acknowledged_by(zone);
         let answered = acknowledged.filter(|ack| (from..to).contains(&ack.at));
-        let mut waits: Vec<Duration> = answered.map(|ack| ack.at - ack.begun).collect();
-        waits.sort_unstable();
-        waits
+        let mut latencies: Vec<Duration> = answered.map(|ack| ack.at - ack.begun).collect();
+        latencies.sort_unstable();
+        latencies
     }
 
-    /// What the clients of each zone felt.
-    fn felt(&self) -> comfy_table::Table {
+    /// Builds the table of write latencies for each zone.
+    fn latency_table(&self) -> comfy_table::Table {
         let mut table = comfy_table::Table::new();
         table.load_style(comfy_table::presets::UTF8_FULL_CONDENSED);
         table.set_header([
-            "a write took",
+            "write latency",
             "before: median",
             "p99",
             "since the loss: longest",
             "after: median",
             "p99",
         ]);
-        let quantile = |waits: &[Duration], percent: usize| {
-            let at = (waits.len() * percent).div_ceil(100).max(1) - 1;
-            waits.get(at).copied().map_or_else(|| "-".to_owned(), short)
+        let quantile = |latencies: &[Duration], percent: usize| {
+            let at = (latencies.len() * percent).div_ceil(100).max(1) - 1;
+            latencies
+                .get(at)
+                .copied()
+                .map_or_else(|| "-".to_owned(), short)
         };
         for zone in 0..self.zones.len() {
-            let before = self.waits(zone, self.begun, self.killed);
-            let lost = self.waits(zone, self.killed, self.ended);
-            let after = self.waits(zone, self.back, self.ended);
+            let before = self.latencies(zone, self.begun, self.killed);
+            let lost = self.latencies(zone, self.killed, self.ended);
+            let after = self.latencies(zone, self.back, self.ended);
             table.add_row([
                 self.name(zone),
                 quantile(&before, 50),
@@ -153,7 +156,7 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (audit, catch_up) = (&self.audit, &self.catch_up);
-        writeln!(f, "\n{}\n{}", self.table(), self.felt())?;
+        writeln!(f, "\n{}\n{}", self.table(), self.latency_table())?;
         writeln!(
             f,
             "killed                    {}, which led `default`",
@@ -168,13 +171,13 @@ impl fmt::Display for Report {
         )?;
         writeln!(
             f,
-            "acknowledged writes       {} ({} times one was sent again)",
+            "acknowledged writes       {} ({} retries)",
             self.history.acknowledged.len(),
             self.resent
         )?;
         let unknown = self.history.unknown.len();
         if unknown > 0 {
-            writeln!(f, "writes of unknown fate    {unknown}")?;
+            writeln!(f, "outcome unknown           {unknown}")?;
         }
         writeln!(
             f,
@@ -205,7 +208,10 @@ impl fmt::Display for Report {
             writeln!(f, "  {example}")?;
         }
         match (self.passed(), self.require_writes()) {
-            (true, _) => write!(f, "PASSED: a zone was lost, no acknowledged write was"),
+            (true, _) => write!(
+                f,
+                "PASSED: a zone was lost, and no acknowledged write was lost"
+            ),
             (false, Err(error)) => write!(f, "FAILED: {error}"),
             (false, Ok(())) => write!(f, "FAILED: see above"),
         }
@@ -219,8 +225,8 @@ mod tests {
     use super::*;
     use crate::layout::{NodePlan, Shape, plan};
 
-    /// Ten seconds of 10 writes per second and zone, each answered after 20 ms and after 30 ms once zone 1 is
-    /// lost, which is down from second 3 to second 6. Nothing is acknowledged for 300 ms after its loss.
+    /// Returns a report of ten seconds with 10 writes per second and zone. Zone 1 is down from second 3 to second 6.
+    /// Writes take 20 ms before its loss and 30 ms afterwards. No write is acknowledged for 300 ms after the loss.
     fn report() -> Report {
         let begun = Instant::now();
         let at = |ms| begun + Duration::from_millis(ms);
@@ -299,7 +305,7 @@ mod tests {
         report.audit.nodes[2]
             .serializable
             .examples
-            .push("k was acknowledged and is not there".to_owned());
+            .push("k was acknowledged but is missing".to_owned());
         assert!(!report.passed());
         let text = report.to_string();
         assert!(
@@ -313,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_no_success() {
+    fn a_run_without_writes_or_with_a_refused_write_fails() {
         let mut report = report();
         let killed = report.killed;
         let acknowledged = &mut report.history.acknowledged;
@@ -327,7 +333,7 @@ mod tests {
         );
         let mut refused = self::report();
         refused.history.unknown("k", "v", "no");
-        assert!(refused.passed(), "nothing is promised about it");
+        assert!(refused.passed(), "an unknown outcome is not a failure");
         refused.history.refused = std::mem::take(&mut refused.history.unknown);
         assert!(!refused.passed());
     }

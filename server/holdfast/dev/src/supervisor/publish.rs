@@ -1,4 +1,4 @@
-//! What others learn of the processes: the screen, cluster.json, and whoever follows the status.
+//! Publishes the supervisor's state: to the screen, to `cluster.json` and to the status channel.
 
 use std::io::ErrorKind::BrokenPipe;
 
@@ -7,7 +7,7 @@ use anyhow::Context;
 use super::{Node, NodeStatus, Status, Supervisor};
 use crate::{
     cluster_file::{ClusterFile, NodeEntry},
-    news::News,
+    notice::Notice,
 };
 
 impl Supervisor {
@@ -39,9 +39,9 @@ impl Supervisor {
                 client_url: node.plan.client_url(),
                 client_urls_from: node
                     .plan
-                    .ways
+                    .routes
                     .iter()
-                    .map(|way| (way.zone.to_owned(), node.plan.client_url_from(way.zone)))
+                    .map(|route| (route.zone.to_owned(), node.plan.client_url_from(route.zone)))
                     .collect(),
                 peer_url: node.plan.peer_url(),
                 data_dir: std::path::absolute(&node.plan.data_dir)?,
@@ -58,16 +58,16 @@ impl Supervisor {
             })
     }
 
-    pub(super) fn publish_news(&mut self, news: Vec<News>) {
-        for item in news {
+    pub(super) fn publish_notices(&mut self, notices: Vec<Notice>) {
+        for item in notices {
             self.screen.event(item.named(|id| self.name(id)));
-            if let News::Ready { .. } = item {
+            if let Notice::Ready { .. } = item {
                 if let Some(node) = self.nodes.values().next() {
                     let url = node.plan.client_url();
                     self.screen.event(format!("console: {url}/console"));
                 }
-                // `head` has left by now, and its pipeline waits for this process. A script that
-                // reads up to `ready` may close the pipe afterwards and keeps its cluster.
+                // If a reader such as `head` has already exited, stop, because its pipeline waits for this process. A
+                // script that closes the pipe after it has read `ready` keeps its cluster.
                 let written = self.screen.try_plain("ready");
                 if self.plan.needs_reader && written.is_err_and(|error| error.kind() == BrokenPipe)
                 {

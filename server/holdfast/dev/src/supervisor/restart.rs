@@ -1,11 +1,11 @@
-//! When a node that ended is started again.
+//! The delay before a node is restarted.
 
 use std::time::Duration;
 
-/// Longest time between two attempts to start a node that fails to start.
+/// The maximum backoff for a node that repeatedly fails to start.
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// Longer and longer for a node that fails to start, so that it does not fill the log.
+/// Returns the restart delay. It doubles with each failed start, so that a failing node does not fill its log.
 pub(super) fn delay(delay: Duration, failures: u32) -> Duration {
     let base = if failures == 0 {
         delay
@@ -29,6 +29,6 @@ mod tests {
         };
         assert_eq!(delays(3), [3, 3, 6, 12, 24, 48, 60, 60]);
         assert_eq!(delays(0), [0, 1, 2, 4, 8, 16, 32, 60]);
-        assert_eq!(delays(100), [100; 8], "the operator's wish is a minimum");
+        assert_eq!(delays(100), [100; 8], "the configured delay is a minimum");
     }
 }

@@ -1,4 +1,4 @@
-//! Every acknowledged write, once, on every node: read in both ways, and all nodes with one hash.
+//! Checks that every node has each acknowledged write exactly once, and that all nodes have the same hash.
 
 use std::time::{Duration, Instant};
 
@@ -8,22 +8,22 @@ use tokio::time::sleep;
 
 use super::{Contents, Findings, History, compare::first_key};
 
-/// Time between two looks at a node.
+/// The interval between two polls of a node.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A node that is audited, and nobody answers in its place.
+/// A node whose contents are checked. Its client never fails over to another node.
 #[derive(Debug, Clone)]
 pub struct AuditedNode {
     name: String,
     url: String,
     client: Client,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl AuditedNode {
-    /// A node at a URL. A request may take `patience`, and so may a wait for it.
-    pub fn new(name: String, url: String, patience: Duration) -> Result<Self> {
-        Self::with_tls(name, url, None, patience)
+    /// Connects lazily to one node. `timeout` limits each request, and each wait for the node.
+    pub fn new(name: String, url: String, timeout: Duration) -> Result<Self> {
+        Self::with_tls(name, url, None, timeout)
     }
 
     /// Like [`Self::new`], with the files of a client if the node uses TLS.
@@ -31,23 +31,23 @@ impl AuditedNode {
         name: String,
         url: String,
         tls: Option<holdfast_client::TlsFiles>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Self> {
         let client = Client::builder()
             .tls(tls)
             .endpoints([&url])
             .discover(false)
-            .timeout(patience)
+            .timeout(timeout)
             .connect_lazy()?;
         Ok(Self {
             name,
             url,
             client,
-            patience,
+            timeout,
         })
     }
 
-    /// Its keys with a prefix, linearizably or as it has them.
+    /// Reads all keys with a prefix from this node, with a linearizable or a serializable read.
     pub async fn contents(&self, prefix: &str, serializable: bool) -> Result<Contents> {
         let contents = Contents::read(&self.client, prefix, serializable);
         contents.await.with_context(|| {
@@ -56,9 +56,9 @@ impl AuditedNode {
         })
     }
 
-    /// Waits until its own state has reached a revision.
+    /// Waits until the node has applied `revision`.
     pub async fn until_applied(&self, prefix: &str, revision: i64) -> Result<()> {
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.timeout;
         loop {
             let read = self.client.get(first_key(prefix)).serializable().await;
             let header = read.ok().and_then(|read| read.header);
@@ -66,18 +66,18 @@ impl AuditedNode {
             if reached >= Some(revision) {
                 return Ok(());
             }
-            let (name, patience) = (&self.name, self.patience);
+            let (name, timeout) = (&self.name, self.timeout);
             ensure!(
                 Instant::now() < deadline,
-                "{name} has applied {reached:?} and not revision {revision} in {patience:?}"
+                "{name} did not reach revision {revision} within {timeout:?}; it is at {reached:?}"
             );
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Its hash at a revision, 0 for the present one, and that revision.
+    /// Returns the node's hash of the keyspace at `revision` (0 for the current one), and the revision that was hashed.
     pub async fn hash(&self, revision: i64) -> Result<(u32, i64)> {
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.timeout;
         loop {
             match self.client.hash_kv(&self.url, revision).await {
                 Ok(hash) => return Ok((hash.hash, hash.hash_revision)),
@@ -100,55 +100,55 @@ fn how(serializable: bool) -> &'static str {
     }
 }
 
-/// What was found on one node.
+/// The result of checking one node's contents.
 #[derive(Debug, Clone)]
 pub struct NodeAudit {
-    /// Its name.
+    /// The node's display name.
     pub name: String,
-    /// What linearizable reads showed.
+    /// The errors found with linearizable reads.
     pub linearizable: Findings,
-    /// What serializable reads showed.
+    /// The errors found with serializable reads.
     pub serializable: Findings,
-    /// Hash of the whole keyspace at a revision.
+    /// The hash of the whole keyspace, and the revision that was hashed.
     pub hash: (u32, i64),
 }
 
-/// What was found on all nodes.
+/// The result of checking the contents of all nodes.
 #[derive(Debug, Clone)]
 pub struct Audit {
-    /// Acknowledged writes that were looked for.
+    /// The number of acknowledged writes that were checked.
     pub checked: usize,
-    /// Revision that was hashed.
+    /// The revision at which all nodes were hashed.
     pub revision: i64,
-    /// In the order of the nodes.
+    /// The result for each node, in the order in which the nodes were given.
     pub nodes: Vec<NodeAudit>,
 }
 
 impl Audit {
-    /// All nodes have the same hash.
+    /// Returns whether all nodes have the same hash.
     pub fn hashes_agree(&self) -> bool {
         self.nodes
             .windows(2)
             .all(|pair| pair[0].hash == pair[1].hash)
     }
 
-    /// Nothing is wrong anywhere.
+    /// Returns whether no node has an error and all hashes agree.
     pub fn clean(&self) -> bool {
         let clean = |node: &NodeAudit| node.linearizable.clean() && node.serializable.clean();
         self.hashes_agree() && self.nodes.iter().all(clean)
     }
 
-    /// The most that any node lacks.
+    /// Returns the highest number of lost writes on any node.
     pub fn lost(&self) -> usize {
         self.worst(|findings| findings.lost)
     }
 
-    /// The most that any node has more than once.
+    /// Returns the highest number of duplicated writes on any node.
     pub fn twice(&self) -> usize {
         self.worst(|findings| findings.twice)
     }
 
-    /// The most that any node has wrong.
+    /// Returns the highest number of wrong or unexpected keys on any node.
     pub fn wrong(&self) -> usize {
         self.worst(|findings| findings.wrong)
     }
@@ -158,7 +158,7 @@ impl Audit {
         self.nodes.iter().map(of_node).max().unwrap_or(0)
     }
 
-    /// Examples of what is wrong, each with its node and how it was read.
+    /// Returns examples of the errors, each with its node and the kind of read.
     pub fn examples(&self) -> Vec<String> {
         let mut examples = Vec::new();
         for node in &self.nodes {
@@ -174,8 +174,8 @@ impl Audit {
     }
 }
 
-/// Compares every node with the history: all keys below the prefix, read linearizably at once, then from its
-/// own state as soon as that has caught up, and its hash at one revision.
+/// Compares every node's keys below `prefix` with the history. It reads them linearizably, and again serializably once
+/// the node has caught up. Then it hashes all nodes at one revision.
 pub async fn audit(nodes: &[AuditedNode], prefix: &str, history: &History) -> Result<Audit> {
     let mut audit = Audit {
         checked: history.acknowledged.len(),
@@ -184,7 +184,7 @@ pub async fn audit(nodes: &[AuditedNode], prefix: &str, history: &History) -> Re
     };
     for node in nodes {
         let contents = node.contents(prefix, false).await?;
-        // No node may lack this revision, and the first may not either.
+        // Track the highest revision read. Every node must reach it, including those that were read earlier.
         audit.revision = audit.revision.max(contents.revision);
         audit.nodes.push(NodeAudit {
             name: node.name.clone(),

@@ -1,4 +1,4 @@
-//! The contents of a node against what the writers were told.
+//! Compares a node's contents with the history of writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,33 +6,34 @@ use holdfast_client::{Client, Result, prefix_end, proto::mvccpb::KeyValue};
 
 use super::{Acknowledged, History};
 
-/// Keys in one answer.
+/// The number of keys that one range request reads.
 const PAGE_KEYS: i64 = 1_000;
-/// Examples kept of what is wrong.
+/// The maximum number of errors that are described in the findings.
 const EXAMPLES_MAX: usize = 5;
 
 /// All keys with a prefix, as they were at one revision.
 #[derive(Debug, Clone)]
 pub struct Contents {
-    /// What the keys begin with; empty for the whole keyspace.
+    /// The prefix of the keys. It is empty for the whole keyspace.
     pub prefix: String,
-    /// The revision at which they were read.
+    /// The revision at which the keys were read.
     pub revision: i64,
-    /// The keys with what stands in them.
+    /// The value and the revisions of each key.
     pub pairs: BTreeMap<String, KeyValue>,
 }
 
-/// What is wrong with the contents of one node, as read in one way.
+/// The errors in one node's contents, for one kind of read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// Acknowledged and not there.
+    /// The number of acknowledged writes that are missing.
     pub lost: usize,
-    /// Taken effect more than once: the version is not 1, two writes made the same revision, or there are
-    /// more revisions than writes.
+    /// The number of writes that took effect more than once: a version is not 1, two writes have the same revision, or
+    /// there are more revisions than writes.
     pub twice: usize,
-    /// There with another revision or value than acknowledged, refused, or never written.
+    /// The number of keys that differ from the acknowledged revision or value, or whose write was refused or never
+    /// sent.
     pub wrong: usize,
-    /// The first few of them, in words.
+    /// Descriptions of the first few errors.
     pub examples: Vec<String>,
 }
 
@@ -43,14 +44,14 @@ impl Findings {
         }
     }
 
-    /// Nothing is wrong.
+    /// Returns whether no error was found.
     pub fn clean(&self) -> bool {
         self.lost == 0 && self.twice == 0 && self.wrong == 0
     }
 }
 
 impl Contents {
-    /// Reads page by page, all pages at the revision of the first.
+    /// Reads all keys with a prefix page by page, at the revision of the first page.
     pub async fn read(client: &Client, prefix: &str, serializable: bool) -> Result<Self> {
         let end = prefix_end(prefix.as_bytes());
         let mut contents = Self {
@@ -83,7 +84,7 @@ impl Contents {
         }
     }
 
-    /// What is wrong with them. The history holds everything that was ever written below the prefix.
+    /// Compares these contents with `history`, which must hold every write ever made below the prefix.
     pub fn compare(&self, history: &History) -> Findings {
         let mut findings = Findings::default();
         let mut acknowledged: BTreeMap<&str, &Acknowledged> = BTreeMap::new();
@@ -92,17 +93,17 @@ impl Contents {
             let revision = write.revision;
             if !revisions.insert(revision) {
                 findings.twice += 1;
-                findings.note(|| format!("revision {revision} was acknowledged to two writes"));
+                findings.note(|| format!("revision {revision} was acknowledged for two writes"));
             }
             if acknowledged.insert(&write.key, write).is_some() {
                 findings.twice += 1;
-                findings.note(|| format!("{} was acknowledged to two writes", write.key));
+                findings.note(|| format!("{} was acknowledged for two writes", write.key));
             }
         }
         for key in acknowledged.keys() {
             if !self.pairs.contains_key(*key) {
                 findings.lost += 1;
-                findings.note(|| format!("{key} was acknowledged and is not there"));
+                findings.note(|| format!("{key} was acknowledged but is missing"));
             }
         }
         let unknown = history.unknown.iter();
@@ -116,8 +117,10 @@ impl Contents {
                     let refused = history.refused.iter().find(|write| write.key == *key);
                     findings.wrong += 1;
                     findings.note(|| match refused {
-                        Some(refused) => format!("{key} is there although {refused:?}"),
-                        None => format!("{key} is there and was never written"),
+                        Some(refused) => {
+                            format!("{key} exists although its write was refused: {refused:?}")
+                        }
+                        None => format!("{key} exists but was never written"),
                     });
                     continue;
                 }
@@ -130,19 +133,20 @@ impl Contents {
                 findings.wrong += 1;
                 findings.note(|| {
                     format!(
-                        "{key} has revisions {stamps:?} and value {:?}; acknowledged was revision {revision} and value {value:?}",
+                        "{key} has revisions {stamps:?} and value {:?}; expected {revision} and {value:?}",
                         String::from_utf8_lossy(&kv.value)
                     )
                 });
             }
         }
-        // Each write makes one revision, after the first. One that took effect twice leaves a gap.
+        // An empty keyspace has revision 1, and each write adds one. So a write that took effect twice leaves an extra
+        // revision.
         let keys = self.pairs.len();
         if self.prefix.is_empty() && self.revision - 1 != keys as i64 {
             findings.twice += 1;
             findings.note(|| {
                 format!(
-                    "{keys} keys were written once and the revision is {}",
+                    "{keys} keys were written once, but the revision is {}",
                     self.revision
                 )
             });
@@ -151,7 +155,7 @@ impl Contents {
     }
 }
 
-/// The first key that a prefix can have. The empty key cannot be asked for.
+/// Returns the first possible key with a prefix. For the empty prefix it is `\0`, because the empty key is invalid.
 pub(super) fn first_key(prefix: &str) -> Vec<u8> {
     match prefix {
         "" => b"\0".to_vec(),
@@ -173,7 +177,7 @@ mod tests {
         }
     }
 
-    /// Two acknowledged writes, one of unknown effect, one refused.
+    /// Returns a history with two acknowledged writes, one with an unknown outcome and one refused.
     fn history() -> History {
         let mut history = History::default();
         history.acknowledge("a", "1", 2);
@@ -184,7 +188,8 @@ mod tests {
         history
     }
 
-    /// What is wrong with these keys beside `b`: lost, twice, wrong.
+    /// Compares `pairs` plus a correct key `b` with the history. Returns the counts of lost, duplicated and wrong
+    /// writes.
     fn findings(
         prefix: &str,
         revision: i64,
@@ -204,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_right_passes() {
+    fn correct_contents_pass() {
         let a = || ("a", kv(2, 1, "1"));
         assert_eq!(findings("", 3, [a()]), (0, 0, 0));
         assert_eq!(findings("", 4, [a(), ("u", kv(4, 1, "3"))]), (0, 0, 0));
@@ -223,18 +228,18 @@ mod tests {
         assert_eq!(findings("p", 9, [("a", kv(7, 1, "1"))]), (0, 0, 1), "moved");
         assert_eq!(findings("p", 9, [("a", moved)]), (0, 0, 1), "changed");
         assert_eq!(findings("p", 9, [("a", kv(2, 1, "x"))]), (0, 0, 1), "value");
-        assert_eq!(findings("", 4, [a()]), (0, 1, 0), "a revision of nothing");
+        assert_eq!(findings("", 4, [a()]), (0, 1, 0), "an extra revision");
         let unknown = |version, value| [a(), ("u", kv(4, version, value))];
         assert_eq!(findings("p", 9, unknown(2, "3")), (0, 1, 0), "twice");
         assert_eq!(findings("p", 9, unknown(1, "x")), (0, 0, 1), "value");
-        for stranger in ["r", "never"] {
-            let there = [a(), (stranger, kv(4, 1, "4"))];
-            assert_eq!(findings("", 4, there), (0, 0, 1), "{stranger}");
+        for unexpected in ["r", "never"] {
+            let there = [a(), (unexpected, kv(4, 1, "4"))];
+            assert_eq!(findings("", 4, there), (0, 0, 1), "{unexpected}");
         }
     }
 
     #[test]
-    fn what_was_acknowledged_to_two_writes_is_found() {
+    fn a_key_or_revision_acknowledged_for_two_writes_is_found() {
         let contents = Contents {
             prefix: String::new(),
             revision: 3,

@@ -1,4 +1,4 @@
-//! What was written, what came of it, and when the answers came.
+//! The history of writes, with their outcomes and response times.
 
 use std::{
     fmt,
@@ -8,28 +8,28 @@ use std::{
 /// A write that the cluster has acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acknowledged {
-    /// Which of the clients wrote it.
+    /// The index of the client that sent the write.
     pub client: usize,
-    /// Its key, which no other write has.
+    /// The written key. No other write uses it.
     pub key: String,
-    /// Its value.
+    /// The value that was written.
     pub value: String,
-    /// The revision that it made, as it was answered.
+    /// The revision in the write's response.
     pub revision: i64,
-    /// When it was first sent.
+    /// When the write was first sent.
     pub begun: Instant,
-    /// When the answer arrived.
+    /// When the response arrived.
     pub at: Instant,
 }
 
 /// A write that ended with an error.
 #[derive(Clone)]
 pub struct Failed {
-    /// Its key, which no other write has.
+    /// The written key. No other write uses it.
     pub key: String,
-    /// Its value.
+    /// The value that was sent.
     pub value: String,
-    /// What the client said.
+    /// The error that the client returned.
     pub error: String,
 }
 
@@ -39,14 +39,14 @@ impl fmt::Debug for Failed {
     }
 }
 
-/// What became of the writes of one or several runs. Every key is written once at most.
+/// The outcomes of the writes of one or more runs. Every key is written at most once.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// In the order in which they were.
+    /// The acknowledged writes, in the order of their responses.
     pub acknowledged: Vec<Acknowledged>,
     /// Writes that may or may not have taken effect.
     pub unknown: Vec<Failed>,
-    /// Writes that have not taken effect and never will, says the client.
+    /// Writes that, according to the client's error, have not taken effect and never will.
     pub refused: Vec<Failed>,
 }
 
@@ -58,7 +58,7 @@ impl History {
         self.refused.extend(other.refused);
     }
 
-    /// Adds a write that somebody else has made.
+    /// Records an acknowledged write that was made outside of the writers.
     pub fn acknowledge(&mut self, key: &str, value: &str, revision: i64) {
         let now = Instant::now();
         self.acknowledged.push(Acknowledged {
@@ -71,7 +71,7 @@ impl History {
         });
     }
 
-    /// Adds a write of somebody else that may or may not have taken effect.
+    /// Records a write with an unknown outcome that was made outside of the writers.
     pub fn unknown(&mut self, key: &str, value: &str, error: &str) {
         self.unknown.push(Failed {
             key: key.to_string(),
@@ -80,26 +80,26 @@ impl History {
         });
     }
 
-    /// How many writes ended with an error.
+    /// Returns the number of writes that ended with an error.
     pub fn failures(&self) -> usize {
         self.unknown.len() + self.refused.len()
     }
 
     /// # Panics
     ///
-    /// If any write has failed, and names them.
+    /// Panics if any write has failed, and lists those writes.
     pub fn assert_no_failures(&self) {
         let failed: Vec<_> = self.unknown.iter().chain(&self.refused).collect();
         assert!(failed.is_empty(), "writes have failed: {failed:#?}");
     }
 
-    /// Of the writes that began after `moment`, the one that was acknowledged first.
+    /// Returns the first acknowledged write among those that began after `moment`.
     pub fn first_begun_after(&self, moment: Instant) -> Option<&Acknowledged> {
         let begun_after = self.acknowledged.iter().filter(|ack| ack.begun > moment);
         begun_after.min_by_key(|ack| ack.at)
     }
 
-    /// The longest time between two acknowledgements.
+    /// Returns the longest time between two acknowledgements.
     pub fn longest_gap(&self) -> Duration {
         let times = || self.acknowledged.iter().map(|ack| ack.at);
         match (times().min(), times().max()) {
@@ -108,8 +108,8 @@ impl History {
         }
     }
 
-    /// Time from `moment` to the first acknowledgement after it, and the longest time without any from
-    /// then on. None if none came.
+    /// Returns the time from `moment` to the next acknowledgement, and the longest gap between acknowledgements from
+    /// then on. Returns `None` if no write was acknowledged after `moment`.
     pub fn recovery(&self, moment: Instant) -> Option<(Duration, Duration)> {
         let after = || self.acknowledged.iter().map(|ack| ack.at);
         let first = after().filter(|at| *at > moment).min()?;
@@ -119,7 +119,7 @@ impl History {
     }
 }
 
-/// Acknowledgements per second between two moments.
+/// Returns the acknowledgements per second between `from` and `to`.
 pub fn rate<'a>(
     acknowledged: impl IntoIterator<Item = &'a Acknowledged>,
     from: Instant,
@@ -135,7 +135,7 @@ pub fn rate<'a>(
     }
 }
 
-/// Longest time without an acknowledgement that reaches into the time from `from` to `to`.
+/// Returns the longest gap between acknowledgements that overlaps the period from `from` to `to`.
 pub fn longest_pause<'a>(
     acknowledged: impl IntoIterator<Item = &'a Acknowledged>,
     from: Instant,
@@ -158,7 +158,7 @@ pub fn longest_pause<'a>(
 mod tests {
     use super::*;
 
-    /// Writes that were answered so many milliseconds after `start`, and begun 50 ms before.
+    /// Returns a history whose writes begin at the offsets `at_ms` from `start`, and are each acknowledged 50 ms later.
     fn history(start: Instant, at_ms: &[u64]) -> History {
         let start = start + Duration::from_millis(50);
         let ack = |ms: &u64| Acknowledged {
@@ -175,7 +175,7 @@ mod tests {
         }
     }
 
-    /// A history and how its times are made.
+    /// Returns a history with acknowledgements at `at_ms`, and a function that converts such an offset to an instant.
     fn timed(at_ms: &[u64]) -> (History, impl Fn(u64) -> Instant) {
         let start = Instant::now();
         let from = start + Duration::from_millis(50);
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_was_under_way_is_not_the_first_of_a_write_begun_after() {
+    fn a_write_in_flight_does_not_count_as_begun_after() {
         let (history, ms) = timed(&[0, 400, 430, 700]);
         let first = history.first_begun_after(ms(390)).map(|ack| ack.at);
         assert_eq!(first, Some(ms(700)), "400 and 430 began at 350 and 380");

@@ -1,7 +1,7 @@
-//! Writers: each write has a key of its own, and its fate is written down when it is known.
+//! Concurrent writers. Each write has its own key, and its outcome is recorded.
 //!
-//! A write counts as under way from before it is sent until its answer is there. One that is given up
-//! before that is of unknown effect.
+//! A write is in flight from before it is sent until its response arrives. If it is abandoned before that, its outcome
+//! is unknown.
 
 use std::{
     collections::BTreeSet,
@@ -19,39 +19,39 @@ use tokio::{
 
 use super::{Acknowledged, Failed, History};
 
-/// A cluster that is down refuses much faster than it writes.
+/// The pause after a failed write. Without it, writers would spin, because a cluster that is down refuses very quickly.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
-/// Most writes of a client that writes at a rate under way.
+/// The most writes that one rate-limited writer has in flight.
 const PACED_IN_FLIGHT_MAX: usize = 100;
-/// Values are padded to this, and differ.
+/// Values are padded to this length. Each key has a different value.
 const VALUE_BYTES: usize = 64;
 
-/// What the writers have been told so far.
+/// The shared record of all writes and their outcomes so far.
 ///
-/// - A write is under way or in exactly one list of the history.
+/// - A write is either in flight or in exactly one list of the history.
 /// - No key is written twice.
 #[derive(Debug)]
 pub struct Ledger {
     prefix: String,
     writes_max: u64,
-    book: Mutex<Book>,
+    state: Mutex<LedgerState>,
 }
 
 #[derive(Debug, Default)]
-struct Book {
-    /// Number of the write that begins next.
+struct LedgerState {
+    /// The sequence number of the next write.
     next: u64,
-    /// Numbers of those under way.
-    under_way: BTreeSet<u64>,
+    /// The sequence numbers of the writes in flight.
+    in_flight: BTreeSet<u64>,
     history: History,
-    /// Acknowledged writes of each client.
+    /// The number of acknowledged writes of each client.
     counts: Vec<u64>,
-    /// Latest beginning of an acknowledged write.
+    /// The latest start time of any acknowledged write.
     latest_begun: Option<Instant>,
     highest_revision: i64,
 }
 
-/// A write under way.
+/// A write in flight.
 struct Write {
     number: u64,
     key: String,
@@ -64,39 +64,40 @@ impl Ledger {
         Arc::new(Self {
             prefix: prefix.to_owned(),
             writes_max,
-            book: Mutex::default(),
+            state: Mutex::default(),
         })
     }
 
-    /// What all keys begin with.
+    /// Returns the prefix of all written keys.
     pub fn prefix(&self) -> &str {
         &self.prefix
     }
 
-    /// Writes acknowledged so far.
+    /// Returns the number of writes acknowledged so far.
     pub fn acknowledged(&self) -> u64 {
-        self.book.lock().counts.iter().sum()
+        self.state.lock().counts.iter().sum()
     }
 
-    /// Writes acknowledged to one client so far.
+    /// Returns the number of writes acknowledged to one client so far.
     pub fn acknowledged_to(&self, client: usize) -> u64 {
-        self.book.lock().counts.get(client).copied().unwrap_or(0)
+        self.state.lock().counts.get(client).copied().unwrap_or(0)
     }
 
-    /// Highest revision that was acknowledged.
+    /// Returns the highest revision that was acknowledged.
     pub fn highest_revision(&self) -> i64 {
-        self.book.lock().highest_revision
+        self.state.lock().highest_revision
     }
 
-    /// A write that began after `moment` has been acknowledged.
+    /// Returns whether a write that began after `moment` has been acknowledged.
     pub fn flows_since(&self, moment: Instant) -> bool {
-        self.book.lock().latest_begun > Some(moment)
+        self.state.lock().latest_begun > Some(moment)
     }
 
-    /// Why the first of the writes that were refused was.
+    /// Returns the error of the first refused write, if there is one.
     pub fn refusal(&self) -> Option<String> {
-        let book = self.book.lock();
-        book.history
+        let state = self.state.lock();
+        state
+            .history
             .refused
             .first()
             .map(|write| write.error.clone())
@@ -113,24 +114,24 @@ impl Ledger {
         }
     }
 
-    /// Begins a write, unless there were enough.
+    /// Begins a write. Returns `None` once `writes_max` writes have begun.
     fn begin(&self) -> Option<Write> {
-        let mut book = self.book.lock();
-        let number = book.next;
+        let mut state = self.state.lock();
+        let number = state.next;
         if number >= self.writes_max {
             return None;
         }
-        book.next += 1;
-        book.under_way.insert(number);
-        drop(book);
+        state.next += 1;
+        state.in_flight.insert(number);
+        drop(state);
         Some(self.write(number))
     }
 
-    /// Remembers how a write ended: with its revision or an error. Returns whether it was acknowledged.
+    /// Records a write's revision or error. Returns whether the write was acknowledged.
     fn end(&self, client: usize, write: Write, answer: Result<i64, Error>) -> bool {
         let at = Instant::now();
-        let mut book = self.book.lock();
-        if !book.under_way.remove(&write.number) {
+        let mut state = self.state.lock();
+        if !state.in_flight.remove(&write.number) {
             return false;
         }
         let Write {
@@ -138,13 +139,13 @@ impl Ledger {
         } = write;
         let error = match answer {
             Ok(revision) => {
-                if book.counts.len() <= client {
-                    book.counts.resize(client + 1, 0);
+                if state.counts.len() <= client {
+                    state.counts.resize(client + 1, 0);
                 }
-                book.counts[client] += 1;
-                book.latest_begun = book.latest_begun.max(Some(begun));
-                book.highest_revision = book.highest_revision.max(revision);
-                book.history.acknowledged.push(Acknowledged {
+                state.counts[client] += 1;
+                state.latest_begun = state.latest_begun.max(Some(begun));
+                state.highest_revision = state.highest_revision.max(revision);
+                state.history.acknowledged.push(Acknowledged {
                     client,
                     key,
                     value,
@@ -162,26 +163,30 @@ impl Ledger {
             error: format!("{error:?}"),
         };
         match error.effect() {
-            Effect::None => book.history.refused.push(failed),
-            Effect::Unknown => book.history.unknown.push(failed),
+            Effect::None => state.history.refused.push(failed),
+            Effect::Unknown => state.history.unknown.push(failed),
         }
         false
     }
 
-    /// Takes the history. What is still under way is of unknown effect from now on.
+    /// Takes the history. Writes that are still in flight are recorded with an unknown outcome.
     fn close(&self) -> History {
-        let mut book = self.book.lock();
-        let under_way = std::mem::take(&mut book.under_way);
-        let mut history = std::mem::take(&mut book.history);
-        drop(book);
-        for write in under_way.into_iter().map(|number| self.write(number)) {
-            history.unknown(&write.key, &write.value, "given up before it was answered");
+        let mut state = self.state.lock();
+        let in_flight = std::mem::take(&mut state.in_flight);
+        let mut history = std::mem::take(&mut state.history);
+        drop(state);
+        for write in in_flight.into_iter().map(|number| self.write(number)) {
+            history.unknown(
+                &write.key,
+                &write.value,
+                "abandoned before its response arrived",
+            );
         }
         history
     }
 }
 
-/// Running writers. They end when this is dropped.
+/// A set of running writers. Dropping it aborts them.
 pub struct Writers {
     ledger: Arc<Ledger>,
     stop: watch::Sender<bool>,
@@ -189,8 +194,8 @@ pub struct Writers {
 }
 
 impl Writers {
-    /// Concurrent writers, in turn on these clients, each waiting for its answer before it writes again.
-    /// They end by themselves after `writes_max` writes.
+    /// Starts closed-loop writers, distributed round-robin over `clients`. Each waits for its response before it writes
+    /// again. They stop after `writes_max` writes in total.
     pub fn waiting(prefix: &str, clients: &[Client], writers: usize, writes_max: u64) -> Self {
         let mut started = Self::new(prefix, writes_max);
         for at in (0..clients.len()).cycle().take(writers) {
@@ -203,7 +208,8 @@ impl Writers {
         started
     }
 
-    /// One writer for each client, at `rate` writes per second, as long as `is_up` says so of the client.
+    /// Starts one writer per client, at `rate` writes per second. A writer pauses while `is_up` is false for its
+    /// client's index.
     pub fn paced(
         prefix: &str,
         clients: &[Client],
@@ -228,27 +234,27 @@ impl Writers {
         }
     }
 
-    /// What they have been told so far.
+    /// Returns the record of the writes so far.
     pub fn ledger(&self) -> &Arc<Ledger> {
         &self.ledger
     }
 
-    /// Begins no more writes, and waits for those under way.
+    /// Stops starting writes, and waits for those in flight.
     pub async fn stop(self) -> History {
         self.stop.send_replace(true);
         self.finish().await
     }
 
-    /// Begins no more writes, and waits at most so long for those under way.
-    pub async fn stop_within(mut self, patience: Duration) -> History {
+    /// Stops starting writes, and waits at most `limit` for those in flight.
+    pub async fn stop_within(mut self, limit: Duration) -> History {
         self.stop.send_replace(true);
-        // What is not there in time is given up with the tasks.
-        let _ = timeout(patience, self.all_ended()).await;
+        // Writes that do not finish in time are abandoned with their tasks.
+        let _ = timeout(limit, self.all_ended()).await;
         self.tasks.shutdown().await;
         self.ledger.close()
     }
 
-    /// Waits until the writers have ended by themselves.
+    /// Waits until the writers have finished all their writes.
     pub async fn finish(mut self) -> History {
         self.all_ended().await;
         self.ledger.close()
@@ -261,7 +267,7 @@ impl Writers {
     }
 }
 
-/// Writes one key. Returns whether it was acknowledged.
+/// Writes one key. Returns whether the write was acknowledged.
 async fn put(at: usize, client: &Client, ledger: &Ledger, write: Write) -> bool {
     let answer = client.put(write.key.clone(), write.value.clone()).await;
     let revision = answer.map(|answer| answer.header.map_or(0, |header| header.revision));
@@ -290,7 +296,7 @@ async fn write_at_rate(
     rate: u32,
     is_up: impl Fn() -> bool,
 ) {
-    // Missed ticks are made up for at once, so the rate holds although timers are coarse.
+    // Missed ticks fire at once, so the rate holds even though timers are coarse.
     let mut ticks = interval(Duration::from_secs(1) / rate);
     let mut writes = JoinSet::new();
     loop {
@@ -315,7 +321,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_is_under_way_until_it_has_one_fate() {
+    fn a_write_is_in_flight_until_it_has_one_outcome() {
         let ledger = Ledger::new("run/", 3);
         let begin = || ledger.begin().unwrap();
         let (first, second, third) = (begin(), begin(), begin());
@@ -324,7 +330,7 @@ mod tests {
         assert_eq!((&*first.key, &*third.key), ("run/00000000", "run/00000002"));
         assert_ne!(first.value, third.value);
         assert!(ledger.end(1, second, Ok(12)));
-        assert!(!ledger.end(1, again, Ok(13)), "it has its fate");
+        assert!(!ledger.end(1, again, Ok(13)), "it already has an outcome");
         assert!(ledger.end(0, third, Ok(11)));
         assert_eq!((ledger.acknowledged(), ledger.highest_revision()), (2, 12));
         assert_eq!([0, 1, 2].map(|at| ledger.acknowledged_to(at)), [1, 1, 0]);
@@ -332,7 +338,7 @@ mod tests {
         assert_eq!(history.acknowledged[0].key, key);
         assert_eq!(history.acknowledged[0].revision, 12);
         assert_eq!(history.acknowledged.len(), 2);
-        assert_eq!(history.unknown[0].key, first.key, "nobody answered it");
+        assert_eq!(history.unknown[0].key, first.key, "it got no response");
         assert_eq!(history.failures(), 1);
     }
 

@@ -1,4 +1,4 @@
-//! Histories of a cluster and the news they make.
+//! Tests the notices that sequences of observations produce.
 
 use holdfast_proto::v1::Group as GroupReport;
 
@@ -20,12 +20,12 @@ impl Story {
         }
     }
 
-    fn at(&mut self, ms: u64, observation: Observation) -> Vec<News> {
+    fn at(&mut self, ms: u64, observation: Observation) -> Vec<Notice> {
         self.view
             .observe(self.start + Duration::from_millis(ms), observation)
     }
 
-    /// All started at 0, node 1 leads both groups in term 1 from 200 ms on, ready at 210 ms.
+    /// Returns a ready cluster. All nodes start at 0 ms, and node 1 leads both groups in term 1 from 200 ms on.
     fn running() -> Story {
         let mut story = Story::new();
         for node in 1..=3 {
@@ -39,7 +39,7 @@ impl Story {
     }
 }
 
-/// Both groups as a node sees them.
+/// Returns a node's report in which both groups have this leader and term.
 fn report(node: u64, leader: u64, term: u64) -> Observation {
     Observation::Report(node, response(node, leader, term))
 }
@@ -63,8 +63,8 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-fn leader(keyspace: &str, node: u64, term: u64, took: Option<u64>) -> News {
-    News::Leader {
+fn leader(keyspace: &str, node: u64, term: u64, took: Option<u64>) -> Notice {
+    Notice::Leader {
         keyspace: keyspace.to_owned(),
         node,
         term,
@@ -73,10 +73,10 @@ fn leader(keyspace: &str, node: u64, term: u64, took: Option<u64>) -> News {
 }
 
 #[test]
-fn a_keyspace_has_to_run_on_its_own_voters_and_on_nobody_else() {
+fn readiness_needs_a_keyspace_to_run_only_on_its_voters() {
     let with_orders = |node: u64| {
-        let mut told = response(node, 1, 1);
-        told.groups.push(GroupReport {
+        let mut reported = response(node, 1, 1);
+        reported.groups.push(GroupReport {
             id: 3,
             keyspace: "orders".to_owned(),
             leader: 1,
@@ -84,7 +84,7 @@ fn a_keyspace_has_to_run_on_its_own_voters_and_on_nobody_else() {
             voters: vec![1, 2],
             ..GroupReport::default()
         });
-        Observation::Report(node, told)
+        Observation::Report(node, reported)
     };
     let mut story = Story::new();
     for node in 1..=3 {
@@ -93,8 +93,8 @@ fn a_keyspace_has_to_run_on_its_own_voters_and_on_nobody_else() {
     story.at(100, with_orders(1));
     story.at(110, report(2, 1, 1));
     story.at(120, report(3, 1, 1));
-    assert!(!story.view.was_ready(), "node 2 is to run it");
-    let ready = News::Ready { took: ms(130) };
+    assert!(!story.view.was_ready(), "node 2 must run it too");
+    let ready = Notice::Ready { took: ms(130) };
     assert_eq!(story.at(130, with_orders(2)), [ready]);
 }
 
@@ -118,16 +118,16 @@ fn a_cluster_comes_up_and_is_ready_once() {
     assert_eq!(story.at(100, report(1, 0, 0)), [], "no leader yet");
     assert_eq!(
         story.at(310, report(2, 1, 1)),
-        [News::NodeUp {
+        [Notice::NodeUp {
             node: 2,
             took: ms(308)
         }],
-        "hearsay makes no leader"
+        "only a node's own report makes it the leader"
     );
     assert_eq!(
         story.at(320, report(1, 1, 1)),
         [
-            News::NodeUp {
+            Notice::NodeUp {
                 node: 1,
                 took: ms(319)
             },
@@ -138,11 +138,11 @@ fn a_cluster_comes_up_and_is_ready_once() {
     assert_eq!(
         story.at(330, report(3, 1, 1)),
         [
-            News::NodeUp {
+            Notice::NodeUp {
                 node: 3,
                 took: ms(327)
             },
-            News::Ready { took: ms(330) }
+            Notice::Ready { took: ms(330) }
         ]
     );
     assert_eq!(story.at(340, report(3, 1, 1)), []);
@@ -176,7 +176,7 @@ fn the_loss_of_a_leader_counts_until_another_says_that_it_leads() {
             1_000,
             Observation::Exited(1, "killed by SIGKILL".to_owned())
         ),
-        [News::NodeLost {
+        [Notice::NodeLost {
             node: 1,
             why: "killed by SIGKILL".to_owned(),
             led: vec!["system".to_owned(), "default".to_owned()]
@@ -191,7 +191,7 @@ fn the_loss_of_a_leader_counts_until_another_says_that_it_leads() {
     assert_eq!(
         story.at(1_150, report(1, 1, 1)),
         [],
-        "the last words of the dead"
+        "a late report of a dead node is ignored"
     );
     assert_eq!(story.at(1_300, report(3, 2, 2)), []);
     assert_eq!(
@@ -205,7 +205,7 @@ fn the_loss_of_a_leader_counts_until_another_says_that_it_leads() {
     assert!(!story.view.serves(1));
     assert_eq!(
         story.at(4_200, report(1, 2, 2)),
-        [News::NodeBack {
+        [Notice::NodeBack {
             node: 1,
             away: ms(3_200),
             started: Some(ms(200))
@@ -217,10 +217,10 @@ fn the_loss_of_a_leader_counts_until_another_says_that_it_leads() {
 #[test]
 fn a_follower_that_dies_costs_no_leader() {
     let mut story = Story::running();
-    let news = story.at(1_000, Observation::Exited(3, "exit code 1".to_owned()));
+    let notices = story.at(1_000, Observation::Exited(3, "exit code 1".to_owned()));
     assert_eq!(
-        news,
-        [News::NodeLost {
+        notices,
+        [Notice::NodeLost {
             node: 3,
             why: "exit code 1".to_owned(),
             led: vec![]
@@ -241,9 +241,9 @@ fn leadership_that_is_handed_over_has_no_duration() {
 }
 
 #[test]
-fn a_leader_that_steps_down_is_told_and_the_gap_is_measured() {
+fn a_leader_that_steps_down_is_reported_and_the_gap_is_measured() {
     let mut story = Story::running();
-    let gone = |keyspace: &str| News::NoLeader {
+    let gone = |keyspace: &str| Notice::NoLeader {
         keyspace: keyspace.to_owned(),
         node: 1,
     };
@@ -263,16 +263,16 @@ fn a_leader_that_steps_down_is_told_and_the_gap_is_measured() {
 #[test]
 fn a_stopped_process_is_lost_and_back_without_a_new_start() {
     let mut story = Story::running();
-    let news = story.at(1_000, Observation::Silent(1));
+    let notices = story.at(1_000, Observation::Silent(1));
     assert!(
-        matches!(&news[..], [News::NodeLost { node: 1, led, .. }] if led.len() == 2),
-        "{news:?}"
+        matches!(&notices[..], [Notice::NodeLost { node: 1, led, .. }] if led.len() == 2),
+        "{notices:?}"
     );
-    assert_eq!(story.at(1_100, Observation::Silent(1)), [], "told once");
+    assert_eq!(story.at(1_100, Observation::Silent(1)), [], "reported once");
     story.at(1_400, report(2, 2, 2));
     assert_eq!(
         story.at(6_000, report(1, 2, 2)),
-        [News::NodeBack {
+        [Notice::NodeBack {
             node: 1,
             away: ms(5_000),
             started: None
@@ -286,7 +286,7 @@ fn a_stopped_process_is_lost_and_back_without_a_new_start() {
     story.at(8_000, Observation::Started(1));
     assert_eq!(
         story.at(8_100, report(1, 2, 2)),
-        [News::NodeBack {
+        [Notice::NodeBack {
             node: 1,
             away: ms(1_100),
             started: Some(ms(100))
@@ -304,28 +304,32 @@ fn a_node_that_stays_out_says_why_and_does_not_count() {
     story.at(100, report(1, 1, 1));
     story.at(100, report(2, 1, 1));
     let out = GroupsResponse {
-        stays_out_because: "its memory is lost".to_owned(),
+        stays_out_because: "its data is lost".to_owned(),
         ..response(3, 1, 1)
     };
     assert_eq!(
         story.at(110, Observation::Report(3, out.clone())),
-        [News::StaysOut {
+        [Notice::StaysOut {
             node: 3,
-            because: "its memory is lost".to_owned()
+            because: "its data is lost".to_owned()
         }]
     );
-    assert_eq!(story.at(120, Observation::Report(3, out)), [], "told once");
+    assert_eq!(
+        story.at(120, Observation::Report(3, out)),
+        [],
+        "reported once"
+    );
     assert!(!story.view.serves(3) && !story.view.was_ready());
 }
 
 #[test]
-fn a_group_that_stops_is_told_with_its_reason() {
+fn a_group_that_stops_is_reported_with_its_reason() {
     let mut story = Story::running();
     let mut stopped = response(2, 1, 1);
     stopped.groups[1].stopped_because = "bad record".to_owned();
     assert_eq!(
         story.at(500, Observation::Report(2, stopped)),
-        [News::GroupStopped {
+        [Notice::GroupStopped {
             node: 2,
             keyspace: "default".to_owned(),
             because: "bad record".to_owned()

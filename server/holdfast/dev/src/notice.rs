@@ -1,74 +1,75 @@
-//! News of the cluster: what is worth a line, and the line.
+//! The cluster events that `holdfast dev` prints, and their texts.
 
 use std::{fmt, time::Duration};
 
 use super::screen::short;
 
-/// Something worth a line.
+/// A cluster event that is printed as one line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum News {
-    /// A node serves for the first time; time since its process started.
+pub enum Notice {
+    /// A node serves for the first time. `took` is the time since its process started.
     NodeUp { node: u64, took: Duration },
-    /// The process of a node has ended, or it does not answer any more.
+    /// A node's process has exited, or has stopped answering.
     NodeLost {
         node: u64,
         why: String,
         led: Vec<String>,
     },
-    /// A node serves again; time since it was lost and, if it is a new process, since that started.
+    /// A node serves again. `away` is the time since it was lost. `started` is the time since its restart, if it had
+    /// one.
     NodeBack {
         node: u64,
         away: Duration,
         started: Option<Duration>,
     },
-    /// A group has a leader: after so long without one, or in place of another.
+    /// A group has a new leader. `took` is the time without a leader, or `None` after a direct transfer.
     Leader {
         keyspace: String,
         node: u64,
         term: u64,
         took: Option<Duration>,
     },
-    /// A group has lost its leader though no node was lost.
+    /// A group has lost its leader, although no node was lost.
     NoLeader { keyspace: String, node: u64 },
-    /// A node says that it stays out of the cluster.
+    /// A node reports that it neither votes nor serves.
     StaysOut { node: u64, because: String },
-    /// A group does not run on a node.
+    /// A group has stopped on a node.
     GroupStopped {
         node: u64,
         keyspace: String,
         because: String,
     },
-    /// All nodes are up and all groups have leaders; time since the first process started.
+    /// All nodes are up and all groups have leaders. `took` is the time since the first process started.
     Ready { took: Duration },
 }
 
-impl News {
-    /// The line that tells it; `name` knows what people call a node.
+impl Notice {
+    /// Formats the notice as a line. `name` returns the display name of a node.
     pub fn named<F: Fn(u64) -> String>(&self, name: F) -> impl fmt::Display {
-        Named { news: self, name }
+        Named { notice: self, name }
     }
 }
 
-/// A piece of news, with the names of the nodes.
+/// A notice with a function that gives the display names of nodes.
 struct Named<'a, F> {
-    news: &'a News,
+    notice: &'a Notice,
     name: F,
 }
 
 impl<F: Fn(u64) -> String> fmt::Display for Named<'_, F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = &self.name;
-        match self.news {
-            News::NodeUp { node, took } => {
+        match self.notice {
+            Notice::NodeUp { node, took } => {
                 write!(f, "{} is up after {}", name(*node), short(*took))
             }
-            News::NodeLost { node, why, led } if led.is_empty() => {
+            Notice::NodeLost { node, why, led } if led.is_empty() => {
                 write!(f, "{} {why}", name(*node))
             }
-            News::NodeLost { node, why, led } => {
+            Notice::NodeLost { node, why, led } => {
                 write!(f, "{} {why}; it led {}", name(*node), led.join(", "))
             }
-            News::NodeBack {
+            Notice::NodeBack {
                 node,
                 away,
                 started: Some(started),
@@ -79,14 +80,14 @@ impl<F: Fn(u64) -> String> fmt::Display for Named<'_, F> {
                 short(*away),
                 short(*started)
             ),
-            News::NodeBack {
+            Notice::NodeBack {
                 node,
                 away,
                 started: None,
             } => {
                 write!(f, "{} answers again after {}", name(*node), short(*away))
             }
-            News::Leader {
+            Notice::Leader {
                 keyspace,
                 node,
                 term,
@@ -97,7 +98,7 @@ impl<F: Fn(u64) -> String> fmt::Display for Named<'_, F> {
                 name(*node),
                 short(*took)
             ),
-            News::Leader {
+            Notice::Leader {
                 keyspace,
                 node,
                 term,
@@ -109,20 +110,20 @@ impl<F: Fn(u64) -> String> fmt::Display for Named<'_, F> {
                     name(*node)
                 )
             }
-            News::NoLeader { keyspace, node } => {
-                write!(f, "{keyspace}: {} leads no longer", name(*node))
+            Notice::NoLeader { keyspace, node } => {
+                write!(f, "{keyspace}: {} no longer leads", name(*node))
             }
-            News::StaysOut { node, because } => {
+            Notice::StaysOut { node, because } => {
                 write!(f, "{} stays out: {because}", name(*node))
             }
-            News::GroupStopped {
+            Notice::GroupStopped {
                 node,
                 keyspace,
                 because,
             } => {
                 write!(f, "{keyspace}: stopped on {}: {because}", name(*node))
             }
-            News::Ready { took } => write!(
+            Notice::Ready { took } => write!(
                 f,
                 "all zones are up and all groups have leaders after {}",
                 short(*took)
