@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 pub(crate) use holdfast_consensus::limits::{READ_INDEX_MAX, SNAPSHOT_WINDOW_CHUNKS_MAX};
-pub(crate) use holdfast_keyspace::limits::{HANDOVER_MS_MAX, MEMBERS_CHANGE_MAX, PLACED_WITHIN};
+pub(crate) use holdfast_controller::limits::{HANDOVER_MS_MAX, PLACED_WITHIN};
+pub(crate) use holdfast_keyspace::limits::MEMBERS_CHANGE_MAX;
 pub(crate) use holdfast_net::limits::*;
 
 const MIB: u64 = 1024 * 1024;

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+pub(crate) use holdfast_consensus::limits::REQUEST_TIMEOUT_DEFAULT;
+pub(crate) use holdfast_keyspace::limits::*;
+
 /// Snapshots that one node streams to clients. At the bound: the request is refused at once.
 pub const SNAPSHOTS_RUNNING_MAX: usize = 8;
 /// Longest wait for a client to read the next piece of a snapshot. At the bound: the stream ends with an error.
@@ -52,9 +55,5 @@ pub const BACKUP_VERIFY_READS_MAX: usize = 4;
 /// sooner stays reported, and does not fill the store.
 pub const BACKUP_MEND_PAUSE_MIN: Duration = Duration::from_secs(120);
 
-/// Revisions that a restore skips above a keyspace that it replaces, for the writes until that has stopped.
-pub const RESTORE_REVISION_MARGIN: i64 = 10_000_000;
 /// Bytes of the text that says from which backup a keyspace was restored. Beyond: the restore is refused.
 pub const RESTORE_ORIGIN_BYTES_MAX: usize = 256;
-/// Longest wait of a restore for its group to start on this node. At the bound: the client tries again.
-pub const RESTORE_START_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-pub(crate) use holdfast_consensus::limits::REQUEST_TIMEOUT_DEFAULT;
 pub(crate) use holdfast_host::limits::SICK_AFTER;
 pub(crate) use holdfast_keyspace::limits::*;
 

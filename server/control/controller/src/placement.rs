@@ -51,7 +51,9 @@ pub use holdfast_keyspace::peers::PlacementPeers;
 use self::{local_view::LocalView, move_replicas::Busy, observe::Observer, system::SystemGroup};
 use crate::limits;
 use holdfast_keyspace::placement_history::Outcome;
-use holdfast_keyspace::{Contents, Keyspaces, Registry, SYSTEM_GROUP, drop_query};
+use holdfast_keyspace::{
+    Contents, Keyspaces, Registry, SYSTEM_GROUP, drop_query, placement_history,
+};
 
 /// The groups of this node, for the controller that asks.
 pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
@@ -311,7 +313,7 @@ impl Controller {
                 let system = system.clone();
                 steps.spawn(async move {
                     let outcome = Outcome::Failed(format!("refused: it needs {}", refusal.why));
-                    history::record(&system, &name, &refusal.step, &outcome).await;
+                    placement_history::record(&system, &name, &refusal.step, &outcome).await;
                 });
             }
             for step in planned {
@@ -335,7 +337,7 @@ impl Controller {
                     if outcome != Outcome::Done {
                         memory.lock().step_failed(step.keyspace, &observed.cluster);
                     }
-                    history::record(&system, &name, &step, &outcome).await;
+                    placement_history::record(&system, &name, &step, &outcome).await;
                 });
             }
         }

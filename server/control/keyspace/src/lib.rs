@@ -20,12 +20,12 @@ mod leader_cache;
 mod lifecycle;
 pub mod limits;
 pub mod name;
-mod peers;
+pub mod peers;
 pub mod placement_history;
 pub mod placement_spec;
 mod reconciler;
 mod registry;
-mod replacement;
+pub mod replacement;
 pub mod revisions;
 pub mod roster;
 

@@ -61,3 +61,10 @@ pub const EVENTS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Placement decisions in the history. At the bound: the oldest are removed.
 pub const PLACEMENT_RECORDS_MAX: usize = 1000;
+
+// ---- restores -----------------------------------------------------------------------------------
+
+/// Revisions that a restore skips above a keyspace that it replaces, for the writes until that has stopped.
+pub const RESTORE_REVISION_MARGIN: i64 = 10_000_000;
+/// Longest wait of a restore for its group to start on this node. At the bound: the client tries again.
+pub const RESTORE_START_WAIT_MAX: Duration = Duration::from_secs(2);

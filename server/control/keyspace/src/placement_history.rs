@@ -37,7 +37,7 @@ pub enum Outcome {
 }
 
 /// Writes down what became of a step.
-pub(super) async fn record(system: &Group, keyspace: &str, step: &Step, outcome: &Outcome) {
+pub async fn record(system: &Group, keyspace: &str, step: &Step, outcome: &Outcome) {
     let failed = match outcome {
         Outcome::Done => String::new(),
         Outcome::Failed(why) => why.clone(),
@@ -54,13 +54,7 @@ pub(super) async fn record(system: &Group, keyspace: &str, step: &Step, outcome:
 
 /// Writes a decision down, and why it `failed` if it did; tells the log too. The oldest records go when there are too
 /// many.
-pub(super) async fn write(
-    system: &Group,
-    keyspace: &str,
-    action: &str,
-    reason: &str,
-    failed: String,
-) {
+pub async fn write(system: &Group, keyspace: &str, action: &str, reason: &str, failed: String) {
     tracing::info!(keyspace, action, reason, failed, "placement");
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
     let at_ms = u64::try_from(since_1970.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);

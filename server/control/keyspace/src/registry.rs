@@ -75,7 +75,7 @@ impl Registry {
     }
 
     /// What a node knows of it; it may be behind.
-    pub(super) fn local(&self, system: &Group) -> Result<Arc<Contents>, ReadError> {
+    pub fn local(&self, system: &Group) -> Result<Arc<Contents>, ReadError> {
         let (published, view, _pin) = system.read_pinned();
         let last = self.last.lock().clone();
         if let Some(last) = last.filter(|last| last.revision == published.revisions.current) {
@@ -224,7 +224,7 @@ impl Registry {
     }
 
     /// Writes a keyspace down as it is given, if it was not changed since it was read; whether it was.
-    pub(super) async fn replace(
+    pub async fn replace(
         &self,
         keyspace: &Keyspace,
         deadline: Instant,
@@ -235,7 +235,7 @@ impl Registry {
     }
 
     /// Writes down the home that was found for a keyspace, if nobody has altered it since it was read; whether it did.
-    pub(super) async fn write_home(
+    pub async fn write_home(
         &self,
         keyspace: &Keyspace,
         deadline: Instant,

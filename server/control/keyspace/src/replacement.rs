@@ -25,7 +25,7 @@ use crate::{Assignment, Contents, Keyspaces, limits};
 pub(crate) const NEVER: i64 = i64::MAX;
 
 /// The name under which the replacement of a keyspace is loaded.
-pub(crate) fn staging_name(replaced: &Keyspace) -> String {
+pub fn staging_name(replaced: &Keyspace) -> String {
     format!("{:.32}-restoring-{}", replaced.name, replaced.group_id)
 }
 
@@ -54,11 +54,7 @@ pub(crate) fn renamed(contents: &Contents, assigned: &[Assignment]) -> Vec<Assig
 }
 
 /// Makes a keyspace continue at `revision`, with no history before it. It does nothing if the keyspace is there already.
-pub(crate) async fn skip_to(
-    group: &Group,
-    revision: i64,
-    deadline: Instant,
-) -> Result<(), GroupError> {
+pub async fn skip_to(group: &Group, revision: i64, deadline: Instant) -> Result<(), GroupError> {
     let command = Command {
         op: Some(Op::Restore(Restore {
             revision,

@@ -36,7 +36,7 @@ impl Clock {
     }
 
     /// The clock at this time since 1970.
-    pub(crate) fn at(time: Duration) -> Self {
+    pub fn at(time: Duration) -> Self {
         let now_us = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
         Self { now_us }
     }
@@ -59,7 +59,7 @@ impl Clock {
     }
 
     /// A revision above a keyspace that is at `revision`, and that takes writes for a short time more.
-    pub(crate) fn above_live(self, revision: i64) -> i64 {
+    pub fn above_live(self, revision: i64) -> i64 {
         let with_margin = revision.saturating_add(RESTORE_REVISION_MARGIN);
         let bound = self.bound(revision);
         bound.map_or(with_margin, |it| {
@@ -87,7 +87,7 @@ impl Clock {
     }
 
     /// The time until the clock has reached the end of a jump. Zero if that is not within a second.
-    pub(crate) fn until(self, revision: i64) -> Duration {
+    pub fn until(self, revision: i64) -> Duration {
         match self.reading(revision).map(|reading| revision - reading) {
             Some(ahead @ 1..=PER_SECOND) => {
                 Duration::from_secs(1) * ahead as u32 / PER_SECOND as u32

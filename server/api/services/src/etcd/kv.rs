@@ -32,9 +32,8 @@ use tonic::{Request, Response, Status, codegen::BoxStream};
 
 use self::listing::Pinned;
 use self::{
-    large_reads::{self, Held, LargeReads, Reading, WalkError, Walked},
+    large_reads::{Held, LargeReads, Reading, WalkError, Walked},
     read_shape::ReadShape,
-    staleness,
 };
 use crate::{
     context::{self, ServiceContext},

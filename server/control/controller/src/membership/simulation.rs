@@ -270,12 +270,10 @@ impl World {
         let others = keyspaces
             .into_iter()
             .filter(|keyspace| keyspace.group_id != SYSTEM_GROUP);
-        let registry = Contents {
-            keyspaces: others
-                .map(|keyspace| (keyspace.name.clone(), keyspace))
-                .collect(),
-            ..Contents::default()
-        };
+        let mut registry = Contents::default();
+        registry.keyspaces = others
+            .map(|keyspace| (keyspace.name.clone(), keyspace))
+            .collect();
         let system = self.groups.get_mut(&SYSTEM_GROUP).expect("it exists");
         match system::next_chore(&self.roster, &registry, &observed) {
             Some(Chore::AddLearner(node)) => _ = system.perform(&Action::AddLearner(node)),

@@ -27,7 +27,7 @@ const HISTORIES: &str = "backup/history/";
 
 impl Registry {
     /// Records a new keyspace, and drops the one that has its name in `contents`. False if `contents` are outdated.
-    pub(crate) async fn put_in_place(
+    pub async fn put_in_place(
         &self,
         contents: &Contents,
         keyspace: &Keyspace,
@@ -38,7 +38,7 @@ impl Registry {
     }
 
     /// Drops `present`, and records the group of `staged` as `switched`. False if `contents` are outdated.
-    pub(crate) async fn switch(
+    pub async fn switch(
         &self,
         contents: &Contents,
         [present, staged, switched]: [&Keyspace; 3],
@@ -57,7 +57,7 @@ impl Registry {
     }
 
     /// A random number that the cluster draws once. It keeps the backups of different clusters apart.
-    pub(crate) async fn backup_id(&self, deadline: Instant) -> Result<u64, ChangeError> {
+    pub async fn backup_id(&self, deadline: Instant) -> Result<u64, ChangeError> {
         let system = self.system().ok_or(ChangeError::NotRunning)?;
         let drawn = rand::random();
         let command = Command {
@@ -113,7 +113,7 @@ impl Registry {
     }
 
     /// The backup settings in this node's replica, and the revision at which they were written.
-    pub(crate) fn backup_settings(&self) -> Result<(BackupSettingsRecord, i64), ChangeError> {
+    pub fn backup_settings(&self) -> Result<(BackupSettingsRecord, i64), ChangeError> {
         let (value, revision) = self.backup_record(SETTINGS)?;
         let record = BackupSettingsRecord::decode(value).map_err(|error| ReadError::Damaged {
             key: SETTINGS.to_owned(),
@@ -123,7 +123,7 @@ impl Registry {
     }
 
     /// Writes the backup settings unless they were written after `read_at`. Returns whether it did.
-    pub(crate) async fn write_backup_settings(
+    pub async fn write_backup_settings(
         &self,
         record: &BackupSettingsRecord,
         read_at: i64,
@@ -134,7 +134,7 @@ impl Registry {
     }
 
     /// A secret that the cluster draws once.
-    pub(crate) async fn backup_secret(&self, deadline: Instant) -> Result<Bytes, ChangeError> {
+    pub async fn backup_secret(&self, deadline: Instant) -> Result<Bytes, ChangeError> {
         if self.backup_record(SECRET)?.0.is_empty() {
             let drawn = rand::random::<[u8; 32]>().to_vec();
             self.write_backup_record(SECRET, drawn, 0, deadline).await?;
@@ -144,7 +144,7 @@ impl Registry {
     }
 
     /// The history that a keyspace writes, as far as this node knows, and the revision of that record.
-    pub(crate) fn backup_history(
+    pub fn backup_history(
         &self,
         keyspace: &str,
         first: &str,
@@ -157,7 +157,7 @@ impl Registry {
     }
 
     /// Gives a keyspace a new history, and returns its id. `None` if it no longer writes `present`.
-    pub(crate) async fn succeed_backup_history(
+    pub async fn succeed_backup_history(
         &self,
         keyspace: &str,
         first: &str,

@@ -42,7 +42,7 @@ impl Registry {
     /// Writes the next version of the roster, unless the record was written after `read_at`. Returns whether it did.
     ///
     /// `read_at` is the record's revision, or 0 if there is no record.
-    pub(crate) async fn write_roster(
+    pub async fn write_roster(
         &self,
         mut roster: Roster,
         read_at: i64,
@@ -70,7 +70,8 @@ impl Registry {
         (left_ms > 0).then(|| Duration::from_millis(left_ms))
     }
 
-    pub(crate) async fn pause(&self, time: Duration, deadline: Instant) -> Result<(), ChangeError> {
+    /// Pauses automatic actions for `time`.
+    pub async fn pause(&self, time: Duration, deadline: Instant) -> Result<(), ChangeError> {
         let until_ms = match u64::try_from(time.as_millis()).unwrap_or(u64::MAX) {
             // On a node whose clock is behind, "now" would still be a pause.
             0 => 0,
@@ -122,7 +123,7 @@ impl Registry {
     }
 
     /// The events that this node knows, with those that it could not write yet. Not ordered.
-    pub(crate) fn known_events(&self) -> Result<Vec<ClusterEvent>, ReadError> {
+    pub fn known_events(&self) -> Result<Vec<ClusterEvent>, ReadError> {
         // The queue comes first. An event that is written meanwhile is then found twice, and not missed.
         let mut queued = self.events.queued();
         let stored = self.system().map(|system| stored_events(&system, false));

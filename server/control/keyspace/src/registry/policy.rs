@@ -46,7 +46,7 @@ impl Registry {
     }
 
     /// Whether authentication is on. If this node cannot read that, it tells whether the cluster has ever used it.
-    pub(crate) fn is_protected(&self) -> bool {
+    pub fn is_protected(&self) -> bool {
         match self.system().map(|system| Self::policy_after(&system, 0)) {
             Some(Ok(Some((record, _)))) => record.is_enabled,
             _ => self.members.now().has_feature(features::AUTH),

@@ -69,7 +69,7 @@ pub struct Contents {
     /// Revision of the system keyspace.
     pub revision: i64,
     /// The members, and the revision at which they were written. `None` until the feature `members` is enabled.
-    pub(crate) roster: Option<(Roster, i64)>,
+    pub roster: Option<(Roster, i64)>,
     /// When automatic actions resume, in milliseconds since 1970.
     pub(crate) paused_until_ms: u64,
     /// Homes that were found, by group, until their keyspaces are read.
