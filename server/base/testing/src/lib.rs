@@ -1,9 +1,14 @@
-//! Shared code for the tests of the server's crates: a small fuzzer, certificates, and waiting for conditions.
+//! Shared code for the tests of all crates: a small fuzzer, certificates, free ports, waits and built programs.
 
 pub mod certificates;
 pub mod fuzz;
+pub mod ports;
+mod programs;
+pub mod wait;
 
 use std::time::Duration;
+
+pub use programs::program;
 
 /// Awaits `done`, and panics after a minute.
 pub async fn within_a_minute<T>(what: &str, done: impl Future<Output = T>) -> T {
