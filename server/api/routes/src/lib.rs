@@ -37,16 +37,17 @@ use tonic::{
 };
 use tower::util::BoxCloneSyncService;
 
-/// The generated server `S` behind a box. The type keeps only the name of its service.
+/// A generated gRPC server `S` as a boxed tower service. `S` remains in the type only to supply the service's name.
 pub type Route<S> = Layered<BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>, S>;
 
-/// The size limit of a request for services that need no other. It is tonic's default.
+/// The default size limit of a request message, in bytes. It equals tonic's default.
 pub const DEFAULT_MESSAGE_BYTES: usize = 4 << 20;
 
-/// Defines one function for each service. They are not generic, so they are compiled in this crate.
+/// Defines one route function for each gRPC service. The functions are not generic, so they are compiled in this crate.
 macro_rules! routes {
     ($($name:ident: $server:ident<$service:ty>,)*) => {$(
-        /// The route to this service. It accepts compressed requests, of up to `message_bytes_max` when unpacked.
+        /// Returns the route to this service. The route accepts compressed requests of up to `message_bytes_max` bytes
+        /// after decompression.
         pub fn $name(service: Arc<$service>, message_bytes_max: usize) -> Route<$server<Arc<$service>>> {
             let server = $server::new(service)
                 .max_decoding_message_size(message_bytes_max)

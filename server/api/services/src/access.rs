@@ -5,8 +5,8 @@
 //!                   └──────────────── audit line ◀── status ────────┘
 //! ```
 //!
-//! The gate sees only the headers. It lies before the fast path, and before the JSON gateway reads a body. A request
-//! without a [`Caller`] counts as anonymous, so a path that missed the gate would be refused.
+//! The gate (`gate.rs`) sees only the headers. It runs before the KV fast path, and before the JSON gateway reads a
+//! body. A request without a [`Caller`] counts as anonymous, so a request that bypassed the gate would be refused.
 
 mod audited;
 mod caller;
@@ -37,31 +37,31 @@ use crate::limits;
 /// Why the settings for tokens or for the audit log cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum AccessError {
-    /// A key for tokens.
+    /// A key that signs or verifies tokens could not be loaded.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The audit file.
+    /// The audit log file could not be opened.
     #[error("audit.to: {0}")]
     Audit(#[from] io::Error),
 }
 
-/// What one node needs to admit callers.
+/// A node's state for authentication, authorization, auditing and client limits.
 pub struct Access {
-    /// Its copy of users, roles and permissions.
+    /// This node's copy of the users, roles and permissions.
     pub policies: Policies,
-    /// Its audit log, if it has one.
+    /// The audit log. `None` if auditing is off.
     pub audit: Option<Arc<AuditLog>>,
     pub(super) tokens: Tokens,
     pub(super) passwords: Passwords,
     pub(super) quotas: Quotas,
-    /// The memory for the bodies of requests.
+    /// The memory budget that all request bodies share.
     pub(super) bodies: Budget,
-    /// The turns of connections without a valid user.
+    /// Limits how many reads and requests of unauthenticated connections proceed at a time.
     pub(super) turns: Arc<Semaphore>,
 }
 
 impl Access {
-    /// Reads the keys and opens the audit log.
+    /// Loads the token keys and opens the audit log.
     pub fn new(config: &Config, registry: Arc<Registry>) -> Result<Self, AccessError> {
         Ok(Self {
             policies: Policies::new(registry, config.auth.staleness_max_ms),

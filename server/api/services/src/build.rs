@@ -1,4 +1,5 @@
-//! Which source this program was built from. The program says so, which spares this crate a build for each commit.
+//! The commit from which this program was built. The binary sets it at startup, so that this crate is not rebuilt for
+//! each commit.
 
 use std::{
     sync::OnceLock,
@@ -10,17 +11,17 @@ use crate::limits::BUILD_AGE_MAX;
 /// The commit of this program, if it is known.
 pub static COMMIT: OnceLock<Commit> = OnceLock::new();
 
-/// One commit of the source.
+/// A git commit of Holdfast's source.
 #[derive(Clone, Copy, Debug)]
 pub struct Commit {
-    /// Its short hash.
+    /// The abbreviated commit hash.
     pub hash: &'static str,
-    /// When it was made.
+    /// The commit time.
     pub time: SystemTime,
 }
 
 impl Commit {
-    /// Reads a hash, a space, and seconds since 1970.
+    /// Parses `HASH SECONDS`, where `SECONDS` is the commit time since the Unix epoch.
     pub fn parse(text: &'static str) -> Option<Self> {
         let (hash, seconds) = text.trim().split_once(' ')?;
         let time =
@@ -28,12 +29,12 @@ impl Commit {
         Some(Self { hash, time })
     }
 
-    /// Its day, such as `2026-03-01`.
+    /// Returns the commit date in UTC, such as `2026-03-01`.
     pub fn date(&self) -> String {
         humantime::format_rfc3339(self.time).to_string()[..10].to_owned()
     }
 
-    /// What an operator is told about an old build.
+    /// Returns a warning for operators if the commit is more than six months old.
     pub(crate) fn age_warning(&self, now: SystemTime) -> Option<String> {
         let is_old = now.duration_since(self.time).ok()? > BUILD_AGE_MAX;
         is_old.then(|| {

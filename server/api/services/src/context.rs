@@ -51,49 +51,49 @@ use crate::{
     port::deadline,
 };
 
-/// What every service of a node needs.
+/// The state that all gRPC and HTTP services of a node share.
 pub struct ServiceContext {
-    /// Configuration of the node.
+    /// The node's configuration.
     pub config: Config,
-    /// Its data directory, which tells who it is.
+    /// The node's data directory, which stores its identity.
     pub data: Arc<DataDir>,
-    /// The keyspaces that run on it.
+    /// The keyspaces whose groups run on this node.
     pub keyspaces: Arc<Keyspaces>,
-    /// Why the node stays out of its cluster, once it does.
+    /// The reason why this node refuses to vote and serve, such as lost data. `None` in normal operation.
     pub stays_out: Arc<RwLock<Option<String>>>,
-    /// What the failure detector sees of the other nodes.
+    /// Reports the failure detector's state of each peer.
     pub reporter: Reporter,
-    /// True once the node takes no more requests: streams without an end of their own end then.
+    /// Becomes true when the node begins to shut down. Long-lived streams then end.
     pub stopping: watch::Sender<bool>,
-    /// Starts and drops groups; set before the node takes part.
+    /// Starts and drops Raft groups. It is set before the node takes part in the cluster.
     pub lifecycle: OnceLock<Arc<dyn Lifecycle>>,
-    /// Which keyspaces there are in the cluster.
+    /// The replicated list of the cluster's keyspaces.
     pub registry: Arc<Registry>,
-    /// Where they are, and why.
+    /// Reports where the replicas of keyspaces are placed, and why.
     pub placement: Arc<Reports>,
     /// Changes the members of the cluster.
     pub membership: Arc<Membership>,
-    /// Exchanges rosters with peers.
+    /// Exchanges the member list (the roster) with peers.
     pub gossip: Arc<Gossip>,
     /// When the node was started.
     pub started: Instant,
-    /// Bounds reads that may be large, whichever port they come through.
+    /// Limits the concurrency and memory of large reads, on both the client port and the peer port.
     pub reads: Arc<LargeReads>,
-    /// What the node counts for `/metrics`.
+    /// The counters that `/metrics` exports.
     pub metrics: Metrics,
-    /// Has other nodes answer for keyspaces that have no replica here.
+    /// Forwards requests for keyspaces that have no replica on this node.
     pub forwarder: Forwarder,
-    /// Bounds watches, whichever port they come through.
+    /// Limits the number of watches, on both the client port and the peer port.
     pub watches: WatchBudget,
     /// Compares replicas, and knows which of them are quarantined.
     pub integrity: Arc<Integrity>,
-    /// Snapshots, the archive and restores.
+    /// Takes snapshots, and runs continuous backups and restores.
     pub backups: Arc<Backups>,
-    /// Its certificates.
+    /// The node's TLS certificates and settings.
     pub tls: Arc<NodeTls>,
-    /// Users, the audit log and the limits of clients.
+    /// Authentication, the audit log and client quotas.
     pub access: Access,
-    /// Load, objectives, incidents and traces.
+    /// Records load, service level objectives, incidents and traces.
     pub monitor: Arc<Monitor>,
 }
 
@@ -104,7 +104,7 @@ holdfast_consensus::thread_safe! {
     }
 }
 
-/// Who sends a write, for the retry table.
+/// The client id and sequence number that let the state machine detect a retried write.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RetryId {
     client_id: Bytes,
@@ -113,7 +113,7 @@ pub(super) struct RetryId {
 }
 
 impl RetryId {
-    /// The command that this request asks for.
+    /// Builds the log command for `op` with this retry id.
     pub(super) fn command(self, op: Op) -> Command {
         Command {
             client_id: self.client_id,
@@ -126,7 +126,7 @@ impl RetryId {
 }
 
 impl ServiceContext {
-    /// What an operator should change on this node.
+    /// Returns this node's warnings for operators, such as an expiring certificate or an old build.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = self.tls.warnings();
         warnings.extend(self.gossip.transport.trust.own_problem(self.config.node.id));
@@ -135,7 +135,7 @@ impl ServiceContext {
             warnings.extend(self.gossip.recognition.rival());
         }
         if self.access.policies.known().is_enabled() && !self.tls.peers.is_required() {
-            let warning = "authentication is on, but the peer port has no TLS, so whoever reaches it can pose as a node; see docs/security.md";
+            let warning = "authentication is on, but the peer port has no TLS, so anyone who can reach it can pose as a node; see docs/security.md";
             warnings.push(warning.to_owned());
         }
         warnings.extend(self.backups.warnings());
@@ -149,7 +149,8 @@ impl ServiceContext {
         warnings
     }
 
-    /// The retry id of a write, if it carries one that was given to its caller.
+    /// Returns the retry id of a write, which is empty if the request has none. Fails if the client id was issued to
+    /// another user.
     pub(super) fn own_retry_id<T>(&self, request: &Request<T>) -> Result<RetryId, Status> {
         let mut id = retry_id(request.metadata())?;
         if !id.client_id.is_empty() {
@@ -167,17 +168,17 @@ impl ServiceContext {
         Ok(id)
     }
 
-    /// Gives the services a hand on the groups of the node. Once.
+    /// Gives the services the handle that starts and drops groups. Panics if it is called twice.
     pub fn set_lifecycle(&self, lifecycle: Arc<dyn Lifecycle>) {
         let first = self.lifecycle.set(lifecycle).is_ok();
         assert!(first, "a node has one owner of its groups");
     }
 
-    /// The group that a request is for.
+    /// Returns the local group of the keyspace that a request names.
     pub(super) async fn group<T: Sync>(&self, request: &Request<T>) -> Result<Arc<Group>, Status> {
         let headers = request.metadata().as_ref();
         let name = self.named(headers, request.extensions())?;
-        // The groups of a held node run, but their data may be the wrong data.
+        // The node has an identity conflict with its peers. Its groups still run, but their data may be wrong.
         if self.gossip.recognition.is_held.load(Ordering::Relaxed) {
             return Err(self.unknown_keyspace(name));
         }
@@ -185,12 +186,12 @@ impl ServiceContext {
             Some(group) => group,
             None => {
                 let deadline = deadline(request.metadata());
-                // Boxed because it is rare, and every request would carry room for it.
+                // Boxed, so that this rare path does not enlarge the future of every request.
                 Box::pin(self.missing_group(name, headers, deadline)).await?
             }
         };
-        // A node of etcd forgets its leader after an election timeout, so a proof of that age will do:
-        // clients that send this with every request do not cost a round of the leader each.
+        // An etcd node forgets its leader after an election timeout, so a quorum confirmation of that age suffices.
+        // Clients that require a leader on every request then do not cause a read-index round each time.
         if wants_leader(headers)
             && !group.is_degraded()
             && !group.led_within(limits::LEADER_PROOF_AGE_MAX)
@@ -201,8 +202,8 @@ impl ServiceContext {
         Ok(group)
     }
 
-    /// The keyspace that a request names: by its metadata, or else by the name of the host that it was sent to.
-    /// Without either it is `default`.
+    /// Returns the keyspace that a request names in its metadata, or else in its host name. Without either, returns
+    /// `default`.
     pub(super) fn named<'a>(
         &self,
         headers: &'a HeaderMap,
@@ -231,7 +232,8 @@ impl ServiceContext {
         }
     }
 
-    /// The same before the request has reached a service. It is empty if the name is refused.
+    /// Returns the keyspace name of an HTTP request that has not reached a service yet. Returns an empty string if the
+    /// name is refused.
     pub(super) fn named_by<B>(&self, request: &mut http::Request<B>) -> String {
         if let Some(authority) = Authority::of(request) {
             request.extensions_mut().insert(authority);
@@ -240,7 +242,7 @@ impl ServiceContext {
         name.unwrap_or_default().to_owned()
     }
 
-    /// The group of a request whose caller may use all its keys.
+    /// Returns the group of a request after checking that the caller may use all keys of the request.
     pub(super) async fn permitted_group<T: UsesKeys + Sync>(
         &self,
         request: &Request<T>,
@@ -252,8 +254,9 @@ impl ServiceContext {
         Ok(group)
     }
 
-    /// The group of a keyspace that does not run here at the moment: it may have been created just now, or its
-    /// replicas may be on other nodes, and then [`Elsewhere`] stands beside the refusal.
+    /// Finds the group of a keyspace that does not currently run on this node. Waits briefly if the keyspace was just
+    /// created. If the replicas are on other nodes, the error carries [`Elsewhere`], so that the request can be
+    /// forwarded.
     pub(super) async fn missing_group(
         &self,
         name: &str,
@@ -279,7 +282,7 @@ impl ServiceContext {
             refusal.set_source(Arc::new(Elsewhere::new(name, headers.clone())));
             Some(refusal)
         };
-        // What this node knows will do: whoever is asked in vain knows better.
+        // The local copy of the registry suffices. If it is stale, the node that gets the forwarded request refuses it.
         let known = self.registry.known();
         if let Some(refusal) = known.and_then(|contents| is_elsewhere(&contents)) {
             return Err(refusal);
@@ -290,7 +293,7 @@ impl ServiceContext {
         let deadline = deadline.min(Instant::now() + limits::KEYSPACE_START_WAIT_MAX);
         let contents = self.registry.read(deadline).await.map_err(|e| {
             status::not_served(format_args!(
-                "keyspace {name:?} does not run on this node, and whether it exists is not known: {e}"
+                "keyspace {name:?} does not run on this node, and it is unknown whether it exists: {e}"
             ))
         })?;
         if !contents.keyspaces.contains_key(name) {
@@ -312,7 +315,7 @@ impl ServiceContext {
         })
     }
 
-    /// The group of a keyspace, as soon as it runs here: `None` if it does not by the deadline.
+    /// Waits until the keyspace's group runs on this node. Returns `None` at the deadline.
     pub(super) async fn started_group(&self, name: &str, deadline: Instant) -> Option<Arc<Group>> {
         let mut changes = self.keyspaces.changes();
         let started = async {
@@ -328,11 +331,11 @@ impl ServiceContext {
         tokio::time::timeout_at(deadline.into(), started).await.ok()
     }
 
-    /// The leader of a group as clients are told of it: one that a quorum follows.
+    /// Returns the leader to report to clients. A quorum must confirm it.
     ///
-    /// Where etcd's nodes forget a leader after an election timeout, those here go on naming the
-    /// one of the last term until another is elected, and a leader without its quorum goes on in
-    /// its term. So it has to prove itself, for as long as nothing shows that it is lost.
+    /// etcd nodes forget a leader after an election timeout. Holdfast nodes keep the last leader until another is
+    /// elected, and a leader that has lost its quorum keeps its term. So this function waits for a read-index
+    /// confirmation, unless the leader is known to be lost.
     pub(super) async fn leader(&self, group: &Group) -> Option<u64> {
         let deadline = Instant::now() + limits::LEADER_SILENCE_MAX;
         let proof = tokio::select! {
@@ -340,13 +343,13 @@ impl ServiceContext {
             () = group.leader_lost() => return None,
         };
         match proof {
-            // Too much to do is no sign of a lost quorum.
+            // Overload does not mean that the quorum is lost.
             Ok(()) | Err(GroupError::Overloaded) => group.proven_leader(),
             Err(_) => None,
         }
     }
 
-    /// Whether a keyspace exists whose group does not run on this node now.
+    /// Returns whether the keyspace's local replica is stopped or still waits for its state.
     fn does_not_run(&self, name: &str) -> bool {
         self.keyspaces.is_awaited(name) || self.keyspaces.is_stopped(name)
     }
@@ -370,7 +373,7 @@ impl ServiceContext {
         status::unknown_keyspace(name)
     }
 
-    /// The header of a response.
+    /// Builds a response header with this node's cluster id and member id.
     pub(super) fn header(&self, revision: i64, raft_term: u64) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.registry.members.cluster_id(),
@@ -380,25 +383,25 @@ impl ServiceContext {
         }
     }
 
-    /// Completes the header that a response brought from the state machine.
+    /// Adds the cluster id, member id and term to a header from the state machine, which sets only the revision.
     pub(super) fn complete(&self, header: &mut Option<ResponseHeader>, raft_term: u64) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(self.header(revision, raft_term));
     }
 
-    /// Largest request, in encoded bytes.
+    /// Returns the size limit of an encoded request, in bytes.
     pub(super) fn request_bytes_max(&self) -> usize {
         self.config.limits.request_bytes_max
     }
 }
 
-/// Whether the request is to be refused when the node sees no leader. As in etcd, nothing but `true`
-/// asks for that.
+/// Returns whether the request must be refused if the node sees no leader. As in etcd, only the metadata value `true`
+/// asks for this.
 pub(super) fn wants_leader(headers: &HeaderMap) -> bool {
     headers.get(HAS_LEADER).is_some_and(|value| value == "true")
 }
 
-/// When the client stops waiting, or this node loses patience.
+/// Returns the request's deadline: the client's timeout, capped at the node's default request timeout.
 pub(super) fn deadline(metadata: &MetadataMap) -> Instant {
     let asked = deadline::timeout(metadata.as_ref());
     Instant::now()
@@ -407,7 +410,7 @@ pub(super) fn deadline(metadata: &MetadataMap) -> Instant {
         })
 }
 
-/// The retry id of a write, if it carries one.
+/// Parses the retry id in a write's metadata. The id is empty if the metadata has none.
 fn retry_id(metadata: &MetadataMap) -> Result<RetryId, Status> {
     let text = |name: &'static str| -> Result<Option<&str>, Status> {
         metadata
@@ -421,7 +424,7 @@ fn retry_id(metadata: &MetadataMap) -> Result<RetryId, Status> {
             None => Ok(RetryId::default()),
             Some(_) => Err(status::bad_metadata(
                 REQUEST_SEQ,
-                "it needs holdfast-client-id beside it",
+                "it also needs holdfast-client-id",
             )),
         };
     };

@@ -1,7 +1,7 @@
 //! Forwards a request to a node with a replica when this node has no replica of the keyspace.
 //!
 //! ```text
-//!   no replica here ─▶ forward ─▶ the leader, or the nearest ─▶ its KvService (see `transport/forward.rs`)
+//!   no replica here ─▶ forward ─▶ the leader, or the nearest ─▶ its KvService (through `holdfast-transport`)
 //!                         ▲                                       │
 //!                         └─ was never sent, or may be repeated ──┤
 //!   client ◀── status, metadata, header and body, unchanged ◀─────┘
@@ -70,10 +70,11 @@ const TXN: &str = "/etcdserverpb.KV/Txn";
 const REGISTER: &str = "/holdfast.v1.Sessions/Register";
 const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 const LEASE_LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
-/// This stream is forwarded in batches, by the Lease service.
+/// The keep-alive method. The Lease service forwards this stream itself, in batches.
 pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-/// Whether a request for a keyspace that is elsewhere is forwarded. Other services tell of the node that is asked.
+/// Returns whether calls of this method are forwarded when the keyspace has no local replica. Most other methods
+/// describe the node that receives them.
 pub(super) fn is_forwarded(path: &str) -> bool {
     path.starts_with("/etcdserverpb.KV/")
         || path.starts_with("/v3lockpb.Lock/")
@@ -86,21 +87,21 @@ pub(super) fn is_forwarded(path: &str) -> bool {
         || (path.starts_with("/etcdserverpb.Lease/") && path != KEEP_ALIVE)
 }
 
-/// What a request asks of whoever answers it.
+/// The class of a forwarded request, which decides its target and whether it may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// It may be stale: the nearest replica will do.
+    /// A serializable read. The nearest replica can answer it.
     Near,
-    /// It changes nothing that counts, and is sent again at will.
+    /// A linearizable read, or another request that is always safe to retry.
     Read,
-    /// It is sent again only under a retry id.
+    /// A write. If it may have arrived, it is retried only with a retry id.
     Write,
 }
 
 impl Kind {
-    /// Of a call with this message, in its frame.
+    /// Classifies a call by its method and its gRPC message frame.
     pub(super) fn of(path: &str, frame: &Bytes) -> Self {
-        // A message that is compressed is not looked into.
+        // A compressed message is not decoded.
         let plain = frame.first() == Some(&0) && frame.len() >= PREFIX_BYTES;
         let message = plain.then(|| frame.slice(PREFIX_BYTES..));
         let read = |shape: ReadShape| match shape.is_serializable() {
@@ -118,7 +119,7 @@ impl Kind {
                 txn.map_or(Kind::Write, |txn| read(ReadShape::of_txn(&txn)))
             }
             HASH | HASH_KV | SNAPSHOT | LOAD | RAISE_REVISION | SIZES => Kind::Read,
-            // An id that nobody uses gives way by itself.
+            // A registration is safe to repeat, because an unused client id is eventually evicted.
             REGISTER => Kind::Read,
             LEASE_TIME_TO_LIVE | LEASE_LEASES | KEEP_ALIVE => Kind::Read,
             _ => Kind::Write,
@@ -126,7 +127,8 @@ impl Kind {
     }
 }
 
-/// Whom to ask, best first: who is well, then the leader, then the nearest. Who is held for dead is left out.
+/// Sorts replicas for forwarding: by health, then the leader first, then by round-trip time. Suspected nodes are left
+/// out.
 fn order(replicas: &[NodeId], leader: Option<NodeId>, reports: &[Report]) -> Vec<NodeId> {
     let candidates = replicas.iter().filter_map(|node| {
         let report = reports.iter().find(|report| report.node == *node)?;
@@ -144,27 +146,27 @@ fn order(replicas: &[NodeId], leader: Option<NodeId>, reports: &[Report]) -> Vec
     candidates.into_iter().map(|(.., node)| node).collect()
 }
 
-/// The status of an answer that is nothing else.
+/// Returns the error code and the outcome metadata if the response's headers have an error status.
 fn refusal(answer: &Response<Body>) -> Option<(Code, Option<&HeaderValue>)> {
     let code = answer.headers().get("grpc-status")?;
     let code = Code::from_bytes(code.as_bytes());
     (code != Code::Ok).then(|| (code, answer.headers().get(OUTCOME)))
 }
 
-/// Whether a node has refused a request with which another may do better, and done nothing.
+/// Returns whether a node refused the request without any effect, so that another node can be tried.
 fn is_for_others(answer: &Response<Body>) -> bool {
     refusal(answer).is_some_and(|(code, said)| {
         code == Code::Unavailable && said.is_some_and(|said| said == outcome::NOT_APPENDED)
     })
 }
 
-/// Whether an answer to a repeated write says what became of all its sendings.
+/// Returns whether the response to a retried write gives the outcome of all its attempts.
 fn settles_doubt(answer: &Response<Body>) -> bool {
     refusal(answer).is_none_or(|(_, said)| said.is_some_and(|said| said == outcome::REFUSED))
 }
 
 impl ServiceContext {
-    /// The one message of a call, in its frame.
+    /// Reads the whole body of a call with one request message, including the gRPC prefix.
     pub(super) async fn whole_frame(
         &self,
         body: Body,
@@ -176,9 +178,10 @@ impl ServiceContext {
         {
             Ok(frame) => Ok(frame.to_bytes()),
             Err(error) => Err(match error.downcast::<Status>() {
-                // The memory for bodies is used up.
+                // The memory budget for request bodies is exhausted.
                 Ok(refusal) if refusal.code() == Code::ResourceExhausted => *refusal,
-                // The body is too large. If it broke off instead, the client is gone and gets no answer.
+                // The body is too large. The other possible cause is a disconnected client, which never sees this
+                // status.
                 _ => status::invalid(mvcc::validate::Invalid::TooLarge {
                     bytes: message_max,
                     max: self.request_bytes_max(),
@@ -187,7 +190,8 @@ impl ServiceContext {
         }
     }
 
-    /// Whether a call is a step of a restore that this node takes, although the keyspace does not serve here.
+    /// Returns whether the call is a restore step that this node handles itself, although the keyspace is not served
+    /// here.
     pub(super) fn restores_here(&self, path: &str, keyspace: &str) -> bool {
         matches!(path, BEGIN_RESTORE | RESTORE | LOAD)
             && self.registry.known().is_none_or(|contents| {
@@ -196,8 +200,8 @@ impl ServiceContext {
             })
     }
 
-    /// Has a node with a replica answer a call: `frame` is its message as it came. It ends with the client's
-    /// patience; without a deadline the search for a node does, and the answer takes its time.
+    /// Forwards a call to a node with a replica. `frame` is the request message as it was received. The client's
+    /// deadline bounds the whole call. Without a deadline, only the search for a node has a timeout.
     pub(super) async fn forward(
         &self,
         path: &str,
@@ -236,12 +240,12 @@ impl ServiceContext {
             for node in self.candidates(elsewhere.keyspace(), kind) {
                 let call = call(path, &headers, &frame, deadline);
                 let answered = tokio::select! {
-                    // An answer that is there counts, however late it was looked for.
+                    // Prefer a response that has already arrived, even if the node is now suspected.
                     biased;
                     answered = self.forwarder.peers.forward_call(node, call) => answered,
                     () = self.reporter.suspected(node) => Err(TransportError::Lost {
                         to: node,
-                        why: "it is held for dead".into(),
+                        why: "it is suspected of having failed".into(),
                     }),
                 };
                 match answered {
@@ -262,7 +266,7 @@ impl ServiceContext {
                         in_doubt = true;
                         headers.insert(RETRY, HeaderValue::from_static("1"));
                     }
-                    Err(error) => tracing::debug!(%error, "a request is passed to the next node"),
+                    Err(error) => tracing::debug!(%error, "forwarding failed; trying the next node"),
                 }
             }
             let again = Instant::now() + limits::PASSED_AGAIN_AFTER;
@@ -273,7 +277,7 @@ impl ServiceContext {
                 });
             }
             tokio::time::sleep_until(again.into()).await;
-            // Replicas may have moved. If that cannot be known now, those known are asked again.
+            // The replicas may have moved, so refresh the registry. If that fails, try the known replicas again.
             let known_by = patience.min(Instant::now() + limits::LEADER_SILENCE_MAX);
             if let Ok(contents) = self.registry.read(known_by).await
                 && !contents.keyspaces.contains_key(elsewhere.keyspace())
@@ -286,8 +290,9 @@ impl ServiceContext {
         }
     }
 
-    /// Whether this node is a voter whose replica is about to run. Serializable reads from one voter never go back, so
-    /// a replica that may be ahead of it must not answer them. A quarantine makes no such promise.
+    /// Returns whether this node is a voter whose replica will run soon. Serializable reads on one voter never go back
+    /// in time, so they must not be forwarded to a replica that may be ahead. A quarantined replica is exempt from this
+    /// guarantee.
     fn will_answer_stale_reads(&self, keyspace: &str) -> bool {
         let contents = self.registry.known();
         let keyspace = contents.as_ref().and_then(|c| c.keyspaces.get(keyspace));
@@ -297,7 +302,7 @@ impl ServiceContext {
         })
     }
 
-    /// Counts a write of a client: where a keyspace is written from says where it should be at home.
+    /// Counts a forwarded client write. The origin of a keyspace's writes shows which zone should be its home.
     fn count_forwarded(&self, keyspace: &str) {
         let contents = self.registry.known();
         let keyspace = contents.as_ref().and_then(|c| c.keyspaces.get(keyspace));
@@ -306,7 +311,7 @@ impl ServiceContext {
         }
     }
 
-    /// Who is to be asked, as far as this node knows without asking.
+    /// Returns the nodes to forward to, best first, using only local information.
     fn candidates(&self, keyspace: &str, kind: Kind) -> Vec<NodeId> {
         let Some(contents) = self.registry.known() else {
             return Vec::new();
@@ -327,12 +332,12 @@ impl ServiceContext {
         )
     }
 
-    /// The other nodes with a replica, nearest first. Nodes that are suspected of having failed are left out.
+    /// Returns the other nodes with a replica, nearest first. Suspected nodes are left out.
     pub(super) fn nearest_replicas(&self, keyspace: &str) -> Vec<NodeId> {
         self.candidates(keyspace, Kind::Near)
     }
 
-    /// The present revision of a keyspace that has no replica here.
+    /// Fetches the current revision of a keyspace that has no replica on this node.
     pub(super) async fn revision_elsewhere(
         &self,
         keyspace: &str,
@@ -341,7 +346,7 @@ impl ServiceContext {
         Ok(self.header_elsewhere(keyspace, deadline).await?.revision)
     }
 
-    /// The header of a linearizable read of a keyspace that has no replica here.
+    /// Forwards a linearizable read to a node with a replica of the keyspace, and returns its response header.
     pub(super) async fn header_elsewhere(
         &self,
         keyspace: &str,
@@ -376,8 +381,8 @@ impl ServiceContext {
         Ok(answer.header.unwrap_or_default())
     }
 
-    /// This node's header with the revision and term of a keyspace that has no replica here. Both are 0, which
-    /// clients take as unknown, if no replica answers soon.
+    /// Returns this node's response header with the revision and term of a keyspace that has no replica here. If no
+    /// replica answers soon, both are 0, which clients treat as unknown.
     pub(super) async fn header_if_known(&self, keyspace: &str) -> ResponseHeader {
         let deadline = Instant::now() + limits::REMOTE_HEADER_WAIT_MAX;
         let asked = self.header_elsewhere(keyspace, deadline);
@@ -387,7 +392,7 @@ impl ServiceContext {
     }
 }
 
-/// The call as it goes to a peer.
+/// Builds the HTTP/2 request that is forwarded to a peer.
 fn call(
     path: &str,
     headers: &HeaderMap,
@@ -406,7 +411,7 @@ fn call(
     call
 }
 
-/// A time as the gRPC protocol writes it: up to eight digits and a unit.
+/// Formats a duration as a `grpc-timeout` value: up to eight digits and a unit.
 fn timeout(left: Duration) -> HeaderValue {
     const DIGITS_END: u128 = 100_000_000;
     let text = match (left.as_micros(), left.as_millis()) {
@@ -417,10 +422,11 @@ fn timeout(left: Duration) -> HeaderValue {
     HeaderValue::try_from(text).expect("digits and a letter")
 }
 
-/// The body of an answer that a peer gives. If the connection to it breaks, the client is told as gRPC has it.
+/// The body of a peer's response to a forwarded request. If the peer connection breaks, the body ends with an
+/// `Unavailable` status.
 struct ForwardedBody {
     body: Body,
-    /// It is under way until all of it is sent.
+    /// Counts the request against the limit on forwarded requests until the whole response is sent.
     _place: OwnedSemaphorePermit,
 }
 
@@ -434,7 +440,7 @@ impl http_body::Body for ForwardedBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         Pin::new(&mut self.body).poll_frame(cx).map(|frame| {
             Some(frame?.or_else(|error| {
-                tracing::debug!(%error, "an answer that a peer gave broke off");
+                tracing::debug!(%error, "the response to a forwarded request was interrupted");
                 self.body = Body::empty();
                 let mut trailers = HeaderMap::new();
                 let lost = status::group(&GroupError::LeaderLost);

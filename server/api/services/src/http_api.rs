@@ -26,13 +26,13 @@ use self::metrics::exporter::Exporter;
 use super::context::ServiceContext;
 use crate::etcd::version;
 
-/// Whether a request is for the gRPC services.
+/// Returns whether a request is for the gRPC services.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     let content_type = request.headers().get(header::CONTENT_TYPE);
     request.version() == Version::HTTP_2
         && (content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
-            // The name of a service has a dot. Its callers are served without a content type too, but not browsers:
-            // any page can make them send such a request.
+            // Only gRPC paths contain a dot. Accept them without a content type too, except from browsers, because any
+            // web page can make a browser send such a request.
             || (request.method() == Method::POST
                 && request.uri().path().contains('.')
                 && !request.headers().contains_key(header::ORIGIN)))

@@ -7,30 +7,30 @@ use std::{
 
 use crate::limits;
 
-/// What was told of the groups.
+/// Tracks the last logged leader of each group, so that each change is logged once.
 #[derive(Default)]
 pub(super) struct Leaders {
     groups: BTreeMap<u64, Seen>,
 }
 
-/// What was told of one group. `proven` is when it last had a leader that a quorum follows, or when
-/// it was first looked at.
+/// The last logged state of one group. `proven` is when a quorum last confirmed a leader, or else when the group was
+/// first polled.
 struct Seen {
     leader: Option<u64>,
     proven: Instant,
     lack_told: bool,
 }
 
-/// What there is to tell of a group.
+/// A change in a group's leadership that should be logged.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum News {
-    /// It has another leader, or one again, after this time without.
+    /// The group has a new leader, or has a leader again. `without` is the time that it had none.
     Leader {
         leader: u64,
         before: Option<u64>,
         without: Duration,
     },
-    /// It has had no leader for this time.
+    /// The group has had no leader for the duration `without`.
     Lack {
         before: Option<u64>,
         without: Duration,
@@ -38,7 +38,7 @@ pub(super) enum News {
 }
 
 impl Leaders {
-    /// Takes what a look at a group found: a leader that has proved itself, or none.
+    /// Records the result of one poll: the group's quorum-confirmed leader, or none. Returns the change to log, if any.
     pub(super) fn seen(&mut self, group: u64, leader: Option<u64>, now: Instant) -> Option<News> {
         let seen = self.groups.entry(group).or_insert(Seen {
             leader: None,
@@ -64,12 +64,12 @@ impl Leaders {
         Some(News::Lack { before, without })
     }
 
-    /// Forgets all groups but these.
+    /// Forgets all groups that are not in `groups`.
     pub(super) fn keep(&mut self, groups: &BTreeSet<u64>) {
         self.groups.retain(|group, _| groups.contains(group));
     }
 
-    /// Forgets all groups: the node runs none.
+    /// Forgets all groups. Called when the node runs none.
     pub(super) fn forget(&mut self) {
         self.groups.clear();
     }

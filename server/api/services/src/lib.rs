@@ -1,12 +1,15 @@
 //! The client API: etcd's services, Holdfast's own services, and HTTP.
 //!
 //! ```text
-//!   client port ─▶ access ─▶ Kv, Watch, Lease, Lock, Election, Cluster, Admin, … ─▶ keyspace ─▶ group
-//!               ─▶ http_api: JSON gateway, console, probes, metrics
-//!   peer port   ─▶ the same services, for requests that another node forwards
+//!   client port ─▶ port ─┬─ gRPC ──────────────────────┬─▶ access ─▶ etcd, admin ─┬─▶ the local group
+//!                        └─ http_api ─ JSON gateway ───┤                          └─▶ forward ─▶ another node
+//!   peer port ─ requests that another node forwards ───┘
 //! ```
 //!
-//! This module uses no peer message. It reaches other nodes through [`holdfast_transport`].
+//! `server` assembles the services. `context` holds their shared state, and `status` maps errors to gRPC statuses.
+//! `http_api` also serves the console, health probes and metrics.
+//!
+//! This crate reaches other nodes through [`holdfast_transport`].
 
 pub mod build;
 pub mod limits;

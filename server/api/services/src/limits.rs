@@ -30,38 +30,41 @@ const MIB: u64 = 1024 * KIB;
 /// Bytes that a client may send on one stream before the server reads them. At the bound: wait.
 pub const CLIENT_STREAM_WINDOW_BYTES: u32 = MIB as u32;
 /// Bytes that a client may send on one connection before the server reads them. At the bound: wait.
-/// h2 also charges each small unread frame up to 256 bytes, and closes the connection when these charges exceed half
-/// of this window. This size lets one stream fill its window with frames of 7 bytes: Go clients send each keep-alive
-/// in its own frame, and all of them at once after they reconnect. It also lets every stream send its request in many
+///
+/// The h2 library charges each small unread frame up to 256 bytes, and closes the connection when the charges exceed
+/// half of this window. This size lets one stream fill its window with 7-byte frames: Go clients send each keep-alive
+/// in its own frame, and send all of them at once after a reconnect. It also lets every stream send its request in many
 /// small frames.
 pub const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 2 * 256 * (CLIENT_STREAM_WINDOW_BYTES / 7);
-/// Bytes of the metadata of one request, counted as HTTP/2 counts them. At the bound: refused.
+/// Size of one request's metadata, counted as HTTP/2 counts header lists. At the bound: refused.
 pub const METADATA_BYTES_MAX: usize = 16 * KIB as usize;
-/// Bytes of metadata on the wire, on a connection that was opened while authentication is on. Any caller can make
-/// the node hold them. Beyond: the stream or the connection ends.
+/// Bytes of request metadata that the HTTP/2 layer accepts on a connection opened while authentication is on. The bound
+/// is low because even an unauthenticated caller can make the node buffer this much. At the bound: the stream or the
+/// connection is closed.
 pub const METADATA_WIRE_WITH_USERS_BYTES_MAX: u32 = 2 * METADATA_BYTES_MAX as u32;
-/// Bytes of the whole body of a request or stream whose caller has no valid user while authentication is on. At the
-/// bound: refused.
+/// Bytes in the whole request body of an unauthenticated caller while authentication is on. At the bound: refused.
 pub const UNVERIFIED_BODY_BYTES_MAX: usize = 8 * KIB as usize;
-/// Bytes of one read from the connection of such a caller. Larger reads would make hyper's buffer grow. At the bound:
-/// cut.
+/// Bytes in one socket read from an unauthenticated connection. Larger reads would make hyper's buffer grow. At the
+/// bound: the rest is read later.
 pub const UNVERIFIED_READ_BYTES_MAX: usize = 8 * KIB as usize;
-/// Bytes that such a connection passes on while the gate decides about one of its requests. At the bound: wait.
+/// Bytes read from an unauthenticated connection while the access check of one of its requests runs. At the bound:
+/// wait.
 pub const UNVERIFIED_AHEAD_BYTES_MAX: usize = 16 * KIB as usize;
-/// Reads and requests of such callers that go on in one round of the event loop. At the bound: wait.
+/// Socket reads and requests of unauthenticated callers that proceed in one round of the event loop. At the bound:
+/// wait.
 pub const UNVERIFIED_TURNS_MAX: usize = 4;
-/// Time in which no byte of a large gRPC message arrives. At the bound: refused with `DeadlineExceeded`.
+/// Longest pause while a large gRPC request message arrives. At the bound: refused with `DeadlineExceeded`.
 pub const BODY_STALL_MAX: Duration = Duration::from_secs(30);
-/// How much before its deadline a request is answered, at most; of short times a twentieth. At the
-/// bound: what is not done is given up.
+/// How long before the client's deadline the node abandons a request and responds. For a short timeout, the margin is a
+/// twentieth of the timeout.
 pub const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(10);
-/// A request for a keyspace that exists and does not run on the node yet waits so long. Beyond: refused.
+/// How long a request waits for an existing keyspace to start on this node. At the bound: refused.
 pub const KEYSPACE_START_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Bytes by which a restored key with its value may exceed the largest request. Beyond: the restore is refused.
 pub const RESTORE_RECORD_OVERHEAD_BYTES: u64 = 64;
-/// Names of zones and nodes whose loss is played through at once. Beyond: refused.
+/// Zones and nodes whose loss one what-if request may simulate. At the bound: refused.
 pub const WHAT_IF_LOST_MAX: usize = 256;
-/// Longest time that a leadership is handed over in on request. At the bound: the request fails.
+/// Longest time for a leadership transfer that a client requested. At the bound: the request fails.
 pub const HAND_OVER_REQUEST_MAX: Duration = Duration::from_secs(5);
 
 // ---- HTTP and the JSON gateway ------------------------------------------------------------------
@@ -76,60 +79,62 @@ pub const HTTP2_DRAIN_BYTES_MAX: usize = 16 * KIB as usize;
 
 // ---- reads --------------------------------------------------------------------------------------
 
-/// Reads of more than single keys, and hashes, that are worked on at a time: they take a thread and
-/// the processor. At the bound: wait for a place in turn, as long as the client does.
+/// Large reads (ranges and hashes) that run at a time. Each uses a thread and CPU. At the bound: wait in a queue until
+/// the client's deadline.
 pub const READS_WORKING_MAX: usize = 16;
-/// Such reads that wait to be worked on. At the bound: refused at once.
+/// Large reads that wait in the queue. At the bound: refused at once.
 pub const READS_FOR_A_PLACE_MAX: usize = 16 * 1024;
-/// Such reads that wait for memory and leave their places to others. At the bound: the next keep theirs.
+/// Large reads that release their concurrency permit while they wait for memory. At the bound: further reads keep their
+/// permits while they wait.
 pub const READS_FOR_MEMORY_MAX: usize = 64;
-/// Records that such a read walks between two looks at whether anybody still waits for it.
+/// Records that a large read scans between two checks for cancellation.
 pub const WALK_RECORDS_MAX: usize = 256;
-/// Memory for the answers of all such reads of a node, in bytes, until they are sent; each counts
-/// twice, as it is encoded. At the bound one of them may go beyond it, because it could be larger than
-/// the bound itself; the others wait, and are refused when none was given back for [`REQUEST_TIMEOUT_DEFAULT`].
+/// Bytes of memory for the unsent responses of all large reads on a node. Each response counts twice, because it is
+/// also encoded. At the bound: one read may exceed it, because a single response can be larger than the bound. The
+/// others wait, and are refused if no memory is released for [`REQUEST_TIMEOUT_DEFAULT`].
 pub const READ_MEMORY_BYTES_MAX: usize = 256 * MIB as usize;
-/// Keys of a read that is answered at once by whoever has it, and not counted. More: with the large ones.
+/// Keys in a read that runs directly on the request's task, without memory accounting. A read of more keys is handled
+/// as a large read.
 pub const SMALL_READ_KEYS_MAX: usize = 8;
-/// Bytes of an answer that are not counted, so that small ones never wait.
+/// Bytes of each response that do not count against the memory budget for reads, so that small responses never wait.
 pub const READ_FREE_BYTES_MAX: usize = MIB as usize;
-/// Bytes by which an answer takes up more of that memory.
+/// Minimum bytes that a large read reserves from the memory budget at a time.
 pub const READ_STEP_BYTES: usize = MIB as usize;
-/// Bytes of a large answer that its connection gets at a time. At the bound: cut.
+/// Bytes of a large response that are passed to the connection at a time.
 pub const RESPONSE_SLICE_BYTES: usize = 64 * KIB as usize;
 /// Bytes of the keys and values of a `Range` that is answered from memory. At the bound: read and sent in chunks.
 pub const RANGE_WHOLE_BYTES_MAX: usize = 8 * MIB as usize;
-/// Bytes after which such a chunk, or one of `RangeStream`, ends. With one more value of the default size it stays
-/// below the 4 MiB that gRPC clients accept by default.
+/// Bytes after which a chunk of a large `Range` or of a `RangeStream` ends. Even with one more value of the default
+/// maximum size, a chunk stays below the 4 MiB that gRPC clients accept by default.
 pub const LISTING_CHUNK_BYTES: usize = 256 * KIB as usize;
-/// Time for which a response in chunks holds back garbage collection. At the bound: it fails if its revision is
+/// How long a chunked range response delays garbage collection. At the bound: the response fails if its revision is
 /// compacted.
 pub const LISTING_PIN_MAX: Duration = Duration::from_secs(60);
 
 // ---- forwarded client requests ------------------------------------------------------------------
 
-/// Requests for keyspaces without a replica on this node that it has forwarded and whose answers are not sent
-/// yet. At the bound: refused at once.
+/// Requests that this node has forwarded and whose responses are not completely sent. At the bound: refused at once.
 pub const PASSED_REQUESTS_MAX: usize = 4096;
-/// Bytes of those that have no answer yet. At the bound: refused at once.
+/// Total bytes of forwarded requests that have no response yet. At the bound: refused at once.
 pub const PASSED_BYTES_MAX: usize = 64 * MIB as usize;
-/// Time after which the nodes with a replica are asked again of which none could answer.
+/// Delay before forwarding is retried after every replica has failed to answer.
 pub const PASSED_AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// Time that a node without a replica waits for the term and revision of a keyspace, if it can answer without them.
 pub const REMOTE_HEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 // ---- leader checks ------------------------------------------------------------------------------
 
-/// Time in which reads find no leader with a quorum before it counts as lost, if nothing else shows it.
+/// How long a node waits for a quorum to confirm the leader before it treats the leader as lost.
 pub const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
-/// Age up to which a read index proves that there is a leader, to requests that want one.
+/// Maximum age of a read index that still proves to a `hasleader` request that a leader exists.
 pub const LEADER_PROOF_AGE_MAX: Duration = Duration::from_millis(160);
-/// Time after which a group without a leader is told of.
+/// How long a group must have no leader before a warning is logged.
 pub const LEADERLESS_TOLD_AFTER: Duration = Duration::from_secs(5);
 
 // ---- connections and open files -----------------------------------------------------------------
 
-/// Age of the commit of this program. At the bound: a warning, because it lacks the fixes of its libraries.
+/// Age of the commit from which this program was built. At the bound: a warning, because the build lacks recent fixes
+/// in its dependencies.
 pub const BUILD_AGE_MAX: Duration = Duration::from_secs(183 * 24 * 3600);
-/// Time in which a client's socket accepts no byte. At the bound: closed.
+/// How long a write to a client's socket may make no progress. At the bound: the connection is closed.
 pub const CLIENT_WRITE_STALL_MAX: Duration = Duration::from_secs(60);

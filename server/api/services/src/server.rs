@@ -1,4 +1,4 @@
-//! Puts the services together: all of them for the client port, and some for requests that peers forward.
+//! Assembles the gRPC services: all of them for the client port, and a subset for requests that peers forward.
 
 use std::{
     convert::Infallible,
@@ -77,7 +77,7 @@ use crate::{
     },
 };
 
-/// What the port of clients serves.
+/// The gRPC services on the client port.
 const CLIENT_SERVICES: Served = &[
     kv_server::SERVICE_NAME,
     watch_server::SERVICE_NAME,
@@ -110,13 +110,13 @@ macro_rules! compressed {
     };
 }
 
-/// Largest message of a client: a little more than the limit, so that a request slightly too large gets etcd's
-/// status.
+/// Returns the largest message that the server decodes. It is slightly above the request limit, so that a request that
+/// is just too large gets etcd's error.
 fn message_max(context: &ServiceContext) -> usize {
     context.request_bytes_max() + limits::REQUEST_OVERHEAD_BYTES_MAX as usize
 }
 
-/// Where a connection comes from. Fails if its address has too many.
+/// Identifies and registers a new client connection. Fails if its IP address has too many connections.
 fn origin(context: &ServiceContext, connection: &Opened) -> io::Result<Arc<Origin>> {
     if let Some(certificate) = connection.certificate() {
         context.gossip.transport.trust.note_client(certificate);
@@ -134,7 +134,7 @@ fn origin(context: &ServiceContext, connection: &Opened) -> io::Result<Arc<Origi
     })
 }
 
-/// The routes to the services that the node implements.
+/// Builds the routes to all of Holdfast's gRPC services for the client port.
 fn client_routes(kv: Arc<KvService>, context: &Arc<ServiceContext>) -> Routes {
     let (configured_max, default_max) = (message_max(context), DEFAULT_MESSAGE_BYTES);
     let shared = || context.clone();
@@ -191,7 +191,7 @@ fn client_routes(kv: Arc<KvService>, context: &Arc<ServiceContext>) -> Routes {
         ))
 }
 
-/// The routes for a caller without a valid user. Its messages are small, also when they are unpacked.
+/// Builds the routes for unauthenticated callers. They accept only small messages, also after decompression.
 fn unverified_routes(context: &Arc<ServiceContext>) -> Routes {
     let (shared, bytes_max) = (|| context.clone(), limits::UNVERIFIED_BODY_BYTES_MAX);
     let watch = routes::watch(Arc::new(WatchService::new(shared())), bytes_max);
@@ -201,7 +201,7 @@ fn unverified_routes(context: &Arc<ServiceContext>) -> Routes {
         .add_service(membership)
 }
 
-/// Serves clients on the address that the configuration names, over so many connections.
+/// Starts serving clients on the configured addresses, with at most `connections_max` connections.
 pub async fn serve_clients(
     context: Arc<ServiceContext>,
     connections_max: usize,
@@ -303,7 +303,7 @@ pub fn serve_forwarded(port: PeerPort, context: &Arc<ServiceContext>) -> PeerPor
         .with_activity(move |of_clients| Box::pin(monitor::own_activity(own.clone(), of_clients)))
 }
 
-/// A service on the peer port. Its requests pass the gate, and its large answers go out in slices.
+/// Wraps a service for the peer port. It checks access for forwarded requests, and sends large responses in slices.
 #[derive(Clone)]
 struct ForPeers<S>(S, Arc<ServiceContext>);
 

@@ -22,10 +22,10 @@ use holdfast_proto::{
 use http::HeaderMap;
 use tonic::{Code, Status, metadata::MetadataValue};
 
-/// When a request may be sent again, in milliseconds, for clients that retry by themselves (gRPC's retry design, A6).
+/// The metadata key that tells a client how many milliseconds to wait before a retry (gRPC's retry design, A6).
 const RETRY_PUSHBACK: &str = "grpc-retry-pushback-ms";
 
-/// Names of the status codes in Go, by number.
+/// The names of the gRPC status codes in Go, indexed by code.
 pub(super) const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -60,7 +60,8 @@ pub(super) fn no_leader() -> Status {
     not_appended(Status::unavailable("etcdserver: no leader"))
 }
 
-/// This node does not answer requests for a keyspace now, and has done nothing: another may answer.
+/// Returns `Unavailable` for a request that this node cannot serve now. The request had no effect, so the client can
+/// try another node.
 pub(super) fn not_served(why: impl Display) -> Status {
     not_appended(Status::unavailable(format!("holdfast: {why}")))
 }
@@ -85,14 +86,14 @@ pub(super) fn unsupported(what: &str) -> Status {
     Status::unimplemented(format!("holdfast: {what} is not supported"))
 }
 
-/// Registration is for keyspaces whose every node knows it.
+/// Returns the error for a client registration while some node of the keyspace does not support registrations.
 pub(super) fn not_raised(why: &str) -> Status {
     not_appended(Status::unimplemented(format!(
-        "holdfast: retry-safe writes are not switched on yet: {why}"
+        "holdfast: retry-safe writes are not enabled yet: {why}"
     )))
 }
 
-/// Leases are for keyspaces whose every member knows them.
+/// Returns the error for a lease request while some member of the keyspace does not support leases.
 pub(super) fn no_leases_yet(why: &str) -> Status {
     not_appended(Status::unimplemented(format!(
         "holdfast: leases need version {LEASES} of the state machine on all nodes of the keyspace: {why}"
@@ -115,7 +116,7 @@ fn future_revision() -> Status {
     Status::out_of_range("etcdserver: mvcc: required revision is a future revision")
 }
 
-/// A request that a look at it was enough to refuse.
+/// Converts a request validation error to a gRPC status.
 pub(super) fn invalid(invalid: Invalid) -> Status {
     match invalid {
         Invalid::EmptyKey => Status::invalid_argument("etcdserver: key is not provided"),
@@ -136,7 +137,8 @@ pub(super) fn invalid(invalid: Invalid) -> Status {
     }
 }
 
-/// A deterministic error: every replica gives the same.
+/// Converts an error from the state machine to a gRPC status. Such an error is deterministic: every replica computes
+/// the same one.
 pub(super) fn answered(error: &Error) -> Status {
     let status = match error.kind() {
         Kind::KeyNotFound => Status::invalid_argument("etcdserver: key not found"),
@@ -152,7 +154,7 @@ pub(super) fn answered(error: &Error) -> Status {
             ));
             return vouched(status, outcome::CLIENT_UNKNOWN);
         }
-        // Whether an earlier sending took effect is what nobody knows any more.
+        // It is no longer known whether an earlier attempt took effect, so the status has no outcome metadata.
         Kind::RetryForgotten => return Status::aborted(format!("holdfast: {}", error.message)),
         Kind::Malformed | Kind::Unspecified => {
             Status::internal(format!("holdfast: {}", error.message))
@@ -161,7 +163,7 @@ pub(super) fn answered(error: &Error) -> Status {
     vouched(status, outcome::REFUSED)
 }
 
-/// A read of local state that has no answer.
+/// Converts the error of a local read to a gRPC status.
 pub(super) fn unreadable<E: Display>(error: &ReadError<E>) -> Status {
     match error {
         ReadError::Compacted { .. } => compacted(),
@@ -170,7 +172,7 @@ pub(super) fn unreadable<E: Display>(error: &ReadError<E>) -> Status {
     }
 }
 
-/// A group that did not do what was asked.
+/// Converts the error of a Raft group to a gRPC status.
 pub(super) fn group(error: &GroupError) -> Status {
     match error {
         GroupError::Overloaded => {
@@ -198,7 +200,7 @@ pub(super) fn group(error: &GroupError) -> Status {
     }
 }
 
-/// A change of the system keyspace that failed.
+/// Converts the error of a change to the `system` keyspace to a gRPC status.
 pub(super) fn registry(error: ChangeError) -> Status {
     let why = format!("holdfast: {error}");
     match error {
@@ -206,13 +208,13 @@ pub(super) fn registry(error: ChangeError) -> Status {
         ChangeError::Unknown(name) => unknown_keyspace(&name),
         ChangeError::Refused(_) | ChangeError::Deletion(_) => Status::failed_precondition(why),
         ChangeError::NotRunning => Status::unavailable(why),
-        // One that was lost on the way may yet take effect, and the status says so.
+        // A change with an unknown outcome may still take effect. The group's status reports that.
         ChangeError::System(error) => group(&error),
         ChangeError::Read(_) | ChangeError::Answer(_) => Status::internal(why),
     }
 }
 
-/// A caller or a change of users that the policy refuses.
+/// Converts an authentication or authorization error to a gRPC status.
 pub(super) fn refused(refusal: Refusal) -> Status {
     let code = match refusal {
         Refusal::PermissionDenied => Code::PermissionDenied,
@@ -240,7 +242,7 @@ pub(super) fn refused(refusal: Refusal) -> Status {
     not_appended(Status::new(code, refusal.to_string()))
 }
 
-/// A client that is at one of its own limits. The node is well.
+/// Returns the status for a client that has exceeded its own quota. The node itself is healthy.
 pub(super) fn exceeded(exceeded: &Exceeded) -> Status {
     group(&GroupError::TooFast {
         why: exceeded.to_string(),
@@ -248,18 +250,20 @@ pub(super) fn exceeded(exceeded: &Exceeded) -> Status {
     })
 }
 
-/// A caller without a valid user has sent more than it may. If it has a token, a new one helps.
+/// Returns the status for an unauthenticated caller whose request is too large. If the cause is an invalid token, the
+/// status says so, because a new token solves the problem.
 pub(super) fn too_large_without_user(why: Refusal) -> Status {
     if why == Refusal::InvalidToken {
         return refused(why);
     }
     not_appended(Status::resource_exhausted(format!(
-        "holdfast: a request without a user has at most {} bytes",
+        "holdfast: a request without a valid user may have at most {} bytes",
         crate::limits::UNVERIFIED_BODY_BYTES_MAX
     )))
 }
 
-/// A client id that was given to another user, or before authentication was on. The client registers again.
+/// Returns the status for a client id that was issued to another user, or before authentication was on. The client then
+/// registers again.
 pub(super) fn foreign_client_id() -> Status {
     answered(&Error {
         kind: Kind::ClientUnknown.into(),
@@ -267,19 +271,19 @@ pub(super) fn foreign_client_id() -> Status {
     })
 }
 
-/// The name of a code in Go, as etcd's metrics and clients have it.
+/// Returns the Go name of a status code, as etcd's metrics and clients use it.
 pub(super) fn code_name(code: Code) -> &'static str {
     CODES[code as usize]
 }
 
-/// The status that stands in these headers or trailers.
+/// Returns the gRPC status code in these headers or trailers.
 pub(super) fn code_in(headers: &HeaderMap) -> Option<Code> {
     let code = headers.get("grpc-status")?;
     Some(Code::from_bytes(code.as_bytes()))
 }
 
-/// A read that would be answered with something older than it allows. Another node may have newer: stock
-/// clients go on to it after this code.
+/// Returns `Unavailable` for a read whose data would be older than its staleness bound. etcd clients then try another
+/// node, which may have newer data.
 pub(super) fn too_stale(refused: &TooStale) -> Status {
     let TooStale {
         staleness,
@@ -291,10 +295,10 @@ pub(super) fn too_stale(refused: &TooStale) -> Status {
     }
     let shown = match staleness {
         Some(staleness) => format!(
-            "what this node shows may be {:?} old",
+            "this node's data may be {:?} old",
             Duration::from_millis(u64::try_from(staleness.as_millis()).unwrap_or(u64::MAX))
         ),
-        None => "how old what this node shows may be is not known".to_string(),
+        None => "the age of this node's data is not known".to_string(),
     };
     not_appended(Status::unavailable(format!(
         "holdfast: {shown}, and {MAX_STALENESS} allows {max:?}: {why}"
@@ -350,7 +354,7 @@ mod tests {
         assert_eq!(status.code(), Code::Unavailable);
         assert_eq!(
             status.message(),
-            "holdfast: what this node shows may be 3.2s old, and holdfast-max-staleness allows 500ms: no leader was \
+            "holdfast: this node's data may be 3.2s old, and holdfast-max-staleness allows 500ms: no leader was \
              found in time"
         );
         let status = refused(None, GroupError::TimedOut);

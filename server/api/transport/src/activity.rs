@@ -1,4 +1,4 @@
-//! Sends and serves the question for the load of a node.
+//! The peer call that reports the request load of a node: client and server side.
 
 use futures_util::future::BoxFuture;
 use holdfast_consensus::raft::{NodeId, TransportError};
@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::{GrpcTransport, PeerPort, client::within};
 
 impl GrpcTransport {
-    /// The load of a peer, with its connections or with its keyspaces.
+    /// Asks a peer for its request load: per client connection if `of_clients` is set, otherwise per keyspace.
     pub async fn activity_of(
         &self,
         node: NodeId,

@@ -1,4 +1,4 @@
-//! Carries a node's request for a member id to another node.
+//! Sends a join request, which asks an existing node for a member id.
 
 use std::error::Error as _;
 
@@ -16,28 +16,28 @@ use tonic::{
 use super::trust::to_any_node;
 use crate::limits;
 
-/// A node that is asked for a member id.
+/// The address of a node to which a join request is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Contact {
-    /// The URL of its client port.
+    /// The URL of the node's client port.
     Client(String),
-    /// The URL of its peer port.
+    /// The URL of the node's peer port.
     Peer(String),
 }
 
-/// Why a contact gave no member id. The earlier variants tell an operator more.
+/// The reason why a join request failed. Earlier variants are more informative for an operator.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NoAdmission {
-    /// It does not work until an operator changes something.
+    /// The request will fail until an operator changes the configuration.
     Refused(String),
-    /// It may work later.
+    /// The request may succeed if it is retried later.
     NotYet(String),
     /// The contact did not answer.
     Unreachable(String),
 }
 
 impl Contact {
-    /// Asks the node, and asks again at its peer port if it says so.
+    /// Sends the join request. If the answer redirects to a peer port, repeats the request there.
     pub async fn join(
         &self,
         request: JoinRequest,
@@ -58,7 +58,7 @@ impl Contact {
         match self {
             Self::Peer(url) => to_any_node(&tls.peers, url),
             Self::Client(url) => {
-                // All nodes have alike files, so the CAs of this node's clients are the best guess.
+                // Nodes usually share their TLS setup, so this node's client CAs probably verify the other node.
                 let ports = [&tls.clients, &tls.peers].into_iter();
                 let ports = ports.filter_map(|port| port.credentials.clone());
                 match ports.min_by_key(|it| it.files().ca.is_none()) {
@@ -87,7 +87,7 @@ impl Contact {
             let cause = causes.last().map(ToString::to_string);
             let why = format!("{url}: {}", cause.as_deref().unwrap_or(status.message()));
             match status.code() {
-                // Only a status that this node made has a source.
+                // A status has a source error only if it was created locally, that is, if the connection failed.
                 _ if cause.is_some() => NoAdmission::Unreachable(why),
                 Code::FailedPrecondition => NoAdmission::Refused(why),
                 Code::Unimplemented => NoAdmission::Refused(format!(
@@ -99,7 +99,7 @@ impl Contact {
     }
 }
 
-/// A connection for one request.
+/// Creates a channel for a single request, with the timeouts for joining.
 pub(crate) fn connect(url: &str, dialer: &Dialer) -> Result<Channel, Status> {
     let endpoint = Endpoint::from_shared(url.to_owned());
     let endpoint = endpoint.map_err(|error| Status::invalid_argument(error.to_string()))?;

@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 
 use crate::limits;
 
-/// The last attempt to reach a peer, if it was in vain.
+/// The time of the last attempt to reach a peer, if that attempt failed.
 #[derive(Default)]
 pub(super) struct Unreached(Mutex<Option<Instant>>);
 
 impl Unreached {
-    /// Refuses an attempt that would follow a vain one within a moment.
+    /// Fails at once if another attempt to reach the peer has just failed.
     pub(super) fn check(&self, to: NodeId) -> Result<(), TransportError> {
         let tried = *self.0.lock();
         match tried.is_some_and(|at| at.elapsed() < limits::PEER_ATTEMPT_SHARED_FOR) {
@@ -27,7 +27,7 @@ impl Unreached {
         }
     }
 
-    /// What became of an attempt.
+    /// Records the result of an attempt to reach the peer.
     pub(super) fn note<T>(&self, attempt: &Result<T, TransportError>) {
         *self.0.lock() = match attempt {
             Err(TransportError::Unreachable { .. }) => Some(Instant::now()),
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_vain_attempt_counts_for_all_groups_and_for_a_moment() {
+    fn a_failed_attempt_briefly_blocks_all_groups() {
         let unreached = Unreached::default();
         assert!(unreached.check(2).is_ok());
         let vain: Result<(), _> = Err(TransportError::Unreachable {

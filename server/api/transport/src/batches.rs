@@ -17,7 +17,7 @@ use crate::limits;
 /// A stream of replies to a peer.
 pub(super) type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Hands a heartbeat to its group, if it `lets` the sender.
+/// Passes a heartbeat to its group. Refuses it if the gate does not admit the sender.
 pub(super) async fn answer_heartbeat(
     lets: bool,
     keyspaces: Arc<Keyspaces>,
@@ -50,8 +50,8 @@ pub(super) async fn answer_heartbeat(
     }
 }
 
-/// Hands a forwarded request to its group. Whoever does not `let` the sender vouches for nothing.
-/// The span ends with the answer.
+/// Passes a forwarded request to its group. Refuses a read-index confirmation if the gate does not admit the sender.
+/// The trace span ends when the reply is ready.
 pub(super) async fn answer_forward(
     lets: bool,
     keyspaces: Arc<Keyspaces>,
@@ -76,13 +76,13 @@ pub(super) async fn answer_forward(
     }
 }
 
-/// What an answer takes of a message.
+/// Returns the encoded size of a reply.
 pub(super) fn forwarded_bytes(answer: &peer::ForwardReply) -> usize {
     answer.encoded_len()
 }
 
-/// Serves a multiplexed stream: requests are answered as they are done, and answers that are
-/// ready together share a message, up to [`limits::FORWARD_BATCH_BYTES_MAX`] and one more.
+/// Serves a multiplexed stream. Replies are sent in order of completion. Replies that are ready together share one
+/// message, which exceeds [`limits::FORWARD_BATCH_BYTES_MAX`] by at most one reply.
 pub(super) fn serve_batches<Req, Rep, Batch, F, Fut>(
     requests: impl Stream<Item = Vec<Req>> + Send + 'static,
     answer: F,

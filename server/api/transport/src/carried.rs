@@ -15,8 +15,7 @@ use crate::limits;
 
 pub(super) type Client = PeerClient<Calls>;
 
-/// A boxed stream under a name of its own: the compiler cannot prove that a call with a bare
-/// trait object may move between threads.
+/// A newtype for a boxed stream. With a bare trait object, the compiler cannot prove that the gRPC call is `Send`.
 pub(super) struct Messages<T>(pub(super) BoxStream<T>);
 
 impl<T> Stream for Messages<T> {

@@ -31,16 +31,16 @@ use super::{
 };
 use crate::limits;
 
-/// A peer, and where this node reaches it.
+/// The member id and URL of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
-    /// Its id.
+    /// The peer's member id.
     pub id: NodeId,
-    /// Where it listens to peers.
+    /// The URL of the peer port.
     pub url: String,
 }
 
-/// The gRPC connections to all peers. They are made on demand and again after they broke.
+/// The gRPC connections to all peers. They are opened on demand, and reopened after a failure.
 pub struct GrpcTransport {
     peers: RwLock<BTreeMap<NodeId, Arc<PeerConnection>>>,
     /// The addresses of `peers`.
@@ -48,13 +48,13 @@ pub struct GrpcTransport {
     sender: Sender,
     connect_timeout: Duration,
     forward_queue_max: usize,
-    /// Whom this node may ask for votes and lead.
+    /// Limits the peers to which this node sends vote requests and appends.
     gate: Arc<Gate>,
-    /// How peers are dialed and recognized.
+    /// Dials peers and verifies their certificates.
     pub trust: Trust,
 }
 
-/// Several connections: what is large never stands before what is urgent.
+/// The connections to one peer. There are several, so that large messages never delay urgent ones.
 pub(super) struct PeerConnection {
     pub(super) client: Client,
     appends: Client,
@@ -67,8 +67,8 @@ pub(super) struct PeerConnection {
 }
 
 impl GrpcTransport {
-    /// A transport without peers. `connect_timeout` also bounds the opening of a stream. At most `forward_queue_max`
-    /// requests wait for one peer.
+    /// Creates a transport without peers. `connect_timeout` also bounds the opening of a stream. At most
+    /// `forward_queue_max` requests wait for one peer.
     pub fn new(
         sender: Sender,
         connect_timeout: Duration,
@@ -87,7 +87,7 @@ impl GrpcTransport {
         }
     }
 
-    /// Connects to exactly these peers from now on. A peer whose address stays keeps its connections.
+    /// Replaces the set of peers. A peer with an unchanged address keeps its connections.
     pub fn set_peers(&self, addresses: Vec<PeerAddress>) -> Result<(), Error> {
         let mut peers = BTreeMap::new();
         for address in &addresses {
@@ -122,7 +122,7 @@ impl GrpcTransport {
             .map_err(|status| failed(to, &status))
     }
 
-    /// Whether a peer answers: asks it for nothing.
+    /// Checks that a peer is reachable, by opening an empty heartbeat stream.
     pub async fn probe(&self, to: NodeId) -> Result<(), TransportError> {
         let mut client = self.peer(to)?.client.clone();
         let nothing = futures_util::stream::empty::<peer::HeartbeatBatch>();
@@ -130,7 +130,7 @@ impl GrpcTransport {
         within(to, limits::PEER_PROBE_MAX, answer).await.map(drop)
     }
 
-    /// Asks a peer which groups it leads. `None` if its version does not know the question.
+    /// Asks a peer which groups it leads. Returns `None` if the peer's version lacks this call.
     pub async fn leading(
         &self,
         to: NodeId,
@@ -157,14 +157,14 @@ impl GrpcTransport {
         Ok(Box::pin(until_error(chunks)))
     }
 
-    /// A peer that has vouched for the memory of this node.
+    /// Returns the connections to a peer. Fails unless that peer has confirmed that this node has lost no data.
     pub(super) fn member(&self, to: NodeId) -> Result<Arc<PeerConnection>, TransportError> {
         if self.gate.lets(to) {
             return self.peer(to);
         }
         Err(TransportError::Unreachable {
             to,
-            why: "it has not said yet that it knows this node".into(),
+            why: "the peer has not confirmed this node's data yet".into(),
         })
     }
 
@@ -239,8 +239,8 @@ fn for_watches(endpoint: Endpoint, dialer: &Dialer, signature: Signature) -> Cal
     Calls::new(dialer.channel(&endpoint), signature)
 }
 
-/// What a status says of the fate of a message. Only a connection that could not be made, or an
-/// explicit refusal, proves that nothing happened.
+/// Converts a gRPC status to a transport error. Only a failed connect or an explicit refusal proves that the message
+/// had no effect.
 fn failed(to: NodeId, status: &Status) -> TransportError {
     let why = status.to_string();
     match status.code() {
@@ -285,7 +285,7 @@ pub(super) async fn within<T>(
     }
 }
 
-/// A stream of answers whose errors are told in the words of the transport.
+/// Converts the errors of a response stream to [`TransportError`].
 fn answers<T: Send + 'static>(
     to: NodeId,
     stream: Streaming<T>,
@@ -311,7 +311,7 @@ impl PeerTransport for GrpcTransport {
         timeout: Duration,
     ) -> BoxFuture<Result<peer::SurveyMessage, TransportError>> {
         let vouches = self.member(to).map(drop);
-        // One that stays out vouches for nobody, and has that to say.
+        // A peer that stays out confirms no node's data. Its reply that it stays out must still be accepted.
         let asked = match self.gate.is_open() {
             true => self.peer(to),
             false => self.member(to),
@@ -398,7 +398,7 @@ impl PeerTransport for GrpcTransport {
         if let Some(peer::forward::Request::ReadIndex(question)) = &mut request.request
             && !self.gate.lets(to)
         {
-            // Until its memory is known to be whole, this node vouches for no leader.
+            // This node must not confirm a leader until that peer has confirmed that this node has lost no data.
             *question = peer::ReadIndex::default();
         }
         let span = Span::of_call_to(to);

@@ -1,4 +1,4 @@
-//! Runs one piece of work per peer, while peers come, move and go.
+//! Runs one future per peer, and follows the changes of the peers and their addresses.
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use holdfast_consensus::raft::NodeId;
@@ -6,13 +6,13 @@ use holdfast_consensus::raft::NodeId;
 use super::{GrpcTransport, client::PeerAddress};
 
 impl GrpcTransport {
-    /// The ids of the present peers.
+    /// Returns the ids of the current peers.
     pub fn peer_ids(&self) -> Vec<NodeId> {
         self.addresses.borrow().iter().map(|peer| peer.id).collect()
     }
 
-    /// Starts `work` for each present and future peer, and again for a peer with a new address. The work for a peer
-    /// that goes is dropped. Returns the first result that is not `None`.
+    /// Starts `work` for each current and future peer, and restarts it when the peer's address changes. The future of a
+    /// removed peer is dropped. Returns the first result that is not `None`.
     pub(super) async fn for_each_peer<T, F>(&self, work: impl Fn(PeerAddress) -> F) -> T
     where
         F: Future<Output = Option<T>>,
@@ -39,7 +39,7 @@ impl GrpcTransport {
                 });
             }
             tokio::select! {
-                // The sender lives in `self`.
+                // This cannot fail, because `self` owns the channel's sender.
                 _ = addresses.changed() => {}
                 Some(ended) = running.next() => match ended {
                     Ok(result) => return result,

@@ -23,14 +23,14 @@ use tower::Service;
 use super::{GrpcTransport, signature::Calls};
 
 impl GrpcTransport {
-    /// The Watch service of a peer.
+    /// Returns a client for the Watch service of a peer.
     pub fn watch_client(&self, to: NodeId) -> Result<WatchClient<Calls>, TransportError> {
         let client = WatchClient::new(self.member(to)?.watches.clone());
-        // The peer bounds its responses. One of them has all events of a revision.
+        // The peer bounds its responses. They can be large, because one response holds all events of a revision.
         Ok(client.max_decoding_message_size(usize::MAX))
     }
 
-    /// Has a peer answer a call of a client. The answer is there once its head is; the body follows.
+    /// Forwards a client's call to a peer. Returns when the response headers have arrived; the body is streamed.
     pub async fn forward_call(
         &self,
         to: NodeId,
@@ -67,7 +67,7 @@ fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) 
     causes(error).last().unwrap_or(error)
 }
 
-/// Whether a call surely never left this node: no connection was made, or none was left to send it on.
+/// Returns whether a call certainly never left this node: connecting failed, or the connection closed before sending.
 fn was_never_sent(error: &(dyn Error + 'static)) -> bool {
     causes(error).any(|cause| {
         let canceled = cause.downcast_ref::<hyper::Error>();
@@ -75,6 +75,6 @@ fn was_never_sent(error: &(dyn Error + 'static)) -> bool {
     })
 }
 
-/// Rides with a request that a client has sent to another node.
+/// A request extension that marks a client request as forwarded by another node.
 #[derive(Clone, Copy)]
 pub struct Forwarded;

@@ -1,7 +1,7 @@
 //! Decides to which peers this node may give votes and acknowledgements.
 //!
-//! The gate starts closed. The introduction in `hello.rs` opens it when enough members have confirmed the node's data.
-//! An open gate admits only the members that have confirmed it.
+//! The gate starts closed. The introduction in `hello.rs` opens it when enough members have confirmed that this node
+//! has lost no data. An open gate admits only the members that gave this confirmation.
 
 use std::{
     collections::BTreeSet,
@@ -12,15 +12,16 @@ use holdfast_consensus::raft::NodeId;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-/// What a peer is told while this node asks whether its memory is whole.
-pub(super) const UNSURE: &str = "this node is not sure of its memory yet and takes no part";
+/// The error that a peer gets while this node is still verifying that it has lost no data.
+pub(super) const UNSURE: &str = "this node does not participate until peers have confirmed its data";
 
-/// Whether this node may promise anything, and to whom. Closed until it is sure of its memory.
+/// Decides which peers may get votes and acknowledgements from this node. It is closed until the node has verified that
+/// it has lost no data.
 #[derive(Debug)]
 pub struct Gate {
     open: watch::Sender<bool>,
     is_closed: AtomicBool,
-    /// Members that know the memory of this session.
+    /// The members that have confirmed this node's data since the process started.
     pub(super) vouching: RwLock<BTreeSet<NodeId>>,
 }
 
@@ -35,7 +36,7 @@ impl Default for Gate {
 }
 
 impl Gate {
-    /// A gate that is open to these.
+    /// Creates a gate that is open to the given peers.
     #[cfg(test)]
     pub(super) fn open_to(peers: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
@@ -45,35 +46,35 @@ impl Gate {
         }
     }
 
-    /// Opens the gate, unless it was closed.
+    /// Opens the gate, unless [`Self::close`] was called.
     pub(super) fn open(&self) {
         self.open
             .send_modify(|open| *open = !self.is_closed.load(Ordering::SeqCst));
     }
 
-    /// The node takes part no longer. This is final.
+    /// Stops all votes and acknowledgements of this node until it restarts.
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
         self.open.send_replace(false);
     }
 
-    /// Whether the node takes part.
+    /// Returns whether the node participates in Raft.
     pub fn is_open(&self) -> bool {
         *self.open.borrow()
     }
 
-    /// Whether the node takes no part until it restarts.
+    /// Returns whether the gate was closed for the rest of this process's life.
     pub fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::SeqCst)
     }
 
-    /// Waits until the node takes part.
+    /// Waits until the node participates in Raft.
     pub async fn opened(&self) {
-        // The sender lives in `self`.
+        // This cannot fail, because `self` owns the channel's sender.
         let _ = self.open.subscribe().wait_for(|open| *open).await;
     }
 
-    /// Whether this node may promise something to `peer`.
+    /// Returns whether this node may give votes and acknowledgements to `peer`.
     pub fn lets(&self, peer: NodeId) -> bool {
         self.is_open() && self.vouching.read().contains(&peer)
     }

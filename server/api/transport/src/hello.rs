@@ -1,25 +1,24 @@
-//! Introduces a node to its peers, to learn whether it may take part.
+//! The introduction: a handshake in which a starting node checks with its peers that it has lost no data.
 //!
 //! A founder with a new data directory waits until *every* other founder has answered. Only then does it know that it
-//! has not voted in this cluster before. A node that joins has a new id, so it knows.
+//! has not voted in this cluster before. A joining node needs no such wait, because its member id is new.
 //!
 //! A node with a log asks the members whether its data matches their records. It gives no vote or acknowledgement to a
-//! member that has not confirmed this. It gives none at all until it forms a majority with the members that have; with
-//! fewer it could not make progress anyway. It waits briefly for objections from the others, and keeps asking those
-//! that do not answer. An objection makes the node stay out, however late it arrives.
+//! member that has not confirmed this. It gives none at all until it forms a majority with the confirming members; with
+//! fewer it could not make progress anyway. It waits briefly for objections from the other members, and keeps asking
+//! those that do not answer. After an objection, however late, the node stays out: it neither votes nor serves.
 //!
 //! ```text
 //!   opened ─▶ asks all ──┬─ enough confirm ─▶ takes part, and says so ──┬─ all confirm ─▶ done
 //!                        └──────────────── a contradiction ─────────────┴─▶ stays out
 //! ```
 //!
-//! A member learns of a session before it gets any acknowledgement in that session. So it can separate earlier
-//! acknowledgements, whose data the node must still have, from later ones. There is one exception: a member whose own
-//! directory was replaced has forgotten the session that it confirmed. So a node that takes part reports its current
-//! data, which includes everything that it has acknowledged in this session.
+//! A session is one run of a node's process. A member learns of a session before it gets any acknowledgement in that
+//! session. So it can separate earlier acknowledgements, whose data the node must still have, from later ones. There is
+//! one exception: a member whose own directory was replaced has forgotten the session that it confirmed. So a
+//! participating node reports its current data, which includes everything that it has acknowledged in this session.
 //!
-//! Only a recognized member can confirm. The objection of a stranger does not count either: it may have met another
-//! copy of this node.
+//! Only a recognized member can confirm or object. An unverified node may have met another copy of this node.
 
 mod answer;
 
@@ -49,44 +48,44 @@ use crate::limits;
 
 /// Time between two attempts to reach a member.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
-/// Time between two checks whether a node that enough members have confirmed may take part.
+/// Interval at which a confirmed node checks whether a conflicting cluster still keeps it from participating.
 const CHECK_RIVALS_EVERY: Duration = Duration::from_millis(20);
-/// Time between two questions to a member that stays out itself.
+/// Time between two introductions to a member that is not participating itself.
 const ASK_AGAIN_EVERY: Duration = Duration::from_secs(1);
-/// Time between two lines in the log about members that do not answer.
+/// Time between two log lines about members that do not answer.
 const REMIND_EVERY: Duration = Duration::from_secs(30);
 
-/// A member knows this node with another memory: it must stay out.
+/// A member's record shows that this node has lost data, so this node must not vote.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LostMemory {
-    /// The member that said so.
+    /// The member that reported the data loss.
     pub by: NodeId,
-    /// What speaks against this node.
+    /// How this node's data differs from the member's record.
     pub why: Contradiction,
 }
 
-/// What a node introduces itself with.
+/// The inputs for the handshake in which a starting node has its data confirmed by its peers.
 pub struct Introduction<'a> {
-    /// The way to the members.
+    /// The connections to the members.
     pub transport: &'a GrpcTransport,
-    /// Describes it, and judges the nodes that answer.
+    /// Describes this node to its peers, and verifies the nodes that answer.
     pub recognition: &'a Recognition,
-    /// Its zone.
+    /// The zone of this node.
     pub zone: &'a str,
-    /// What it knew when it began.
+    /// A summary of this node's data at startup.
     pub memory: &'a Memory,
-    /// What it knows now.
+    /// Returns a summary of this node's current data.
     pub memory_now: &'a (dyn Fn() -> Memory + Sync),
-    /// Where the versions of the members are kept.
+    /// Receives the version that each member reports.
     pub versions: &'a MemberVersions,
 }
 
-/// Whether these peers, together with this node, are enough to take part.
+/// A predicate: do these peers and this node form a quorum that lets this node participate?
 pub type IsEnough<'a> = &'a (dyn Fn(&BTreeSet<NodeId>) -> bool + Sync);
 
 impl Introduction<'_> {
-    /// Asks every other founder whether it knows this node, and returns all answers. A founder with a new directory
-    /// must not go on before.
+    /// Asks every other founder whether it has a record of this node, and returns all answers. A founder with a new
+    /// data directory must wait for the result before it does anything else.
     pub async fn before_anything(
         &self,
     ) -> Result<Result<Vec<peer::HelloResponse>, LostMemory>, IdentityError> {
@@ -110,8 +109,8 @@ impl Introduction<'_> {
         }
     }
 
-    /// Introduces the node to every present and future member, and opens `gate` once enough have confirmed its data.
-    /// Returns only if a member objects.
+    /// Introduces the node to every current and future member, and opens `gate` once enough members have confirmed its
+    /// data. Returns only if a member reports a data loss.
     pub async fn with_memory(
         &self,
         gate: &Gate,
@@ -153,7 +152,7 @@ impl Introduction<'_> {
     }
 }
 
-/// Members that have been heard, or not, in this introduction.
+/// The members that have confirmed this node's data, and those that were asked at least once.
 #[derive(Debug, Default)]
 struct Progress {
     vouching: BTreeSet<NodeId>,
@@ -165,16 +164,16 @@ struct Asking<'a> {
     gate: &'a Gate,
     request: peer::HelloRequest,
     progress: watch::Sender<Progress>,
-    /// What each member refused last, so that it is told once.
+    /// The last refusal from each member, kept so that it is logged only once.
     refusals: Mutex<BTreeMap<NodeId, String>>,
 }
 
 impl Asking<'_> {
-    /// Opens the gate once enough have vouched, and everybody else had a moment to object.
+    /// Opens the gate once a quorum has confirmed this node's data, and the other members have had time to object.
     async fn open(&self, is_enough: IsEnough<'_>) {
         let begun = tokio::time::Instant::now();
         let mut progress = self.progress.subscribe();
-        // What is enough also changes without an answer: with the roster, and when the system group starts.
+        // Poll, because the quorum also changes when the roster changes or the `system` group starts.
         while !is_enough(&progress.borrow_and_update().vouching.clone()) {
             let _ = tokio::time::timeout(ATTEMPT_EVERY, progress.changed()).await;
         }
@@ -189,7 +188,7 @@ impl Asking<'_> {
         self.gate.open();
     }
 
-    /// Asks one member until it vouches for this node or objects.
+    /// Repeats the introduction until the member confirms this node's data or objects.
     async fn first_answer(
         &self,
         member: NodeId,
@@ -204,7 +203,8 @@ impl Asking<'_> {
         Ok(answer)
     }
 
-    /// Like [`Self::first_answer`], and tells the member when the node takes part. Returns its objection.
+    /// Gets a member's confirmation, then notifies that member when this node participates. Returns the member's
+    /// objection, if any.
     async fn ask(&self, member: NodeId) -> Result<Option<LostMemory>, IdentityError> {
         if let Err(lost) = self.first_answer(member).await? {
             return Ok(Some(lost));
@@ -226,7 +226,7 @@ impl Asking<'_> {
             versions,
             ..
         } = self.introduction;
-        // What was dropped meanwhile was not lost.
+        // Report the currently dropped groups, so that a group dropped since startup does not look like lost data.
         let known = || match takes_part {
             true => memory_now(),
             false => Memory {
@@ -260,7 +260,8 @@ impl Asking<'_> {
                 Ok(Ok(answer)) => {
                     let relation = self.judge(&answer)?;
                     let may_object = matches!(relation, Relation::Member | Relation::Unknown);
-                    // Looked at after the answer, so nothing was promised since.
+                    // Read the local state after the answer, so that it covers every acknowledgement that the peer
+                    // recorded.
                     match known().contradicts(&recorded(&answer)) {
                         Some(why) if may_object && !holdfast_planted::trusts_any_memory() => {
                             return Ok(Err(LostMemory { by: member, why }));
@@ -303,7 +304,7 @@ impl Asking<'_> {
         }
     }
 
-    /// Judges the node that has answered, and records the incarnation of a member that is new to this node.
+    /// Classifies the node that answered. Records its incarnation if this is the first contact with that member.
     fn judge(&self, answer: &peer::HelloResponse) -> Result<Relation, IdentityError> {
         let (recognition, presence) = (self.introduction.recognition, answer.presence.as_ref());
         if presence.is_some_and(|presence| recognition.is_of_other_cluster(presence)) {
@@ -313,7 +314,7 @@ impl Asking<'_> {
         Ok(recognition.judge(answer.node_id, answer.incarnation, presence))
     }
 
-    /// Logs the members that have not answered, again and again.
+    /// Periodically logs the members that have not answered.
     async fn remind(&self) -> Infallible {
         loop {
             tokio::time::sleep(REMIND_EVERY).await;
@@ -328,8 +329,8 @@ impl Asking<'_> {
             }
             tracing::warn!(
                 ?missing,
-                "waiting for members to say that they know this node; it takes no part before. Start \
-                 them, or look whether their peer addresses can be reached"
+                "waiting for members to confirm this node's data; it does not participate until then. Start \
+                 them, or check that their peer addresses can be reached"
             );
         }
     }
@@ -362,7 +363,7 @@ fn dropped_to_wire(dropped: &DroppedGroups) -> Vec<peer::GroupRange> {
         .collect()
 }
 
-/// Ranges that make no sense are none.
+/// Decodes ranges of dropped group ids. Ignores a range whose start is after its end.
 pub(super) fn dropped_from_wire(wire: &[peer::GroupRange]) -> DroppedGroups {
     let ranges = wire.iter().map(|range| (range.first, range.last));
     ranges.filter(|(first, last)| first <= last).collect()

@@ -1,4 +1,4 @@
-//! Sends and serves the messages with which replicas and clocks are compared.
+//! The peer calls that compare replicas and clocks: client and server side.
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ impl IntegrityPeers for GrpcTransport {
 }
 
 impl PeerPort {
-    /// Adds the service that answers for the replicas of this node.
+    /// Adds the service that answers digest, quarantine and clock requests.
     pub fn with_integrity(self, integrity: Arc<Integrity>) -> Self {
         let service = IntegrityServer::new(Service(integrity));
         self.with_forwarded(

@@ -10,7 +10,7 @@
 //!                                          └─▶ LeaderCache: where to forward requests
 //! ```
 //!
-//! A leader's heartbeats keep this proof fresh, so no other node needs to ask its followers.
+//! The leader's heartbeats keep the quorum's last answer recent, so no other node needs to ask the followers.
 
 use std::{
     collections::HashMap,
@@ -27,12 +27,12 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::GrpcTransport;
 use crate::limits;
 
-/// The groups that this node leads, for a peer that asks.
+/// Lists the groups that this node leads, as the answer to a peer's poll.
 pub(super) fn led_here(keyspaces: &Keyspaces) -> peer::LeadingResponse {
     let groups = keyspaces.all().into_iter().filter_map(|group| {
         let age = group.raft().quorum_age()?.as_millis();
         let read = group.raft().past_read_index().and_then(|read| {
-            // Rounded up: what was acknowledged later may stand beyond the index.
+            // Round the age up: writes acknowledged after that time may be beyond the index.
             let age = u32::try_from(read.age.as_millis() + 1).ok()?;
             Some((read.index, age))
         });
@@ -50,7 +50,7 @@ pub(super) fn led_here(keyspaces: &Keyspaces) -> peer::LeadingResponse {
     }
 }
 
-/// Keeps all groups told who leads them, for as long as it is polled.
+/// Polls all nodes for the groups that they lead, and updates the local groups. Never returns.
 pub fn follow(
     me: NodeId,
     transport: Arc<GrpcTransport>,
@@ -79,13 +79,13 @@ async fn look_here(me: NodeId, keyspaces: &Keyspaces) {
     }
 }
 
-/// A peer that does not answer holds up nobody but itself.
+/// Polls one peer. Each peer has its own loop, so a silent peer does not delay the others.
 async fn follow_one(peer: NodeId, transport: &GrpcTransport, keyspaces: &Keyspaces) -> Option<()> {
     let mut ticks = ticks();
     loop {
         ticks.tick().await;
         let asked = Instant::now();
-        // Why it does not answer is told by whoever watches its reachability.
+        // The `reachability` module logs why a peer does not answer.
         let Ok(answer) = transport.leading(peer).await else {
             continue;
         };

@@ -9,10 +9,10 @@
 //!   PeerServer    ◀── checks the sender, then gives the message to its group
 //! ```
 //!
-//! Every call names its sender and its receiver. A message is refused unread if it is from another cluster, for
-//! another node, or from a node that has lost data. Until a node knows that its own data is complete, its [`Gate`] is
-//! closed: it neither votes nor acknowledges. With TLS, the sender must be the holder of the certificate ([`trust`]).
-//! [`recognition`] tells members from copies and from other clusters with the same settings.
+//! Every call names its sender and its receiver. A message is refused unread if it is from another cluster, for another
+//! node, or from a node that has lost data. Until a node knows that its own data is complete, its [`Gate`] is closed:
+//! it neither votes nor acknowledges. With TLS, the sender must be the holder of the certificate ([`trust`]).
+//! [`recognition`] distinguishes members from copies, and from other clusters with the same settings.
 
 mod activity;
 pub mod applying;
@@ -44,7 +44,7 @@ pub mod trust;
 use futures_util::Stream;
 use tonic::Streaming;
 
-/// Why an address cannot be one of a peer.
+/// The error for a peer URL that is not valid.
 pub use tonic::transport::Error as AddressError;
 
 pub use self::{
@@ -57,14 +57,14 @@ pub use self::{
     signature::Sender,
 };
 
-/// The messages of a stream up to its end or its first error: what follows could not be in order.
+/// Yields the messages of a stream until it ends or fails. Messages after an error could be out of order.
 fn until_error<T: Send + 'static>(stream: Streaming<T>) -> impl Stream<Item = T> + Send + 'static {
     futures_util::stream::unfold(stream, |mut stream| async move {
         match stream.message().await {
             Ok(Some(message)) => Some((message, stream)),
             Ok(None) => None,
             Err(status) => {
-                tracing::debug!(%status, "a stream of a peer broke off");
+                tracing::debug!(%status, "a stream from a peer failed");
                 None
             }
         }

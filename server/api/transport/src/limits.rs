@@ -9,80 +9,80 @@ pub(crate) use holdfast_net::limits::*;
 
 const MIB: u64 = 1024 * 1024;
 
-/// Requests in one batch to a peer. At the bound: cut.
+/// Requests in one batch to a peer. Further requests go into the next batch.
 pub const FORWARD_BATCH_REQUESTS_MAX: usize = 256;
-/// Bytes of the requests in one batch to a peer, unless a single request is larger. At the bound: cut.
+/// Bytes in one batch to a peer, unless a single request is larger. Further requests go into the next batch.
 pub const FORWARD_BATCH_BYTES_MAX: u64 = 2 * MIB;
-/// Batches of a link that are on their way to the send buffer of its stream. At the bound the link waits,
-/// and its batches become larger.
+/// Batches that wait for the send buffer of one peer stream. At the bound the writer waits, so later batches become
+/// larger.
 pub const PEER_BATCHES_QUEUED_MAX: usize = 4;
-/// Heartbeats waiting for one peer. At the bound the heartbeat fails, and the next one follows.
+/// Heartbeats queued for one peer. At the bound a heartbeat fails; the next one is sent on schedule.
 pub const HEARTBEAT_QUEUE_MAX: usize = 4096;
-/// Forwarded requests of one stream that are being worked on. At the bound: wait.
+/// Forwarded requests in progress on one stream. At the bound the node stops reading the stream.
 pub const FORWARDS_WORKING_MAX: usize = 16 * 1024;
 
-/// Largest message between nodes, in bytes. A larger one is refused by the receiver's transport;
-/// the bounds above keep every message below it, but for answers to forwarded writes.
+/// Largest message between nodes, in bytes. The receiver refuses a larger one. The batch limits keep all messages
+/// smaller, except replies to forwarded writes.
 pub const PEER_MESSAGE_BYTES_MAX: u64 = 32 * MIB;
-/// Answer to a forwarded write, in bytes. Beyond: whoever asked is told that the outcome is not known.
+/// Largest reply to a forwarded write, in bytes. For a larger reply the caller gets "outcome unknown".
 pub const FORWARDED_ANSWER_BYTES_MAX: u64 = 1024 * MIB;
 
 /// Interval between two HTTP/2 pings to a peer.
 pub const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// Time in which a peer must answer a ping; then its connection is given up.
+/// Time in which a peer must answer a ping. After it the connection is closed.
 pub const PEER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time between two looks at whether a peer can be reached.
+/// Time between two reachability probes to a peer.
 pub const PEER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest time in which a peer must answer such a look.
+/// Timeout of a reachability probe.
 pub const PEER_PROBE_MAX: Duration = Duration::from_secs(2);
-/// Time after which a peer that does not answer is told of.
+/// Time after which a silent peer is logged as unreachable.
 pub const PEER_LOST_AFTER: Duration = Duration::from_secs(3);
 /// Longest wait for a connection to a peer, and for the first answer on a stream of requests to it.
 pub const PEER_CONNECT_MAX: Duration = Duration::from_secs(1);
-/// How long groups of a node take an attempt to reach a peer that failed for their own. A peer that comes
-/// back is found so much later at most.
+/// After a failed attempt to reach a peer, no group tries again for this long. This is also the longest extra delay in
+/// noticing that the peer is back.
 pub const PEER_ATTEMPT_SHARED_FOR: Duration = Duration::from_millis(30);
-/// Bytes on their way to a peer that it has not yet read, for each stream. At the bound: wait.
+/// HTTP/2 flow control window of each stream to a peer. The sender waits when it is full.
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 * MIB as u32;
-/// The same for each connection, all its streams together. At the bound: wait. A stream whose
-/// reader hangs keeps its own window and no more, so this is the number of such streams beside which
-/// the others of a connection still pass; an append stream that hangs is given up besides. Memory is
-/// taken only by what has arrived and waits to be read.
+/// HTTP/2 flow control window of each peer connection, shared by its streams. A stalled stream holds only its own
+/// window, so other streams proceed until 64 have stalled. A stalled append stream is also closed. Only received,
+/// unread bytes use memory.
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 64 * PEER_STREAM_WINDOW_BYTES;
 
-/// Longest wait for the answer to an introduction. At the bound it is sent again.
+/// Timeout of an introduction to a peer. After it the introduction is sent again.
 pub const HELLO_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Longest time that a node whose memory enough members know waits for the others to object.
+/// After a quorum has confirmed a starting node's data, the node waits for objections from the other members until this
+/// much time has passed since its introduction began.
 pub const HELLO_GRACE: Duration = Duration::from_millis(500);
-/// Longest wait for the process at a member's address, while another one introduces itself as that member. At the bound
-/// the address counts as silent, unless it has answered recently.
+/// Timeout of the check for a duplicate process, which calls a member's recorded address. After it the address counts
+/// as unused, unless it has answered recently.
 pub const CALL_BACK_MAX: Duration = Duration::from_secs(1);
-/// How long an answer at a member's address counts. It outlasts one interval and one unanswered exchange of rosters.
+/// How long a reply from a member's address stays valid. It covers one roster exchange interval plus one timeout.
 pub const ANSWER_REMEMBERED_FOR: Duration = Duration::from_secs(4);
-/// How long a node that is not a recognized member counts as present after its last message.
+/// How long an unverified node counts as running after its last message.
 pub const STRANGER_REMEMBERED_FOR: Duration = Duration::from_secs(2);
 /// Terms of a group whose first index is remembered. At the bound, the oldest is forgotten.
 pub const TERMS_REMEMBERED_MAX: usize = 64;
-/// How many nodes that are not recognized members are remembered. At the bound, further ones are ignored.
+/// Unverified nodes that are remembered. At the bound, further ones are ignored.
 pub const STRANGERS_REMEMBERED_MAX: usize = 64;
 
 /// Interval between two exchanges of rosters with a peer.
 pub const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while the peer is not recognized, or the cluster does not serve.
+/// Interval between two roster exchanges while the peer is not yet verified, or the cluster does not serve.
 pub const GOSSIP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Longest time that a node takes to answer a request to join. At the bound: the other node asks again.
+/// Longest time that a node takes to answer a join request. After it the joining node must retry.
 pub const JOIN_ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Time between two questions to a peer which groups it leads: so much later is known that a group has a leader.
+/// Interval at which each peer is asked which groups it leads. A new leader may be noticed this much later.
 pub const LEADERS_ASKED_EVERY: Duration = Duration::from_millis(500);
 
-/// Bytes that a node may send on a relayed stream before they are read. At the bound: wait. All streams of a
-/// connection fit into its window together, so a slow one holds up no other.
+/// HTTP/2 flow control window of a relayed watch stream. The windows of all streams fit into the connection's window,
+/// so a slow stream blocks no other.
 pub const WATCH_RELAY_WINDOW_BYTES: u32 = 500 * 1024;
-/// The window of a connection for relayed streams.
+/// HTTP/2 flow control window of a connection for relayed watch streams.
 pub const WATCH_RELAY_CONNECTION_WINDOW_BYTES: u32 =
     WATCH_RELAY_WINDOW_BYTES * STREAMS_PER_CONNECTION_MAX;
 
-/// Clients that the warning about certificates that could join names. At the bound: further ones are left out.
+/// Most clients named in the warning about client certificates that could join the cluster.
 pub const SUSPECT_CLIENTS_MAX: usize = 8;
-/// That warning names a client for this long after its last new connection.
+/// How long a client stays in the warning about certificates that could join the cluster, after its last connection.
 pub const SUSPECT_CLIENT_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);

@@ -21,7 +21,7 @@ use tonic::{Status, Streaming};
 
 use crate::limits;
 
-/// Messages that a link carries.
+/// A pair of request and reply types that a [`Link`] sends in batches.
 pub(super) trait Carried: Send + Sync + 'static {
     type Request: Send + 'static;
     type Reply: Send + 'static;
@@ -31,7 +31,7 @@ pub(super) trait Carried: Send + Sync + 'static {
     /// Most requests in one batch.
     const BATCH_MAX: usize;
 
-    /// Gives a request its number.
+    /// Sets the id that matches the request with its reply.
     fn number(request: &mut Self::Request, id: u64);
     fn bytes(request: &Self::Request) -> usize;
     fn pack(requests: Vec<Self::Request>) -> Self::RequestBatch;
@@ -49,14 +49,14 @@ struct Waiting<C: Carried> {
 
 type Pending<C> = HashMap<u64, oneshot::Sender<Result<<C as Carried>::Reply, TransportError>>>;
 
-/// A multiplexed stream to one peer, opened on demand and again after it broke.
+/// A multiplexed stream to one peer. It is opened on demand, and reopened after a failure.
 pub(super) struct Link<C: Carried> {
     to: NodeId,
     queue: mpsc::Sender<Waiting<C>>,
 }
 
 impl<C: Carried> Link<C> {
-    /// A link to node `to` with at most `queue_max` requests waiting to be sent.
+    /// Creates a link to node `to` that queues at most `queue_max` requests.
     pub(super) fn new(
         to: NodeId,
         carried: C,
@@ -155,7 +155,7 @@ async fn run<C: Carried>(
     }
 }
 
-/// Moves a batch from waiting to pending. Requests whose caller has gone are left out.
+/// Assigns ids to a batch of requests and registers them as pending. Skips canceled requests.
 fn number<C: Carried>(
     next_id: &mut u64,
     batch: &mut Vec<Waiting<C>>,
@@ -186,7 +186,7 @@ async fn read<C: Carried>(
                 let mut pending = pending.lock();
                 for (id, reply) in C::unpack(batch) {
                     if let Some(caller) = pending.remove(&id) {
-                        // A caller that has gone needs no answer.
+                        // The caller may have canceled the request.
                         let _ = caller.send(Ok(reply));
                     }
                 }
@@ -207,7 +207,7 @@ fn fail_all<C: Carried>(to: NodeId, pending: &Mutex<Pending<C>>, why: &str) {
     }
 }
 
-/// Nothing of what is queued was sent.
+/// Fails all queued requests as unreachable, because none of them was sent.
 fn refuse<C: Carried>(
     to: NodeId,
     why: &str,
@@ -230,7 +230,7 @@ mod tests {
 
     use super::*;
 
-    /// Forwards to a peer that never answers the opening of the stream.
+    /// A fake peer that never completes the opening of the stream.
     struct Silent;
 
     impl Carried for Silent {
@@ -266,9 +266,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_queue_refuses_at_once_and_as_what_it_is() {
+    async fn a_full_queue_fails_at_once_as_overloaded() {
         let link = Link::new(2, Silent, 1, 1, Duration::from_secs(3600));
-        // One that the writer has taken, and one that waits.
+        // The writer task takes the first request. The second one fills the queue.
         let _taken = link.send(peer::Forward::default());
         while link.queue.capacity() == 0 {
             tokio::task::yield_now().await;

@@ -36,12 +36,12 @@ pub struct PeerPort {
 }
 
 impl PeerPort {
-    /// A port with the services between nodes alone.
+    /// Creates a port that has only the node-to-node services.
     pub fn new(server: PeerServer) -> Self {
         let (gossip, server) = (server.gossip.clone(), Arc::new(server));
         let service = PeerGrpc::from_arc(server.clone())
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX as usize)
-            // Answers to forwarded writes may be larger. Everything else is bounded where it is made.
+            // Replies to forwarded writes may be larger. The producers of all other replies bound their size.
             .max_encoding_message_size(usize::MAX);
         let routes = Routes::new(service).add_service(RostersServer::from_arc(gossip));
         Self { server, routes }
@@ -66,7 +66,7 @@ impl PeerPort {
         self
     }
 
-    /// Listens for at most `connections_max` connections. Those of failure detectors go to `detector`.
+    /// Listens for at most `connections_max` connections. Passes failure detector connections to `detector`.
     pub fn serve(
         self,
         address: SocketAddr,
@@ -93,7 +93,7 @@ impl PeerPort {
     }
 }
 
-/// A server for peers, with what they may have sent before it is read.
+/// Returns a gRPC server builder with the keep-alive and flow control settings for peers.
 pub(super) fn peer_builder() -> Server {
     Server::builder()
         .tcp_nodelay(true)

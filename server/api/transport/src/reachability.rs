@@ -19,12 +19,12 @@ use parking_lot::Mutex;
 use super::{GrpcTransport, client::PeerAddress};
 use crate::limits;
 
-/// When each peer last spoke to this node.
+/// The time of the last call from each peer.
 #[derive(Default)]
 pub struct Heard(Mutex<BTreeMap<NodeId, Instant>>);
 
 impl Heard {
-    /// A call of a peer has come.
+    /// Records a call from `peer`.
     pub(super) fn from(&self, peer: NodeId) {
         self.0.lock().insert(peer, Instant::now());
     }
@@ -38,17 +38,17 @@ impl Heard {
 /// Why a peer does not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trouble {
-    /// It does not want to speak to this node.
+    /// The peer rejects this node's calls.
     Refuses,
-    /// Nothing is heard of it.
+    /// No message arrives from the peer.
     Silent,
-    /// It speaks to this node, and does not answer at its address.
+    /// The peer calls this node, but does not answer at its own address.
     OneWay,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum News {
-    /// It answers, for the first time.
+    /// The peer has answered for the first time.
     Reached,
     Lost(Trouble),
     Back {
@@ -56,10 +56,10 @@ enum News {
     },
 }
 
-/// What is known and was told of one peer.
+/// The reachability of one peer, and what was logged about it.
 ///
-/// - `failing_since` is there exactly while it does not answer.
-/// - `told` is there while its loss has been told and its return has not.
+/// - `failing_since` is `Some` exactly while the peer does not answer.
+/// - `logged` is `Some` from the log line about the loss until the log line about the recovery.
 #[derive(Default)]
 struct Reachability {
     reached: bool,
@@ -89,7 +89,7 @@ impl Reachability {
     }
 }
 
-/// Tells the log which peers can be reached, for as long as it is polled.
+/// Probes all peers and logs changes of their reachability. Never returns.
 pub fn watch(transport: Arc<GrpcTransport>, heard: Arc<Heard>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         transport
@@ -131,15 +131,15 @@ fn tell(peer: &PeerAddress, news: News, error: Option<TransportError>) {
             peer = id,
             url,
             error,
-            "a peer cannot be reached: see whether its process runs, and whether the network lets this \
+            "a peer cannot be reached: check that its process runs, and that the network lets this \
              node through to that address"
         ),
         News::Lost(Trouble::OneWay) => tracing::warn!(
             peer = id,
             url,
             error,
-            "a peer speaks to this node and cannot be reached at its address: it may listen on another \
-             port than the list of members says, or the network lets only one side through"
+            "a peer calls this node but cannot be reached at its address: it may listen on another \
+             port than the list of members says, or the network works in only one direction"
         ),
         News::Lost(Trouble::Refuses) => tracing::warn!(
             peer = id,
@@ -158,7 +158,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_loss_and_a_return_are_told_once_each() {
+    fn a_loss_and_a_recovery_are_logged_once_each() {
         let start = Instant::now();
         let mut reachability = Reachability::default();
         assert_eq!(reachability.seen(None, start), Some(News::Reached));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_absence_is_no_news() {
+    fn a_short_outage_is_not_logged() {
         let start = Instant::now();
         let mut reachability = Reachability::default();
         assert_eq!(reachability.seen(Some(Trouble::Silent), start), None);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn another_reason_is_told_too() {
+    fn a_new_cause_is_logged_too() {
         let start = Instant::now();
         let late = start + limits::PEER_LOST_AFTER;
         let mut reachability = Reachability::default();

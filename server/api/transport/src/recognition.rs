@@ -1,19 +1,19 @@
-//! Tells a member from a stranger: a node of another cluster, an old copy, or a clone of a running node.
+//! Distinguishes members from nodes of other clusters, old copies, and clones of running nodes.
 //!
-//! Equal settings and ids prove nothing, because copies have them too. So each hello and each exchange of rosters
-//! carries the sender's [`Presence`], and the receiver judges it:
+//! Equal settings and ids prove nothing, because copies have them too. So each introduction and each roster exchange
+//! carries the sender's [`Presence`], and the receiver classifies the sender:
 //!
 //! ```text
 //!   another cluster id ────────────────────────────────▶ OtherCluster
-//!   its directory lacks what this node has met ────────▶ OldCopy
+//!   its directory is older than the one on record ─────▶ OldCopy
 //!   it has committed other entries ────────────────────▶ OtherHistory
 //!   otherwise ─────────────────────────────────────────▶ Member
 //! ```
 //!
-//! - A stranger confirms nothing, and no address or roster is taken from it.
-//! - A cluster that serves never gives way to a stranger.
-//! - A cluster does not begin to serve beside a *rival*: strangers with a quorum of their own that use the same
-//!   addresses. No rule can tell which of the two is the real one, so a person decides.
+//! - An unverified node confirms nothing, and no address or roster is taken from it.
+//! - A cluster that serves never stops because of an unverified node.
+//! - A cluster does not begin to serve beside a *rival*: unverified nodes with a quorum of their own that use the same
+//!   addresses. No rule can determine which of the two clusters is the real one, so an operator decides.
 
 mod contacts;
 mod terms;
@@ -40,45 +40,46 @@ use self::terms::TermStarts;
 use super::Gate;
 use crate::limits;
 
-/// What another node is to this one.
+/// The result of checking whether another node is a member of this cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Relation {
     Member,
     OtherCluster,
     OldCopy,
     OtherHistory,
-    /// One of the two has no cluster yet, or has not opened its log.
+    /// One of the two nodes has no cluster id yet, or has not opened its log.
     Unknown,
 }
 
 /// Reads what each group of this node has committed, in the order of the group ids.
 pub type ReadCommitted = Box<dyn Fn() -> Vec<CommittedLog> + Send + Sync>;
 
-/// What a node says about itself, and what it knows about the nodes around it.
+/// Describes this node to its peers, and verifies that other nodes are members of its cluster.
 pub struct Recognition {
-    /// The node's directory.
+    /// This node's data directory.
     pub data: Arc<DataDir>,
-    /// Has the roster and the voters of `system`.
+    /// Provides the roster and the voters of `system`.
     pub registry: Arc<Registry>,
     /// The groups that run here.
     pub keyspaces: Arc<Keyspaces>,
     /// The node's name in its settings. It may be empty.
     pub name: String,
-    /// The settings name the node's id, so the directory of another member would not have opened.
+    /// Whether the settings fix the member id. If so, another member's data directory would have failed to open.
     pub has_configured_id: bool,
-    /// Open while the node takes part.
+    /// Open while the node participates in Raft.
     pub gate: Arc<Gate>,
-    /// The parts of its presence that never change.
+    /// The constant fields of the self-description that this node sends to peers.
     pub own: Presence,
     /// Which processes answer at the members' addresses.
     pub contacts: Arc<Contacts>,
-    /// Set once the log is open, with the time from which the node listens for rivals.
+    /// Set once the log is open: the time when the wait for conflicting clusters began, and a reader of the committed
+    /// logs.
     pub committed: OnceLock<(Instant, ReadCommitted)>,
-    /// Outlasts the entries of the logs.
+    /// The first index of each term, kept after the log entries are purged.
     pub term_starts: TermStarts,
-    /// The node shows [`Self::conflict`] as its reason for staying out.
+    /// Whether the node currently reports [`Self::conflict`] as its reason for not participating.
     pub is_held: AtomicBool,
-    /// The peer URL at which another process takes part as this member.
+    /// The peer URL of another process that already runs with this node's member id.
     pub duplicate_of: watch::Sender<Option<String>>,
 }
 
@@ -99,7 +100,7 @@ impl Recognition {
         }
     }
 
-    /// The history of this node, compared with that of the node that asks.
+    /// Returns this node's sessions and committed positions, and whether they conflict with the `asking` node's.
     pub(crate) fn history(&self, asking: Option<&History>) -> History {
         let (sessions, logs) = (self.data.identity().sessions, self.logs());
         let committed = logs.iter().flatten().map(|it| peer::Reach {
@@ -117,7 +118,7 @@ impl Recognition {
         }
     }
 
-    /// The presence that answers another one.
+    /// Describes this node in a reply. Includes its history only if the request had one.
     pub(crate) fn answer_to(&self, asking: Option<&Presence>) -> Presence {
         let theirs = asking.and_then(|presence| presence.history.as_ref());
         self.presence(theirs.map(|theirs| self.history(Some(theirs))))
@@ -135,12 +136,12 @@ impl Recognition {
         })
     }
 
-    /// Notes where terms begin. Call it often enough that no purge comes first.
+    /// Records the first index of each term. Must be called often enough to run before the log is purged.
     pub fn remember_terms(&self) {
         self.term_starts.update(&self.logs().unwrap_or_default());
     }
 
-    /// `None` until the node has opened its log, or has given that up.
+    /// Returns the committed log of each group. Returns `None` while the node is still opening its log.
     fn logs(&self) -> Option<Vec<CommittedLog>> {
         match self.committed.get() {
             Some((_, read)) => Some(read()),
@@ -148,7 +149,7 @@ impl Recognition {
         }
     }
 
-    /// Judges a node. An older program sends no presence, so only its incarnation is checked.
+    /// Classifies another node. An older version sends no [`Presence`], so only its incarnation is checked.
     pub(crate) fn judge(
         &self,
         node: NodeId,
@@ -186,7 +187,7 @@ impl Recognition {
         }
     }
 
-    /// Whether both nodes have a cluster, and not the same one.
+    /// Returns whether both nodes have a cluster id, and the ids differ.
     pub(crate) fn is_of_other_cluster(&self, presence: &Presence) -> bool {
         let own_id = self.registry.members.cluster_id();
         own_id != 0 && presence.cluster_id != 0 && presence.cluster_id != own_id
@@ -194,7 +195,7 @@ impl Recognition {
 
     /// Whether these peers and this node are a majority of the members, or a quorum of the voters of `system`.
     ///
-    /// The second rule keeps spares that are down from stopping the voters.
+    /// With the second rule, spare nodes that are down cannot block the voters.
     pub fn is_quorum(&self, peers: &BTreeSet<NodeId>) -> bool {
         let (me, roster) = (self.data.ids().1, self.registry.members.now());
         let counts = |id: NodeId| id == me || peers.contains(&id);
@@ -208,7 +209,8 @@ impl Recognition {
         self.registry.members.cluster_id() != 0 && self.is_quorum(&self.contacts.members(|_| true))
     }
 
-    /// A keyspace keeps working when `system` has lost its quorum, so any group counts.
+    /// Returns whether this node is in a working quorum. Any group counts, because a keyspace keeps working when
+    /// `system` has lost its quorum.
     fn serves(&self) -> bool {
         if !self.gate.is_open() {
             return false;
@@ -219,18 +221,18 @@ impl Recognition {
             || (self.keyspaces.all().iter()).any(|group| group.raft().voters().is_quorum(works))
     }
 
-    /// Whether this node or a recognized one is part of a working quorum.
+    /// Returns whether this node or a verified member is part of a working quorum.
     pub fn cluster_serves(&self) -> bool {
         self.serves() || self.contacts.has_serving_member()
     }
 
-    /// Whether rivals and the members of a serving cluster have had time to show themselves.
+    /// Returns whether this node has waited long enough to hear from a conflicting cluster or from serving members.
     pub fn has_listened(&self) -> bool {
         let since = self.committed.get();
         since.is_some_and(|(since, _)| since.elapsed() >= limits::HELLO_GRACE)
     }
 
-    /// Whether the node may begin to take part, once enough members have confirmed its data.
+    /// Returns whether the node may begin to participate, assuming that enough members have confirmed its data.
     pub(crate) fn may_take_part(&self) -> bool {
         let has_listened = self.returns_to_serving_cluster() || self.has_listened();
         let is_up_to_date = self.cluster_serves() || self.contacts.newer_rosters().is_empty();
@@ -244,7 +246,7 @@ impl Recognition {
         own.is_none_or(|member| member.is_at(&self.own.peer_url)) && self.cluster_serves()
     }
 
-    /// Why this node must wait for a person, with the steps that end the wait.
+    /// Describes a conflict that an operator must resolve before this node participates, and the steps to resolve it.
     pub fn conflict(&self) -> Option<String> {
         self.misplaced().or_else(|| {
             let rival = self.rival()?;
@@ -252,7 +254,7 @@ impl Recognition {
         })
     }
 
-    /// Why the node's settings are those of another member than its directory.
+    /// Returns an error text if the settings belong to one member and the data directory to another.
     fn misplaced(&self) -> Option<String> {
         let (me, roster) = (self.data.ids().1, self.registry.members.now());
         let own = roster
@@ -270,7 +272,7 @@ impl Recognition {
         ))
     }
 
-    /// Describes strangers that have a quorum and use the addresses of this cluster.
+    /// Returns an error text if unverified nodes have a quorum of their own and use the addresses of this cluster.
     pub fn rival(&self) -> Option<String> {
         let (own_id, rival) = (self.registry.members.cluster_id(), self.contacts.rival()?);
         let found = if rival.cluster_id == own_id {

@@ -1,4 +1,4 @@
-//! Spreads the roster between nodes, and finds out who runs at the members' addresses.
+//! Spreads the roster between nodes, and finds out which processes run at the members' addresses.
 //!
 //! Every second, and after each change, a node exchanges [`RosterNews`] with each peer. So a node that was away learns of
 //! new members, and a removed node learns that it was removed. The sender need not be a known member, but a roster or an
@@ -33,22 +33,22 @@ use super::{
 };
 use crate::limits;
 
-/// Both sides of the exchange of rosters.
+/// The client and server side of the periodic roster exchange between nodes.
 pub struct Gossip {
-    /// This node.
+    /// The ids that this node sends with every call.
     pub sender: Sender,
-    /// Tells members from strangers.
+    /// Verifies that other nodes are members of this cluster.
     pub recognition: Arc<Recognition>,
     /// The founding ids of this cluster from before each recovery.
     pub former_founding_ids: Vec<u64>,
     /// Set once a peer says that the cluster of this node was recovered without it.
     pub is_superseded: watch::Sender<bool>,
-    /// Set once the record of the members has the peer URL of this start. From then on the record counts.
+    /// Set once the roster has this node's current peer URL. From then on, the node stops announcing that URL itself.
     pub is_url_recorded: AtomicBool,
     /// The roster of a cluster that counts this node as a member, while this node has no cluster.
     ///
-    /// Founders know only each other. After a loss of their disks, only the messages of the other members keep them from
-    /// founding a second cluster.
+    /// Founders know only each other. If they all lose their disks, only the messages of the other members keep them
+    /// from founding a second cluster.
     pub claim: watch::Sender<Option<Roster>>,
     /// The connections to peers.
     pub transport: Arc<GrpcTransport>,
@@ -57,7 +57,7 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    /// Exchanges news with every peer, for as long as it is polled.
+    /// Exchanges rosters with every peer periodically. Never returns.
     pub fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.transport
@@ -68,7 +68,7 @@ impl Gossip {
 
     async fn keep_informed(&self, peer: NodeId) -> Option<()> {
         let mut changes = self.members().subscribe();
-        // A peer that has not answered may have any version.
+        // Assume roster version 0 until the peer answers, so that it gets the full roster.
         let mut version = 0;
         loop {
             changes.borrow_and_update();
@@ -86,7 +86,7 @@ impl Gossip {
         }
     }
 
-    /// Exchanges news with a peer whose roster has at least this version.
+    /// Exchanges rosters with a peer. The local roster is sent only if it is newer than `version`.
     pub async fn exchange_with(
         &self,
         peer: NodeId,
@@ -96,10 +96,11 @@ impl Gossip {
         let mut client = RostersClient::new(self.transport.peer(peer)?.calls.clone());
         let known = recognition.contacts.answer(peer);
         let known = known.filter(|known| known.relation != Relation::Unknown);
-        // Histories are large, and the verdict on a process never changes.
+        // Send the history only to an unclassified process: it is large, and the classification never changes.
         let history = known.is_none().then(|| recognition.history(None));
         let news = self.news(version, recognition.presence(history));
-        // Until the peer has accepted this process, it may still know the one before the restart.
+        // Until the peer has accepted this process, it may mistake it for a duplicate of the process before the
+        // restart.
         let is_accepted = recognition.gate.lets(peer);
         let news = within(peer, limits::PEER_PROBE_MAX, client.exchange(news)).await;
         let news = news.inspect_err(|_| recognition.contacts.set_answer(peer, None))?;
@@ -124,7 +125,7 @@ impl Gossip {
         Ok(news)
     }
 
-    /// Exchanges news with whatever node has this peer URL. Returns its news if it is a member.
+    /// Exchanges rosters with the node at this peer URL. Returns its reply if it is a verified member.
     pub async fn exchange_at(&self, url: &str) -> Option<RosterNews> {
         let channel = connect(url, &to_any_node(&self.transport.trust.tls, url)).ok()?;
         let history = self.recognition.history(None);
@@ -136,7 +137,8 @@ impl Gossip {
         (answer.relation == Relation::Member).then_some(news)
     }
 
-    /// Looks for a member that has moved to this peer URL at the same time as this node.
+    /// Checks whether a member has moved to this peer URL, and if so uses that address. This finds members that moved
+    /// at the same time as this node.
     pub async fn look_for_member_at(&self, url: &str) {
         let Some(news) = self.exchange_at(url).await else {
             return;
@@ -145,7 +147,7 @@ impl Gossip {
         if member == self.sender.node_id {
             return;
         }
-        // The outcome is recorded in the contacts.
+        // The result can be ignored, because the call records it in `contacts`.
         let _ = self.exchange_with(member, u64::MAX).await;
         let peer_url = match news.presence {
             Some(presence) if presence.may_take_part => presence.peer_url,
@@ -163,7 +165,8 @@ impl Gossip {
         }
     }
 
-    /// Uses the new address of a member that was recognized, and does not answer at its old one.
+    /// Switches to the new address of a member. The caller has verified the member, and its old address does not
+    /// answer.
     pub(crate) fn take_address(&self, member: NodeId, incarnation: u64, peer_url: &str) {
         if self.is_on_record(member, incarnation) {
             self.members().has_moved(member, peer_url);
@@ -199,11 +202,11 @@ impl Gossip {
         }
     }
 
-    /// Judges the sender of an answer. `known` is the last answer from the same address.
+    /// Classifies the sender of an answer. `known` is the last answer from the same address.
     fn judge_answer(&self, news: &RosterNews, known: Option<Answer>) -> Answer {
         let presence = match &news.presence {
             Some(presence) => without_history(presence),
-            // An older program does not say how it is.
+            // Older versions send no presence, so assume that the node serves.
             None => Presence {
                 peer_url: self.recorded_url(news.node_id),
                 may_take_part: true,
@@ -240,7 +243,7 @@ impl Gossip {
         url.unwrap_or_default()
     }
 
-    /// Acts on the answer of a node that this one has dialed.
+    /// Processes the answer of a node that this node dialed: adopts its roster, or records a conflict.
     fn learn(&self, news: &RosterNews, answer: &Answer) {
         let (recognition, presence) = (&self.recognition, &answer.presence);
         if news.is_superseded {
@@ -263,13 +266,13 @@ impl Gossip {
 
     fn note_stranger(&self, presence: &Presence) {
         let roster = self.members().now();
-        // The nodes that a recovery gave up are told to stay out.
+        // Nodes left behind by a recovery are no conflict, because this cluster orders them to stop participating.
         if !roster.former_cluster_ids.contains(&presence.cluster_id) {
             self.recognition.contacts.note_stranger(presence);
         }
     }
 
-    /// Notices that another cluster counts this node's address among its members.
+    /// Checks whether another cluster lists this node's address among its members.
     fn check_claim(&self, news: &RosterNews) {
         holdfast_planted::planted!(WipedVoterVotes => return);
         let own = &self.recognition.own;
@@ -293,7 +296,7 @@ impl Gossip {
         }
     }
 
-    /// Acts on the request of a node that uses this cluster's founding id.
+    /// Processes a roster exchange request from a node that has this cluster's founding id.
     fn hear(&self, news: &RosterNews) {
         let (contacts, sender) = (&self.recognition.contacts, news.node_id);
         let Some(presence) = news.presence.as_ref().map(without_history) else {
@@ -322,7 +325,7 @@ impl Gossip {
         }
     }
 
-    /// An older program sends nothing by which a copy could be told from its original.
+    /// Processes a request from an older version, which sends nothing that distinguishes a copy from its original.
     fn hear_older_program(&self, news: &RosterNews) {
         let is_on_record = self.is_on_record(news.node_id, news.incarnation);
         if is_on_record || !self.recognition.cluster_serves() {
@@ -334,18 +337,18 @@ impl Gossip {
         }
     }
 
-    /// Whether the sender is of the cluster that this one was recovered from.
+    /// Returns whether the sender belongs to the cluster from which this cluster was recovered.
     fn supersedes(&self, news: &RosterNews) -> bool {
         let former = &self.members().now().former_cluster_ids;
         let cluster_id = news.presence.as_ref().map_or(0, |it| it.cluster_id);
-        // Older programs neither send nor record cluster ids.
+        // Older versions neither send nor record cluster ids.
         let may_be_former = cluster_id == 0 || former.is_empty() || former.contains(&cluster_id);
         news.founding_id != self.sender.cluster_id
             && self.former_founding_ids.contains(&news.founding_id)
             && may_be_former
     }
 
-    /// The peer URL of a process that takes part as the sender's member, if the sender is another one.
+    /// If the sender is a duplicate of a running member, returns the peer URL of the original process.
     fn duplicate_of(&self, news: &RosterNews) -> Option<String> {
         let process_id = news.presence.as_ref()?.process_id;
         let other = self.recognition.contacts.answer(news.node_id)?;
@@ -371,7 +374,7 @@ impl Gossip {
             nonce: session.nonce,
         });
         response.sessions = sessions.collect();
-        // A node that looks for its peers needs the present address of this one, which may not be on record yet.
+        // A node that searches for its peers needs this node's current address, which the roster may not have yet.
         if let Some(roster) = response.roster.as_mut().filter(|_| response.member_id == 0) {
             let own = roster.members.iter_mut();
             let own = own.filter(|member| member.id == self.sender.node_id);
@@ -381,7 +384,7 @@ impl Gossip {
     }
 }
 
-/// What a node is told while its cluster has no quorum.
+/// The advice for operators in errors about a cluster without a quorum.
 pub const PERSON_MUST_DECIDE: &str = "If a majority of the nodes has lost its data, a person must decide: put their \
      data directories back, or accept a possible loss of writes with `holdfast recover`";
 
@@ -420,7 +423,7 @@ impl Rosters for Gossip {
             self.check_claim(news);
         }
         if news.founding_id != self.sender.cluster_id {
-            // An older program would take any answer for that of its own cluster.
+            // An older version would assume that any successful answer comes from its own cluster.
             if !is_node || news.presence.is_none() {
                 let mismatch = "etcdserver: cluster ID mismatch";
                 return Err(Status::failed_precondition(mismatch));

@@ -49,15 +49,14 @@ pub struct PeerServer {
 /// Whether the node takes part in its cluster.
 #[derive(Clone)]
 pub struct Participation {
-    /// Nothing is granted or acknowledged while it is closed.
+    /// While the gate is closed, the node gives no votes or acknowledgements.
     pub gate: Arc<Gate>,
-    /// Why the node stays out, once it does.
+    /// The reason why the node neither votes nor serves, if that is the case.
     pub stays_out: Arc<RwLock<Option<String>>>,
 }
 
 impl PeerServer {
-    /// A server for the node that runs `gossip`, open to the members that `trust` knows.
-    /// It tells `heard` who has spoken.
+    /// Creates a server that accepts the members known to `trust`. It records each caller in `heard`.
     pub fn new(
         gossip: Arc<Gossip>,
         here: Arc<LocalView>,
@@ -86,7 +85,7 @@ impl PeerServer {
         Self { traces, ..self }
     }
 
-    /// Checks the signature of a call. Returns the id of the sender.
+    /// Checks the cluster, sender and receiver ids in the metadata of a call. Returns the id of the sender.
     fn check<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let (founding_id, me) = self.data.ids();
         let field = |name: &'static str| -> Result<u64, Status> {
@@ -102,9 +101,9 @@ impl PeerServer {
             );
             return Err(Status::failed_precondition(format!(
                 "etcdserver: cluster ID mismatch: node {} is of the cluster {:016x}, the sender of \
-                 {cluster:016x}. Whichever was given a wrong cluster.name, or a wrong id, zone or \
+                 {cluster:016x}. One of them has a wrong cluster.name, or a wrong id, zone or \
                  peer address of a member: correct its list of members and start it again. A node \
-                 that has promised nothing yet founds its cluster anew with the corrected list",
+                 that has not voted or acknowledged yet founds its cluster again with the corrected list",
                 me, founding_id
             )));
         }
@@ -130,7 +129,7 @@ impl PeerServer {
         Ok(from)
     }
 
-    /// Like [`Self::check`], and the sender must have the memory that is on record.
+    /// Runs [`Self::check`], and also refuses a sender whose data directory is not the recorded incarnation.
     pub(super) fn check_memory<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let from = self.check(request)?;
         holdfast_planted::planted!(WipedVoterVotes => return Ok(from));
@@ -143,8 +142,8 @@ impl PeerServer {
         }
     }
 
-    /// Like [`Self::check_memory`], for votes and entries. A copy that has run in another network sends those without
-    /// an introduction.
+    /// Runs [`Self::check_memory`], and also refuses a duplicate process. Votes and appends need this, because a copy
+    /// that has run in another network sends them without an introduction.
     fn check_process<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let from = self.check_memory(request)?;
         let contacts = &self.gossip.recognition.contacts;
@@ -156,7 +155,7 @@ impl PeerServer {
         }
     }
 
-    /// The group, for a message that it may answer with a promise.
+    /// Returns the group for a vote or append. Fails if the gate does not admit the sender.
     fn voting_group(&self, from: NodeId, id: GroupId) -> Result<Arc<Group>, Status> {
         if !self.participation.gate.lets(from) {
             return Err(Status::unavailable(UNSURE));
@@ -175,7 +174,7 @@ fn number<T>(request: &Request<T>, key: &'static str) -> Option<u64> {
     request.metadata().get(key)?.to_str().ok()?.parse().ok()
 }
 
-/// What a leader says of its own log, kept by the follower.
+/// Records how far the leader says it has synced its log, so that a later data loss on the leader is detected.
 fn keep_flushed(
     promises: &AckedStates,
     from: NodeId,
@@ -271,7 +270,7 @@ impl Peer for PeerServer {
         request: Request<Streaming<peer::HeartbeatBatch>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         let from = self.check_memory(&request)?;
-        // A node that has not introduced itself yet sends an empty stream, to see whether this one answers.
+        // Accept the stream from any process: a node probes with an empty stream before it has introduced itself.
         let process_id = number(&request, metadata::PROCESS_ID);
         let contacts = self.gossip.recognition.contacts.clone();
         let is_known = move |_: &peer::HeartbeatBatch| {
@@ -286,7 +285,7 @@ impl Peer for PeerServer {
         let replies = serve_batches(
             requests,
             move |heartbeat| {
-                // Nothing is kept of a group that is not here, or of a leader that may have another history.
+                // Record nothing for a group that does not run here, or for a leader that may have another history.
                 if let Some(request) = &heartbeat.request
                     && gate.lets(from)
                     && keyspaces.by_id(request.group_id).is_some()
@@ -335,7 +334,7 @@ impl Peer for PeerServer {
             let (received, ()) = tokio::join!(receive, relay);
             if let Err(e) = received {
                 tracing::warn!(from, error = %e, "a snapshot was not received");
-                // A sender that has gone finds out by itself.
+                // The sender may have disconnected already.
                 let _ = acks.send(Err(Status::aborted(e.to_string()))).await;
             }
         });
@@ -373,7 +372,7 @@ impl Peer for PeerServer {
         request: Request<peer::LeadingRequest>,
     ) -> Result<Response<peer::LeadingResponse>, Status> {
         let from = self.check_memory(&request)?;
-        // Nobody is led by a node that may promise nothing.
+        // Report no leaderships to a peer that the gate does not admit.
         let answer = match self.participation.gate.lets(from) {
             true => leader_poll::led_here(&self.keyspaces),
             false => peer::LeadingResponse::default(),

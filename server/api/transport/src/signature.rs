@@ -11,23 +11,23 @@ use tonic::{
     transport::Channel,
 };
 
-/// Who this node is, in the metadata of every call.
+/// The ids of this node that are sent in the metadata of every peer call.
 #[derive(Clone, Copy, Debug)]
 pub struct Sender {
-    /// Id of the cluster.
+    /// The founding id of the cluster.
     pub cluster_id: u64,
-    /// Id of this node.
+    /// The member id of this node.
     pub node_id: NodeId,
-    /// Incarnation of its data directory.
+    /// The random id of this node's data directory.
     pub incarnation: u64,
-    /// Random id of this start. It is never 0.
+    /// A random id that is new for each process start. It is never 0.
     pub process_id: u64,
 }
 
-/// Calls of clients to one peer, each signed.
+/// A channel to one peer that adds the sender and receiver ids to each call.
 pub(crate) type Calls = InterceptedService<Channel, Signature>;
 
-/// Signs every call with who sends it and whom it is for.
+/// An interceptor that adds the sender and receiver ids to the metadata of every call.
 #[derive(Clone)]
 pub struct Signature {
     fields: [(&'static str, MetadataValue<Ascii>); 5],

@@ -1,4 +1,4 @@
-//! Streams to a peer of which one is not read: the others pass.
+//! Tests that a stalled stream to a peer does not block the other streams.
 
 use std::{
     pin::Pin,
@@ -26,7 +26,7 @@ use super::{
 use crate::{limits, port::peer_builder};
 
 const TO: NodeId = 2;
-/// The group whose requests the peer takes from the connection one by one, and never the second.
+/// The group whose append stream the fake peer stops reading after the first request.
 const STUCK: u64 = 1;
 const LIVELY: u64 = 2;
 
@@ -113,7 +113,7 @@ impl Peer for HalfAsleep {
         let mut requests = request.into_inner();
         let first = requests.message().await?.expect("a first request");
         if first.group_id == STUCK {
-            // Kept, so that the stream stays open.
+            // Hold the request stream so that it stays open.
             let never = stream::once(async move {
                 let _kept = requests;
                 std::future::pending().await
@@ -211,7 +211,7 @@ async fn transport() -> GrpcTransport {
     transport
 }
 
-/// A request of half a mebibyte.
+/// Returns an append request of 512 KiB.
 fn request(group_id: u64) -> peer::AppendRequest {
     peer::AppendRequest {
         group_id,
@@ -231,7 +231,7 @@ async fn within_a_minute<T>(what: &str, done: impl Future<Output = T>) -> T {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_that_is_not_read_holds_up_no_other() {
     let transport = transport().await;
-    // Several that are stuck, each as full as it gets.
+    // Open several streams that the peer does not read, and fill their windows.
     let mut stuck = Vec::new();
     for _ in 0..3 {
         let taken = Arc::new(AtomicU64::new(0));
@@ -246,7 +246,7 @@ async fn a_stream_that_is_not_read_holds_up_no_other() {
             .unwrap();
         stuck.push((answers, taken));
     }
-    // The windows are full when nothing more is taken.
+    // The flow control windows are full when the transport stops taking requests.
     let total = || -> u64 {
         stuck
             .iter()

@@ -1,10 +1,10 @@
 //! Binds the certificates of peers to members, so that one node cannot speak for another.
 //!
-//! A member id changes when a node heals, and a node that joins has none yet. So a certificate names the node, and the
-//! roster says which id that node has. A certificate belongs to a member if it has:
+//! A member id changes when a node rejoins after a data loss, and a joining node has none yet. So a certificate names
+//! the node, and the roster says which id that node has. A certificate belongs to a member if it has:
 //!
 //! - the member's name, as its common name or as a DNS name; or
-//! - the host of the member's peer URL, if that is not loopback and no other node has it. etcd's certificates are such.
+//! - the host of the member's peer URL, if that is not loopback and no other node has it. This fits etcd's certificates.
 //!
 //! Clients may have certificates of the same CA. [`newcomers`] keeps them from becoming members, and [`clients`] reports
 //! those that the peer port does not refuse in its handshake.
@@ -34,16 +34,16 @@ use holdfast_net::{
     tls::{Allowed, NodeTls, PortTls},
 };
 
-/// Decides how this node dials its peers, and whom a certificate may speak for.
+/// Decides how this node dials its peers, and which member a certificate belongs to.
 #[derive(Clone)]
 pub struct Trust {
-    /// The TLS of the peer port.
+    /// The TLS settings of the peer port.
     pub tls: PortTls,
-    /// The roster.
+    /// The roster, which has the names and hosts that certificates must match.
     pub members: Arc<Members>,
-    /// The TLS of the client port, if it asks for certificates.
+    /// The credentials of the client port, if that port asks for client certificates.
     client_port: Option<Arc<Credentials>>,
-    /// What each member, by its first id, showed when this node last connected to it.
+    /// The server certificate that each member presented on the last connection, keyed by the member's first id.
     served: Arc<Mutex<BTreeMap<NodeId, Certificate>>>,
     suspects: Arc<Suspects>,
 }
@@ -55,7 +55,7 @@ impl fmt::Debug for Trust {
 }
 
 impl Trust {
-    /// The trust of a node with these certificates.
+    /// Creates the certificate checks for a node with these TLS settings.
     pub fn new(tls: &NodeTls, members: Arc<Members>) -> Self {
         let client_port = tls.clients.credentials.clone();
         Self {
@@ -67,7 +67,7 @@ impl Trust {
         }
     }
 
-    /// Refuses a call in the name of a member that came with the certificate of another node.
+    /// Refuses a call whose certificate does not belong to the member `from`.
     pub(super) fn check_sender<T>(&self, request: &Request<T>, from: NodeId) -> Result<(), Status> {
         let checked = shown(request).map_or(Ok(()), |it| self.check(it, from));
         checked.map_err(|why| {
@@ -76,7 +76,7 @@ impl Trust {
         })
     }
 
-    /// Refuses a node that asks in the name of another one, or whose certificate would not work once it has joined.
+    /// Refuses a join request that impersonates another node, or whose certificate would be rejected after the join.
     pub(super) fn check_applicant(
         &self,
         request: &Request<JoinRequest>,
@@ -98,7 +98,8 @@ impl Trust {
         members.try_for_each(|member| check(certificate, member, &roster))
     }
 
-    /// Why the peers of this node will refuse it, if they will.
+    /// Returns an error text if this node's own certificate does not match its roster entry, so that peers will reject
+    /// it.
     pub fn own_problem(&self, me: NodeId) -> Option<String> {
         let certificate = self.tls.credentials.as_ref()?.certificate()?;
         let roster = self.members.now();
@@ -111,10 +112,10 @@ impl Trust {
         self.check_caller(certificate, member(&roster, id)?, &roster)
     }
 
-    /// Checks a certificate that calls in the name of a member.
+    /// Checks that a caller's certificate belongs to `member`.
     ///
-    /// A client's certificate can have the name or host of a member, and no usage. With users, such a certificate speaks
-    /// only for a member that does not serve with a better one.
+    /// A client certificate can have the name or host of a member, and no extended key usage. With authentication on,
+    /// such a certificate is refused if the member is known to present a proper server certificate.
     fn check_caller(
         &self,
         certificate: &Certificate,
@@ -136,7 +137,7 @@ impl Trust {
         Ok(())
     }
 
-    /// Checks the certificate at the address of a member, and remembers it.
+    /// Checks the server certificate presented at a member's address, and remembers it.
     fn check_server(&self, certificate: &Certificate, id: NodeId) -> Result<(), String> {
         let roster = self.members.now();
         let member = member(&roster, id)?;
@@ -154,7 +155,8 @@ impl Trust {
         served.or_else(|| own().filter(|own| check(own, member, roster).is_ok()))
     }
 
-    /// Whether the settings show that no client has this certificate, which has passed the handshake of the peer port.
+    /// Returns whether the settings rule out that a client has this certificate. The peer port must have accepted it
+    /// already.
     fn excludes_clients(&self, certificate: &Certificate) -> bool {
         let ports = self.client_port.as_ref().zip(self.tls.credentials.as_ref());
         !matches!(self.tls.allowed, Allowed::Any)
@@ -177,12 +179,12 @@ impl PeerTrust for Trust {
     }
 }
 
-/// Connects to whichever node of the cluster has this peer URL.
+/// Returns a dialer that accepts the certificate of any node of the cluster at this peer URL.
 pub fn to_any_node(tls: &PortTls, url: &str) -> Dialer {
     dialer(tls, url, Arc::new(|_| Ok(())))
 }
 
-/// While plain connections are allowed, a peer may have no certificate yet. Its URL tells.
+/// Chooses TLS or plain text. While TLS is optional, a peer may have no certificate yet, so the URL scheme decides.
 fn dialer(tls: &PortTls, url: &str, check: Check) -> Dialer {
     match &tls.credentials {
         Some(credentials) if tls.is_required() || url.starts_with("https://") => {
@@ -204,7 +206,7 @@ fn member(roster: &Roster, id: NodeId) -> Result<&Member, String> {
 }
 
 fn check(certificate: &Certificate, member: &Member, roster: &Roster) -> Result<(), String> {
-    // A node that has healed is listed under its old and its new id for a while.
+    // A node that has rejoined is listed under its old and its new id for a while.
     let others = || roster.nodes().filter(|it| it.first_id != member.first_id);
     // Founders know each other by their default names until they have recorded their own.
     let has_default_name = || {

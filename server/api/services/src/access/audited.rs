@@ -1,6 +1,7 @@
 //! Writes the audit line of a call when its result is known.
 //!
-//! - That is at its status or at its first message, whichever comes first. A call that is dropped before is `Canceled`.
+//! - The line is written at the call's status or first response message, whichever comes first. A call that is dropped
+//!   earlier is logged as `Canceled`.
 //! - A stream that ends with an error after its first message gets a second line.
 
 use std::{
@@ -17,11 +18,11 @@ use tonic::{Code, Status, body::Body};
 
 use crate::status;
 
-/// The line of one call.
+/// The pending audit log line of one call.
 pub(super) struct Audited {
     log: Arc<AuditLog>,
     pub entry: Arc<Mutex<Entry>>,
-    /// Whether the call has had its line, or needs none unless it fails.
+    /// True if the line was already written, or if a line is needed only when the call fails.
     is_recorded: bool,
 }
 
@@ -34,7 +35,7 @@ impl Audited {
         }
     }
 
-    /// Leaves out the line of a call that does not fail.
+    /// Suppresses the audit line unless the call fails.
     pub fn only_if_it_fails(&mut self) {
         self.is_recorded = true;
     }
@@ -47,7 +48,7 @@ impl Audited {
         self.is_recorded = true;
     }
 
-    /// Takes the result from the body of the response.
+    /// Wraps the response body, so that the audit line gets its result from the body's first frame or trailers.
     pub fn follow(self, body: Body) -> Body {
         Body::new(Followed { body, line: self })
     }

@@ -1,4 +1,5 @@
-//! What the gate knows about a connection and about a request. Services find it in the request's extensions.
+//! The identity and limits of a client connection and of a request's caller. Services find them in the request's
+//! extensions.
 
 use std::{
     fmt::Display,
@@ -19,18 +20,18 @@ use super::{excuses::Excuses, valve::Valve};
 /// One connection of a client.
 pub(crate) struct Origin {
     pub(super) address: SocketAddr,
-    /// The user of its certificate, if the node takes that.
+    /// The user that the client certificate names. Anonymous unless certificate authentication is on.
     pub(super) identity: Identity,
-    /// It counts for its address, and for each user who has used it.
+    /// The connection's quota reservations: one for its address, and one for each user who has used the connection.
     held: Mutex<Vec<Held>>,
-    /// What operators see of it.
+    /// The connection's entry in the client list that operators see.
     pub listed: Listed,
-    /// How fast it is read.
+    /// Throttles reads from the connection while its caller is unauthenticated.
     pub valve: Arc<Valve>,
 }
 
 impl Origin {
-    /// Fails if the address has too many connections.
+    /// Registers a new connection. Fails if its IP address already has too many connections.
     pub(crate) fn new(
         address: SocketAddr,
         identity: Identity,
@@ -62,32 +63,33 @@ impl Origin {
 #[derive(Default)]
 pub(crate) struct Caller {
     pub identity: Identity,
-    /// Whose limits apply. A forwarded request has none, because it was counted where it arrived.
+    /// The address and user whose quotas apply. Empty for a forwarded request, which the first node has counted.
     pub(super) clients: Vec<Client>,
-    /// Its line in the audit log, which the service completes.
+    /// The request's audit log entry, which the service completes.
     pub(super) entry: Option<Arc<Mutex<Entry>>>,
-    /// The token that proved its identity. A stream can outlive it.
+    /// The token that authenticated the caller. A stream can outlive the token.
     pub(super) token: Option<HeaderValue>,
-    /// Why it has no valid user, if its method admits it without one while authentication is on.
+    /// The reason why the caller is not authenticated. Set only if authentication is on and the method allows such
+    /// callers.
     pub unverified: Option<Refusal>,
     pub excuses: Arc<Excuses>,
 }
 
 impl Caller {
-    /// The caller of a request. It is anonymous if the gate had nothing to do.
+    /// Returns the caller of a request. The caller is anonymous if the request skipped the access check.
     pub fn of(extensions: &Extensions) -> &Arc<Self> {
         static ANONYMOUS: LazyLock<Arc<Caller>> = LazyLock::new(Arc::default);
         extensions.get().unwrap_or(&ANONYMOUS)
     }
 
-    /// Tells the audit log what the request is about. Keys do not belong here.
+    /// Records the subject of the request, such as a user or a member, in its audit entry. Do not pass keys.
     pub fn is_about(&self, subject: impl Display) {
         if let Some(entry) = &self.entry {
             entry.lock().about = Some(audit::text(subject.to_string().as_bytes()));
         }
     }
 
-    /// Counts a watch until the result is dropped.
+    /// Counts one watch against the caller's quotas until the result is dropped.
     pub fn hold_watch(&self, quotas: &Quotas) -> Result<Vec<Held>, Exceeded> {
         let hold = |client: &Client| quotas.hold(client.clone(), Resource::Watch).transpose();
         self.clients.iter().filter_map(hold).collect()

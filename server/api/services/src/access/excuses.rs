@@ -1,15 +1,16 @@
-//! Keeps what a caller has caused itself out of the error budget and the latency of a keyspace.
+//! Excludes delays and failures that the caller caused from a keyspace's error budget and latency.
 //!
-//! - A request of a caller without any permission in the keyspace never counts.
-//! - Time in which a request waits for its caller's own limit, for its body, or for a refusal does not count. Neither
-//!   does a request that is given up in that time.
+//! - A request never counts if its caller has no permission at all in the keyspace.
+//! - Time spent waiting for the caller's rate limit, for the request body, or for a permission refusal does not count.
+//!   A request that is cancelled during such a wait does not count at all.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
-/// What does not count of one request. The gate fills it in, and the metrics read it when the call ends.
+/// The part of one request that is excluded from the keyspace's error budget and latency. The access check fills it in,
+/// and the metrics read it when the call ends.
 #[derive(Default)]
 pub(crate) struct Excuses {
     is_outsider: AtomicBool,
@@ -18,15 +19,15 @@ pub(crate) struct Excuses {
 }
 
 impl Excuses {
-    /// Notes whether the caller lacks all permissions in the keyspace.
+    /// Records whether the caller has no permission at all in the keyspace.
     pub(super) fn set_outsider(&self, is_outsider: bool) {
         self.is_outsider.store(is_outsider, Relaxed);
     }
 
-    /// Awaits something that the caller has caused.
+    /// Awaits `wait`, a delay that the caller caused, and excludes its duration from the request's latency.
     pub(crate) async fn during<T>(&self, wait: impl Future<Output = T>) -> T {
         let began = Instant::now();
-        // It stays set if the request is dropped meanwhile.
+        // The flag stays set if the request is dropped during the wait.
         self.is_waiting.store(true, Relaxed);
         let outcome = wait.await;
         self.is_waiting.store(false, Relaxed);
@@ -35,7 +36,7 @@ impl Excuses {
         outcome
     }
 
-    /// The part of a request's time that counts. `None` if the request does not count at all.
+    /// Returns `took` minus the delays that the caller caused. Returns `None` if the whole request is excluded.
     pub(crate) fn counted(&self, took: Duration) -> Option<Duration> {
         let counts = !self.is_outsider.load(Relaxed) && !self.is_waiting.load(Relaxed);
         let waited = Duration::from_micros(self.waited_us.load(Relaxed));

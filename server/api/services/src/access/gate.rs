@@ -1,6 +1,7 @@
-//! The first step of every gRPC call on both ports: identity, limits, the right to the method, and the audit line.
+//! The gate, which is the first step of every gRPC call on both ports. It identifies the caller, applies rate limits,
+//! checks the permission for the method, and starts the audit line.
 //!
-//! It decides by the headers alone. The body of a refused request is never parsed or kept.
+//! The gate reads only the headers. The body of a refused request is never parsed or kept.
 
 use std::{
     sync::Arc,
@@ -25,20 +26,20 @@ use super::{
 };
 use crate::status;
 
-/// Clients ask this to learn whether a node hangs, so it never waits for a limit.
+/// Clients call this method to check whether a node hangs, so rate limits never delay it.
 const PROBE: &str = "/holdfast.v1.Admin/Nodes";
-/// Only its body tells whether it writes.
+/// The Txn method. The headers do not show whether a transaction writes.
 const TXN: &str = "/etcdserverpb.KV/Txn";
 
-/// Where a request has arrived.
+/// The port on which a request arrived.
 #[derive(Clone, Copy)]
 pub(crate) enum Port<'a> {
     Clients(&'a Origin),
-    /// Another node has forwarded it.
+    /// The peer port: another node forwarded the request.
     Peers,
 }
 
-/// Marks the answer of another node. That node has seen the keys, so it writes the audit line.
+/// Marks the response to a forwarded request. The answering node has seen the keys, so it writes the audit line.
 #[derive(Clone, Copy)]
 pub(crate) struct AnsweredByPeer;
 
@@ -47,7 +48,7 @@ fn token_in(headers: &HeaderMap) -> Option<&HeaderValue> {
 }
 
 impl Access {
-    /// Whether a request can go to its service without the gate.
+    /// Returns whether requests can skip the access check, because authentication, auditing and quotas are not in use.
     pub(crate) fn is_open_to(&self, port: Port<'_>) -> bool {
         // A stream keeps its certificate's user, in case authentication is switched on while it runs.
         let has_user =
@@ -58,7 +59,8 @@ impl Access {
             || self.policies.may_be_enabled())
     }
 
-    /// Has `serve` answer a request for a keyspace, or refuses it.
+    /// Checks a request's identity, rate limits and permission for the method. Calls `serve` if they pass, and
+    /// otherwise returns the refusal.
     pub(crate) async fn guard<B, A, F>(
         &self,
         port: Port<'_>,
@@ -91,7 +93,7 @@ impl Access {
                 audited.entry.lock().user = identity.user().cloned();
             }
         };
-        // The client may give up during any wait below, so the local policy gives a first answer.
+        // The client may cancel during any wait below, so first identify it with the local copy of the policy.
         let claimed = self.identify(port, &self.policies.known(), &head.headers);
         note(&claimed);
         let closed = match port {
@@ -125,10 +127,10 @@ impl Access {
             excuses,
             identity,
         });
-        // Refused requests count too, so that guessing is as slow as working.
+        // Refused requests count against the rate limits too, so that guessing credentials is also limited.
         let limited = self.limit(port, method, &caller).await;
         if closed.is_some() {
-            // One read can hold hundreds of requests.
+            // One socket read can contain hundreds of requests, so each unauthenticated request also waits for a turn.
             valve::take_turn(&self.turns).await;
         }
         let response = match limited.and(admitted) {
@@ -138,7 +140,7 @@ impl Access {
                 serve(Request::from_parts(head, body)).await
             }
             Err(refusal) => {
-                // In this order, so that no more of the body is buffered.
+                // Drop the body before reads resume, so that no more of the body is buffered.
                 drop(body);
                 drop(closed);
                 refuse(refusal)
@@ -156,13 +158,14 @@ impl Access {
             return response;
         }
         if method.1 == Who::Watcher {
-            // Each watch of a stream has its own line.
+            // Each watch of a stream gets its own audit line.
             audited.only_if_it_fails();
         }
         response.map(|body| A::from(audited.follow(Body::new(body))))
     }
 
-    /// Why the local policy knows no valid user for a caller. `None` also while authentication is off.
+    /// Returns why the local policy does not accept `identity` as a user. Returns `None` for a valid user, and while
+    /// authentication is off.
     fn unverified(&self, identity: &Identity) -> Option<Refusal> {
         let policy = self.policies.known();
         if !policy.is_enabled() {
@@ -171,7 +174,7 @@ impl Access {
         policy.grants(identity).err()
     }
 
-    /// Fails if the token with which a stream was opened has ended since. It counts as a use of the token.
+    /// Fails if the token that opened a stream is no longer valid. The check counts as a use of the token.
     pub(crate) fn check_token(&self, caller: &Caller) -> Result<(), Refusal> {
         let Some(token) = &caller.token else {
             return Ok(());
@@ -186,7 +189,7 @@ impl Access {
         self.tokens.identify(policy, token, SystemTime::now())
     }
 
-    /// As in etcd, a token counts before a certificate.
+    /// Returns the caller's identity. As in etcd, a token takes precedence over a client certificate.
     fn identify(&self, port: Port<'_>, policy: &Policy, headers: &HeaderMap) -> Identity {
         let Port::Clients(origin) = port else {
             let signed = headers.get(CALLER);
@@ -238,7 +241,7 @@ impl Access {
         }
     }
 
-    /// The audit line of a request, still without its user.
+    /// Starts the audit line of a request. The user is filled in later.
     fn audited(
         &self,
         port: Port<'_>,
@@ -249,7 +252,7 @@ impl Access {
         let log = self.audit.clone()?;
         let from = match port {
             Port::Clients(origin) => origin.address.to_string(),
-            // A node that asks for itself names no client.
+            // A node's own requests have no client address and are not audited.
             Port::Peers => audit::text(headers.get(CALLER_ADDRESS)?.as_bytes()),
         };
         let method = path.rsplit('.').next().unwrap_or(path);
@@ -258,7 +261,7 @@ impl Access {
         Some(Audited::new(log, entry))
     }
 
-    /// Whose limits apply to a request.
+    /// Returns the address and the user whose quotas apply to a request.
     fn clients(&self, port: Port<'_>, identity: &Identity) -> Vec<Client> {
         let mut clients = Vec::new();
         if let (Port::Clients(origin), true) = (port, self.quotas.are_set()) {
@@ -291,7 +294,8 @@ impl Access {
         Ok(())
     }
 
-    /// Puts the caller where the service finds it, and where a node does to which the request is forwarded.
+    /// Stores the caller in the request's extensions for the service, and in signed headers in case the request is
+    /// forwarded.
     fn attach(&self, port: Port<'_>, caller: &Arc<Caller>, head: &mut Parts) {
         head.extensions.insert(caller.clone());
         let Port::Clients(origin) = port else { return };

@@ -1,4 +1,4 @@
-//! Who may call each method while authentication is on. A method that is missing here is refused to everybody.
+//! Lists who may call each gRPC method while authentication is on. An unlisted method is refused for every caller.
 
 use holdfast_config::AuditKind::{self, Admin, Auth, Read, Status, Write};
 
@@ -9,22 +9,24 @@ use self::Who::{Anyone, Observer, Root, RootObserver, User, Watcher};
 pub(super) enum Who {
     /// No identity is needed.
     Anyone,
-    /// Anybody opens the stream. Each watch is checked, because clients of etcd expect the refusal there.
+    /// Any caller may open the stream. Each watch is checked when it is created, because etcd clients expect the
+    /// refusal there.
     Watcher,
-    /// A user. The service checks the keys.
+    /// Any authenticated user. The service then checks the permissions for the keys.
     User,
     /// A user with the role `root`.
     Root,
-    /// A user, by a policy of any age.
+    /// Any authenticated user. The node's copy of the auth policy may be stale, so the call works without a quorum.
     Observer,
-    /// A user with the role `root`, by a policy of any age.
+    /// A user with the role `root`. The node's copy of the auth policy may be stale, so the call works without a
+    /// quorum.
     RootObserver,
 }
 
-/// A path, who may call it, and its kind in the audit log.
+/// A gRPC method's path, who may call the method, and its category in the audit log.
 pub(super) type Method = (&'static str, Who, AuditKind);
 
-/// The most frequent come first. A transaction becomes a write when its service sees one.
+/// All gRPC methods, the most frequent first. Txn is audited as a read until the KV service finds a write in it.
 const METHODS: &[Method] = &[
     ("/etcdserverpb.KV/Range", User, Read),
     ("/etcdserverpb.KV/Put", User, Write),

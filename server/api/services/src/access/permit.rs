@@ -1,4 +1,5 @@
-//! Checks the keys of a request. It runs on the node that has the replica, because the keys of a lease are state.
+//! Checks a caller's permissions for the keys of a request. The check runs on a node with a replica, because it may
+//! have to read which keys a lease has.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::{
 };
 
 impl Access {
-    /// Succeeds if the caller may use all keys of a request, and all keys of the leases to which it attaches one.
+    /// Succeeds if the caller may use all keys of the request. If the request attaches a key to a lease, the caller
+    /// must also be allowed to write that lease's keys.
     pub(crate) async fn permit(
         &self,
         caller: &Caller,
@@ -30,7 +32,7 @@ impl Access {
         if !self.policies.known().is_enabled() {
             return Ok(());
         }
-        // Boxed, so that requests without authentication stay small.
+        // Boxed, so that the future of a request stays small when authentication is off.
         Box::pin(async {
             let permitted = self.permit_keys(caller, group.keyspace(), request).await;
             permitted.map_err(status::refused)?;
@@ -79,7 +81,7 @@ impl Access {
         decided.await.map_err(status::refused)
     }
 
-    /// Whether a caller may use every key of a keyspace, so that no lease has to be looked at.
+    /// Returns whether the caller may use every key of the keyspace. The keys of leases then need no check.
     pub(crate) fn permits_all(&self, caller: &Caller, keyspace: &str, mode: Mode) -> bool {
         let allows = |grants: &Grants| grants.allows_all(keyspace, mode);
         self.policies
@@ -107,7 +109,7 @@ impl Access {
             .await
     }
 
-    /// The keys that these leases have in the local replica. `None` means all leases.
+    /// Returns the keys attached to these leases in the local replica. `None` means all leases.
     pub(crate) async fn keys_of_leases(
         group: &Arc<Group>,
         leases: Option<Vec<i64>>,
@@ -134,7 +136,7 @@ impl Access {
         ))
     }
 
-    /// Whether the audit log needs the keys of a caller's request.
+    /// Returns whether the audit log needs the keys of the caller's request.
     pub(crate) fn audits_keys(&self, caller: &Caller) -> bool {
         caller.entry.is_some() && self.audit.as_ref().is_some_and(|log| log.needs_keys())
     }

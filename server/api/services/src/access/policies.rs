@@ -1,9 +1,10 @@
-//! This node's copy of the policy, and how old it may be.
+//! This node's copy of the auth policy (users, roles and permissions), and the bounds on its staleness.
 //!
-//! - A refusal is checked again on the newest policy. So a grant works everywhere as soon as it is acknowledged.
-//! - A request for data is allowed only on a copy that is at most `auth.staleness_max_ms` old. That bounds the time for
-//!   which a revoked permission can work.
-//! - A cluster that has never used authentication pays nothing, and needs no quorum of `system` for its requests.
+//! - A refusal is checked again against the latest policy. So a grant works on every node as soon as it is
+//!   acknowledged.
+//! - A request for data is allowed only by a copy that is at most `auth.staleness_max_ms` old. This bounds how long a
+//!   revoked permission can still work.
+//! - A cluster that has never used authentication has no overhead, and its requests need no quorum of `system`.
 
 use std::{
     sync::{
@@ -24,21 +25,23 @@ use tonic::Status;
 
 use crate::{limits, status};
 
-/// A policy, and the revision of `system` at which it was written; 0 if it never was.
+/// An auth policy, and the revision of the `system` keyspace that wrote it. The revision is 0 if no policy was ever
+/// written.
 #[derive(Clone, Default)]
 pub struct Stored {
     policy: Arc<Policy>,
     written_at: i64,
 }
 
-/// The policy as this node knows it. It never goes back, even while the replica of `system` is rebuilt.
+/// This node's copy of the auth policy. It never reverts to an older version, even while the replica of `system` is
+/// rebuilt.
 pub struct Policies {
     registry: Arc<Registry>,
     staleness_max: Duration,
     stored: watch::Sender<Stored>,
     /// `stored` has all changes up to this revision of `system`.
     read_at: AtomicI64,
-    /// The copy has been current at some time since the node started.
+    /// Whether the copy of the policy has been confirmed as current at least once since the node started.
     was_current: AtomicBool,
 }
 
@@ -59,17 +62,17 @@ impl Policies {
         }
     }
 
-    /// The copy, however old it is.
+    /// Returns the local copy of the policy, which may be stale.
     pub(crate) fn known(&self) -> Arc<Policy> {
         self.stored.borrow().policy.clone()
     }
 
-    /// Told of each new policy.
+    /// Returns a receiver that is notified of each new policy.
     pub(crate) fn changes(&self) -> watch::Receiver<Stored> {
         self.stored.subscribe()
     }
 
-    /// Whether authentication is on, or may be.
+    /// Returns true if authentication is on, or if this node cannot yet confirm that it is off.
     pub(crate) fn may_be_enabled(&self) -> bool {
         let is_enabled = self.stored.borrow().policy.is_enabled();
         is_enabled
@@ -83,7 +86,7 @@ impl Policies {
             .ok_or_else(|| unknown(ChangeError::NotRunning))
     }
 
-    /// Brings the copy up to the local replica.
+    /// Updates the copy of the policy from the local replica of `system`.
     fn refresh(&self, system: &Group) -> Result<(), Status> {
         let revision = system.read().0.revisions.current;
         if self.read_at.load(Ordering::Acquire) >= revision {
@@ -106,7 +109,7 @@ impl Policies {
         Ok(())
     }
 
-    /// Keeps the copy up to date. It never ends.
+    /// Keeps the copy of the policy up to date with the `system` keyspace. Never returns.
     pub async fn follow(&self) {
         loop {
             if let Ok(system) = self.system() {
@@ -114,10 +117,10 @@ impl Policies {
                     system.raft().shared().watch(),
                     system.read().0.revisions.current,
                 );
-                // A request that needs the copy reports the error.
+                // Ignore the error here. The next request that needs the policy reports it.
                 let _ = self.refresh(&system);
                 drop(system);
-                // The group may be replaced meanwhile.
+                // The `system` group may be replaced during the wait, so the wait has a timeout.
                 let changed = published.until(|now| now.revisions.current > revision);
                 if !matches!(
                     tokio::time::timeout(limits::LEADER_SILENCE_MAX, changed).await,
@@ -130,7 +133,7 @@ impl Policies {
         }
     }
 
-    /// Succeeds if the copy is new enough to allow a request for data.
+    /// Succeeds if the copy of the policy is fresh enough to authorize a request for data.
     pub(crate) async fn confirm(&self) -> Result<(), Status> {
         if !self.may_be_enabled() {
             return Ok(());
@@ -142,11 +145,12 @@ impl Policies {
         if self.stored.borrow().policy.is_enabled() {
             return Ok(());
         }
-        // An old copy can say "off" just before the change that the feature has announced.
+        // The auth feature is enabled just before authentication is switched on, so a stale copy may wrongly say "off".
         self.catch_up(deadline).await
     }
 
-    /// Succeeds if there is any copy. That is enough to tell how the cluster is, which must work without a quorum.
+    /// Succeeds if the node has a copy of the policy, however stale. This suffices for status requests, which must work
+    /// without a quorum.
     pub(super) async fn confirm_any(&self) -> Result<(), Status> {
         if self.stored.borrow().written_at > 0 {
             return Ok(());
@@ -154,7 +158,7 @@ impl Policies {
         self.confirm().await
     }
 
-    /// Waits until the copy has every change that was acknowledged before this call.
+    /// Waits until the copy of the policy has every change that was acknowledged before this call.
     pub(crate) async fn catch_up(&self, deadline: Instant) -> Result<(), Status> {
         let system = self.system()?;
         let confirmed = system.linearizable(deadline).await;
@@ -164,7 +168,8 @@ impl Policies {
         Ok(())
     }
 
-    /// Asks the copy. A refusal stands if the newest policy gives it too, or cannot be had soon.
+    /// Runs the permission check `ask` on the local policy. After a refusal, fetches the latest policy and checks
+    /// again. The refusal stands if the latest policy cannot be fetched in time.
     pub(crate) async fn decide<T>(
         &self,
         mut ask: impl FnMut(&Policy) -> Result<T, Refusal>,
@@ -176,7 +181,7 @@ impl Policies {
         ask(&self.known())
     }
 
-    /// Adds to a request for another node who its caller is.
+    /// Adds the caller's signed identity to the headers of a request for another node.
     pub(crate) fn sign(&self, identity: &Identity, headers: &mut HeaderMap) {
         let policy = self.known();
         let signed = policy.is_enabled().then(|| policy.sign_caller(identity));
@@ -189,7 +194,7 @@ impl Policies {
         };
     }
 
-    /// Makes a change. The caller must be `root` in the very version that is changed.
+    /// Changes the policy with a compare-and-swap. The caller must be `root` in the policy version that is replaced.
     pub(crate) async fn change(
         &self,
         identity: &Identity,
@@ -205,7 +210,7 @@ impl Policies {
             if (record.revision, record.is_enabled) == (before.revision, before.is_enabled) {
                 return Ok(());
             }
-            // Taking a right away must always work.
+            // The size limit applies only to additions, because revoking a permission must always work.
             let adds = matches!(
                 change,
                 Change::AddUser { .. }
@@ -218,7 +223,7 @@ impl Policies {
             }
             let written = self.registry.write_policy(&record, written_at, deadline);
             if written.await.map_err(status::registry)? {
-                // The change has taken effect, whatever becomes of this read.
+                // The change has taken effect even if this read fails.
                 let _ = self.catch_up(deadline).await;
                 return Ok(());
             }

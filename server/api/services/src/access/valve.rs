@@ -1,12 +1,12 @@
-//! Slows the reading of a connection whose caller has no valid user while authentication is on.
+//! Throttles reads from a connection whose caller is unauthenticated while authentication is on.
 //!
-//! The HTTP library reads whatever arrives, up to a window of 1 MiB for each HTTP/2 stream, even while the gate still
-//! decides about the request. Behind a valve, those bytes stay with the client and the kernel.
+//! The HTTP library reads whatever arrives, up to a window of 1 MiB for each HTTP/2 stream, even while the access check
+//! (the gate) of the request is still running. With throttling, those bytes stay in the client and the kernel.
 //!
-//! - A connection is verified if its latest request had a valid user, or needed none. It is then read freely.
-//! - On any other connection, each read of a few kilobytes waits for a turn before the library sees it. The turns of all
-//!   connections share one queue, so that they leave the event loop to consensus and to users.
-//! - While the gate decides about one of its requests, such a connection stops after a small allowance.
+//! - A connection is verified if its latest request had a valid user, or needed none. It is then read without limit.
+//! - On any other connection, each read of a few kilobytes waits for a turn before the library sees it. All these
+//!   connections share one queue, so that the event loop stays available for consensus and authenticated users.
+//! - While the gate checks one of its requests, an unverified connection stops after a small number of bytes.
 
 use std::{
     io,
@@ -28,26 +28,27 @@ use tokio::{
 
 use crate::limits;
 
-/// What the gate tells the reader of one connection.
+/// The throttling state of one connection. The access check sets it, and the socket reader obeys it.
 #[derive(Default)]
 pub(crate) struct Valve {
     is_verified: AtomicBool,
-    /// The number of requests without a valid user about which the gate is deciding.
+    /// The number of this connection's unauthenticated requests whose access check is still running.
     undecided: watch::Sender<usize>,
 }
 
-/// The connection gets no new allowance until this is dropped.
+/// A guard for the access check of an unauthenticated request. While it exists, the connection can read only its
+/// remaining allowance of bytes.
 pub(super) struct Closed<'a>(&'a Valve);
 
 impl Valve {
-    /// Lets the connection be read freely.
+    /// Stops throttling the connection.
     pub(crate) fn open(&self) {
         if !self.is_verified.load(Relaxed) {
             self.is_verified.store(true, Relaxed);
         }
     }
 
-    /// Makes the connection wait for its turns.
+    /// Starts throttling the connection, and limits its read-ahead until the guard is dropped.
     pub(super) fn close(&self) -> Closed<'_> {
         self.is_verified.store(false, Relaxed);
         self.undecided.send_modify(|count| *count += 1);
@@ -61,23 +62,24 @@ impl Drop for Closed<'_> {
     }
 }
 
-/// Waits until it is the turn of work for a caller without a valid user. All other tasks that are ready run first.
+/// Waits in the queue of unauthenticated work, then yields so that all other ready tasks run first.
 pub(super) async fn take_turn(turns: &Semaphore) {
     let _turn = turns.acquire().await;
     tokio::task::yield_now().await;
 }
 
-/// A connection behind its valve.
+/// A client socket whose reads are throttled while its caller is unauthenticated.
 pub(crate) struct Throttled<S> {
     socket: S,
     valve: Arc<Valve>,
-    /// The queue of all connections of the node.
+    /// The queue that all unauthenticated connections of the node share.
     turns: Arc<Semaphore>,
-    /// Bytes that may still pass while the gate decides. So one request does not hold up the next few.
+    /// Bytes that may still be read while an access check runs, so that one request does not delay the next few.
     allowance: usize,
-    /// What was read from the socket and is not passed on yet.
+    /// Bytes that were read from the socket but not yet passed to the HTTP library.
     held: Bytes,
-    /// The turn for which `held` waits. It is a task, so that a connection that stops reading cannot block the queue.
+    /// Waits in the shared queue on behalf of `held`. It is a separate task, so that a connection that stops reading
+    /// cannot block the queue.
     turn: Option<JoinHandle<()>>,
 }
 
@@ -100,9 +102,9 @@ impl<S> Throttled<S> {
         let (turns, mut undecided) = (self.turns.clone(), self.valve.undecided.subscribe());
         self.turn = Some(holdfast_host::task::spawn(async move {
             if left.is_none() {
-                // The requests that were just passed on run first, and reach the gate.
+                // Yield, so that the requests that were just read reach the access check first.
                 tokio::task::yield_now().await;
-                // It fails only if the connection is gone.
+                // The wait fails only if the connection is closed.
                 let _ = undecided.wait_for(|count| *count == 0).await;
             }
             take_turn(&turns).await;
@@ -133,7 +135,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Throttled<S> {
             this.hold(read.filled());
         }
         if let Some(turn) = &mut this.turn {
-            // It fails only if the runtime stops.
+            // The task fails only if the runtime stops.
             let _ = ready!(Pin::new(turn).poll(cx));
             this.turn = None;
         }

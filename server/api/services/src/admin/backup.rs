@@ -24,7 +24,7 @@ use crate::{
     status,
 };
 
-/// Serves restores.
+/// Implements the gRPC service `Backups`, which mainly handles restores.
 pub(crate) struct BackupsService(pub Arc<ServiceContext>);
 
 fn not_saved(error: BackupError) -> Status {
@@ -43,7 +43,8 @@ fn not_restored(error: RestoreError) -> Status {
     }
 }
 
-/// Waits until a dropped keyspace of this name is over. Two groups must never serve one name.
+/// Waits until the group of a dropped keyspace with this name has stopped serving. Two groups must never serve one
+/// name.
 async fn until_over(
     service: &KeyspacesService,
     name: &str,
@@ -84,7 +85,8 @@ impl Backups for BackupsService {
         let policies = &self.0.access.policies;
         let deadline = context::deadline(request.metadata());
         policies.catch_up(deadline).await?;
-        // The gate used a copy that may be old. The caller must be root in the version whose hashes it gets.
+        // The access check used a possibly stale policy. The caller must be root in the policy version whose password
+        // hashes it receives.
         let (policy, caller) = (policies.known(), Caller::of(request.extensions()));
         policy
             .check_root(&caller.identity)
@@ -112,7 +114,7 @@ impl Backups for BackupsService {
         let name = context.named(request.metadata().as_ref(), request.extensions())?;
         let deadline = context::deadline(request.metadata());
         let bytes_max = context.request_bytes_max() as u64;
-        // The revisions of a key take some bytes that its put did not have.
+        // A backup record also stores the key's revisions, so it is slightly larger than the original put.
         let record_bytes_max = asked.begin.as_ref().map_or(0, |it| it.record_bytes_max);
         if record_bytes_max > bytes_max + limits::RESTORE_RECORD_OVERHEAD_BYTES {
             return Err(keyspaces::invalid(format_args!(

@@ -12,8 +12,8 @@
 //! One failing keyspace does not make the node unhealthy for the clients of other keyspaces. A node that stays out of
 //! its cluster serves nothing.
 //!
-//! A check sends no message. It uses what [`holdfast_transport::leader_poll`] has learned about all groups. The task
-//! that checks the leaders also logs their changes.
+//! A health check sends no message to peers. It uses the results of [`holdfast_transport::leader_poll`] for all groups.
+//! The task that updates the health also logs leader changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,16 +31,16 @@ use crate::{
     limits,
 };
 
-/// Stands for the whole node, by the definition of the health service.
+/// The empty service name, which means the whole node in the gRPC health protocol.
 const NODE: &str = "";
-/// What a stock client uses.
+/// The service name that reports the health of `default`, the keyspace of unmodified etcd clients.
 const KV: &str = "etcdserverpb.KV";
-/// Comes before the name of a keyspace.
+/// The prefix of a keyspace's service name in the gRPC health protocol.
 const KEYSPACE_PREFIX: &str = "holdfast.keyspace.";
-/// Time between two looks at the groups. Nothing new is known sooner.
+/// Time between two health updates. Leaders are polled at this interval, so faster updates would find nothing new.
 const POLL_INTERVAL: Duration = limits::LEADERS_ASKED_EVERY;
 
-/// Keeps the reported health true until the context's owner has gone.
+/// Keeps the statuses of the gRPC health service up to date, and logs leader changes. Runs until it is aborted.
 pub(crate) async fn report(mut reporter: HealthReporter, context: Arc<ServiceContext>) {
     let mut told = BTreeMap::new();
     let mut leaders = Leaders::default();
@@ -85,7 +85,7 @@ pub(crate) async fn report(mut reporter: HealthReporter, context: Arc<ServiceCon
             name.is_some_and(|name| context.registry.knows(name) == Some(false))
         });
         for service in dropped {
-            // As of any name that is no service: whoever watches it is told that it is unknown.
+            // A client that watches a dropped keyspace gets the same answer as for any unknown service.
             reporter.clear_service_status(&service).await;
             told.remove(&service);
         }
@@ -130,14 +130,14 @@ fn tell(context: &ServiceContext, group: &Group, news: News) {
                 ?without,
                 known_to_peers_as = context.config.node.advertise_peer_url,
                 listens_on = %context.config.node.peer_addr,
-                "the group has no leader that a quorum follows, so writes and linearizable reads wait: see \
-                 which members run, and whether they reach each other and this node at its address"
+                "the group has no leader that a quorum follows, so writes and linearizable reads wait: check \
+                 which members run, and whether they can reach each other and this node at its address"
             );
         }
     }
 }
 
-/// The health of every service, from whether each keyspace is served.
+/// Returns the health of each gRPC service name, given which keyspaces are served.
 fn services(keyspaces: &BTreeMap<&str, bool>) -> BTreeMap<String, bool> {
     let mut services: BTreeMap<_, _> = keyspaces
         .iter()

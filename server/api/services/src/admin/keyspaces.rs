@@ -23,7 +23,7 @@ use crate::{
     status,
 };
 
-/// Serves the registry of keyspaces.
+/// Implements the gRPC service `Keyspaces`, which creates, lists, alters and drops keyspaces.
 pub(crate) struct KeyspacesService {
     context: Arc<ServiceContext>,
 }
@@ -33,18 +33,18 @@ impl KeyspacesService {
         Self { context }
     }
 
-    /// The nodes as this one sees them.
+    /// Returns this node's current view of the cluster's nodes.
     pub(crate) fn cluster(&self) -> holdfast_placement::Cluster {
         self.context.placement.observer.cluster()
     }
 
-    /// Whether a keyspace has a replica here, or is to get one.
+    /// Returns whether this node is a voter of the keyspace. The local replica may not run yet.
     fn is_here(&self, keyspace: &Keyspace) -> bool {
         keyspace.voters.contains(&self.context.config.node.id)
     }
 
-    /// Waits until a keyspace that was dropped is over and its name free. If that takes long, tells which nodes may
-    /// serve it still.
+    /// Waits until a dropped keyspace has stopped serving, then frees its name. On timeout, returns the nodes that may
+    /// still serve it. On success, returns an empty list.
     pub(crate) async fn until_free(
         &self,
         name: &str,
@@ -76,7 +76,7 @@ impl KeyspacesService {
         }
     }
 
-    /// Waits until a keyspace serves, at most until the deadline; whether it does.
+    /// Waits until the keyspace answers a linearizable read. Returns false if it does not by the deadline.
     async fn serves(&self, keyspace: &Keyspace, deadline: Instant) -> bool {
         if !self.is_here(keyspace) {
             let revision = self.context.revision_elsewhere(&keyspace.name, deadline);
@@ -89,18 +89,18 @@ impl KeyspacesService {
     }
 }
 
-/// Until when to wait for what follows a change, so that there is time to tell of the change itself.
+/// Returns a slightly earlier deadline for waits that follow a change, so that time remains to send the response.
 fn before(deadline: Instant) -> Instant {
     let left = deadline.saturating_duration_since(Instant::now());
     deadline - (left / 4).min(Duration::from_secs(1))
 }
 
-/// A request that cannot be.
+/// Returns an `InvalidArgument` status with this reason.
 pub(crate) fn invalid(why: impl std::fmt::Display) -> Status {
     Status::invalid_argument(format!("holdfast: {why}"))
 }
 
-/// Takes those fields of `given` that are named.
+/// Copies the settings named in `fields` from `given` to `settings`. Fails for an unknown name.
 fn take(
     settings: &mut KeyspaceSettings,
     given: &KeyspaceSettings,
@@ -125,7 +125,7 @@ fn take(
             other => {
                 let other = placement_spec::beginning(other);
                 return Err(format!(
-                    "fields: {other} is none of home, failover, survive, replicas, owner, rto_ms, rpo_ms, \
+                    "fields: {other} is not one of home, failover, survive, replicas, owner, rto_ms, rpo_ms, \
                      availability_ppm, latency, bytes_max, requests_per_second_max, auto_compaction"
                 ));
             }
@@ -195,7 +195,7 @@ impl Keyspaces for KeyspacesService {
         let described = self.context.registry.describe(&name, deadline).await;
         let keyspace = described.map_err(status::registry)?;
         let replica = self.context.keyspaces.by_name(&name).map(|group| {
-            // The age first: what is read after it is no older.
+            // Read the staleness first, so that it also bounds the age of the revision that is read next.
             let staleness = group.staleness();
             Replica {
                 node_id: self.context.config.node.id,
@@ -218,7 +218,7 @@ impl Keyspaces for KeyspacesService {
         let deadline = context::deadline(request.metadata());
         let request = request.into_inner();
         let given = request.settings.unwrap_or_default();
-        // What is refused for itself is refused before anything is read.
+        // Validate the request before reading the registry.
         name::check(&request.name).map_err(invalid)?;
         take(&mut KeyspaceSettings::default(), &given, &request.fields).map_err(invalid)?;
         placement_spec::check(&given).map_err(invalid)?;
@@ -273,7 +273,7 @@ impl Keyspaces for KeyspacesService {
             group = keyspace.group_id,
             "keyspace dropped"
         );
-        // If that cannot be told, nobody is known to have heard of it.
+        // If the wait fails, report all voters as not having confirmed the drop.
         let left = self.until_free(&name, deadline).await;
         Ok(Response::new(DropKeyspaceResponse {
             not_heard_by: left.unwrap_or(keyspace.voters),
@@ -308,8 +308,8 @@ impl KeyspacesService {
         let revision = if is_here {
             let Some(group) = self.context.started_group(name, deadline).await else {
                 return Err(Status::failed_precondition(format!(
-                    "holdfast: keyspace {name:?}{owner} does not run on this node, which cannot tell whether it is \
-                     in use; ask another node, or force it"
+                    "holdfast: keyspace {name:?}{owner} does not run on this node, which cannot check whether it is \
+                     in use; ask another node, or force the drop"
                 )));
             };
             let read = group.linearizable(deadline).await;
@@ -318,11 +318,11 @@ impl KeyspacesService {
         } else {
             self.context.revision_elsewhere(name, deadline).await?
         };
-        // Revision 1 is that of a store nobody has written to.
+        // A keyspace that was never written to is at revision 1.
         if revision > 1 {
             return Err(Status::failed_precondition(format!(
-                "holdfast: keyspace {name:?}{owner} is in use: it is at revision {revision}; force it to drop it all \
-                 the same"
+                "holdfast: keyspace {name:?}{owner} is in use: it is at revision {revision}; force the drop to \
+                 delete it anyway"
             )));
         }
         Ok(())

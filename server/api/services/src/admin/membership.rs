@@ -26,10 +26,9 @@ use crate::{
     status,
 };
 
-/// Serves the Membership API.
 pub(crate) struct MembershipService(pub(crate) Arc<ServiceContext>);
 
-/// The status of a request about members that failed.
+/// Converts a membership error to a gRPC status.
 pub(crate) fn refused(error: MembershipError) -> Status {
     let why = format!("holdfast: {error}");
     match error {
@@ -44,7 +43,7 @@ pub(crate) fn refused(error: MembershipError) -> Status {
 }
 
 impl MembershipService {
-    /// Enables features, if every node knows the last of them.
+    /// Enables the named features if every node supports the last one in the list.
     pub(crate) async fn enable(&self, names: &[String], deadline: Instant) -> Result<(), Status> {
         let initial = self
             .poll_nodes(names.last().map_or("", String::as_str))
@@ -53,7 +52,7 @@ impl MembershipService {
         enabled.map_err(refused)
     }
 
-    /// Checks that every node knows a feature. Returns the roster with the incarnation of each.
+    /// Checks that every node supports a feature. Returns the roster with each node's incarnation filled in.
     async fn poll_nodes(&self, feature: &str) -> Result<Roster, Status> {
         let context = &self.0;
         let mut roster = (*context.registry.members.now()).clone();
@@ -75,7 +74,8 @@ impl MembershipService {
                 if !news.features.iter().any(|known| known == feature) {
                     return Err(refusal(&"it runs an older version"));
                 }
-                // A node that has lost its data answers too. Its id belongs to the directory that it had.
+                // A node that has lost its data also answers. Prefer the recorded incarnation, because the member id
+                // belongs to the original data directory.
                 context.data.known_peer(id).unwrap_or(news.incarnation)
             };
             let members = roster.members.iter_mut();
@@ -90,7 +90,7 @@ impl MembershipService {
 #[tonic::async_trait]
 impl Membership for MembershipService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        // Only the peer port asks for the certificate of a node. A node has no user.
+        // Redirect to the peer port: only that port checks node certificates, and a joining node has no user.
         if self.0.tls.peers.is_required() || self.0.access.policies.may_be_enabled() {
             return Ok(Response::new(JoinResponse {
                 ask_at: self.0.config.node.advertise_peer_url.clone(),
@@ -129,7 +129,7 @@ impl Membership for MembershipService {
             .add(name, peer_url, MemberState::Active, deadline)
             .await
         {
-            // A repeated request finds its own member, which may have started by now.
+            // A retried request finds the member that its first attempt added. That member may have started by now.
             Err(error @ MembershipError::Rule(RuleError::Taken { id, .. })) => {
                 let member = self.0.registry.members.now().member(id).cloned();
                 let is_same = |member: &holdfast_proto::v1::Member| {

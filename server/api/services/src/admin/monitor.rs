@@ -1,4 +1,5 @@
-//! The Monitor service. `holdfast-monitor` has the facts; this asks the other nodes and checks permissions.
+//! The Monitor service. It collects reports from the other nodes and checks permissions. The data comes from
+//! `holdfast-monitor`.
 
 mod peer_stream;
 
@@ -20,7 +21,7 @@ use crate::{
     status,
 };
 
-/// Serves what operators see of the cluster.
+/// Implements the gRPC service `Monitor`: load, clients, sizes, error budgets, incidents and drills.
 pub(crate) struct MonitorService(pub Arc<ServiceContext>);
 
 fn refused(error: MonitorError) -> Status {
@@ -32,7 +33,7 @@ fn refused(error: MonitorError) -> Status {
     }
 }
 
-/// What this node reports of itself, to a client or to another node.
+/// Returns this node's activity report, for a client or for another node.
 pub(crate) async fn own_activity(context: Arc<ServiceContext>, of_clients: bool) -> NodeActivity {
     NodeActivity {
         version: version::HOLDFAST.to_owned(),
@@ -43,7 +44,7 @@ pub(crate) async fn own_activity(context: Arc<ServiceContext>, of_clients: bool)
     }
 }
 
-/// All keys with a prefix, as a range to check permissions for.
+/// The key range that covers a prefix, for a permission check.
 struct Below(Vec<u8>, Vec<u8>);
 
 impl Below {
@@ -60,7 +61,8 @@ impl UsesKeys for Below {
     }
 }
 
-/// The estimated sizes, if the caller takes an estimate and a count would be slow.
+/// Estimates the sizes under a prefix. Returns `None` unless the request allows an estimate and an exact count would be
+/// slow.
 fn estimate(
     view: &View,
     request: &v1::SizesRequest,

@@ -26,13 +26,13 @@ use crate::{
     etcd::maintenance,
 };
 
-/// Time between two looks at groups that may have been added, and at the leadership of all.
+/// Time between two polls for new groups and leadership changes in `WatchGroups`.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// File in the data directory that lets groups be created and dropped from outside.
+/// If a file of this name exists in the data directory, the debug RPCs may create, drop, stop and start groups.
 const ALLOWS_DEBUG_GROUPS: &str = "debug-groups";
 
-/// Serves the administrative API.
+/// Implements the gRPC service `Admin`: status of nodes, groups and peers, leader transfer, and debug calls.
 pub(crate) struct AdminService {
     context: Arc<ServiceContext>,
 }
@@ -42,14 +42,14 @@ impl AdminService {
         Self { context }
     }
 
-    /// Whoever starts and drops groups, if that is allowed from outside: a file says so, which only
-    /// somebody makes who may write to the data directory.
+    /// Returns the handle that starts and drops groups, for the debug RPCs. Fails unless the marker file exists, so
+    /// these RPCs need write access to the data directory.
     fn lifecycle(&self) -> Result<&Arc<dyn Lifecycle>, Status> {
         let allowed = self.context.data.path().join(ALLOWS_DEBUG_GROUPS);
         if !allowed.exists() {
             return Err(Status::failed_precondition(format!(
-                "holdfast: groups are created and dropped from outside in tests and measurements only; \
-                 there is no file {} that allows it",
+                "holdfast: debug calls for groups are only for tests and benchmarks; \
+                 the file {} that allows them does not exist",
                 allowed.display()
             )));
         }
@@ -80,10 +80,10 @@ fn groups(context: &ServiceContext) -> GroupsResponse {
     }
 }
 
-/// Leader, term and readiness of a group: what those who watch are told the changes of.
+/// A group's id, leader, term and reason for stopping. `WatchGroups` sends a response when any of them changes.
 type Shape = (GroupId, Option<NodeId>, u64, Option<String>);
 
-/// What a change of is told: taken often, so nothing else is looked at.
+/// Returns the state whose changes `WatchGroups` reports. It is polled often, so it reads nothing else.
 fn shape(context: &ServiceContext) -> (Vec<Shape>, Option<String>) {
     let groups = context.keyspaces.all().into_iter().map(|group| {
         let leader = group.proven_leader();
@@ -130,7 +130,7 @@ fn micros(duration: Option<Duration>) -> u64 {
     duration.map_or(0, |d| u64::try_from(d.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// What this node's failure detector says of each node.
+/// Returns the state of each node according to this node's failure detector.
 pub(crate) fn peers(context: &ServiceContext) -> PeersResponse {
     PeersResponse {
         node_id: context.config.node.id,

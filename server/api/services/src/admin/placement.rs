@@ -1,4 +1,4 @@
-//! The Placement service: tells operators where keyspaces are placed, and why.
+//! The Placement service: reports where the replicas of keyspaces are placed, and why.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::{
     status,
 };
 
-/// Serves what is known of placement.
+/// Implements the gRPC service `Placement`: overview, explanations and what-if analysis.
 pub(crate) struct PlacementService {
     context: Arc<ServiceContext>,
 }
@@ -28,7 +28,7 @@ impl PlacementService {
     }
 }
 
-/// A question that has no answer.
+/// Converts the error of a placement report to a gRPC status.
 fn unanswered(error: ReportError) -> Status {
     match error {
         ReportError::Registry(error) => status::registry(error),

@@ -15,7 +15,7 @@ use crate::{
     status,
 };
 
-/// Serves registrations.
+/// Implements the gRPC service `Sessions`, which issues client ids for retry-safe writes.
 pub(crate) struct SessionsService {
     context: Arc<ServiceContext>,
 }
@@ -35,7 +35,7 @@ impl Sessions for SessionsService {
         let deadline = context::deadline(request.metadata());
         let group = self.context.group(&request).await?;
         if let Err(why) = group.raised_to(REGISTRATION, deadline).await {
-            // Without a leader nothing is raised; that passes.
+            // The state machine version cannot be raised without a leader. Report that as a temporary error.
             return Err(match group.leadership().borrow().leader {
                 None => status::no_leader(),
                 Some(_) => status::not_raised(&why),

@@ -1,11 +1,11 @@
 //! The host name of a request, which may select a keyspace.
 
-/// The authority that a request was sent to, put beside it by the server.
+/// The `:authority` (host and port) of a request, stored in the request's extensions.
 #[derive(Clone, Debug)]
 pub(crate) struct Authority(http::uri::Authority);
 
 impl Authority {
-    /// That of a request, if it may name a keyspace: the name of a host, of more than one label, and never an
+    /// Returns the request's authority if it can name a keyspace: a host name with at least two labels, not an IP
     /// address. A proxy may send it as `Host` instead (RFC 9113, 8.3.1).
     pub(crate) fn of<B>(request: &http::Request<B>) -> Option<Self> {
         let sent = request.uri().authority().cloned();
@@ -18,10 +18,10 @@ impl Authority {
         names.then(|| Authority(authority))
     }
 
-    /// The first label of a host right below one of these domains.
+    /// Returns the first label of the host name if the rest is one of `domains`.
     pub(super) fn keyspace(&self, domains: &[String]) -> Option<&str> {
         let host = self.0.host();
-        // A name may be written with its root (RFC 1034, 3.1).
+        // A host name may end with a dot (RFC 1034, 3.1).
         let (label, domain) = host.strip_suffix('.').unwrap_or(host).split_once('.')?;
         let below = domains
             .iter()

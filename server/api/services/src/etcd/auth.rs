@@ -1,5 +1,5 @@
-//! etcd's Auth service and Holdfast's Tokens service: users, roles, permissions and tokens. The gate has checked who may
-//! call each method.
+//! etcd's Auth service and Holdfast's Tokens service: users, roles, permissions and tokens. `access/gate.rs` has
+//! already checked that the caller may call the method.
 
 use std::{
     sync::Arc,
@@ -34,7 +34,8 @@ impl AuthService {
             .named(request.metadata().as_ref(), request.extensions())
     }
 
-    /// Users belong to the cluster, so no call waits for the keyspace. Its revision is 0 if it does not run here.
+    /// Builds the response header. Users belong to the whole cluster, so auth calls never wait for a keyspace. The
+    /// revision is 0 if the keyspace does not run on this node.
     fn header<T>(&self, request: &Request<T>) -> Option<ResponseHeader> {
         let group = self
             .keyspace(request)
@@ -73,7 +74,8 @@ impl AuthService {
         Ok(policies.known())
     }
 
-    /// The newest policy if a quorum answers soon, and else the copy. Operators must be able to sign in to a sick cluster.
+    /// Returns the latest auth policy if a quorum answers soon, and otherwise the local copy. Operators must be able to
+    /// sign in to a cluster without a quorum.
     async fn newest_or_known(&self) -> Result<Arc<Policy>, Status> {
         let policies = &self.0.access.policies;
         if !policies.may_be_enabled() && self.0.registry.system().is_none() {
@@ -89,7 +91,8 @@ impl AuthService {
         }
     }
 
-    /// Makes sure that no node of an older version is in the cluster, because it would let everybody in.
+    /// Enables the cluster's auth feature. This ensures that no node runs an older version, which would admit every
+    /// caller.
     async fn enable_feature(&self, deadline: Instant) -> Result<(), Status> {
         let roster = self.0.registry.members.now();
         if roster.has_feature(features::AUTH) {
@@ -105,7 +108,8 @@ impl AuthService {
     }
 }
 
-/// Root may see every user and role. Others see what `is_own` accepts for their name.
+/// Checks that the caller may read a user or a role. Root may read all. Another user passes if `is_own` returns true
+/// for that user's name.
 fn check_reader(
     policy: &Policy,
     identity: &Identity,
@@ -134,7 +138,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthEnableRequest>,
     ) -> Answer<pb::AuthEnableResponse> {
-        // A request that must fail enables no feature.
+        // Try the change on a copy first, so that a request that will fail does not enable the feature.
         let mut trial = self.newest(&request).await?.record().clone();
         Change::Enable.apply(&mut trial).map_err(status::refused)?;
         self.enable_feature(context::deadline(request.metadata()))
@@ -164,7 +168,7 @@ impl Auth for AuthService {
         Caller::of(request.extensions()).is_about(format_args!("user {name}"));
         let policy = self.newest_or_known().await?;
         if !policy.is_enabled() {
-            // A client that was given a user name goes on without a token after this exact refusal.
+            // An etcd client that has a user name continues without a token after exactly this error.
             return Err(status::refused(Refusal::NotEnabled));
         }
         let stored = policy
@@ -319,7 +323,7 @@ impl Auth for AuthService {
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Answer<pb::AuthRoleGrantPermissionResponse> {
         let (asked, keyspace) = (request.get_ref(), self.keyspace(&request)?);
-        // The keyspace may be created later.
+        // Check only the syntax of the name, because the keyspace may be created later.
         holdfast_keyspace::name::check(keyspace).map_err(|why| {
             status::bad_metadata(holdfast_proto::metadata::KEYSPACE, &why.to_string())
         })?;

@@ -42,7 +42,8 @@ impl ClusterService {
         members.map(as_in_etcd).collect()
     }
 
-    /// The header of a change. Clients discard an answer whose term is lower than that of their keyspace.
+    /// Builds the header for a membership change. It has the keyspace's term, because clients discard a response with a
+    /// lower term.
     async fn header<T: Sync>(&self, request: &Request<T>) -> Option<ResponseHeader> {
         let term = match self.context.group(request).await {
             Ok(group) => group.leadership().borrow().term,
@@ -77,7 +78,7 @@ impl Cluster for ClusterService {
                 }
                 group.leadership().borrow().term
             }
-            // That the cluster goes on is proven by whoever has a replica.
+            // This node has no replica, so a node that has one must confirm the quorum.
             Err(refused) if Elsewhere::of(&refused).is_some() => {
                 let keyspace = Elsewhere::of(&refused).map_or("", Elsewhere::keyspace);
                 let header = if linearizable || context::wants_leader(request.metadata().as_ref()) {
@@ -88,19 +89,20 @@ impl Cluster for ClusterService {
                 };
                 header.raft_term
             }
-            // The list itself is known even while the node waits for its cluster, but not that it
-            // is the newest one, nor that there is a leader.
+            // A node that still waits for its cluster knows a member list. It cannot confirm that the list is current,
+            // or that a leader exists.
             Err(_) if !linearizable && !context::wants_leader(request.metadata().as_ref()) => 0,
             Err(refused) => return Err(refused),
         };
         if linearizable {
-            // The system keyspace has voters of its own. Without its quorum, the roster cannot have changed lately.
+            // The `system` keyspace has its own voters. If they have no quorum, the member list cannot have changed
+            // recently, so ignore the error.
             let soon = context::deadline(request.metadata())
                 .min(Instant::now() + limits::LEADER_SILENCE_MAX);
             let _ = self.context.registry.read(soon).await;
         }
         Ok(Response::new(MemberListResponse {
-            // Members have no revision: as in etcd, the header tells none.
+            // As in etcd, the header of a member list has no revision.
             header: Some(self.context.header(0, term)),
             members: self.members(),
         }))
@@ -152,7 +154,8 @@ impl Cluster for ClusterService {
             .membership
             .set_state(id, MemberState::Leaving, true, deadline);
         removed.await.map_err(refused)?;
-        // Scripts stop the node next. Small keyspaces have moved by then.
+        // Wait for the replicas to move, because scripts usually stop the node next. Small keyspaces move within this
+        // wait.
         let mut rosters = self.context.registry.members.subscribe();
         let wait = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
         let _ = tokio::time::timeout(wait, rosters.wait_for(|roster| roster.member(id).is_none()))
@@ -204,7 +207,7 @@ fn as_in_etcd(member: &v1::Member) -> Member {
     let client_url = member.has_started().then(|| member.client_url.clone());
     Member {
         id: member.id,
-        // Clients take a member without a name for one that has not started.
+        // etcd clients treat a member without a name as not started.
         name: client_url
             .as_ref()
             .map(|_| member.name.clone())
@@ -215,7 +218,7 @@ fn as_in_etcd(member: &v1::Member) -> Member {
     }
 }
 
-/// A node has one peer URL.
+/// Returns the only URL in the list. Any other length is an error, because a node has exactly one peer URL.
 fn only_url(urls: &[String]) -> Result<&str, Status> {
     match urls {
         [url] => Ok(url.trim_end_matches('/')),

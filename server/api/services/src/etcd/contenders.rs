@@ -1,8 +1,8 @@
-//! The queue behind a lock or an election.
+//! The queue of contenders that implements a lock or an election.
 //!
-//! Each contender has the key `NAME/LEASE`, with its lease in hexadecimal. The key with the lowest
-//! create revision holds the lock. etcd's clients use the same keys, so both kinds of contender mix.
-//! A contender watches only the one before it, so a release wakes one waiter.
+//! Each contender has the key `NAME/LEASE`, with its lease id in hexadecimal. The key with the lowest create revision
+//! holds the lock. etcd's client libraries use the same keys, so they can share a queue with this service. A contender
+//! watches only its predecessor, so a release wakes one waiter.
 
 use std::sync::Arc;
 
@@ -31,10 +31,10 @@ use tonic::{Code, Request, Status};
 use super::{kv::KvService, lease::LeaseService, watch::replica_lost};
 use crate::{access::Caller, context::ServiceContext, status};
 
-/// Time to live of the lease that a contender without one gets, as in etcd.
+/// The TTL of the lease that is granted to a lock or election request without a lease, as in etcd.
 const OWN_LEASE_TTL_SECONDS: i64 = 60;
 
-/// The queues of one keyspace that has a replica on this node.
+/// Gives one caller access to the lock and election queues of a keyspace that has a replica on this node.
 #[derive(Clone)]
 pub(crate) struct Queues {
     context: Arc<ServiceContext>,
@@ -42,7 +42,7 @@ pub(crate) struct Queues {
     caller: Arc<Caller>,
 }
 
-/// A contender that is first in its queue.
+/// The contender that holds a lock or leads an election.
 pub(crate) struct Holder {
     pub header: Option<ResponseHeader>,
     pub key: Bytes,
@@ -50,7 +50,7 @@ pub(crate) struct Holder {
     pub lease: i64,
 }
 
-/// The keys of all contenders for `name`.
+/// Returns the key range of all contenders for the lock or election `name`.
 pub(crate) fn keys_of(name: &[u8]) -> KeyRange {
     KeyRange {
         key: [name, b"/"].concat().into(),
@@ -58,7 +58,7 @@ pub(crate) fn keys_of(name: &[u8]) -> KeyRange {
     }
 }
 
-/// Reads the first contender of a queue.
+/// Builds the request that reads the oldest contender for the lock or election `name`.
 pub(crate) fn first_of(name: &[u8]) -> RangeRequest {
     let keys = keys_of(name);
     RangeRequest {
@@ -71,7 +71,7 @@ pub(crate) fn first_of(name: &[u8]) -> RangeRequest {
     }
 }
 
-/// Holds if the key was created at this revision.
+/// Builds a comparison that is true if the key was created at `revision`.
 pub(crate) fn created_at(key: &Bytes, revision: i64) -> Compare {
     let expected = TargetUnion::CreateRevision(revision);
     equal(key, CompareTarget::Create, expected)
@@ -101,7 +101,7 @@ fn get(key: &Bytes) -> Operation {
     })
 }
 
-/// The first key that the operation at this position has read.
+/// Returns the first key-value pair that the transaction's operation at `position` read.
 pub(crate) fn found(answer: &TxnResponse, position: usize) -> Option<&KeyValue> {
     match &answer.responses.get(position)?.response {
         Some(Answer::ResponseRange(range)) => range.kvs.first(),
@@ -113,7 +113,7 @@ pub(crate) fn revision(answer: &TxnResponse) -> i64 {
     answer.header.map_or(0, |header| header.revision)
 }
 
-/// etcd reports a wrong request to these services with the code `Unknown`. Codes that ask for a retry are kept.
+/// Changes the code of a client error to `Unknown`, as etcd's Lock and Election services do. Retryable codes are kept.
 fn as_in_etcd(status: Status) -> Status {
     let is_wrong_request = matches!(
         status.code(),
@@ -126,7 +126,7 @@ fn as_in_etcd(status: Status) -> Status {
 }
 
 impl Queues {
-    /// Those of the keyspace that a request names.
+    /// Opens the lock and election queues of the keyspace that a request names.
     pub async fn of<T: Sync>(
         context: &Arc<ServiceContext>,
         request: &Request<T>,
@@ -162,17 +162,18 @@ impl Queues {
             success: operations.map(|request| RequestOp { request }).collect(),
             failure: Vec::new(),
         };
-        // The call may have waited for long.
+        // The call may have waited long for the lock, so check that the auth policy is still fresh.
         self.context.access.policies.confirm().await?;
         let kv = KvService::new(self.context.clone(), self.context.reads.clone());
         let answer = kv.answer_txn(self.request(txn)).await;
         Ok(answer.map_err(as_in_etcd)?.into_inner())
     }
 
-    /// Joins the queue and waits until the contender is first. If the caller gives up, the contender leaves.
+    /// Joins the queue of a lock or election and waits until this contender is first. If the caller cancels, the
+    /// contender leaves the queue.
     pub async fn acquire(self, name: Bytes, lease: i64, value: Bytes) -> Result<Holder, Status> {
         let (mut sender, receiver) = oneshot::channel();
-        // A task, because leaving the queue must go on after the call was dropped.
+        // Use a task, because the contender's key must be deleted even after the call is dropped.
         holdfast_host::task::spawn(async move {
             let (mut holder, written_at) = match self.join(&name, lease, value).await {
                 Ok(joined) => joined,
@@ -187,10 +188,11 @@ impl Queues {
             let is_first = waited.is_ok();
             let is_told = sender.send(waited.map(|()| holder)).is_ok();
             if !(may_be_held || is_first && is_told) {
-                // A repeated call has written the key again, and may hold the lock by now. Its key must stay.
+                // A retried call may have rewritten the key and may now hold the lock. Delete the key only if it is
+                // unchanged.
                 let unchanged = TargetUnion::ModRevision(written_at);
                 let unchanged = equal(&key, CompareTarget::Mod, unchanged);
-                // If this fails, the key goes with its lease.
+                // If the delete fails, the key is deleted when its lease ends.
                 let _ = self.txn(Some(unchanged), [delete(&key)]).await;
             }
         });
@@ -233,7 +235,8 @@ impl Queues {
         Ok((holder, revision(&answer)))
     }
 
-    /// Clears `may_be_held` when it sees a contender before this one: then no earlier call has got the lock.
+    /// Waits until no older contender remains. Clears `may_be_held` on seeing an older contender, because then no
+    /// earlier attempt of this call holds the lock.
     async fn wait_until_first(
         &self,
         name: &[u8],
@@ -314,7 +317,7 @@ impl Queues {
         Ok(permitted.ok().map(|()| all))
     }
 
-    /// Waits until the keyspace has left this node. Returns the status that sends the client elsewhere.
+    /// Waits until this node no longer serves the keyspace. Returns a status that makes the client try another node.
     pub async fn lost(&self) -> Status {
         replica_lost(self.context.clone(), self.group.clone()).await;
         Status::unavailable("etcdserver: server stopped")

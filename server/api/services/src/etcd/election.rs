@@ -27,7 +27,7 @@ fn required(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
 }
 
-/// The leader now. `kv` is empty if there is none.
+/// Reads the current leader of an election. `kv` is empty if there is none.
 async fn leader(queues: &Queues, name: &[u8]) -> Result<LeaderResponse, Status> {
     let first = Operation::RequestRange(contenders::first_of(name));
     let answer = queues.txn(None, [first]).await?;
@@ -37,7 +37,7 @@ async fn leader(queues: &Queues, name: &[u8]) -> Result<LeaderResponse, Status> 
     })
 }
 
-/// Sends the leader, each value that it proclaims, and then its successor.
+/// Streams the election's current leader, each value that it proclaims, and then each later leader.
 async fn observe(
     queues: &Queues,
     name: &[u8],
@@ -47,7 +47,7 @@ async fn observe(
     let mut send = async |header: ResponseHeader, kv: &KeyValue| {
         if std::mem::replace(&mut sent_revision, kv.mod_revision) != kv.mod_revision {
             let (header, kv) = (Some(header), Some(kv.clone()));
-            // The caller notices an observer that has gone.
+            // Ignore the error: the calling task detects a closed stream.
             let _ = observer.send(LeaderResponse { header, kv }).await;
         }
     };

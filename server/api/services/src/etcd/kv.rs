@@ -57,7 +57,7 @@ impl KvService {
             .map_err(status::invalid)
     }
 
-    /// Proposes a write, and gives its outcome with the term it was applied in.
+    /// Proposes a write. Returns its outcome and the term in which it was applied.
     pub(crate) async fn write<T: UsesKeys + Sync>(
         &self,
         request: Request<T>,
@@ -100,8 +100,8 @@ impl KvService {
         }
     }
 
-    /// Waits until a compaction has given its space back, for as long as the client does: it has taken
-    /// effect already, and a snapshot or a slow disk may hold the removal back.
+    /// Waits until garbage collection has removed the compacted revisions. Only the client's deadline limits the wait:
+    /// the compaction has already taken effect, and a snapshot or a slow disk can delay the removal.
     async fn until_collected(&self, group: &Group, revision: i64) -> Result<(), Status> {
         let mut leadership = group.leadership();
         let mut stopping = self.context.stopping.subscribe();
@@ -110,11 +110,11 @@ impl KvService {
             _ = leadership.wait_for(|now| now.stopped.is_some()) => {}
             _ = stopping.wait_for(|stopping| *stopping) => {}
         }
-        // The compaction has taken effect, so nobody may be told that nothing was done.
+        // The compaction has taken effect, so the status must not say that the request was refused.
         Err(status::group(&GroupError::LeaderLost))
     }
 
-    /// Reads local state, after a round of the leader unless a stale answer is good enough.
+    /// Reads the local state. A linearizable read first waits for a read index from the leader.
     async fn read<Q, A>(
         &self,
         request: Request<Q>,
@@ -171,19 +171,19 @@ impl KvService {
     }
 }
 
-/// What goes with the answer of a read.
+/// The resources and metadata that accompany the result of a read.
 #[derive(Default)]
 struct Beside {
-    /// Memory of a large answer, kept until it is sent.
+    /// The memory reservation of a large response, kept until the response is sent.
     held: Option<Held>,
-    /// Lets a large read go on at the same revision.
+    /// Keeps the revision readable, so that a large read can continue in chunks.
     pinned: Option<Pinned>,
-    /// How old a serializable answer may be at most, if that is known.
+    /// An upper bound on the age of a serializable response, if one is known.
     staleness: Option<Duration>,
 }
 
-/// Reads at the published revision; once more, and pinned, if superseded versions may have been removed
-/// from under the read.
+/// Reads at the current revision without pinning it. If a compaction happened meanwhile, versions may have been
+/// removed, so the read is repeated with a pin.
 fn read_small<Q, A>(
     group: &Group,
     request: &Q,
@@ -199,7 +199,7 @@ fn read_small<Q, A>(
     answer.map_err(|e| large_reads::refused(&e))
 }
 
-/// The calls, as futures that are not boxed.
+/// The KV methods as unboxed futures, which the fast path calls directly.
 impl KvService {
     pub(crate) async fn answer_range(
         &self,
@@ -341,7 +341,8 @@ fn answered<A>(answer: A, beside: Beside) -> Response<A> {
     answer
 }
 
-/// An answer to another operation than was asked: two requests share a retry id.
+/// Returns the error for a result whose type does not match the request. This happens when two requests share a retry
+/// id.
 pub(crate) fn mismatch(outcome: &Outcome) -> Status {
     let answered = match outcome {
         Outcome::Error(_) => "an error",
@@ -352,6 +353,6 @@ pub(crate) fn mismatch(outcome: &Outcome) -> Status {
         _ => "another request",
     };
     Status::invalid_argument(format!(
-        "holdfast: this retry id was used before, for {answered}; number every request anew"
+        "holdfast: this retry id was used before, for {answered}; give each request a new sequence number"
     ))
 }

@@ -46,14 +46,14 @@ impl LeaseService {
         Self { context, kv }
     }
 
-    /// The group of a read, and the read's deadline.
+    /// Applies the keyspace's rate limit to a lease read. Returns the group and the request's deadline.
     async fn admit<T: Sync>(&self, request: &Request<T>) -> Result<(Arc<Group>, Instant), Status> {
         let group = self.context.group(request).await?;
         group.admit_request().map_err(|e| status::group(&e))?;
         Ok((group, context::deadline(request.metadata())))
     }
 
-    /// A linearizable read whose answer can be large.
+    /// Runs a linearizable read whose response can be large.
     async fn read<A: Send + 'static>(
         &self,
         group: Arc<Group>,
@@ -70,7 +70,7 @@ impl LeaseService {
         Ok((answer.map_err(|e| large_reads::refused(&e.into()))?, held))
     }
 
-    /// Succeeds if the caller may use the keys that leases have now. `None` means all leases.
+    /// Succeeds if the caller may use the keys that are now attached to `leases`. `None` means all leases.
     async fn permit<T: Sync>(
         &self,
         request: &Request<T>,
@@ -91,7 +91,7 @@ impl LeaseService {
             .await
     }
 
-    /// Succeeds if the caller may delete the keys that a lease has now. Tells them to the audit log.
+    /// Succeeds if the caller may delete the keys that are now attached to the lease. Adds the keys to the audit line.
     async fn permit_revocation(&self, request: &Request<LeaseRevokeRequest>) -> Result<(), Status> {
         let (access, caller) = (&self.context.access, Caller::of(request.extensions()));
         let lease = Some(vec![request.get_ref().id]);
@@ -108,7 +108,7 @@ impl LeaseService {
             .await
     }
 
-    /// Whether all members of the request's keyspace know leases. If not, the reason.
+    /// Checks that all members of the request's keyspace support leases. The inner error says why they do not.
     async fn has_leases<T: Sync>(
         &self,
         request: &Request<T>,
@@ -117,7 +117,7 @@ impl LeaseService {
         if group.version() >= mvcc::LEASES {
             return Ok(Ok(()));
         }
-        // This replica may only be behind.
+        // The local replica may only be lagging, so catch up before checking again.
         let deadline = context::deadline(request.metadata());
         let confirmed = group.linearizable(deadline).await;
         confirmed.map_err(|e| status::group(&e))?;

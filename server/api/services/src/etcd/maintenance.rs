@@ -42,7 +42,7 @@ impl MaintenanceService {
         Self { context, reads }
     }
 
-    /// The replica that a request is for. Without one on this node, the keyspace's name.
+    /// Returns the local replica for a request. If this node has none, the inner `Err` has the keyspace's name.
     async fn replica<T: Sync>(
         &self,
         request: &Request<T>,
@@ -66,7 +66,7 @@ impl MaintenanceService {
         })
     }
 
-    /// The status of this node for a keyspace that has no replica on it.
+    /// Builds this node's status for a keyspace that has no replica here.
     async fn status_without_replica(&self, keyspace: &str, why: &str) -> StatusResponse {
         let header = self.context.header_if_known(keyspace).await;
         let leader = self.context.registry.known().and_then(|registry| {
@@ -84,7 +84,7 @@ impl MaintenanceService {
     }
 }
 
-/// A status with nothing but the versions.
+/// Returns a status response with only the version fields set.
 fn versions() -> StatusResponse {
     StatusResponse {
         version: version::ETCD_SERVER.to_owned(),
@@ -93,10 +93,10 @@ fn versions() -> StatusResponse {
     }
 }
 
-/// What is wrong with nodes of the group, as far as the node `this` knows.
+/// Returns the NOSPACE and CORRUPT alarms that node `this` knows for the members of a group.
 pub(crate) fn known_alarms(this: NodeId, group: &Group) -> Vec<AlarmMember> {
     let room = group.raft().room();
-    // Of followers it hears as long as it leads them.
+    // A node knows the state of the followers only while it is their leader.
     let (mut short, broken) = match group.leadership().borrow().leader == Some(this) {
         true => (room.short_peers(), group.raft().broken_promises()),
         false => Default::default(),
@@ -107,15 +107,16 @@ pub(crate) fn known_alarms(this: NodeId, group: &Group) -> Vec<AlarmMember> {
     alarms(short, &broken)
 }
 
-/// Whether a text is `X.Y` or `X.Y.Z`.
+/// Returns whether `text` has the form `X.Y` or `X.Y.Z`.
 fn is_version(text: &str) -> bool {
     let mut numbers = text.split('.');
     matches!(numbers.clone().count(), 2 | 3) && numbers.all(|n| n.parse::<u32>().is_ok())
 }
 
-/// - NOSPACE: the disk of the node is nearly full. A node knows it of itself, and where it leads of its
-///   followers.
-/// - CORRUPT: the log of the node lacks what it had confirmed to this one as its leader.
+/// Builds the list of alarms:
+/// - NOSPACE for each node in `short`, whose disk is nearly full. A node knows this about itself, and a leader also
+///   about its followers.
+/// - CORRUPT for each node in `broken`, whose log lacks entries that it had acknowledged to this leader.
 fn alarms(short: BTreeSet<NodeId>, broken: &[Broken]) -> Vec<AlarmMember> {
     let of = |alarm: AlarmType| {
         move |member_id| AlarmMember {
@@ -128,7 +129,7 @@ fn alarms(short: BTreeSet<NodeId>, broken: &[Broken]) -> Vec<AlarmMember> {
     short.chain(broken.map(of(AlarmType::Corrupt))).collect()
 }
 
-/// Hands a leadership over on behalf of a client, and tells the new leader.
+/// Transfers the leadership at a client's request. Returns the new leader.
 pub(crate) async fn hand_over(
     group: &Group,
     to: Option<u64>,
@@ -160,13 +161,13 @@ impl Maintenance for MaintenanceService {
             decided.await.map_err(status::refused)?;
         }
         let replica = self.replica(&request).await?;
-        // The alarms are those of nodes, and every node runs `system`.
+        // Alarms describe nodes, so without a replica use the `system` group, which every node runs.
         let group = replica.clone().ok();
         let group = group.or_else(|| self.context.registry.system());
         if request.get_ref().action() == AlarmAction::Activate {
             return Err(status::unsupported("raising an alarm by hand"));
         }
-        // An alarm goes when its cause goes, so there is none to clear.
+        // An alarm clears itself when its cause ends, so a request to deactivate one does nothing.
         let asked = request.get_ref();
         let mut alarms = match (asked.action(), group) {
             (AlarmAction::Get, Some(group)) => known_alarms(self.context.config.node.id, &group),
@@ -199,7 +200,7 @@ impl Maintenance for MaintenanceService {
         }
         let group = match self.context.group(&request).await {
             Ok(group) => group,
-            // It tells of this node, so no other can answer it.
+            // The status describes this node, so the request cannot be forwarded.
             Err(refusal) => {
                 let Some(elsewhere) = Elsewhere::of(&refusal) else {
                     return Err(refusal);
@@ -213,7 +214,7 @@ impl Maintenance for MaintenanceService {
         let published = group.read().0;
         let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         let sized = group.clone();
-        // It looks into tables, which may be on the disk.
+        // Computing the size may read tables from disk.
         let size = tokio::task::spawn_blocking(move || sized.raft().shared().store().size_bytes());
         let size = size.await.map_err(|e| Status::internal(e.to_string()))?;
         let size = size.map_err(|e| Status::internal(format!("holdfast: {e}")))?;
@@ -224,7 +225,7 @@ impl Maintenance for MaintenanceService {
             errors.push("etcdserver: no leader".to_string());
         }
         let alarms = known_alarms(self.context.config.node.id, &group).into_iter();
-        // As etcd writes an alarm out.
+        // Use etcd's text format for alarms.
         errors.extend(alarms.map(|alarm| {
             let (id, alarm) = (alarm.member_id, alarm.alarm().as_str_name());
             format!("memberID:{id} alarm:{alarm} ")
@@ -235,7 +236,7 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(StatusResponse {
             header: Some(self.context.header(published.revisions.current, term)),
             db_size: bytes(size),
-            // Nothing tells which of it a compaction would give back.
+            // The space that a compaction would free is unknown, so report the whole size as in use.
             db_size_in_use: bytes(size),
             leader: leader.unwrap_or(0),
             raft_index: state.committed_index,
@@ -288,7 +289,7 @@ impl Maintenance for MaintenanceService {
         let at = request.get_ref().revision;
         let hashed = {
             let group = group.clone();
-            // Everything is read: not on a thread that serves requests.
+            // Hashing reads all keys, so it runs on a blocking thread.
             self.reads.run(move |reading| {
                 let (published, view, _pin) = group.read_pinned();
                 let hashed = mvcc::hash(&reading.of(&view), published.revisions, at);
@@ -318,7 +319,7 @@ impl Maintenance for MaintenanceService {
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         let replica = self.replica(&request).await?;
-        // As in etcd, only the leader moves its leadership.
+        // As in etcd, only the leader accepts this request.
         let group = replica.as_ref().map_err(|_| status::not_leader())?;
         let deadline = context::deadline(request.metadata());
         let to = request.get_ref().target_id;

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!   requests ─▶ session (one task per stream) ─▶ source ─┬─ a replica here: holdfast_consensus::watch::Feed
-//!                   │ waits for room                     └─ none here: relay to a node that has one
+//!                   │ backpressure                       └─ none here: relay to a node that has one
 //!   client ◀── body: frames the responses
 //! ```
 //!
-//! When its source is lost, a session takes its watches to another source. The client notices nothing.
+//! When its source of events is lost, a session moves its watches to another source. The client does not notice.
 
 mod body;
 pub(crate) mod budget;
@@ -31,7 +31,7 @@ use crate::{
     forward::no_replica::Elsewhere,
 };
 
-/// Serves etcd's Watch API. It must run behind [`with_own_body`].
+/// Serves etcd's Watch API. Its server must be wrapped in [`with_own_body`].
 pub(crate) struct WatchService {
     context: Arc<ServiceContext>,
 }

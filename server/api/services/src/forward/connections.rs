@@ -1,6 +1,6 @@
 //! Holds the connections for forwarded requests, and bounds the number and the bytes of these requests.
 //!
-//! A request beyond a bound is refused at once. `forward.rs` chooses the node and sends the request.
+//! A request beyond a bound is refused at once. The parent module chooses the node and sends the request.
 
 use holdfast_transport::GrpcTransport;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    /// Forwards requests over these connections.
+    /// Creates a forwarder that uses these peer connections.
     pub fn new(peers: Arc<GrpcTransport>) -> Self {
         Self {
             peers,
@@ -26,8 +26,8 @@ impl Forwarder {
         }
     }
 
-    /// A place for a request until its answer is sent, and room for its bytes until there is one: at once or not
-    /// at all.
+    /// Reserves capacity to forward a request, without waiting. Returns a request permit, to hold until the response is
+    /// sent, and a permit for the bytes, to hold until the response arrives.
     pub(crate) fn enter(
         &self,
         bytes: usize,

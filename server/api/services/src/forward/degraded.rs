@@ -1,7 +1,8 @@
 //! Sends requests to other nodes while the replica on this node is degraded.
 //!
-//! Serializable reads stay here: they need neither the disk nor the leader, and those of one voter never go back. So do
-//! hashes, which describe this replica. A request that another node has forwarded is never forwarded again.
+//! Serializable reads are not forwarded: they need neither the disk nor the leader, and on one voter they must never go
+//! back in time. Hash requests are not forwarded, because they describe this replica. A request that another node has
+//! forwarded is never forwarded again.
 
 use std::{sync::Arc, time::Instant};
 
@@ -13,7 +14,8 @@ use tonic::{Status, body::Body};
 use super::{Kind, no_replica::Elsewhere};
 use crate::{context::ServiceContext, forward, status};
 
-/// The refusal of a request that a degraded replica has not carried out. The fast path forwards such a request.
+/// Returns the status for a request that a degraded replica did not execute. The status is marked so that the fast path
+/// forwards the request.
 pub(crate) fn refusal<T>(group: &Group, request: &tonic::Request<T>) -> Status {
     let mut refusal = status::not_served("the replica on this node is degraded; ask another node");
     let elsewhere = Elsewhere::new(group.keyspace(), request.metadata().as_ref().clone());
@@ -22,7 +24,7 @@ pub(crate) fn refusal<T>(group: &Group, request: &tonic::Request<T>) -> Status {
 }
 
 impl ServiceContext {
-    /// Where a request must go if the replica that it is for is degraded.
+    /// Returns the data needed to forward a request if its local replica is degraded, and otherwise `None`.
     pub(crate) fn around_degraded(&self, request: &Request<Body>) -> Option<Elsewhere> {
         let (path, headers) = (request.uri().path(), request.headers());
         if !forward::is_forwarded(path) || path.starts_with("/etcdserverpb.Maintenance/") {
@@ -33,7 +35,8 @@ impl ServiceContext {
         is_degraded.then(|| Elsewhere::new(name, headers.clone()))
     }
 
-    /// Returns the answer of another node, or else the request, which this node must answer.
+    /// Forwards a request whose local replica is degraded, and returns the response as `Err`. Returns a serializable
+    /// read as `Ok`, because this node must answer it.
     pub(crate) async fn divert(
         &self,
         request: Request<Body>,

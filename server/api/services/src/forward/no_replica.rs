@@ -9,12 +9,13 @@ use tonic::Status;
 
 use crate::port::protocol;
 
-/// Beside the refusal of a request: its keyspace has no replica on this node.
+/// Attached to an error status when the keyspace has no usable replica on this node, so that the request can be
+/// forwarded.
 #[derive(Debug, thiserror::Error)]
 #[error("keyspace {keyspace:?} has no replica on this node")]
 pub(crate) struct Elsewhere {
     keyspace: String,
-    /// All that stood beside the message.
+    /// The metadata of the original request.
     headers: HeaderMap,
 }
 
@@ -26,17 +27,17 @@ impl Elsewhere {
         }
     }
 
-    /// The keyspace.
     pub(crate) fn keyspace(&self) -> &str {
         &self.keyspace
     }
 
-    /// What stands beside a refusal, if that is why.
+    /// Returns the forwarding marker of an error status, if it has one.
     pub(crate) fn of(status: &Status) -> Option<&Self> {
         std::error::Error::source(status)?.downcast_ref()
     }
 
-    /// The metadata that goes along: not what is between the client and this node only.
+    /// Returns the metadata for the forwarded request, without the headers that apply only between the client and this
+    /// node.
     pub(crate) fn forwarded_headers(&self) -> HeaderMap {
         let mut headers = self.headers.clone();
         for name in [header::HOST, header::CONTENT_LENGTH] {

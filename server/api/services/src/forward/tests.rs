@@ -63,7 +63,7 @@ fn a_request_is_known_for_what_may_be_done_with_it() {
     let frame = |txn: &TxnRequest| framed(txn).expect("it is small");
     assert_eq!(of(TXN, &|| frame(&reads)), Kind::Near);
     assert_eq!(of(TXN, &|| frame(&writes)), Kind::Write);
-    // Compressed, or nothing that makes sense.
+    // A compressed or malformed message gets the default class of its method.
     let packed = |txn| [&[1][..], &frame(txn)[1..]].concat().into();
     assert_eq!(of(TXN, &|| packed(&reads)), Kind::Write);
     assert_eq!(of(TXN, &Bytes::new), Kind::Write);

@@ -1,4 +1,4 @@
-//! Serves the console, and keeps the pages of other sites away from the gateway. `holdfast-console` has the rules.
+//! Serves the web console, and blocks cross-origin requests to the JSON gateway. `holdfast-console` has the rules.
 
 use holdfast_console::{Sender, Site};
 use holdfast_gateway as gateway;

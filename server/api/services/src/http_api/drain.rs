@@ -18,7 +18,7 @@ use tonic::{Status, body::Body};
 
 use crate::limits;
 
-/// A body whose rest is discarded in the background when it is dropped.
+/// A request body whose unread remainder is read and discarded in the background when it is dropped.
 pub(super) struct Drained(pub(super) Body, pub(super) Version);
 
 impl http_body::Body for Drained {

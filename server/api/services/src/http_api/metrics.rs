@@ -20,17 +20,17 @@ use prometheus::{
     exponential_buckets,
 };
 
-/// Why creating or registering a metric cannot fail.
+/// The `expect` message for creating or registering a metric, which cannot fail.
 const VALID: &str = "names, labels and buckets of metrics are constant, valid and distinct";
 
-/// Bytes on the connections of clients.
+/// Counters of the bytes received and sent on client connections.
 #[derive(Clone)]
 pub(crate) struct Traffic {
     pub(crate) received: IntCounter,
     pub(crate) sent: IntCounter,
 }
 
-/// The counters of a node.
+/// A node's Prometheus registry, and the counters that are updated as events happen.
 pub struct Metrics {
     registry: Registry,
     pub(crate) traffic: Traffic,
@@ -42,7 +42,7 @@ pub struct Metrics {
     watch_streams: IntGauge,
 }
 
-/// Counts in a gauge until it is dropped.
+/// A guard that decrements a gauge when it is dropped.
 pub(crate) struct Open(IntGauge);
 
 impl Drop for Open {
@@ -86,7 +86,7 @@ impl Default for Metrics {
             ),
             leader_changes: counter(
                 "etcd_server_leader_changes_seen_total",
-                "Leaders of the keyspace default that this node has seen.",
+                "Leader changes that this node has seen in the keyspace default.",
             ),
             health_successes: counter("etcd_server_health_success", "Passed probes of /health."),
             health_failures: counter("etcd_server_health_failures", "Failed probes of /health."),
@@ -109,7 +109,7 @@ impl Metrics {
         Open(self.watch_streams.clone())
     }
 
-    /// Takes one sample of the round trip to each node that answers.
+    /// Records the current round-trip time to each reachable peer in the histogram.
     pub(crate) fn sample_round_trips(&self, me: u64, reports: &[Report]) {
         for report in reports.iter().filter(|report| report.node != me) {
             if let (State::Alive | State::Sick(_), Some(time)) = (report.state, report.round_trip) {

@@ -1,7 +1,8 @@
 //! `/health`, `/livez` and `/readyz`, with etcd's checks and parameters.
 //!
-//! A probe is about the keyspace that it names, as any request does. If it names none and `default` was dropped, it
-//! is about `system`. `/livez` never depends on another node, so a lost quorum makes no supervisor restart this one.
+//! Like any request, a probe applies to the keyspace that it names. If it names none and `default` was dropped, it
+//! applies to `system`. `/livez` never depends on another node, so a lost quorum does not make a supervisor restart
+//! this node.
 
 use std::{fmt::Write, sync::Arc, time::Instant};
 
@@ -21,7 +22,7 @@ use crate::{
     limits, status,
 };
 
-/// One condition of health.
+/// One of the checks that `/livez` and `/readyz` run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Check {
     SerializableRead,
@@ -38,7 +39,7 @@ const READY: &[(&str, Check)] = &[
     ("non_learner", Check::NonLearner),
 ];
 
-/// What a path asks.
+/// The health probe that a URL path selects.
 pub(super) enum Probe {
     Health,
     Checks(&'static [(&'static str, Check)]),
@@ -136,11 +137,11 @@ async fn run(checks: &[(&str, Check)], target: &Target<'_>, query: Query<'_>) ->
     whole(StatusCode::OK, TEXT, lines + "ok\n")
 }
 
-/// The keyspace that a probe is about.
+/// The keyspace that a health probe checks.
 struct Target<'a> {
     context: &'a ServiceContext,
     name: Result<String, Status>,
-    /// Its replica on this node.
+    /// The keyspace's replica on this node, if there is one.
     group: Option<Arc<Group>>,
 }
 
@@ -163,13 +164,13 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Alarms belong to nodes, so any group that runs here knows some.
+    /// Returns this node's own alarms. Alarms describe nodes, so any local group can supply them.
     fn alarms(&self) -> Vec<AlarmType> {
         let group = self.group.clone();
         let Some(group) = group.or_else(|| self.context.registry.system()) else {
             return Vec::new();
         };
-        // Trouble of a follower must not take its healthy leader out of a load balancer.
+        // A follower's alarm must not remove its healthy leader from a load balancer.
         let me = self.context.config.node.id;
         let alarms = maintenance::known_alarms(me, &group).into_iter();
         let own = alarms.filter(|alarm| alarm.member_id == me);
@@ -189,7 +190,7 @@ impl<'a> Target<'a> {
                 }
                 _ => Ok(()),
             },
-            // A node that finds an old or damaged data directory stays out of its cluster.
+            // A node that finds an outdated or damaged data directory refuses to take part in its cluster.
             Check::DataCorruption => match self.context.stays_out.read().as_deref() {
                 Some(why) => Err(format!("this node stays out: {why}")),
                 None => Ok(()),

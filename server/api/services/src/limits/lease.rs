@@ -4,9 +4,10 @@ use std::time::Duration;
 
 pub use holdfast_consensus::limits::lease::*;
 
-/// Keep-alives of one stream that go to the leader together. At the bound: cut.
+/// Keep-alives of one stream that are sent to the leader in one batch. At the bound: a new batch begins.
 pub const KEEP_ALIVE_BATCH_MAX: usize = 1024;
-/// Such batches of one stream that are in flight or not sent yet. At the bound: wait.
+/// Keep-alive batches of one stream that are being renewed or whose responses are unsent. At the bound: wait.
 pub const KEEP_ALIVE_BATCHES_MAX: usize = 4;
-/// Time between two checks of a keep-alive stream that asked for a leader. Two failed checks in a row end it.
+/// Time between two leader checks on a keep-alive stream that requires a leader. Two failed checks in a row end the
+/// stream.
 pub const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);

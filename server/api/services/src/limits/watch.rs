@@ -7,11 +7,12 @@ pub use holdfast_consensus::limits::watch::*;
 /// Watches of one stream. A watch counts once more for each [`WATCH_KEY_BYTES_PER_UNIT`] of its key and range end.
 /// At the bound: a new watch is refused, and the stream goes on.
 pub const WATCHES_PER_STREAM_MAX: usize = 250_000;
-/// Watches of one node, counted in the same way. At the bound: a new watch is refused.
+/// Watches of one node, weighted by key size as in [`WATCHES_PER_STREAM_MAX`]. At the bound: a new watch is refused.
 pub const WATCHES_PER_NODE_MAX: usize = 4 * WATCHES_PER_STREAM_MAX;
-/// Key bytes that take about as much memory as a watch.
+/// A watch counts once more against the watch limits for each multiple of this many key bytes, which use about as much
+/// memory as a watch.
 pub const WATCH_KEY_BYTES_PER_UNIT: usize = 512;
-/// Requests of one stream that are answered together. At the bound: cut.
+/// Requests of one watch stream that are handled in one batch. At the bound: a new batch begins.
 pub const WATCH_REQUESTS_AT_ONCE_MAX: usize = 256;
 /// Progress requests of one stream that wait for their answer. At the bound: further ones are ignored.
 pub const WATCH_PROGRESS_REQUESTS_MAX: usize = 1024;
@@ -20,5 +21,5 @@ pub const WATCH_COMPACTED_IDS_MAX: usize = 1024;
 
 /// Time between two progress notifications of a watch without events.
 pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// Time between two checks for a leader. A stream that asked for one ends after two failed checks in a row.
+/// Time between two leader checks on a watch stream that requires a leader. Two failed checks in a row end the stream.
 pub const WATCH_LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);

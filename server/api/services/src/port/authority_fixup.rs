@@ -6,7 +6,7 @@
 //! HTTP/2 library resets such a stream (RFC 9113, 8.3.1). This module replaces the value before the library sees it.
 //!
 //! ```text
-//!   socket ─▶ Seeking  forwards frames up to the first HEADERS ─▶ a host and port: Through, for good
+//!   socket ─▶ Seeking  forwards frames up to the first HEADERS ─▶ a host and port: Through, permanently
 //!                                                              └▶ anything else:   Mending
 //!             Mending  forwards frames, replaces the value in every HEADERS
 //!             Through  reads straight into the caller's buffer
@@ -37,9 +37,10 @@ use holdfast_net::http2::{FRAME_HEADER, HEADERS, PREFACE};
 mod fuzz;
 mod hpack;
 
-/// Longest payload of a frame that a client may send, for the server announces no other (RFC 9113, 4.2).
+/// The largest frame payload that a client may send. It is HTTP/2's default, which the server does not raise (RFC 9113,
+/// 4.2).
 const FRAME_BYTES_MAX: usize = 16_384;
-/// Bytes read at once while frames are looked at.
+/// Bytes per socket read while frames are being inspected.
 const READ_BYTES: usize = 16_384;
 const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
@@ -52,10 +53,10 @@ enum Stage {
     Through,
 }
 
-/// Follows the frames of one connection and mends what passes.
+/// Parses the incoming HTTP/2 frames of one connection and replaces invalid `:authority` values.
 ///
-/// - `held` is the beginning of a frame, or of the preface, that cannot be judged yet.
-/// - `payload_left` bytes of the present frame are to be forwarded as they come; then `held` is empty.
+/// - `held` is the start of a frame, or of the preface, that is too incomplete to inspect.
+/// - `payload_left` bytes of the current frame are passed on as they arrive. While it is not 0, `held` is empty.
 #[derive(Debug)]
 struct AuthorityRewriter {
     stage: Stage,
@@ -74,7 +75,7 @@ impl AuthorityRewriter {
         }
     }
 
-    /// Takes what came from the socket and appends to `out` what the library is to see.
+    /// Processes bytes from the socket, and appends the bytes for the HTTP/2 library to `out`.
     fn push(&mut self, mut input: &[u8], out: &mut BytesMut) {
         while !input.is_empty() {
             if self.stage == Stage::Through {
@@ -105,7 +106,7 @@ impl AuthorityRewriter {
                 input.advance(n);
                 continue;
             }
-            // Until the header of the frame is here, then until the frame is.
+            // Buffer the frame header first, then the whole frame.
             let wanted = if self.held.len() < FRAME_HEADER {
                 FRAME_HEADER
             } else {
@@ -123,7 +124,7 @@ impl AuthorityRewriter {
         }
     }
 
-    /// Decides about the frame in `held`, whose header is complete.
+    /// Passes on, rewrites or keeps buffering the frame in `held`. The frame's header must be complete.
     fn judge(&mut self, out: &mut BytesMut) {
         let payload = payload_length(&self.held);
         if self.held[3] != HEADERS {
@@ -158,12 +159,12 @@ fn payload_length(frame: &[u8]) -> usize {
     usize::from(frame[0]) << 16 | usize::from(frame[1]) << 8 | usize::from(frame[2])
 }
 
-/// The HEADERS frame with another authority, if it has one that is to be replaced.
+/// Returns the HEADERS frame with a valid `:authority`, or `None` if the frame is left unchanged.
 fn mend_frame(frame: &[u8]) -> Option<Vec<u8>> {
     let (header, payload) = frame.split_at(FRAME_HEADER);
     let flags = header[4];
-    // A block that goes on in other frames is not looked into: no client sends one for its first
-    // request. Nor are paddings, which no client of etcd sends.
+    // Skip a header block with CONTINUATION frames: no client sends one in its first request. Also skip padded frames,
+    // which no etcd client sends.
     if flags & END_HEADERS == 0 || flags & PADDED != 0 {
         return None;
     }
@@ -193,14 +194,14 @@ fn is_authority(value: &[u8]) -> bool {
     http::uri::Authority::try_from(value).is_ok()
 }
 
-/// A proper authority of the same length, if this one is not proper: the first endpoint that it
-/// names, behind user information that fills the room.
+/// Returns a valid authority of the same length as an invalid `value`: its first endpoint, padded with dummy user
+/// information. Returns `None` if `value` is valid or empty.
 fn replacement(value: &[u8]) -> Option<Vec<u8>> {
     if value.is_empty() || is_authority(value) {
         return None;
     }
     let list = match value.iter().position(|byte| *byte == b'[') {
-        // Only the list of `#initially=[…]`: a bracket further on belongs to an IPv6 address.
+        // Only in `#initially=[…]` does a bracket start a list. Any other bracket belongs to an IPv6 address.
         Some(at) if value.starts_with(b"#") => &value[at + 1..],
         _ => value,
     };
@@ -214,7 +215,7 @@ fn replacement(value: &[u8]) -> Option<Vec<u8>> {
         .unwrap_or(after_scheme.len());
     let mut endpoint = &after_scheme[..end];
     if !is_authority(endpoint) {
-        // The bracket that ends the list.
+        // Remove the bracket that ends the list.
         endpoint = endpoint.strip_suffix(b"]").unwrap_or(endpoint);
     }
     let filled = match value.len().checked_sub(endpoint.len() + 1) {
@@ -226,17 +227,17 @@ fn replacement(value: &[u8]) -> Option<Vec<u8>> {
     Some(if is_authority(&filled) {
         filled
     } else {
-        // It names no endpoint that could be told.
+        // The value has no usable endpoint.
         vec![b'x'; value.len()]
     })
 }
 
-/// A connection of a client, with proper authorities.
+/// A client socket that replaces invalid `:authority` values in the bytes that it reads.
 #[derive(Debug)]
 pub(crate) struct AuthorityStream<S> {
     socket: S,
     rewriter: AuthorityRewriter,
-    /// What the reader did not take yet.
+    /// Processed bytes that the HTTP/2 library has not read yet.
     ready: BytesMut,
 }
 
@@ -271,7 +272,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityStream<S> {
             let mut chunk = ReadBuf::uninit(&mut chunk);
             ready!(Pin::new(&mut this.socket).poll_read(cx, &mut chunk))?;
             if chunk.filled().is_empty() {
-                // The end: what is held goes as it is.
+                // At the end of the stream, pass on the buffered bytes unchanged.
                 this.rewriter.stage = Stage::Through;
                 this.ready = this.rewriter.held.split();
                 if this.ready.is_empty() {

@@ -1,8 +1,8 @@
 //! Bounds the memory that the body of an admitted request can take.
 //!
-//! - [`small`]: a caller without a valid user may send a few kilobytes in all. So it can neither fill the memory nor
-//!   take the [`Budget`] from users.
-//! - [`metered`]: a large gRPC message needs a share of that budget. The gateway charges JSON in the same way.
+//! - [`small`]: an unauthenticated caller may send a few kilobytes in total. So it can neither exhaust the memory nor
+//!   use up the [`Budget`] of authenticated users.
+//! - [`metered`]: a large gRPC message reserves a share of that budget. The gateway charges JSON in the same way.
 
 use std::{
     pin::Pin,
@@ -27,12 +27,12 @@ use tonic::{Status, body::Body};
 
 use crate::limits::{self, UNVERIFIED_BODY_BYTES_MAX};
 
-/// A body that ends with `too_large` after [`UNVERIFIED_BODY_BYTES_MAX`].
+/// Wraps a request body so that it fails with `too_large` after [`UNVERIFIED_BODY_BYTES_MAX`].
 ///
-/// A task reads it as it arrives. Otherwise HTTP/2 would buffer a whole window while the service is busy.
+/// A task reads the body as it arrives. Otherwise HTTP/2 would buffer a whole window while the service is busy.
 pub(crate) fn small(mut body: Body, too_large: Status) -> Body {
     let (mut writer, reader) = tokio::io::duplex(UNVERIFIED_BODY_BYTES_MAX);
-    // The set ends its task when the new body is dropped.
+    // The `JoinSet` aborts the task when the returned body is dropped.
     let mut task = JoinSet::new();
     task.spawn(async move {
         let mut bytes = 0;
@@ -42,7 +42,7 @@ pub(crate) fn small(mut body: Body, too_large: Status) -> Body {
             if bytes > UNVERIFIED_BODY_BYTES_MAX {
                 return Err(too_large);
             }
-            // It never waits, because the pipe holds the whole body.
+            // This write never waits, because the pipe can hold the whole body.
             writer.write_all(&data).await?;
         }
         Ok(())
@@ -82,13 +82,14 @@ pub(crate) fn metered(
 struct Metered {
     body: Body,
     share: Arc<Mutex<Share>>,
-    /// The flag and the length of the message that is arriving.
+    /// The gRPC prefix (compression flag and length) of the message that is arriving.
     prefix: [u8; PREFIX_BYTES],
-    /// The bytes of that message so far, with its prefix.
+    /// The bytes of the current message that have arrived, including its prefix.
     arrived: usize,
-    /// The share never shrinks, because the decoder keeps the buffer of its largest message.
+    /// The size of the largest message so far. The reservation never shrinks, because the decoder keeps its largest
+    /// buffer.
     largest: usize,
-    /// Runs while the rest of a large message is awaited.
+    /// The timeout that runs while the rest of a large message has not arrived.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
@@ -159,7 +160,7 @@ mod tests {
 
     use super::*;
 
-    /// So many messages of about this size, cut into frames that do not end with a message.
+    /// Builds a request with `count` messages of about `bytes` each. Frame boundaries do not match message boundaries.
     fn messages(count: usize, bytes: usize) -> Request<Body> {
         let put = PutRequest {
             value: vec![7; bytes].into(),

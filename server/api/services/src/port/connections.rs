@@ -26,13 +26,13 @@ struct Tasks;
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Tasks {
     fn execute(&self, request: F) {
-        // Boxed, so that what is large is moved once: a task is moved several times until it runs.
+        // Box the large future, so that it is copied only once. Spawning moves a task several times.
         tokio::spawn(Box::pin(request));
     }
 }
 
-/// Serves connections until `stopped`, and then what is under way on them. Each comes with its service.
-/// `needs_users` tells whether authentication is on.
+/// Serves each incoming connection with its own service until `stopped` completes, then finishes the running requests.
+/// `needs_users` returns whether authentication is on.
 pub(crate) async fn serve<I, S, F, B>(
     incoming: impl Stream<Item = io::Result<(I, S)>>,
     stopped: impl Future<Output = ()>,
@@ -57,11 +57,11 @@ pub(crate) async fn serve<I, S, F, B>(
         .initial_stream_window_size(limits::CLIENT_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES)
         .max_pending_accept_reset_streams(Some(limits::STREAMS_GIVEN_UP_MAX))
-        // No client of gRPC reads it.
+        // No gRPC client reads the `date` header.
         .auto_date_header(false);
     let connections = GracefulShutdown::new();
     {
-        // Dropped as soon as nothing is accepted any more, and the port with it.
+        // The end of this block drops the listener, which closes the port before the running requests finish.
         let mut incoming = std::pin::pin!(incoming);
         let mut stopped = std::pin::pin!(stopped);
         loop {

@@ -18,17 +18,17 @@ use tonic::{Status, body::Body};
 
 use crate::limits;
 
-/// Header of the status of an answer that is an error.
+/// The header that has the status code of an error response.
 const GRPC_STATUS: &str = "grpc-status";
-/// The status of work that gave up, as it stands in that header.
+/// The `grpc-status` value for `Unavailable`, which a service returns when its own timeout expires.
 static UNAVAILABLE: HeaderValue = HeaderValue::from_static("14");
 
-/// The time that a request allows, if it sets any.
+/// Returns the request's `grpc-timeout`, if it has a valid one.
 pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     parse_timeout(headers.get(TIMEOUT)?.to_str().ok()?)
 }
 
-/// Up to eight digits and a unit.
+/// Parses a `grpc-timeout` value: up to eight digits and a unit.
 pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.len() > 8 {
@@ -46,28 +46,28 @@ pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
     })
 }
 
-/// When the client stops waiting, with a margin, if the request says so.
+/// Returns the client's deadline minus a small margin, if the request has a timeout.
 pub(crate) fn of(headers: &HeaderMap) -> Option<Instant> {
     timeout(headers)
         .map(|allowed| allowed - limits::DEADLINE_MARGIN_MAX.min(allowed / 20))
         .and_then(|allowed| Instant::now().checked_add(allowed))
 }
 
-/// What `work` answers, or at the deadline that the time is up.
+/// Returns the response of `work`, or `DeadlineExceeded` if the deadline comes first.
 pub(crate) async fn until<B: From<Body>, E>(
     deadline: Instant,
     work: impl Future<Output = Result<Response<B>, E>>,
 ) -> Result<Response<B>, E> {
     let mut work = std::pin::pin!(work);
-    // Most requests are answered before anybody has to wait.
+    // Create the timer lazily, because most requests finish without waiting.
     let mut time_is_up = std::pin::pin!(None);
     std::future::poll_fn(|cx| {
-        // The time first: what the work says at the deadline is about its own patience.
+        // Check the deadline first. Otherwise the work would report its own timeout, with a different code.
         if Instant::now() >= deadline {
             return Poll::Ready(Ok(exceeded()));
         }
         match work.as_mut().poll(cx) {
-            // The time may have run out while the work looked at it.
+            // The deadline may have passed during this poll and caused the work's own timeout.
             Poll::Ready(Ok(answer)) => {
                 let gave_up = answer.headers().get(GRPC_STATUS) == Some(&UNAVAILABLE);
                 let late = gave_up && Instant::now() >= deadline;
@@ -85,7 +85,7 @@ pub(crate) async fn until<B: From<Body>, E>(
     .await
 }
 
-/// etcd's answer to a request whose time is up.
+/// Returns etcd's response for an exceeded deadline.
 fn exceeded<B: From<Body>>() -> Response<B> {
     Status::deadline_exceeded("etcdserver: context deadline exceeded")
         .into_http()
@@ -141,7 +141,7 @@ mod tests {
         let answers = |allowed: &'static str, says: fn() -> Response<Body>| async move {
             let work = async move {
                 let begun = Instant::now();
-                // It keeps its thread: nobody else can look at the time.
+                // Block the thread, so that the deadline cannot be checked meanwhile.
                 while begun.elapsed() < Duration::from_millis(20) {
                     std::hint::spin_loop();
                 }

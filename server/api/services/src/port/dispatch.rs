@@ -1,7 +1,7 @@
 //! Sends each request on the client port to gRPC or to HTTP, and counts the gRPC calls.
 //!
 //! ```text
-//!   request ─ gRPC? ─┬─ yes ───────────────────────────┬─▶ count ─▶ access/gate.rs ─▶ body ─▶ fast_path.rs
+//!   request ─ gRPC? ─┬─ yes ───────────────────────────┬─▶ count ─▶ access/gate.rs ─▶ body ─▶ etcd/kv/fast_path.rs
 //!                    └─ no ─▶ http_api.rs ─▶ gateway ──┘
 //! ```
 //!
@@ -33,7 +33,7 @@ use crate::{
     status,
 };
 
-/// Everything that is served on the client port.
+/// Routes the requests on the client port to the gRPC services or the HTTP endpoints.
 pub(crate) struct ClientPort<S> {
     grpc: Arc<Grpc<S>>,
     http: HttpApi,
@@ -49,7 +49,7 @@ impl<S> Grpc<S>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone,
 {
-    /// Answers a call that has to pass the gate, or is traced.
+    /// Answers a call that needs the access check, or that is traced.
     async fn guarded(
         &self,
         origin: &Origin,
@@ -71,7 +71,7 @@ where
         counted(call, response)
     }
 
-    /// Reads the body of a request that has passed the gate, and answers it.
+    /// Reads the body of a request that has passed the access check, and answers the request.
     async fn admitted(&self, request: Request<Body>, json: Option<Conversion>) -> Response<Answer> {
         let (head, mut body) = request.into_parts();
         let caller = Caller::of(&head.extensions);
@@ -150,7 +150,7 @@ where
             let agent = || request.headers().get(USER_AGENT)?.to_str().ok();
             origin.listed.note_agent(agent);
             request.extensions_mut().insert(origin);
-            // Boxed, so that the future of a gRPC call has no room for it.
+            // Boxed, so that the HTTP path does not enlarge the future of every gRPC call.
             let response = Box::pin(self.http.answer(request.map(Body::new))).await;
             return Ok(response.map(Answer::Library));
         }

@@ -1,4 +1,4 @@
-//! Applies rules to every gRPC call where the library's own behaviour does not fit.
+//! Overrides tonic's default behaviour for every gRPC call in three cases.
 //!
 //! - Metadata over [`limits::METADATA_BYTES_MAX`] is refused with `RESOURCE_EXHAUSTED`. The library would respond with
 //!   HTTP 431, which is not a gRPC status, so the library gets a larger bound.
@@ -17,20 +17,21 @@ use tower::Service;
 
 use crate::limits;
 
-/// How the messages of a request are compressed.
+/// The header that names the compression of a request's messages.
 pub(crate) const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
-/// Which compressions the client can read.
+/// The header that lists the compressions that the client accepts.
 const ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
-/// Status of an answer, and what is said about it.
+/// The header with a response's status code.
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
-/// What each field of a list of headers costs beside its name and value (RFC 9113, 6.5.2).
+/// The overhead that HTTP/2 adds for each field when it computes the size of a header list (RFC 9113, 6.5.2).
 const FIELD_OVERHEAD_BYTES: usize = 32;
 
-/// Services that this port serves, by their full names.
+/// The full names of the gRPC services on a port.
 pub(crate) type Served = &'static [&'static str];
 
-/// Puts requests and answers right.
+/// A middleware that limits the size of metadata, selects the response compression, and adds a message to an empty
+/// `UNIMPLEMENTED` status.
 #[derive(Clone)]
 pub(crate) struct Protocol<S> {
     inner: S,
@@ -75,7 +76,7 @@ where
     }
 }
 
-/// Whether the metadata of a request is within its bound.
+/// Fails with `ResourceExhausted` if a request's metadata is too large.
 pub(crate) fn check_metadata(headers: &HeaderMap) -> Result<(), Status> {
     let bytes: usize = headers
         .iter()
@@ -85,12 +86,12 @@ pub(crate) fn check_metadata(headers: &HeaderMap) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::resource_exhausted(format!(
-        "holdfast: the metadata of the request has {bytes} bytes, {} are the most",
+        "holdfast: the metadata of the request has {bytes} bytes; the limit is {}",
         limits::METADATA_BYTES_MAX
     )))
 }
 
-/// The answer may be compressed as the request is, and not otherwise.
+/// Rewrites `grpc-accept-encoding`, so that the response can use only the compression of the request.
 pub(crate) fn answer_alike(headers: &mut HeaderMap) {
     match headers.get(ENCODING).cloned() {
         Some(encoding) => headers.insert(ACCEPT_ENCODING, encoding),
@@ -98,7 +99,7 @@ pub(crate) fn answer_alike(headers: &mut HeaderMap) {
     };
 }
 
-/// Whether an answer is `UNIMPLEMENTED` without a word.
+/// Returns whether a response has the status `UNIMPLEMENTED` without a message.
 fn names_nothing(headers: &HeaderMap) -> bool {
     let code = headers.get(GRPC_STATUS).map(HeaderValue::as_bytes);
     let message = headers.get(GRPC_MESSAGE);
@@ -127,7 +128,8 @@ mod tests {
 
     const SERVED: Served = &["a.Served"];
 
-    /// What a service behind sees of a request, and what a client sees of its answer.
+    /// Sends one request through the middleware. Returns the headers that the inner service saw, and the status that
+    /// the client got.
     async fn exchange(
         path: &str,
         headers: &[(&str, &str)],
@@ -168,7 +170,7 @@ mod tests {
         let (seen, status) = exchange("/a.Served/Do", &three, None).await;
         assert!(seen.is_none());
         assert_eq!(status.code(), Code::ResourceExhausted);
-        assert!(status.message().contains("16384 are the most"), "{status}");
+        assert!(status.message().contains("the limit is 16384"), "{status}");
     }
 
     #[tokio::test]

@@ -16,12 +16,12 @@ use tokio::{
 
 use crate::http_api::metrics::Traffic;
 
-/// The socket of one client.
+/// A client socket that counts its traffic, and fails a write that stalls for `stall_max`.
 pub(crate) struct ClientSocket<S> {
     inner: S,
     traffic: Traffic,
     stall_max: Duration,
-    /// Runs while a write waits.
+    /// The timeout that runs while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
@@ -97,7 +97,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientSocket<S> {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        // TLS takes the last bytes of a response at once, and waits for the client here.
+        // TLS buffers the last bytes of a response, so a client that stops reading blocks the flush instead of the
+        // write.
         match Pin::new(&mut this.inner).poll_flush(cx) {
             Poll::Pending => this.poll_stalled(cx),
             flushed => flushed,

@@ -1,7 +1,7 @@
-//! Answers a peer's introduction with what this node has on record of it.
+//! Answers a peer's introduction with this node's record of that peer's data.
 //!
 //! A clone of an idle node has the same data as its original, so records cannot expose it. Therefore this node first
-//! asks the member's own address who runs there.
+//! checks which process runs at the member's recorded address.
 
 use holdfast_consensus::{group::MemberVersions, raft::NodeId};
 use holdfast_identity::{Memory, Sessions};
@@ -25,7 +25,7 @@ pub(crate) async fn answer(
         ));
     }
     let sessions = Sessions::told(request.session, request.session_nonces)
-        .ok_or_else(|| Status::invalid_argument("the sessions do not fit together"))?;
+        .ok_or_else(|| Status::invalid_argument("the session number and nonces are inconsistent"))?;
     let theirs = request.presence.unwrap_or_default();
     let own = recognition.answer_to(Some(&theirs));
     if recognition.is_of_other_cluster(&theirs) {
@@ -74,7 +74,7 @@ pub(crate) async fn answer(
     match memory.contradicts(&recorded) {
         Some(why) if !holdfast_planted::trusts_any_memory() => tracing::warn!(
             node = from,
-            "a node came back without its memory and is told to stay out: this node knows it \
+            "a node restarted without its data and must stay out: this node knows it \
              with {why}"
         ),
         _ if has_same_history => {
@@ -97,7 +97,7 @@ pub(crate) async fn answer(
     })
 }
 
-/// The peer URL of another process that takes part as this member. An error makes the sender ask again.
+/// Returns the peer URL of another process that already participates as `member`. An error makes the sender retry.
 async fn original(
     gossip: &Gossip,
     member: NodeId,

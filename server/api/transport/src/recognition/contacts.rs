@@ -1,6 +1,6 @@
-//! Remembers which process has answered at each member's address, and which strangers are around.
+//! Remembers which process has answered at each member's address, and which unverified nodes are running.
 //!
-//! Nothing here is stored. An entry expires unless an exchange of rosters renews it.
+//! Nothing here is written to disk. An entry expires unless a roster exchange renews it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,15 +20,15 @@ use crate::{limits, trust::Trust};
 /// The last answer at a member's address.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
-    /// The member id that the process has. It differs if another node has taken the address.
+    /// The member id of the answering process. It is not the dialed id if another node has taken the address.
     pub node: NodeId,
-    /// Without its history. An older program has the process id 0.
+    /// The process's self-description, without its history. Older versions have the process id 0.
     pub presence: Presence,
     pub relation: Relation,
 }
 
 impl Answer {
-    /// Whether the member itself runs there, as far as is known.
+    /// Returns whether the answering process is `member`, as far as this node can tell.
     pub fn is_from(&self, member: NodeId) -> bool {
         self.node == member
             && !self.presence.stays_out
@@ -36,19 +36,19 @@ impl Answer {
     }
 }
 
-/// The processes around this node.
+/// The processes that this node has recently been in contact with.
 #[derive(Debug, Default)]
 pub struct Contacts(Mutex<Tables>);
 
 #[derive(Debug, Default)]
 struct Tables {
-    /// By the member whose address was dialed.
+    /// The last answer from each member's address, keyed by the member that was dialed.
     answers: BTreeMap<NodeId, (Instant, Answer)>,
-    /// The last process of each member whose hello was accepted.
+    /// For each member, the id of the last process whose introduction was accepted.
     introduced: BTreeMap<NodeId, u64>,
-    /// Addresses that are not checked yet.
+    /// Possible new peer URLs of members, not verified yet.
     moves: BTreeMap<NodeId, String>,
-    /// By process id.
+    /// Unverified nodes with a quorum of their own that use this cluster's addresses, by process id.
     rivals: BTreeMap<u64, (Instant, Presence)>,
     /// The peer URLs of unknown nodes that have a quorum and a newer roster of this cluster.
     newer_rosters: BTreeMap<String, Instant>,
@@ -78,7 +78,7 @@ impl Contacts {
         };
     }
 
-    /// Whether this process is recognized at its member's address. If so, its presence is updated.
+    /// Updates the stored presence if this process is the verified one at the member's address. Returns whether it is.
     pub(crate) fn refresh(&self, node: NodeId, presence: &Presence) -> bool {
         let mut tables = self.current();
         let known = tables.answers.get_mut(&node).map(|(_, answer)| answer);
@@ -90,7 +90,8 @@ impl Contacts {
             .is_some()
     }
 
-    /// The recognized members that pass a filter. One that is only held still counts, because it has its data.
+    /// Returns the verified members that pass a filter. A member that waits because of a conflict still counts, because
+    /// it has its data.
     pub(crate) fn members(&self, counts: impl Fn(&Presence) -> bool) -> BTreeSet<NodeId> {
         let tables = self.current();
         let answers = tables.answers.iter().filter(|(member, (_, answer))| {
@@ -126,7 +127,7 @@ impl Contacts {
         self.0.lock().introduced.get(&member) == Some(&process_id)
     }
 
-    /// Whether a process is unknown here, while another one is known to run as its member.
+    /// Returns whether `member` is known to run as a process other than `process_id`.
     pub(crate) fn knows_other_process(&self, member: NodeId, process_id: u64) -> bool {
         let tables = self.current();
         let answer = tables.answers.get(&member).map(|(_, answer)| answer);
@@ -138,7 +139,7 @@ impl Contacts {
         known.iter().any(Option::is_some) && !known.contains(&Some(process_id))
     }
 
-    /// Records a peer URL at which a member seems to run instead of its known one.
+    /// Records a possible new peer URL of a member, to be verified later.
     pub(crate) fn note_move(&self, member: NodeId, peer_url: &str) {
         let mut tables = self.0.lock();
         if tables.moves.len() < limits::STRANGERS_REMEMBERED_MAX {
@@ -146,13 +147,14 @@ impl Contacts {
         }
     }
 
-    /// Removes and returns those URLs.
+    /// Removes and returns the unverified new peer URLs of members.
     pub fn take_moves(&self) -> Vec<String> {
         let moves = std::mem::take(&mut self.0.lock().moves);
         moves.into_values().collect()
     }
 
-    /// Records a stranger that uses this cluster's addresses. It is a rival while it has a quorum.
+    /// Records an unverified node that uses this cluster's addresses. It counts as a conflicting cluster while it has a
+    /// quorum.
     pub(crate) fn note_stranger(&self, presence: &Presence) {
         let mut tables = self.current();
         tables.rivals.remove(&presence.process_id);
@@ -174,13 +176,13 @@ impl Contacts {
         }
     }
 
-    /// The peer URLs at which this node may learn that the members have changed.
+    /// Returns the peer URLs of nodes that claim to have a newer roster.
     pub fn newer_rosters(&self) -> Vec<String> {
         self.current().newer_rosters.keys().cloned().collect()
     }
 }
 
-/// Keeps a clone away from the failure detector, which would take it for a restart of its original.
+/// Rejects failure detector connections from a clone, which would look like a restart of the original node.
 #[derive(Debug)]
 pub struct DetectorTrust(pub Trust, pub Arc<Contacts>);
 

@@ -1,7 +1,7 @@
-//! Remembers where each term has begun, also after the log has dropped those entries.
+//! Remembers the first index of each term, even after the log has purged those entries.
 //!
-//! A quorum of old copies begins a new term where the real history still has an older one. That is the evidence against
-//! it, and a busy keyspace purges it within minutes. The memory ends with the process.
+//! A quorum of old copies begins a new term at an index where the real history still has an older term. This mismatch
+//! exposes the copies, but a busy keyspace purges the entries within minutes. The table is not written to disk.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,12 @@ use crate::limits;
 pub struct TermStarts(Mutex<BTreeMap<GroupId, BTreeMap<u64, u64>>>);
 
 impl TermStarts {
-    /// Adds what these logs hold now, and forgets all other groups. The logs are in the order of their ids.
+    /// Records the term starts in `logs`, and forgets all other groups. `logs` must be sorted by group id.
     pub(super) fn update(&self, logs: &[CommittedLog]) {
         let is_here = |id: &GroupId| logs.binary_search_by_key(id, |it| it.log.id()).is_ok();
         self.0.lock().retain(|id, _| is_here(id));
         for CommittedLog { log, last } in logs {
-            // A log without the committed entry may hold entries that were never committed.
+            // Skip a log that lacks the last committed entry: its entries may never have been committed.
             if log.term_of(last.index) == Some(last.term) {
                 let starts = log.term_starts().into_iter();
                 self.add(log.id(), starts.filter(|start| start.index <= last.index));
@@ -40,7 +40,8 @@ impl TermStarts {
         }
     }
 
-    /// Whether a later term had already begun here at a position that another node has committed.
+    /// Returns whether another node's committed entry conflicts with this log, where a later term had begun by that
+    /// index.
     pub(super) fn contradict(&self, group: GroupId, theirs: LogPos) -> bool {
         let groups = self.0.lock();
         let mut starts = groups.get(&group).into_iter().flatten();

@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use super::{Trust, check};
 use crate::limits;
 
-/// The certificates of these clients by common name, each with the time of its last new connection.
+/// Client certificates that the peer port would accept, by common name, each with the time of its last connection.
 pub(super) type Suspects = Mutex<BTreeMap<String, (Certificate, Instant)>>;
 
 impl Trust {
-    /// Takes the certificate of a new connection to the client port.
+    /// Records the certificate of a new client connection, if the peer port would accept it too.
     pub fn note_client(&self, certificate: &Certificate) {
         let (Some(clients), Some(peers)) = (&self.client_port, &self.tls.credentials) else {
             return;
@@ -31,7 +31,7 @@ impl Trust {
         }
     }
 
-    /// The warning about these clients, if there are any.
+    /// Returns a warning that names the clients whose certificates could join the cluster, if there are any.
     pub fn client_warning(&self) -> Option<String> {
         let mut suspects = self.suspects.lock();
         // A node that asked to join may be a member by now.
@@ -49,7 +49,8 @@ impl Trust {
         })
     }
 
-    /// A node may have one certificate for each port, so this compares the name and the kind.
+    /// Returns whether a member uses this certificate. Compares only name and usage, because a node may have one
+    /// certificate per port.
     fn is_used_by_member(&self, certificate: &Certificate) -> bool {
         let is_alike = |known: Certificate| {
             known.common_name == certificate.common_name

@@ -1,16 +1,18 @@
-//! With authentication on, decides who may become a member or bring a roster. A member can read all data.
+//! With authentication on, decides which nodes may join or send a roster. This matters because a member can read all
+//! data.
 //!
 //! ```text
-//!   wants                         needs a certificate that no client can have, or
-//!   a new place ────────────────▶ root's announcement, which the certificate must fit
-//!   the place of a member ──────▶ a certificate of that member
-//!   to be believed as a peer ───▶ a certificate of any member
+//!   request                       needs a certificate that no client can have, or
+//!   join as a new member ───────▶ root's announcement, which the certificate must fit
+//!   replace a member ───────────▶ a certificate of that member
+//!   send a roster ──────────────▶ a certificate of any member
 //! ```
 //!
-//! No client can have a certificate that is on the list of allowed peers, or that the client port would refuse. Any other
-//! must be made for a server, and must not name a user.
+//! A client cannot have a certificate that is on the list of allowed peers, or that the client port would refuse. Any
+//! other certificate must have the usage server authentication, and must not name a user.
 //!
-//! A connection without TLS proves nothing, so it can pose as a member. It still needs an announcement for a new place.
+//! A connection without TLS proves nothing, so it can pose as a member. It still needs an announcement to join as a new
+//! member.
 
 use std::time::Instant;
 
@@ -33,7 +35,7 @@ use tonic::{Request, Status};
 use super::{Trust, check, host, is_loopback, member, shown};
 use crate::limits;
 
-/// A node that asks for a member id, and what this node knows to judge it.
+/// A join request, with the roster and the user records that are needed to authorize it.
 pub(super) struct Application<'a> {
     pub(super) request: &'a JoinRequest,
     pub(super) certificate: Option<&'a Certificate>,
@@ -66,7 +68,8 @@ impl Trust {
         if judge(&roster, local_policy(registry).as_ref()).is_ok() {
             return Ok(());
         }
-        // The announcement may be so new that this node lacks it, or authentication may be off again.
+        // Retry after a linearizable read: the local copy may lack a new announcement, or authentication may be off
+        // again.
         let unknown = |why: &dyn std::fmt::Display| {
             Status::unavailable(format!("the right to join cannot be checked: {why}"))
         };
@@ -87,7 +90,7 @@ impl Trust {
         })
     }
 
-    /// Decides as if authentication were on.
+    /// Authorizes a join request, assuming that authentication is on.
     pub(super) fn judge(&self, application: &Application<'_>) -> Result<(), String> {
         let Application {
             request,
@@ -126,10 +129,10 @@ impl Trust {
         ))
     }
 
-    /// Whether the roster and the address in some news count. An error refuses the call.
+    /// Returns whether the roster and the address in a roster exchange can be trusted. An error refuses the call.
     ///
-    /// A member that has joined while this node was away is not in its roster, and brings a newer one. A removed node is
-    /// not believed, but gets an answer, from which it learns that it was removed.
+    /// A member that joined while this node was down is not in the local roster, and brings a newer one. A removed node
+    /// is not trusted, but gets an answer, from which it learns that it was removed.
     pub(crate) fn believes_news(
         &self,
         request: &Request<RosterNews>,
@@ -170,7 +173,7 @@ impl Trust {
         })
     }
 
-    /// Why a client could have this certificate, if one could.
+    /// Returns the reason why this certificate could belong to a client, or `None` if it cannot.
     fn doubt(
         &self,
         certificate: &Certificate,
@@ -198,15 +201,16 @@ impl Trust {
     }
 }
 
-/// Every user can list the announced members, so the peer URL in a request is no proof.
+/// Returns whether a certificate matches an announced member. The peer URL in a request is no proof, because every user
+/// can list the announced members.
 fn fits_announcement(certificate: &Certificate, announced: &Member, roster: &Roster) -> bool {
-    // `etcdctl member add` sends no name. Loopback tells no certificate from another.
+    // `etcdctl member add` sends no name, so match the host. A loopback host accepts any certificate.
     let fits_host = |host: String| is_loopback(&host) || certificate.is_for_host(&host);
     check(certificate, announced, roster).is_ok()
         || (announced.name.is_empty() && host(announced).is_some_and(fits_host))
 }
 
-/// The users in this node's replica of `system`, however old it is.
+/// Reads the users from this node's replica of `system`, which may be stale.
 fn local_policy(registry: &Registry) -> Option<PolicyRecord> {
     let system = registry.system()?;
     let (policy, _) = Registry::policy_after(&system, 0).ok()??;

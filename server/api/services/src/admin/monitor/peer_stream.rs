@@ -1,4 +1,4 @@
-//! The stream from which the console's map learns the states of the nodes.
+//! Streams the failure detector's state of each node to the cluster map in the web console.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-/// What `read` returns, whenever a state has changed or a heartbeat is due.
+/// Yields the result of `read` whenever a peer's state has changed or a heartbeat is due.
 pub(super) fn changes(
     read: impl Fn() -> PeersResponse,
     heartbeat: Duration,
 ) -> impl Stream<Item = PeersResponse> {
-    // No node has an empty list of peers, so the first message is a change.
+    // A real list of peers is never empty, so the first poll always yields a message.
     let start = (read, PeersResponse::default());
     stream::unfold(start, move |(read, previous)| async move {
         let due = Instant::now() + heartbeat;
@@ -29,7 +29,7 @@ pub(super) fn changes(
     })
 }
 
-/// Waits until the node stops, or the stream has its full length.
+/// Waits until the node stops or `length` has passed.
 pub(super) async fn end(mut stopping: watch::Receiver<bool>, length: Duration) {
     let _ = timeout(length, stopping.wait_for(|is_stopping| *is_stopping)).await;
 }

@@ -1,4 +1,4 @@
-//! Answers simple KV calls without the gRPC library.
+//! Answers simple KV calls without the gRPC library, tonic.
 //!
 //! Most requests are one uncompressed message that has arrived completely. For these, the library's routing, message
 //! streams and boxing cost more than the work itself.
@@ -46,7 +46,7 @@ use crate::{
 static GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
-/// The calls that are answered here.
+/// The KV methods that the fast path answers without tonic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Call {
     Put,
@@ -55,7 +55,7 @@ enum Call {
     DeleteRange,
 }
 
-/// Has the work end at the deadline, if there is one.
+/// Runs `work`, and cancels it at the deadline if there is one.
 async fn within<W>(deadline: Option<Instant>, work: W) -> Result<Response<Answer>, Infallible>
 where
     W: Future<Output = Result<Response<Answer>, Infallible>> + Unpin,
@@ -89,7 +89,7 @@ impl Call {
     }
 }
 
-/// Answers calls, or has `library` answer them.
+/// Answers simple KV calls directly, and passes all other calls to tonic (`library`).
 pub(crate) struct FastPath<S> {
     context: Arc<ServiceContext>,
     kv: Arc<KvService>,
@@ -101,7 +101,7 @@ impl<S> FastPath<S>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone,
 {
-    /// Calls with messages of at most `message_max` bytes are for `kv`.
+    /// Creates the fast path. It sends simple calls of at most `message_max` bytes directly to `kv`.
     pub(crate) fn new(
         context: Arc<ServiceContext>,
         kv: Arc<KvService>,
@@ -116,7 +116,7 @@ where
         }
     }
 
-    /// The answer to a request, whatever it asks for.
+    /// Answers any gRPC request, on the fast path if possible and otherwise through tonic.
     pub(crate) fn answer<B>(
         &self,
         mut request: Request<B>,
@@ -134,8 +134,8 @@ where
         let plain = !request.headers().contains_key(protocol::ENCODING)
             && protocol::check_metadata(request.headers()).is_ok();
         let call = Call::of(request.uri().path()).filter(|_| plain);
-        // Pinned where it is made: it is the larger part of what each request takes of memory. What is looked at
-        // before takes none, because it stands outside.
+        // Pin the inner future in place, because it is most of a request's memory. The checks above run outside the
+        // async block, so that they add nothing to its size.
         async move {
             match call {
                 Some(call) => within(deadline, pin!(self.plain(call, request, deadline))).await,
@@ -152,12 +152,12 @@ where
     where
         B: http_body::Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
-        // Every message that is larger than one frame comes this way.
+        // Every message that is larger than one frame takes this path, so its memory is charged here.
         let (request, _share) =
             bodies::metered(request.map(Body::new), &self.context.access.bodies);
         let mut request = match self.runs_here(&request) {
             true => request,
-            // Boxed because it is rare and large, and every request would carry room for it.
+            // Boxed, so that this rare and large future does not enlarge the future of every request.
             false => match Box::pin(self.elsewhere(request, deadline)).await {
                 Ok(request) => request,
                 Err(answer) => return Ok(answer),
@@ -178,7 +178,8 @@ where
         Ok(answer.map(Answer::Library))
     }
 
-    /// Whether a request is for a group that runs here, or is for the library to judge in any case.
+    /// Returns whether this node handles the request itself: the keyspace runs here, the method is never forwarded, or
+    /// the metadata is too large.
     fn runs_here<B>(&self, request: &Request<B>) -> bool {
         !forward::is_forwarded(request.uri().path())
             || protocol::check_metadata(request.headers()).is_err()
@@ -191,7 +192,8 @@ where
                 })
     }
 
-    /// The answer to a request whose group does not run here, or the request again, if the group does now.
+    /// Handles a request whose keyspace has no running replica here. Returns the request if the replica has started
+    /// meanwhile. Otherwise returns another node's response, or a refusal, as `Err`.
     async fn elsewhere<B>(
         &self,
         request: Request<B>,
@@ -257,7 +259,8 @@ where
         Ok(answer)
     }
 
-    /// The refusal of the service as an answer, or that of a node which has the keyspace if this one has not.
+    /// Forwards the request if the refusal says that another node can answer it. Otherwise returns the refusal as the
+    /// response.
     async fn refused(
         &self,
         call: Call,
@@ -276,7 +279,8 @@ where
         }
     }
 
-    /// What the service answers, or the request again if it is for the library.
+    /// Decodes the message and calls the KV service. Returns the request as `Err` if tonic must handle it: the message
+    /// is malformed, or the read may be large.
     async fn served<B>(
         &self,
         call: Call,
@@ -317,7 +321,7 @@ where
     }
 }
 
-/// What was seen of a body, in order: the frame of the message, and one that may end the stream after it.
+/// The frames that the fast path has read from a request body: the message, and possibly a frame that ends the stream.
 struct Seen<B: http_body::Body>([Option<FrameOf<B>>; 2]);
 
 type FrameOf<B> = Result<Frame<<B as http_body::Body>::Data>, <B as http_body::Body>::Error>;
@@ -329,14 +333,14 @@ impl<B: http_body::Body> Default for Seen<B> {
 }
 
 impl<B: http_body::Body<Data = Bytes> + Unpin> Seen<B> {
-    /// The message of a body, if it is one that came in one frame and there is nothing more.
+    /// Reads the body. Returns its message if the body is exactly one message in one frame.
     async fn message(&mut self, body: &mut B, message_max: usize) -> Option<Bytes> {
         let Seen([first, second]) = self;
         *first = next_frame(body).await;
         let frame = first.as_ref()?.as_ref().ok()?;
         let message = whole_message(frame.data_ref()?, message_max)?;
         if !body.is_end_stream() {
-            // Some clients end a stream with a frame of its own.
+            // Some clients end the stream with a separate empty frame.
             *second = next_frame(body).await;
             let ends = match second {
                 None => true,
@@ -352,7 +356,7 @@ impl<B: http_body::Body<Data = Bytes> + Unpin> Seen<B> {
         Some(message)
     }
 
-    /// The frame of the message.
+    /// Returns the first data frame, which holds the message and its gRPC prefix.
     fn frame(&self) -> Option<Bytes> {
         let frame = self.0[0].as_ref()?.as_ref().ok()?;
         frame.data_ref().cloned()
@@ -363,7 +367,7 @@ async fn next_frame<B: http_body::Body + Unpin>(body: &mut B) -> Option<FrameOf<
     std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await
 }
 
-/// The message that a frame consists of, if that is all.
+/// Returns the message if the frame is exactly one uncompressed gRPC message of at most `message_max` bytes.
 fn whole_message(frame: &Bytes, message_max: usize) -> Option<Bytes> {
     let (prefix, message) = frame.split_at_checked(PREFIX_BYTES)?;
     let (flag, mut length) = prefix.split_first()?;
@@ -371,7 +375,7 @@ fn whole_message(frame: &Bytes, message_max: usize) -> Option<Bytes> {
     (is_whole && message.len() <= message_max).then(|| frame.slice(PREFIX_BYTES..))
 }
 
-/// A message with what stands beside it, as the services want it.
+/// Builds a tonic request from the HTTP headers, the extensions and a decoded message.
 fn asked<T>(parts: http::request::Parts, message: T) -> tonic::Request<T> {
     tonic::Request::from_parts(
         tonic::metadata::MetadataMap::from_headers(parts.headers),
@@ -393,14 +397,14 @@ fn answer<T: Message>(
     Ok(response)
 }
 
-/// The body of an answer.
+/// The body of a gRPC response, from the fast path or from tonic.
 pub(crate) enum Answer {
-    /// One message with what stands before it, still to be sent, and the status after it.
+    /// One message with its gRPC prefix, not sent yet. The OK status follows it.
     Message(Bytes),
-    /// The status that all is well, still to be sent.
+    /// The message was sent. Only the trailers with the OK status remain.
     Status,
     Done,
-    /// As the library makes it.
+    /// A response body that tonic produced.
     Library(Body),
 }
 
@@ -448,13 +452,13 @@ impl http_body::Body for Answer {
     fn size_hint(&self) -> SizeHint {
         match self {
             Answer::Library(body) => body.size_hint(),
-            // Not exact: a length among the headers would say the same twice.
+            // Give no exact size: a `content-length` header would only repeat the gRPC length prefix.
             _ => SizeHint::default(),
         }
     }
 }
 
-/// A body of which something was looked at.
+/// A request body that first replays the frames that the fast path has already read.
 struct Replayed<B: http_body::Body> {
     seen: Seen<B>,
     rest: B,

@@ -1,7 +1,7 @@
 //! Runs large reads within shared bounds, and cancels a read when its caller is gone.
 //!
 //! ```text
-//!   request ─▶ place ─▶ thread that may block: walk, keep ─▶ response ─▶ body in slices
+//!   request ─▶ permit ─▶ blocking thread: scan and reserve ─▶ response ─▶ body in slices
 //!      │         │                   ▲                          │           │
 //!      │         └ limited number    │ checked at intervals     └── Held: its memory, until
 //!      └ dropped: cancelled ─────────┘                              the connection has all of it
@@ -10,10 +10,10 @@
 //! Guarantees:
 //!
 //! - A cancelled read ends within [`limits::WALK_RECORDS_MAX`] records.
-//! - All responses together hold at most [`limits::READ_MEMORY_BYTES_MAX`], except that one response may exceed it.
-//!   So even the largest read completes, and two reads never wait for each other.
-//! - A small response never waits for memory. Reads that wait for memory give up their places, so they do not block
-//!   it either, until [`limits::READS_FOR_MEMORY_MAX`] of them wait.
+//! - All responses together hold at most [`limits::READ_MEMORY_BYTES_MAX`], except that one response may exceed it. So
+//!   even the largest read completes, and two reads never wait for each other.
+//! - A small response never waits for memory. Up to [`limits::READS_FOR_MEMORY_MAX`] reads that wait for memory release
+//!   their permits, so that they do not block a small response either.
 //! - The memory of large responses returns to the operating system when none is left.
 
 use std::{
@@ -41,24 +41,24 @@ use tonic::{Status, body::Body};
 use crate::limits;
 use crate::status;
 
-/// Time between two looks of a read that waits for memory at whether it is still wanted.
+/// How often a read that waits for memory checks whether it was cancelled.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Why a walk over the state ended early.
+/// Why a scan of the state ended early.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WalkError {
     /// The state could not be read.
     #[error(transparent)]
     State(#[from] StateError),
-    /// Nobody waits for the answer.
-    #[error("the request was given up")]
+    /// The caller cancelled the request.
+    #[error("the request was cancelled")]
     GivenUp,
-    /// Other answers did not give enough memory back in time.
-    #[error("the answers under way take up all memory for them")]
+    /// Other responses did not release enough memory in time.
+    #[error("responses in flight use all the memory for reads")]
     NoMemory,
 }
 
-/// A read that has no answer.
+/// Converts the error of a read to a gRPC status.
 pub(crate) fn refused(error: &ReadError<WalkError>) -> Status {
     match error {
         ReadError::State(mvcc::StateError::Read(WalkError::GivenUp)) => {
@@ -74,11 +74,11 @@ pub(crate) fn refused(error: &ReadError<WalkError>) -> Status {
     }
 }
 
-/// The reads of a node that may be large.
+/// Runs a node's potentially large reads, and limits their concurrency and memory.
 pub struct LargeReads {
-    /// Those that are worked on.
+    /// One permit for each large read that may run at a time.
     working: Arc<Semaphore>,
-    /// Those that wait to be.
+    /// One permit for each large read that may wait in the queue.
     waiting: Semaphore,
     memory: Arc<Memory>,
 }
@@ -102,7 +102,7 @@ impl LargeReads {
         }
     }
 
-    /// Runs a read on a thread that may block. When the future is dropped, the read ends soon.
+    /// Runs a read on a blocking thread. Dropping the future cancels the read.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Reading) -> T + Send + 'static,
@@ -112,7 +112,7 @@ impl LargeReads {
                 .waiting
                 .try_acquire()
                 .map_err(|_| status::group(&GroupError::Overloaded))?;
-            // It comes in turn, and whoever waits no longer is dropped.
+            // Permits are granted in arrival order. A cancelled request leaves the queue.
             let place = self.working.clone().acquire_owned().await;
             place.map_err(|_| status::group(&GroupError::Stopped("reads have ended".into())))?
         };
@@ -138,7 +138,7 @@ impl LargeReads {
     }
 }
 
-/// Whoever waits for a read; gone when it is dropped.
+/// A guard that cancels a large read when the waiting request is dropped.
 struct Caller(Arc<AtomicBool>);
 
 impl Drop for Caller {
@@ -147,24 +147,24 @@ impl Drop for Caller {
     }
 }
 
-/// One read under way.
+/// The state of one running read: its permit, cancellation flag and memory reservation.
 ///
-/// - `held.bytes` is what is reserved for the answer beyond [`limits::READ_FREE_BYTES_MAX`].
+/// - `held.bytes` is the memory reserved for the response beyond [`limits::READ_FREE_BYTES_MAX`].
 pub(crate) struct Reading {
-    /// Its place among those that are worked on, held for as long as the thread works, wanted or not. One that has
-    /// waited for memory has left it, and goes on without one: memory bounds how many do.
+    /// The concurrency permit. It is held while the thread runs, even after a cancellation. A read that waits for
+    /// memory releases it and continues without one; the memory limit bounds the number of such reads.
     place: Cell<Option<OwnedSemaphorePermit>>,
     given_up: Option<Arc<AtomicBool>>,
-    /// Records walked since the last look at `given_up`.
+    /// Records scanned since the last check for cancellation.
     walked: Cell<usize>,
-    /// Bytes that the answer takes up.
+    /// Bytes of memory that the response uses so far.
     kept: Cell<usize>,
     held: Held,
 }
 
 impl Reading {
-    /// A read that is over before anybody could give it up, with an answer of a few values, each bounded by the
-    /// size of a request.
+    /// Creates the state for a small read, which has no cancellation and no memory accounting. Such a read ends quickly
+    /// and returns a few values, each bounded by the request size limit.
     pub(crate) fn small() -> Self {
         Reading {
             place: Cell::new(None),
@@ -179,7 +179,7 @@ impl Reading {
         }
     }
 
-    /// The view as this read may walk it.
+    /// Wraps a view of the store, so that scans check for cancellation and reserve memory for this read.
     pub(crate) fn of<'a>(&'a self, view: &'a View) -> Walked<'a> {
         Walked {
             view,
@@ -192,7 +192,7 @@ impl Reading {
         flag.is_some_and(|given_up| given_up.load(Ordering::Relaxed))
     }
 
-    /// Counts a record.
+    /// Counts one scanned record, and periodically checks for cancellation.
     fn walk(&self) -> Result<(), WalkError> {
         let walked = self.walked.get() + 1;
         if walked < limits::WALK_RECORDS_MAX {
@@ -210,7 +210,7 @@ impl Reading {
         self.held.memory.is_none()
     }
 
-    /// Makes sure of the memory for `bytes` more.
+    /// Reserves memory for `bytes` more bytes of the response. May block.
     fn keep(&self, bytes: usize) -> Result<(), WalkError> {
         let Some(memory) = &self.held.memory else {
             return Ok(());
@@ -219,7 +219,7 @@ impl Reading {
         self.kept.set(kept);
         let reserved = self.held.bytes.get() + limits::READ_FREE_BYTES_MAX;
         if kept > reserved {
-            // In steps, so that the lock is rarely taken.
+            // Reserve in large steps, so that the lock is rarely taken.
             let more = (kept - reserved).max(limits::READ_STEP_BYTES);
             let beyond = &self.held.beyond;
             if !memory.reserve_now(more, beyond) {
@@ -237,7 +237,7 @@ impl Reading {
         self.kept.set(self.kept.get().saturating_sub(cost(bytes)));
     }
 
-    /// What the answer needs until it is sent.
+    /// Ends the read. Returns the memory reservation that the response needs until it is sent.
     fn done(self) -> Held {
         let needed = self.kept.get().saturating_sub(limits::READ_FREE_BYTES_MAX);
         self.held.shrink(needed);
@@ -245,14 +245,14 @@ impl Reading {
     }
 }
 
-/// Bytes of memory for what takes up `bytes` in an answer: it stands there, and once more in the
-/// message that is sent; its key and its value are allocated apart.
+/// Estimates the memory for a record of `bytes` in a response. The record exists twice, decoded and encoded, and its
+/// key and value are separate allocations.
 fn cost(bytes: usize) -> usize {
     const ALLOCATIONS_BYTES: usize = 96;
     2 * bytes + ALLOCATIONS_BYTES
 }
 
-/// A view that a read walks, as long as it is wanted and has memory.
+/// A view of the store whose reads fail when the request is cancelled or no memory is available.
 pub(crate) struct Walked<'a> {
     view: &'a View,
     reading: &'a Reading,
@@ -284,7 +284,7 @@ impl Reader for Walked<'_> {
 
     fn version_at(&self, prefix: &[u8], at: i64) -> Result<Option<(Bytes, Bytes)>, WalkError> {
         self.reading.walk()?;
-        // A large read would displace the keys that gets use.
+        // A large read bypasses the value cache, because it would evict the keys that single-key reads use.
         if self.reading.is_small() {
             Ok(self.view.cached_version_at(prefix, at)?)
         } else {
@@ -309,26 +309,29 @@ impl Reader for Walked<'_> {
     }
 }
 
-/// Memory for the answers of all reads.
+/// The memory budget that the responses of all large reads share.
 struct Memory {
     bytes_max: usize,
     used: Mutex<Used>,
     freed: Condvar,
 }
 
-/// - `bytes` is the sum over all [`Held`]; it is beyond the bound only while one of them is `beyond`.
+/// The current use of the memory budget for reads.
+///
+/// - `bytes` is the sum over all [`Held`]. It exceeds the limit only while one of them has `beyond` set.
 #[derive(Default)]
 struct Used {
     bytes: usize,
-    /// Reads that wait for some, each on a thread.
+    /// The number of reads that wait for memory. Each blocks a thread.
     waiting: usize,
-    /// When any was given back.
+    /// When memory was last released.
     freed: Option<Instant>,
     beyond: bool,
 }
 
 impl Used {
-    /// Takes `bytes`, within the bound or as the one that may go beyond it, if that can be.
+    /// Reserves `bytes` if they fit the limit, or if this read can be the single read that exceeds it. Returns whether
+    /// they were reserved.
     fn take(&mut self, bytes: usize, bytes_max: usize, beyond: &Cell<bool>) -> bool {
         let fits = self.bytes + bytes <= bytes_max;
         let may = fits || beyond.get() || !self.beyond;
@@ -349,18 +352,18 @@ impl Used {
 }
 
 impl Memory {
-    /// Whether another thread may wait beside those at work.
+    /// Returns whether one more read may release its concurrency permit while it waits for memory.
     fn has_few_waiting(&self) -> bool {
         self.used.lock().waiting < limits::READS_FOR_MEMORY_MAX
     }
 
-    /// Takes `bytes` if there is room.
+    /// Reserves `bytes` without waiting. Returns whether it succeeded.
     fn reserve_now(&self, bytes: usize, beyond: &Cell<bool>) -> bool {
         self.used.lock().take(bytes, self.bytes_max, beyond)
     }
 
-    /// Takes `bytes`. Blocks until there is room, nobody waits any more, or nothing has been given back for longer
-    /// than patience lasts: the answers that hold it go to clients that do not read them.
+    /// Blocks until `bytes` are reserved. Fails if the request is cancelled, or if no memory was released for a whole
+    /// request timeout, which means that clients are not reading their responses.
     fn reserve(
         &self,
         bytes: usize,
@@ -388,7 +391,7 @@ impl Memory {
     }
 }
 
-/// Memory that an answer takes up, given back when this is dropped.
+/// The memory reservation of one response. Dropping it releases the memory.
 pub(crate) struct Held {
     memory: Option<Arc<Memory>>,
     bytes: Cell<usize>,
@@ -396,7 +399,7 @@ pub(crate) struct Held {
 }
 
 impl Held {
-    /// Gives back all but `bytes`.
+    /// Reduces the reservation to `bytes`.
     fn shrink(&self, bytes: usize) {
         let surplus = self.bytes.get().saturating_sub(bytes);
         let Some(memory) = self.memory.as_ref().filter(|_| surplus > 0) else {
@@ -407,7 +410,7 @@ impl Held {
         memory.freed.notify_all();
     }
 
-    /// Has the answer keep its memory until it is sent.
+    /// Attaches the reservation to the response, so that it lasts until the response is sent.
     pub(crate) fn until_sent<T>(self, answer: &mut tonic::Response<T>) {
         if self.bytes.get() > 0 {
             let held = Arc::new(Mutex::new(self));
@@ -427,24 +430,24 @@ impl Drop for Held {
     }
 }
 
-/// Rides with an answer to where its body begins.
+/// A response extension that carries the memory reservation to [`paced`], which moves it into the body.
 #[derive(Clone)]
 struct UntilSent {
     _held: Arc<Mutex<Held>>,
 }
 
-/// Rides with an answer whose message is only a summary.
+/// A response extension that carries a streamed body, which replaces the response's placeholder message.
 #[derive(Clone)]
 struct Instead(Arc<Mutex<Option<Body>>>);
 
-/// Has [`paced`] send `body` in place of the message of `answer`.
+/// Makes [`paced`] send `body` instead of the message in `answer`.
 pub(crate) fn send_instead<T>(answer: &mut tonic::Response<T>, body: Body) {
     let instead = Instead(Arc::new(Mutex::new(Some(body))));
     answer.extensions_mut().insert(instead);
 }
 
-/// Gives the body of a large answer to its connection in slices, so that a client that reads slowly
-/// leaves the rest where it is counted.
+/// Passes the body of a large response to the connection in slices. The bytes that a slow client has not read then
+/// still count against the memory budget.
 pub(crate) fn paced(mut answer: Response<Body>) -> Response<Body> {
     let instead = answer.extensions_mut().remove::<Instead>();
     if let Some(body) = instead.and_then(|instead| instead.0.lock().take()) {
@@ -464,7 +467,7 @@ pub(crate) fn paced(mut answer: Response<Body>) -> Response<Body> {
 
 struct Paced {
     body: Body,
-    /// What came of the body and is not yet with the connection.
+    /// Bytes taken from the inner body but not yet passed to the connection.
     rest: Bytes,
     _held: UntilSent,
 }

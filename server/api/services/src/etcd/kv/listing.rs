@@ -1,4 +1,4 @@
-//! Large ranges in bounded memory: `RangeStream`, and a `Range` whose response is large.
+//! Sends large ranges with bounded memory: `RangeStream`, and a `Range` whose response is large.
 //!
 //! ```text
 //!   RangeStream   chunk ─▶ chunk ─▶ … ─▶ last chunk, with header, `more` and `count`
@@ -9,10 +9,10 @@
 //! encoded as separate messages; protobuf reads their concatenation as one.
 //!
 //! - All chunks are read at one revision.
-//! - A chunk is read only when the connection has room for it. A slow client holds no thread and no view of the store.
+//! - A chunk is read only when the connection can accept it. A slow client holds no thread and no view of the store.
 //! - The revision is pinned for [`limits::LISTING_PIN_MAX`]. After that, or after a snapshot has replaced the state, a
 //!   compaction past the revision ends the response with etcd's error.
-//! - Any order but ascending keys needs the whole range at once. `reads.rs` bounds that memory.
+//! - Any order but ascending keys needs the whole range at once. `large_reads.rs` bounds that memory.
 
 use std::sync::{Arc, Weak};
 
@@ -41,22 +41,22 @@ use super::{
 };
 use crate::{limits, status};
 
-/// The state that a read saw, kept readable for later chunks.
+/// Keeps the revision of a read safe from garbage collection, so that later chunks can be read at it.
 pub(super) struct Pinned {
     pub(super) group: Weak<Group>,
     pub(super) pin: Pin,
-    /// Counted before the read began.
+    /// The number of Raft snapshots that the replica had installed before the read began.
     pub(super) snapshots_installed: u64,
 }
 
-/// Reads the chunks after the first.
+/// Reads the remaining chunks of a large range response.
 struct Cursor {
     listing: Listing,
     reads: Arc<LargeReads>,
     group: Weak<Group>,
-    /// A task owns the pin, so that it ends although the client does not read.
+    /// A separate task owns the pin, so that the pin expires even if the client stops reading.
     pin: Weak<Pin>,
-    /// Ends that task when it is dropped.
+    /// Dropping this sender ends the task that owns the pin.
     _unpin: oneshot::Sender<()>,
     snapshots_installed: u64,
 }
@@ -130,7 +130,7 @@ fn only_keys(kvs: Vec<KeyValue>) -> RangeResponse {
     }
 }
 
-/// The end of a response: `listing` is done.
+/// Builds the last chunk of a response, with the header, `more` and `count`. `listing` must be finished.
 fn closing(header: ResponseHeader, kvs: Vec<KeyValue>, listing: &Listing) -> RangeResponse {
     RangeResponse {
         header: Some(header),
@@ -140,17 +140,17 @@ fn closing(header: ResponseHeader, kvs: Vec<KeyValue>, listing: &Listing) -> Ran
     }
 }
 
-/// What the first walk of a `Range` found.
+/// The result of the first scan of a `Range`, which measures the response.
 enum Measured {
     Whole(Vec<KeyValue>),
-    /// Too much to keep. The keys take so many bytes in the response.
+    /// The response is too large to keep in memory. `bytes` is the encoded size of its key-value pairs.
     Large {
         start: Listing,
         bytes: usize,
     },
 }
 
-/// Walks a whole range, and keeps its keys only if they are few.
+/// Scans a whole range to measure the response. Keeps the key-value pairs only if the response is small.
 fn measure(
     state: &Walked<'_>,
     revisions: Revisions,
@@ -164,7 +164,7 @@ fn measure(
     }
     let mut bytes = only_keys(kvs).encoded_len();
     listing.for_each(state, |kv| {
-        // One byte names the field.
+        // The protobuf field tag takes one byte.
         let length = kv.encoded_len();
         bytes += 1 + prost::length_delimiter_len(length) + length;
     })?;
@@ -172,7 +172,8 @@ fn measure(
     Ok((Measured::Large { start, bytes }, listing, revisions.current))
 }
 
-/// The gRPC body of one `RangeResponse`: `summary`, with the keys of `cursor`, which take `key_bytes`.
+/// Builds the gRPC body of one large `RangeResponse`: the fields of `summary`, and the key-value pairs from `cursor`,
+/// whose encoded size is `key_bytes`.
 fn body(summary: &RangeResponse, cursor: Cursor, key_bytes: usize) -> Result<Body, Status> {
     let length = u32::try_from(summary.encoded_len() + key_bytes)
         .map_err(|_| Status::resource_exhausted("holdfast: the answer is larger than 4 GiB"))?;
@@ -237,7 +238,8 @@ fn in_stream(chunk: RangeResponse) -> RangeStreamResponse {
 }
 
 impl KvService {
-    /// `Range` for a gRPC server. The keys of a large response are not in the message: [`large_reads::paced`] sends them.
+    /// Answers `Range` for the tonic server. The returned message of a large response has no keys:
+    /// [`large_reads::paced`] streams them.
     pub(super) async fn serve_range(
         &self,
         request: Request<RangeRequest>,

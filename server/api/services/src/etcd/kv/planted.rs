@@ -13,7 +13,7 @@ use holdfast_planted::{Bug, is};
 use holdfast_proto::etcdserverpb::TxnRequest;
 use holdfast_store::state::View;
 
-/// The state of a group as this thread saw it a short while ago: spares the shared lock.
+/// Planted bug: returns the group's state from a per-thread cache, which can be 100 ms old.
 pub(crate) fn kept_by_this_thread(group: &Group) -> (Revisions, View) {
     const KEPT: Duration = Duration::from_millis(100);
     thread_local! {
@@ -29,7 +29,8 @@ pub(crate) fn kept_by_this_thread(group: &Group) -> (Revisions, View) {
     })
 }
 
-/// Spares the leader the comparisons of a transaction that hold on this node.
+/// Planted bug: evaluates a transaction's comparisons on the local, possibly stale state, and removes them if they
+/// succeed.
 pub(crate) fn without_what_holds_here(group: &Group, mut request: TxnRequest) -> TxnRequest {
     if !is(Bug::CompareOnStaleState) {
         return request;

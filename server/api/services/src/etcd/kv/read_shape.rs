@@ -4,12 +4,12 @@ use holdfast_proto::etcdserverpb::{RangeRequest, TxnRequest, request_op::Request
 
 use crate::limits;
 
-/// What a read costs and needs, known from the request alone. Only small reads stay on the threads
-/// that serve requests, and their answers are not counted.
+/// The size and consistency of a read, derived from the request alone. Only small reads run on the async threads, and
+/// their responses do not count against the memory budget.
 #[derive(Clone, Copy)]
 pub(crate) struct ReadShape {
     serializable: bool,
-    /// Keys that are read at most; `None` where that is not known.
+    /// The maximum number of keys that the read returns. `None` if it is unknown.
     keys: Option<usize>,
 }
 
@@ -19,7 +19,7 @@ impl ReadShape {
             .is_some_and(|keys| keys <= limits::SMALL_READ_KEYS_MAX)
     }
 
-    /// Whether it may be answered from local state, which may be old.
+    /// Returns whether the read may be answered from possibly stale local state.
     pub(crate) fn is_serializable(self) -> bool {
         self.serializable
     }
@@ -27,16 +27,17 @@ impl ReadShape {
     pub(crate) fn of_range(request: &RangeRequest) -> Self {
         Self {
             serializable: request.serializable,
-            // A range is walked to its end for the count, whatever the limit.
+            // A range is scanned to its end to compute `count`, whatever its limit.
             keys: request.range_end.is_empty().then_some(1),
         }
     }
 
     pub(crate) fn of_txn(request: &TxnRequest) -> Self {
         let mut shape = Self {
-            // Stricter than etcd, which answers one that only compares from local state though nobody asked for that.
+            // A transaction with only comparisons is linearizable. This is stricter than etcd, which answers it from
+            // local state.
             serializable: !(request.success.is_empty() && request.failure.is_empty()),
-            // What is compared is not in the answer.
+            // Compared keys are not in the response, so they do not count.
             keys: request
                 .compare
                 .iter()
@@ -46,7 +47,7 @@ impl ReadShape {
         for operation in request.success.iter().chain(&request.failure) {
             let inner = match &operation.request {
                 Some(Operation::RequestRange(range)) => Self::of_range(range),
-                // As in etcd, whose local reads are those that a transaction makes itself.
+                // As in etcd, a nested transaction makes the read linearizable.
                 Some(Operation::RequestTxn(txn)) => Self {
                     serializable: false,
                     ..Self::of_txn(txn)

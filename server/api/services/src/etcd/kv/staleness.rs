@@ -9,8 +9,8 @@ use tonic::{Response, Status, metadata::MetadataMap};
 use crate::limits;
 use crate::{context, status};
 
-/// How old the answer may be at most that is read after this, if it is known; or that it would be older than
-/// the request allows.
+/// Enforces the request's staleness bound before a serializable read. Returns the maximum age of the local state, if it
+/// is known. Fails if the state is older than the bound.
 pub(crate) async fn settle(
     group: &Group,
     metadata: &MetadataMap,
@@ -18,7 +18,7 @@ pub(crate) async fn settle(
     match max(metadata)? {
         None => Ok(group.staleness()),
         Some(max) => {
-            // Boxed, so that the many reads without a bound stay small.
+            // Boxed, so that the futures of the many reads without a bound stay small.
             let settled = Box::pin(group.no_staler_than(max, answered_by(metadata))).await;
             settled.map(Some).map_err(|e| status::too_stale(&e))
         }
@@ -36,14 +36,15 @@ fn max(metadata: &MetadataMap) -> Result<Option<Duration>, Status> {
     }
 }
 
-/// A refusal says how old the answer would be, which is more than that the time is up: it comes before that.
+/// Returns a time slightly before the request's deadline. The client then gets a refusal that states the staleness,
+/// instead of a plain timeout.
 fn answered_by(metadata: &MetadataMap) -> Instant {
     let deadline = context::deadline(metadata);
     let left = deadline.saturating_duration_since(Instant::now());
     deadline - (2 * limits::DEADLINE_MARGIN_MAX).min(left / 5)
 }
 
-/// Says beside an answer how old it may be.
+/// Adds the maximum age of the data to the response metadata, if the age is known.
 pub(crate) fn tell<T>(answer: &mut Response<T>, staleness: Option<Duration>) {
     if let Some(staleness) = staleness {
         let ms = in_ms(staleness).into();
@@ -51,7 +52,7 @@ pub(crate) fn tell<T>(answer: &mut Response<T>, staleness: Option<Duration>) {
     }
 }
 
-/// An age as clients are told it: rounded up.
+/// Converts a staleness to milliseconds for clients, rounded up.
 pub(crate) fn in_ms(staleness: Duration) -> u64 {
     let ms = staleness.as_nanos().div_ceil(1_000_000);
     u64::try_from(ms).unwrap_or(u64::MAX)

@@ -6,7 +6,7 @@
 //!   responses, in order ◀── a few batches are in flight ◀──┘
 //! ```
 //!
-//! - Each batch finds its way again, so a stream survives failover and a keyspace that moves.
+//! - Each batch is routed separately, so a stream survives failover and a keyspace that moves.
 //! - The stream ends after the answer to the last request, with the first error, or when the node stops.
 //! - The keyspace's rate limit does not apply: a refused keep-alive would cost the client its lease.
 
@@ -41,7 +41,7 @@ use crate::{
 
 type Answers = Vec<LeaseKeepAliveResponse>;
 
-/// Opens a stream.
+/// Starts serving a keep-alive stream, and returns its responses.
 pub(super) async fn serve(
     context: Arc<ServiceContext>,
     request: Request<Streaming<LeaseKeepAliveRequest>>,
@@ -57,8 +57,8 @@ pub(super) async fn serve(
     });
     let group = keyspace.context.group(&head).await;
     if head.extensions().get::<Forwarded>().is_some() {
-        // One batch of another node. The response starts only when it is complete, so that the other node can
-        // go elsewhere if this one fails.
+        // Another node forwarded one batch. Respond only when the whole batch is renewed, so that the sender can try
+        // another node if this one fails.
         let ids = ids.take(KEEP_ALIVE_BATCH_MAX).try_collect().await?;
         let deadline = context::deadline(head.metadata());
         let answers = keyspace.renew_here(&group?, ids, deadline).await?;
@@ -76,7 +76,7 @@ pub(super) async fn serve(
     let renew = move |batch: Vec<Result<i64, Status>>| {
         let keyspace = keyspace.clone();
         async move {
-            // Requests before a broken one are answered.
+            // If the request stream fails, still answer the requests that came before the error.
             let ids = batch.iter().map_while(|id| id.as_ref().ok().copied());
             let answers = keyspace.renew(ids.collect()).await;
             let broken = batch.into_iter().find_map(Result::err);
@@ -95,7 +95,7 @@ pub(super) async fn serve(
     Ok(merged.flat_map(stream::iter).boxed())
 }
 
-/// The keyspace of a stream, wherever it runs now.
+/// The keyspace of a keep-alive stream. Its replicas may be on this node or on others.
 struct Keyspace {
     context: Arc<ServiceContext>,
     name: String,
@@ -103,11 +103,12 @@ struct Keyspace {
 }
 
 impl Keyspace {
-    /// Waits until the stream must end.
+    /// Waits until the node stops or, if the client requires a leader, the leader is lost. Returns the status that ends
+    /// the stream.
     async fn interruption(self: Arc<Self>, wants_leader: bool) -> Status {
         let mut stopping = self.context.stopping.subscribe();
         let leader_lost = async {
-            // One failed check can fall into an ordinary failover.
+            // Require two failed checks in a row, because one can coincide with an ordinary failover.
             let mut failed = 0;
             while failed < 2 {
                 tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
@@ -137,12 +138,12 @@ impl Keyspace {
         if proof.is_some_and(|(_, age)| age <= limits::LEADER_SILENCE_MAX) {
             return true;
         }
-        // Without a recent proof, an empty batch asks a replica.
+        // No leader was confirmed recently, so ask a replica by sending it an empty batch.
         let deadline = Instant::now() + limits::LEADER_SILENCE_MAX;
         self.renew_elsewhere(&[], true, deadline).await.is_ok()
     }
 
-    /// Answers a batch. Repeats it while the keyspace is unavailable, for as long as any request waits.
+    /// Renews a batch of leases. Retries while the keyspace is unavailable, up to the default request timeout.
     async fn renew(&self, ids: Vec<i64>) -> Result<Answers, Status> {
         let has_token = self.context.access.check_token(&self.caller);
         has_token.map_err(status::refused)?;
@@ -206,7 +207,7 @@ impl Keyspace {
         Ok(answers.collect())
     }
 
-    /// Sends a batch to a node with a replica, as a stream that ends after it.
+    /// Forwards a batch of keep-alives to a node with a replica, in a stream of its own.
     async fn renew_elsewhere(
         &self,
         ids: &[i64],
@@ -245,7 +246,7 @@ impl Keyspace {
     }
 }
 
-/// The messages of a response body. `None` if it is cut off or malformed.
+/// Decodes all messages of a response body. Returns `None` if the body is truncated or malformed.
 fn decode_all(mut body: Bytes) -> Option<Answers> {
     let mut answers = Vec::new();
     while body.len() >= PREFIX_BYTES {

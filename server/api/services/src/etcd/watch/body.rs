@@ -35,7 +35,7 @@ use crate::limits;
 /// Field number of `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
 
-/// One response: its events, and all its other fields.
+/// One watch response that waits to be sent. Its already encoded events are kept apart from its other fields.
 pub(super) struct Outgoing {
     pub head: WatchResponse,
     pub events: Selection,
@@ -48,13 +48,13 @@ impl From<WatchResponse> for Outgoing {
     }
 }
 
-/// The bytes that an encoded event takes in a response.
+/// Returns the size of an encoded event in a response, including its protobuf tag and length.
 fn field_len(event: &[u8]) -> usize {
     key_len(EVENTS_FIELD) + encoded_len_varint(event.len() as u64) + event.len()
 }
 
 impl Outgoing {
-    /// Splits it into responses of less than `bytes_max`, each with at least one event.
+    /// Splits the response into fragments of less than `bytes_max` bytes, each with at least one event.
     pub fn push_fragments(mut self, bytes_max: usize, responses: &mut Vec<Outgoing>) {
         let mut head = self.head.clone();
         head.fragment = true;
@@ -73,17 +73,17 @@ impl Outgoing {
     }
 }
 
-/// The responses of a session, then its status. Dropping it ends the session.
+/// The HTTP body of a watch stream: the responses, then the final status. Dropping it aborts the stream's task.
 pub(super) struct WatchBody {
     responses: mpsc::Receiver<Vec<Outgoing>>,
     queued: VecDeque<Outgoing>,
-    /// The rest of the response that is being sent.
+    /// The unsent events of the response that is being sent.
     events: Selection,
-    /// `None` after the status was sent.
+    /// The task that serves the stream. `None` after its final status was sent.
     session: Option<JoinHandle<Status>>,
 }
 
-/// Carries the body past the generated server.
+/// A response extension that carries a [`WatchBody`] through tonic's generated server.
 #[derive(Clone)]
 struct Attached(Arc<Mutex<Option<WatchBody>>>);
 
@@ -116,7 +116,7 @@ impl WatchBody {
         response.extensions_mut().insert(attached);
     }
 
-    /// The next bytes of the queued responses. Empty if there are none.
+    /// Encodes the next slice of the queued responses. The slice is empty if none are queued.
     fn next_slice(&mut self) -> Vec<u8> {
         let mut slice = Vec::new();
         while slice.len() < limits::RESPONSE_SLICE_BYTES {
@@ -126,7 +126,8 @@ impl WatchBody {
                 };
                 let length = head.encoded_len() + events.messages().map(field_len).sum::<usize>();
                 if slice.is_empty() {
-                    // The responses of one step are usually alike. Growing in steps would copy them again.
+                    // Responses in one batch usually have similar sizes. Reserve once, to avoid copies while the buffer
+                    // grows.
                     let expected = (PREFIX_BYTES + length) * (1 + self.queued.len());
                     slice.reserve(expected.min(2 * limits::RESPONSE_SLICE_BYTES));
                 }

@@ -7,7 +7,7 @@ use tokio::sync::Semaphore;
 
 use crate::limits::watch as limits;
 
-/// What the watches of a node share.
+/// The limits on watches and history reads that all watch streams of a node share.
 pub struct WatchBudget {
     /// One permit for each watch that may still be created.
     pub(crate) watches: Arc<Semaphore>,
@@ -24,7 +24,7 @@ impl Default for WatchBudget {
 }
 
 impl WatchBudget {
-    /// Permits that the watches of this node hold.
+    /// Returns the number of permits that this node's watches hold.
     pub(crate) fn in_use(&self) -> usize {
         limits::WATCHES_PER_NODE_MAX - self.watches.available_permits()
     }

@@ -1,8 +1,8 @@
 //! Serves the watches of one stream through a node that has a replica.
 //!
-//! The relay is an ordinary client of that node's Watch service. It tracks the position of each
-//! watch, so another node can take over. It asks for no fragments, so a position is never inside a
-//! revision. It asks for a leader, so a node that is cut off gives the stream back.
+//! The relay is an ordinary client of that node's Watch service. It tracks the next revision of each watch, so that
+//! another node can take over. It disables fragments, so that it never stops in the middle of a revision. It requires a
+//! leader, so that a partitioned node closes the stream.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -28,10 +28,10 @@ use tonic::{Request, Status, Streaming, metadata::MetadataValue};
 
 use crate::{context::ServiceContext, limits};
 
-/// The watch id of an answer to a progress request.
+/// The watch id in the response to a progress request.
 pub(super) const ALL_WATCHES: i64 = -1;
 
-/// Who waits for the answer to a progress request.
+/// The origin of a progress request: the client, or the relay itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Asker {
     Client,
@@ -40,19 +40,19 @@ enum Asker {
 
 pub(super) struct Relay {
     pub node: NodeId,
-    /// The highest term that an answer had.
+    /// The highest Raft term seen in a response.
     pub term: u64,
     requests: mpsc::Sender<Vec<WatchRequest>>,
     responses: Streaming<WatchResponse>,
     unsent: Vec<WatchRequest>,
     received: Option<Result<Option<WatchResponse>, Status>>,
-    /// The client's id and the watch, by the id on the other node. That id is never used twice.
+    /// Maps a watch's id on the remote node to the client's id and the watch. Remote ids are never reused.
     watches: BTreeMap<i64, (i64, Watch)>,
     remote_ids: HashMap<i64, i64>,
     last_remote_id: i64,
-    /// The last watch that the other node has created or refused.
+    /// The remote id of the last watch that the remote node has created or refused.
     last_created: i64,
-    /// Progress requests without an answer, oldest first.
+    /// The origins of the unanswered progress requests, oldest first.
     askers: VecDeque<Asker>,
 }
 
@@ -64,7 +64,7 @@ impl Relay {
             let (requests, unsent) = mpsc::channel::<Vec<WatchRequest>>(1);
             let mut request = Request::new(ReceiverStream::new(unsent).flat_map(stream::iter));
             let metadata = request.metadata_mut();
-            // The session checks the watches of its client.
+            // Call as a node, because the local session checks the client's permission for each watch.
             context
                 .access
                 .policies
@@ -95,7 +95,7 @@ impl Relay {
         None
     }
 
-    /// The current revision of the keyspace.
+    /// Fetches the keyspace's current revision from a node with a replica.
     pub async fn now(&mut self, context: &ServiceContext, keyspace: &str) -> Result<i64, Status> {
         let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
         let header = context.header_elsewhere(keyspace, deadline).await?;
@@ -141,7 +141,8 @@ impl Relay {
         self.ask_progress(Asker::Client);
     }
 
-    /// Moves the positions of idle watches forward. Otherwise a compaction would end them at the next change of node.
+    /// Requests progress, to advance the resume revision of idle watches. Otherwise a compaction would cancel them when
+    /// the stream next moves to another node.
     pub fn refresh_positions(&mut self) {
         if self.askers.is_empty() {
             self.ask_progress(Asker::Relay);
@@ -163,7 +164,7 @@ impl Relay {
         }
     }
 
-    /// What the received response means for the client. An error ends the relay.
+    /// Converts the last received response into updates for the client. An error ends the relay.
     pub fn updates(&mut self) -> Result<Vec<Update>, Status> {
         let Some(received) = self.received.take() else {
             return Ok(Vec::new());
@@ -177,7 +178,7 @@ impl Relay {
         self.term = self.term.max(header.raft_term);
         let through = header.revision;
         if response.created {
-            // Watches are answered in order. A refusal does not name its watch.
+            // Create requests are answered in order. A refusal has no watch id, so count the responses.
             self.last_created += 1;
             response.watch_id = self.last_created;
             if !response.canceled {
@@ -190,7 +191,7 @@ impl Relay {
                 watch.next = watch.next.max(through + 1);
             }
             if asker == Asker::Client && self.last_created < self.last_remote_id {
-                // The answer says nothing about the watches that the other node did not know yet.
+                // The response does not cover watches that the remote node had not created yet, so ask again.
                 self.ask_progress(asker);
                 return None;
             }

@@ -1,10 +1,10 @@
 //! One watch stream: answers the client's requests, and turns updates into responses.
 //!
 //! - A watch gets no event before its `created` response or after its `canceled` response.
-//! - The revision in the header of an event response is never ahead of the events that the watch has got.
+//! - The revision in the header of an event response is never ahead of the events that the watch has received.
 //! - A watch ends when its permission does. Events are checked after they were read, and before they are sent.
 //! - As in etcd, a new watch needs a token that has not expired. A running watch does not.
-//! - The session works only when the connection has room, so a slow client makes no queue grow.
+//! - The session works only when the connection can accept a response, so no queue grows for a slow client.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -37,34 +37,36 @@ use crate::{
 
 type Requests = futures_util::stream::ReadyChunks<Streaming<WatchRequest>>;
 
-/// What the session itself keeps of a watch.
+/// The stream's own record of one watch: its key range and its reservations.
 struct Registration {
     range: KeyRange,
     fragment: bool,
-    /// Its share of the watches of its user and its address.
+    /// The watch's reservations in the quotas of its user and its IP address.
     _held: Vec<Held>,
-    /// Its share of the node's watches.
+    /// The watch's permits from the node's limit on watches.
     units: OwnedSemaphorePermit,
 }
 
-/// - `watches` has the same ids as the source.
-/// - `units` is the sum of their units.
+/// The state of one watch stream.
+///
+/// - `watches` has the same ids as the source of events.
+/// - `units` is the sum of the permits that these watches hold.
 pub(super) struct Session {
     target: Target,
     watches: HashMap<i64, Registration>,
     units: usize,
-    /// The policy that has allowed all watches.
+    /// The auth policy against which all current watches were last checked.
     checked: Arc<Policy>,
     next_id: i64,
     /// Watches that a compaction has ended. As in etcd, the client may still cancel them and gets an answer.
     compacted: BTreeSet<i64>,
-    /// Progress requests without an answer. A new source is asked again.
+    /// The number of unanswered progress requests. They are repeated when the source of events changes.
     progress_requests: usize,
     /// Whether any watch has asked for progress notifications.
     notifies: bool,
-    /// The client has sent its last request. Its watches go on.
+    /// The client has closed its side of the stream. Its watches continue.
     requests_ended: bool,
-    /// The highest term that was sent. Clients discard an answer whose term went down.
+    /// The highest Raft term sent so far. Clients discard a response with a lower term.
     term: u64,
     responses: Vec<Outgoing>,
 }
@@ -75,7 +77,8 @@ fn every(period: std::time::Duration) -> Interval {
     interval
 }
 
-/// Clients of etcd match this form, which is that of an error in Go. They sign in again if the token is the cause.
+/// Formats a refusal as a Go gRPC error, because etcd clients match this text. They sign in again if the token is the
+/// cause.
 fn cancel_reason(refusal: Refusal) -> String {
     let status = status::refused(refusal);
     let code = status::code_name(status.code());
@@ -105,7 +108,7 @@ impl Session {
         requests: Streaming<WatchRequest>,
         output: mpsc::Sender<Vec<Outgoing>>,
     ) -> Status {
-        // A caller without a user gets no memory for batches.
+        // To save memory, do not batch the requests of an unauthenticated caller.
         let at_once = match self.target.caller.unverified {
             None => bounds::WATCH_REQUESTS_AT_ONCE_MAX,
             Some(_) => 1,
@@ -197,7 +200,7 @@ impl Session {
         Ok(())
     }
 
-    /// Cancels the watches that the present policy does not allow.
+    /// Cancels the watches that the current auth policy no longer allows.
     fn end_forbidden(&mut self, source: &mut Source) {
         holdfast_planted::planted!(WatchOutlivesPermission => return);
         let policy = self.target.context.access.policies.known();
@@ -239,7 +242,8 @@ impl Session {
         source: &mut Source,
         requests: Vec<Result<WatchRequest, Status>>,
     ) -> Result<(), Status> {
-        // Read once, and only if a response needs it: a relay must ask another node.
+        // Fetch the current revision at most once, and only if a response needs it, because a relay must ask another
+        // node.
         let mut now = None;
         for request in requests {
             let request = match request?.request_union {
@@ -311,7 +315,7 @@ impl Session {
         now: i64,
         held: Vec<Held>,
     ) -> Result<i64, String> {
-        // Copied, because the request shares the memory of a much larger buffer.
+        // Copy the keys, because the request's bytes would keep a much larger buffer alive.
         let key: &[u8] = if request.key.is_empty() {
             b"\0"
         } else {
@@ -361,7 +365,7 @@ impl Session {
 
     fn reserve(&mut self, range: &KeyRange) -> Result<OwnedSemaphorePermit, String> {
         let refusal =
-            |place, max| format!("holdfast: too many watches: {place} has room for {max}");
+            |place, max| format!("holdfast: too many watches: {place} can have at most {max}");
         let units = 1 + (range.key.len() + range.end.len()) / bounds::WATCH_KEY_BYTES_PER_UNIT;
         if self.units + units > bounds::WATCHES_PER_STREAM_MAX {
             return Err(refusal("a stream", bounds::WATCHES_PER_STREAM_MAX));
@@ -381,7 +385,7 @@ impl Session {
         self.next_id - 1
     }
 
-    /// Returns whether the watch existed.
+    /// Removes the stream's record of a watch. Returns whether the watch existed.
     fn forget(&mut self, id: i64) -> bool {
         let forgotten = self.watches.remove(&id);
         self.units -= forgotten.as_ref().map_or(0, |w| w.units.num_permits());
@@ -389,7 +393,8 @@ impl Session {
     }
 
     fn request_progress(&mut self, source: &mut Source) {
-        // etcd does not answer on a stream without watches. A relay counts on an answer to each request.
+        // etcd ignores a progress request on a stream without watches. A relaying node needs a response to every
+        // request.
         let is_answered = !self.watches.is_empty()
             && self.progress_requests < bounds::WATCH_PROGRESS_REQUESTS_MAX;
         if is_answered || self.target.is_relayed {
@@ -410,7 +415,7 @@ impl Session {
         };
         for update in updates {
             match update {
-                // Its permission has ended since the update was read.
+                // The watch lost its permission after the update was read.
                 Update::Events { id, .. } | Update::Compacted { id, .. }
                     if !self.watches.contains_key(&id) => {}
                 Update::Events {

@@ -17,19 +17,19 @@ use tonic::Status;
 use super::relay::Relay;
 use crate::{access::Caller, context::ServiceContext, limits, status};
 
-/// The keyspace of a stream, and how the client asked for it.
+/// The keyspace, caller and options of a watch stream.
 pub(super) struct Target {
     pub context: Arc<ServiceContext>,
     pub keyspace: String,
-    /// A keyspace that is created again under the same name has another id, and another history.
+    /// The keyspace's group id. A keyspace that is recreated with the same name has a different id and history.
     pub group_id: GroupId,
     pub caller: Arc<Caller>,
     pub wants_leader: bool,
-    /// The client is another node. Its stream is never relayed further.
+    /// True if another node relays this stream. Such a stream is never relayed again.
     pub is_relayed: bool,
 }
 
-/// The group of a keyspace, by this node's copy of the registry.
+/// Looks up a keyspace's group id in this node's copy of the registry.
 pub(super) fn group_id(context: &ServiceContext, keyspace: &str) -> Option<GroupId> {
     let contents = context.registry.known()?;
     contents.keyspaces.get(keyspace).map(|known| known.group_id)
@@ -51,7 +51,7 @@ pub(crate) async fn replica_lost(context: Arc<ServiceContext>, group: Arc<Group>
     }
 }
 
-/// The replica on this node, if it serves clients and is not degraded.
+/// Returns the local replica if it serves clients and is not degraded.
 fn healthy_replica(context: &ServiceContext, id: GroupId) -> Option<Arc<Group>> {
     let group = context
         .keyspaces
@@ -60,11 +60,11 @@ fn healthy_replica(context: &ServiceContext, id: GroupId) -> Option<Arc<Group>> 
     (runs && !group.is_degraded()).then_some(group)
 }
 
-/// Why a source gives no more updates.
+/// Why a watch stream's source of events has ended.
 pub(super) enum Interrupted {
-    /// Another source can go on with the watches.
+    /// The source of events was lost. The watches can continue on another replica or relay.
     Lost,
-    /// The stream ends.
+    /// The watch stream ends with this status.
     Fatal(Status),
 }
 
@@ -74,7 +74,7 @@ pub(super) enum Source {
 }
 
 impl Target {
-    /// Finds a source, waiting for one as long as a request would.
+    /// Opens a source of events: the local replica, or a relay to another node. Retries until a timeout.
     pub async fn open(&self) -> Result<Source, Status> {
         let context = &self.context;
         let patience: Duration = if self.wants_leader {
@@ -118,7 +118,7 @@ impl Target {
 }
 
 impl Source {
-    /// Resolves when the source must be given up.
+    /// Returns a future that completes when the stream must switch to another source of events, or the node stops.
     pub fn lost(&self, target: &Target) -> BoxFuture<'static, ()> {
         let (context, id) = (target.context.clone(), target.group_id);
         let node = match self {
@@ -148,7 +148,7 @@ impl Source {
         })
     }
 
-    /// The revision after which a watch "from now" begins.
+    /// Returns the current revision. A watch without a start revision begins after it.
     pub async fn now(&mut self, target: &Target) -> Result<i64, Status> {
         match self {
             Source::Local { feed, .. } => Ok(feed.revision()),
@@ -163,12 +163,13 @@ impl Source {
         }
     }
 
-    /// A relay never reports this. The node at its other end closes the stream instead.
+    /// Returns whether the local replica has lost its leader. Always false for a relay, whose remote node closes the
+    /// stream instead.
     pub fn leader_is_lost(&self) -> bool {
         matches!(self, Source::Local { group, .. } if group.leader_is_lost())
     }
 
-    /// Whether it has room for more requests.
+    /// Returns whether the source can accept more watch requests now.
     pub fn takes_requests(&self) -> bool {
         !matches!(self, Source::Relay(relay) if relay.is_sending())
     }
@@ -194,7 +195,8 @@ impl Source {
         }
     }
 
-    /// Called every [`limits::watch::WATCH_PROGRESS_INTERVAL`].
+    /// Sends progress notifications, or refreshes a relay's resume revisions. Called every
+    /// [`limits::watch::WATCH_PROGRESS_INTERVAL`].
     pub fn tick(&mut self) {
         match self {
             Source::Local { feed, .. } => feed.notify_progress(),
@@ -202,7 +204,7 @@ impl Source {
         }
     }
 
-    /// Waits until [`Self::updates`] may have something. Safe to cancel.
+    /// Waits until [`Self::updates`] may return updates. Safe to cancel.
     pub async fn ready(&mut self) {
         match self {
             Source::Local { feed, .. } => feed.ready().await,

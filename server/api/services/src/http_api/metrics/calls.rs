@@ -32,9 +32,10 @@ use crate::{
     status::{CODES, code_in},
 };
 
-/// The counters of all methods.
+/// The Prometheus counters of all gRPC methods.
 pub(crate) struct Calls {
-    /// Paths in the order of the services. KV is first, so a search for its methods ends soon.
+    /// Each method's path and counters, in service order. KV is first, so that the linear search finds its methods
+    /// quickly.
     methods: Vec<(String, Arc<Method>)>,
 }
 
@@ -92,7 +93,7 @@ impl Calls {
                     all_handled: handled.clone(),
                     all_seconds: seconds.clone(),
                 };
-                // Dashboards subtract it from the started calls, so it must exist.
+                // Create the OK series now. Dashboards subtract it from the started calls, so it must exist.
                 counters.handled(Code::Ok);
                 methods.push((format!("/{name}/{}", method.name()), Arc::new(counters)));
             }
@@ -128,17 +129,18 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Its span, if it is traced.
+    /// Returns the call's tracing span, if the call is traced.
     pub(crate) fn span(&self) -> Option<&Span> {
         self.usage.span.as_deref()
     }
 
-    /// Where the gate notes what does not count for the objectives of the keyspace.
+    /// Returns the record of caller-caused delays, which are excluded from the keyspace's objectives. The access check
+    /// fills it in.
     pub(crate) fn excuses(&mut self) -> Arc<Excuses> {
         self.usage.excuses.get_or_insert_default().clone()
     }
 
-    /// Ends the call now if its status is known, and otherwise with the body of the response.
+    /// Records the call's status now if it is known, and otherwise when the response body ends.
     pub(crate) fn finish(mut self, response: Response<Answer>) -> Response<Answer> {
         if !matches!(response.body(), Answer::Library(_)) {
             self.code = Code::Ok;
@@ -164,7 +166,7 @@ impl Drop for Call {
     }
 }
 
-/// A body that notes the status in its trailers.
+/// A response body that records the gRPC status from its trailers for the call metrics.
 struct Counted {
     body: Answer,
     call: Call,

@@ -7,10 +7,9 @@ use prometheus::TextEncoder;
 use super::state;
 use crate::context::ServiceContext;
 
-/// Answers scrapes.
 pub(crate) struct Exporter {
     context: Arc<ServiceContext>,
-    /// One scrape runs at a time, so that many scrapers take one thread.
+    /// Only one scrape runs at a time, so that concurrent scrapes use a single blocking thread.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -25,7 +24,7 @@ impl Exporter {
     pub(crate) async fn scrape(&self) -> Result<String, String> {
         let turn = self.turn.clone().lock_owned().await;
         let context = self.context.clone();
-        // Sizes and the figures of the process come from files.
+        // Collecting blocks, because store sizes and process statistics are read from files.
         let text = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             let mut families = context.metrics.registry.gather();

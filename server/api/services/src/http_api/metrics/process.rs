@@ -7,14 +7,14 @@ use std::fs;
 /// `USER_HZ`, the unit of times in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The first number after `label` at the start of a line.
+/// Returns the first number on the line of the file that starts with `label`.
 fn labelled(path: &str, label: &str) -> Option<f64> {
     let text = fs::read_to_string(path).ok()?;
     let rest = text.lines().find_map(|line| line.strip_prefix(label))?;
     rest.split_whitespace().next()?.parse().ok()
 }
 
-/// A time in `/proc/self/stat`, by its field number in proc(5).
+/// Reads a time from `/proc/self/stat`, in seconds. `field` is its number in proc(5).
 fn stat_seconds(field: usize) -> Option<f64> {
     let text = fs::read_to_string("/proc/self/stat").ok()?;
     // Field 2 is the name of the program, which may contain spaces.
@@ -23,12 +23,12 @@ fn stat_seconds(field: usize) -> Option<f64> {
     Some(ticks / TICKS_PER_SECOND)
 }
 
-/// User and system time.
+/// Returns the user plus system CPU time of the process.
 pub(super) fn cpu_seconds() -> Option<f64> {
     Some(stat_seconds(14)? + stat_seconds(15)?)
 }
 
-/// Name, help and value of each gauge.
+/// Returns the name, help text and value of each process gauge.
 pub(super) fn gauges() -> [(&'static str, &'static str, Option<f64>); 5] {
     let memory = |label| labelled("/proc/self/status", label).map(|kib| kib * 1024.0);
     let started = labelled("/proc/stat", "btime").zip(stat_seconds(22));

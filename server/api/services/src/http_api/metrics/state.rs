@@ -18,7 +18,7 @@ use prometheus::{
 use super::{VALID, process};
 use crate::{context::ServiceContext, etcd::version, limits};
 
-/// What one replica shows at the moment.
+/// The current metric values of one replica.
 struct Replica {
     keyspace: String,
     has_leader: bool,
@@ -31,12 +31,12 @@ struct Replica {
     pending: usize,
     revision: i64,
     compact_revision: i64,
-    /// Absent if the store cannot be read.
+    /// The replica's size. `None` if the store cannot be read.
     bytes: Option<u64>,
-    /// Absent if there is no limit.
+    /// The keyspace's size quota. `None` if it has none.
     quota_bytes: Option<u64>,
     snapshots_installed: u64,
-    /// Known only to the leader.
+    /// The number of leases. Only the leader knows it.
     leases: Option<usize>,
 }
 
@@ -71,7 +71,8 @@ impl Replica {
     }
 }
 
-/// A gauge of a replica: its name after `holdfast_keyspace_`, its names in etcd, its help and its value.
+/// Defines a per-replica gauge: its name after `holdfast_keyspace_`, its etcd names, its help text, and a function that
+/// reads its value.
 type Gauge = (
     &'static str,
     &'static [&'static str],
@@ -204,14 +205,14 @@ impl Families {
     }
 }
 
-/// Reads the metrics. It may block on the disk.
+/// Reads the current values of the node's state metrics. May block on the disk.
 pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
     let mut families = Families::default();
     let ends = context.tls.expiries().into_iter().map(|(file, end)| {
         let since_1970 = end.duration_since(UNIX_EPOCH).unwrap_or_default();
         ([file.display().to_string()], since_1970.as_secs_f64())
     });
-    let help = "When a certificate file or CA file in use ends, in seconds since 1970.";
+    let help = "When a certificate file or CA file in use expires, in seconds since 1970.";
     families.gauges("holdfast_certificate_expiry_seconds", help, ["file"], ends);
     let help = "Number of warnings that `holdfastctl status` shows for this node.";
     let warnings = context.warnings().len() as f64;
@@ -221,7 +222,7 @@ pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
         .map(|it| (it.hash.to_owned(), it.date()))
         .unwrap_or_default();
     let build = [([version::HOLDFAST.to_owned(), hash, date], 1.0)];
-    let help = "The version of this program, with its commit and the date of that.";
+    let help = "The version of this program, with its commit and the commit date.";
     families.gauges(
         "holdfast_build_info",
         help,
@@ -272,7 +273,7 @@ pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
     families.0
 }
 
-/// Whether `default` has a leader on another node; `None` if it was dropped.
+/// Returns whether the keyspace `default` has a leader on another node. Returns `None` if it was dropped.
 fn default_is_led(context: &ServiceContext) -> Option<bool> {
     let Some(registry) = context.registry.known() else {
         return Some(false);
@@ -282,7 +283,7 @@ fn default_is_led(context: &ServiceContext) -> Option<bool> {
     Some(leader.is_some_and(|(_, age)| age <= limits::PEER_LOST_AFTER))
 }
 
-/// All groups share the log, the state store and the disk, so any group leads to their figures.
+/// Adds the metrics of the log, the state store and the disk. All groups share these, so `group` can be any group.
 fn storage(families: &mut Families, group: &Group) {
     let (log, store) = (group.log(), group.raft().shared().store());
     families.histogram(
@@ -324,7 +325,7 @@ fn backups(families: &mut Families, context: &ServiceContext) {
     );
     families.gauges(
         "holdfast_backup_is_behind",
-        "1 if the lag is longer than the mode of backup explains. The leader reports it.",
+        "1 if the lag is longer than expected for the backup mode. The leader reports it.",
         ["keyspace"],
         (archived.iter()).map(|it| ([it.keyspace.clone()], it.is_behind.into())),
     );

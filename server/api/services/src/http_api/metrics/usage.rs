@@ -1,4 +1,4 @@
-//! Tells the monitor of a call: its connection, its keyspace, how it ended, and its trace.
+//! Reports each gRPC call to the monitor: its connection, keyspace, outcome and trace.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
     status,
 };
 
-/// What a method means to the monitor.
+/// How the monitor counts a gRPC method.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     Read,
@@ -38,14 +38,14 @@ impl Role {
     }
 }
 
-/// What is counted when a call ends.
+/// The monitoring state of one call, which is recorded when the call ends.
 #[derive(Default)]
 pub(super) struct Usage {
     meter: Option<(Arc<Meter>, Role)>,
-    /// Boxed because they are rare, and every call would carry room for them.
+    /// The span and the stream record are rare. They are boxed, so that they do not enlarge every call.
     pub(super) span: Option<Box<Span>>,
     _stream: Option<Box<OpenStream>>,
-    /// Only a call that passes the gate has any.
+    /// The delays that the caller caused. Set only if the call went through the access check.
     pub(super) excuses: Option<Arc<Excuses>>,
 }
 

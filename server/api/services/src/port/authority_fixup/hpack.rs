@@ -8,9 +8,9 @@ use std::ops::Range;
 /// Index of `:authority` in the static table (RFC 7541, appendix A).
 const AUTHORITY: usize = 1;
 
-/// Huffman codes (RFC 7541, appendix B) up to 15 bits: length, and the characters that have it. The
-/// code is canonical: codes count up along this list, doubling with each bit. Longer codes are of
-/// no character that an authority of any client has.
+/// The Huffman codes of up to 15 bits (RFC 7541, appendix B): each code length, with its characters in code order. The
+/// code is canonical: codes count up along this list, and double with each added bit. No client's authority contains a
+/// character with a longer code.
 const HUFFMAN: [(u32, &[u8]); 10] = [
     (5, b"012aceiost"),
     (6, b" %-./3456789=A_bdfghlmnpru"),
@@ -24,34 +24,34 @@ const HUFFMAN: [(u32, &[u8]); 10] = [
     (15, b"<`{"),
 ];
 
-/// A value that stands in the block itself.
+/// A header value that is written literally in an HPACK block, not as a table index.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Literal {
-    /// Where its string lies in the block, length and all.
+    /// The byte range of the encoded string in the block, including its length prefix.
     pub at: Range<usize>,
-    /// Decoded.
+    /// The value after Huffman decoding.
     pub value: Vec<u8>,
 }
 
-/// The authority, if it stands in the block and can be read.
+/// Returns the `:authority` of a header block, if it is a literal that can be decoded.
 pub(super) fn authority(block: &[u8]) -> Option<Literal> {
     let mut rest = block;
     while let Some(&first) = rest.first() {
-        // RFC 7541, 6: what a field begins with.
+        // The first bits of a field give its representation (RFC 7541, 6).
         let name = match first {
-            // A field of a table.
+            // An indexed field.
             0x80.. => {
                 integer(&mut rest, 7)?;
                 continue;
             }
-            // To be added to the table.
+            // A literal that is added to the dynamic table.
             0x40.. => integer(&mut rest, 6)?,
-            // A new size of the table.
+            // A size update for the dynamic table.
             0x20.. => {
                 integer(&mut rest, 5)?;
                 continue;
             }
-            // Not to be added.
+            // A literal that is not added to the dynamic table.
             _ => integer(&mut rest, 4)?,
         };
         let is_authority = match name {
@@ -87,7 +87,8 @@ pub(super) fn write_string(value: &[u8], to: &mut Vec<u8>) {
     to.extend_from_slice(value);
 }
 
-/// RFC 7541, 5.1; at most two bytes follow the prefix, more than a frame needs.
+/// Reads an HPACK integer (RFC 7541, 5.1). At most three bytes may follow the prefix, which is enough for any length in
+/// a frame.
 fn integer(from: &mut &[u8], prefix: u32) -> Option<usize> {
     let max = (1 << prefix) - 1;
     let mut value = usize::from(*from.split_off_first()?) & max;
@@ -104,7 +105,7 @@ fn integer(from: &mut &[u8], prefix: u32) -> Option<usize> {
     None
 }
 
-/// A string as it stands in a block: coded or not, and its bytes.
+/// Reads an HPACK string. Returns whether it is Huffman-coded, and its raw bytes.
 fn read_string<'a>(from: &mut &'a [u8]) -> Option<(bool, &'a [u8])> {
     let coded = from.first()? & 0x80 != 0;
     let length = integer(from, 7)?;
@@ -130,11 +131,11 @@ fn decode((coded, bytes): (bool, &[u8])) -> Option<Vec<u8>> {
             return None;
         }
     }
-    // Ones fill the last byte (RFC 7541, 5.2).
+    // The last byte must be padded with one bits (RFC 7541, 5.2).
     (bits < 8 && code + 1 == 1 << bits).then_some(decoded)
 }
 
-/// The character that a code of so many bits stands for.
+/// Returns the character for a Huffman code that is `bits` long.
 fn character(code: u32, bits: u32) -> Option<u8> {
     let (mut first, mut length) = (0, 0);
     for (next_length, characters) in HUFFMAN {

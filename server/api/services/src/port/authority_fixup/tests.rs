@@ -4,7 +4,7 @@ use holdfast_net::http2::{SETTINGS, frame};
 /// RFC 7541, C.3.1 and C.4.1: the same request, plain and Huffman-coded.
 const PLAIN: &[u8] = b"\x82\x86\x84\x41\x0fwww.example.com";
 const CODED: &[u8] = b"\x82\x86\x84\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
-/// `http://`, as etcdctl codes the beginning of the authority: 41 bits.
+/// The first 40 of the 41 bits of `http://` in Huffman coding, as etcdctl sends it.
 const CODED_HTTP_BITS: [u8; 5] = [0x9d, 0x29, 0xae, 0xe3, 0x0c];
 
 fn headers(authority: &[u8]) -> Vec<u8> {
@@ -23,7 +23,7 @@ fn connection(frames: &[Vec<u8>]) -> Vec<u8> {
     .concat()
 }
 
-/// What the library sees, however the bytes arrive.
+/// Returns the rewriter's output, and checks that it does not depend on how the input is split.
 fn seen(input: &[u8]) -> Vec<u8> {
     let mut rewriter = AuthorityRewriter::new();
     let mut whole = BytesMut::new();
@@ -68,7 +68,7 @@ fn blocks_without_an_authority_or_cut_short_have_none() {
     for end in 0..CODED.len() {
         assert_eq!(hpack::authority(&CODED[..end]), None, "cut at {end}");
     }
-    // The filling of the last byte is not of ones.
+    // The last byte is not padded with one bits.
     let mut wrong = CODED.to_vec();
     *wrong.last_mut().unwrap() = 0xfc;
     assert_eq!(hpack::authority(&wrong), None);
@@ -76,7 +76,7 @@ fn blocks_without_an_authority_or_cut_short_have_none() {
 
 #[test]
 fn what_etcds_clients_send_becomes_their_first_endpoint() {
-    // Sent; what is left of it behind the filling.
+    // Each pair has the authority that is sent, and its replacement without the padding.
     for (sent, proper) in [
         ("http://127.0.0.1:2379", "@127.0.0.1:2379"),
         ("https://orders.example.com", "@orders.example.com"),

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A body of frames that are there.
+/// A request body whose frames have all arrived.
 struct Frames(VecDeque<Result<Frame<Bytes>, Status>>);
 
 impl http_body::Body for Frames {
@@ -128,7 +128,7 @@ async fn an_answer_is_a_message_and_a_status() {
     assert_eq!(all.to_bytes(), framed(&put).unwrap());
 }
 
-/// Each request that is under way holds such a future, which is written and freed with it.
+/// Every request in flight allocates this future, so its size must stay small.
 #[test]
 fn what_a_call_takes_of_memory_is_bounded() {
     fn size<A, F>(_: impl Fn(A) -> F) -> usize {

@@ -4,7 +4,7 @@ use super::*;
 
 const MIB: usize = 1024 * 1024;
 
-/// Keeps `bytes` in answers of a tenth of a MiB.
+/// Reserves about `bytes` of response memory, in steps of 0.1 MiB.
 fn fill(reading: &Reading, bytes: usize) -> Result<(), WalkError> {
     for _ in 0..bytes / (MIB / 10) {
         reading.keep(MIB / 20)?;
@@ -20,7 +20,7 @@ fn waiting(reads: &LargeReads) -> usize {
     reads.memory.used.lock().waiting
 }
 
-/// What must come now comes within a minute, whatever the machine does besides.
+/// Awaits a future that should be ready soon. The timeout of one minute allows for a busy machine.
 async fn now<T>(answer: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(60), answer)
         .await
@@ -73,11 +73,11 @@ async fn answers_share_their_memory_and_one_may_go_beyond_it() {
         "{}",
         used(&reads)
     );
-    // This one does not fit beside it, and goes beyond the bound alone.
+    // The second read does not fit, and becomes the single read that exceeds the limit.
     let (filled, second) = now(reads.run(large(40 * MIB))).await.expect("a place");
     filled.expect("one may");
     assert!(used(&reads) > 50 * MIB);
-    // So the next one waits; one that needs next to nothing does not.
+    // A third large read must wait, but a small read does not.
     let third = tokio::spawn({
         let reads = reads.clone();
         async move { reads.run(large(10 * MIB)).await }
@@ -88,7 +88,7 @@ async fn answers_share_their_memory_and_one_may_go_beyond_it() {
     drop(second);
     drop(first);
     let (filled, third) = now(third).await.expect("no panic").expect("a place");
-    filled.expect("there is room again");
+    filled.expect("memory is free again");
     assert!(used(&reads) >= 8 * MIB);
     drop(third);
     assert_eq!(used(&reads), 0, "all is given back");
@@ -104,7 +104,7 @@ async fn reads_that_wait_for_memory_hold_up_no_small_one() {
     let waits: Vec<_> = (0..limits::READS_FOR_MEMORY_MAX)
         .map(|_| {
             let reads = reads.clone();
-            // What is read is given back at once: another waits for it.
+            // Release each result at once, because another read waits for the memory.
             tokio::spawn(async move { reads.run(large).await.map(|(filled, _)| filled) })
         })
         .collect();
@@ -113,7 +113,7 @@ async fn reads_that_wait_for_memory_hold_up_no_small_one() {
     drop(held);
     for waits in waits {
         let filled = now(waits).await.expect("no panic").expect("a place");
-        filled.expect("there is room, for one after the other");
+        filled.expect("each read gets memory in turn");
     }
 }
 
