@@ -227,8 +227,11 @@ impl Site {
             }
             configs.push(config);
         }
+        // Old copies of all machines know only old addresses. If every machine has moved, the two sides cannot meet.
+        let is_cut_off = configs.len() == self.shape.machines
+            && !configs.iter().any(|it| self.knows_a_machine(&it.node.data_dir));
         self.clones.extend(configs.into_iter().map(Process::start));
-        for clone in &mut self.clones {
+        for clone in self.clones.iter_mut().filter(|_| !is_cut_off) {
             until("a clone stays out", PATIENCE, async || {
                 match clone.state().await {
                     // Until it is refused, the real leader confirms its reads.
@@ -245,7 +248,14 @@ impl Site {
         self.watch(&[], &quorum).await;
     }
 
-    /// The machines that serve the real cluster now, if that acknowledges writes.
+    /// Returns whether a directory lists the current peer address of any machine.
+    fn knows_a_machine(&self, dir: &Path) -> bool {
+        let roster = Label::read(dir).expect("a clone has a label").roster;
+        let is_listed = |url| roster.nodes().any(|member| member.peer_url == url);
+        (0..self.shape.machines).any(|machine| is_listed(self.addresses.peer_url(machine)))
+    }
+
+    /// Returns the machines that serve the real cluster, or none if that cluster takes no write.
     async fn working_quorum(&mut self) -> Vec<usize> {
         let begun = Instant::now();
         while !self.write().await {
