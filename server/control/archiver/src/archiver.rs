@@ -4,11 +4,11 @@
 //!   find the end of the history ─┬─ it agrees ──────────────────────────────┬─▶ changes, every second
 //!        ▲                       ├─ it cannot be continued ─▶ write a base ─┼─▶ verifications and bases, when due
 //!        │                       └─ it differs ─▶ start a successor ─┐      └─▶ a listing, twice a minute
-//!        └───────────────────────────────────────────────────────────┴──────── after a failure or a surprise
+//!        └───────────────────────────────────────────────────────────┴──────── after a failure or a foreign write
 //! ```
 //!
-//! A new leader continues from what the archive holds. It pins the end of the archive, so a compaction loses no revision.
-//! After a failure it gives the pin up, so an outage of the store fills no disk.
+//! A new leader continues from the end of the archive. It pins that revision, so a compaction cannot remove changes
+//! that are not archived yet. After a failure it releases the pin, so a storage outage cannot fill the disk.
 
 use std::{
     convert::Infallible,
@@ -42,7 +42,7 @@ pub(super) struct Archiver {
     target: Arc<Target>,
     group: Weak<Group>,
     progress: Arc<Progress>,
-    /// When the next verification is due. A failure of the store does not bring it forward.
+    /// When the next verification is due. A failure of the backup storage does not make it earlier.
     verify_at: Mutex<Instant>,
 }
 
@@ -67,7 +67,7 @@ impl Archiver {
         self.progress.clone()
     }
 
-    /// Runs until the group stops or this is dropped.
+    /// Runs until the group stops or the future is dropped.
     pub async fn run(self) {
         tokio::select! {
             _ = self.note_times() => {}
@@ -75,7 +75,7 @@ impl Archiver {
         }
     }
 
-    /// Waits for a revision after this one, and returns the present one.
+    /// Waits until the keyspace is past `revision`, and returns its current revision.
     async fn revision_after(&self, revision: i64) -> Result<i64, BackupError> {
         let mut published = running(&self.group)?.raft().shared().watch();
         let reached = published.until(|now| now.revisions.current > revision);
@@ -106,7 +106,7 @@ impl Archiver {
         }
     }
 
-    /// Runs one writer, and handles its end. `held` passes its pin on to the next one.
+    /// Runs one writer until it stops, and handles the cause. `held` passes the writer's pin to the next writer.
     async fn attempt(
         &self,
         held: &mut Option<Pinned>,
@@ -135,7 +135,7 @@ impl Archiver {
             Stop::Lost(why) => self.unrestorable(&why)?,
             Stop::Diverged(why) => {
                 self.unrestorable(&why)?;
-                if successor_at.is_some_and(|it| it.elapsed() < limits::BACKUP_MEND_PAUSE_MIN) {
+                if successor_at.is_some_and(|it| it.elapsed() < limits::BACKUP_REPAIR_PAUSE_MIN) {
                     sleep(limits::BACKUP_BASE_RETRY_AFTER).await;
                     return Ok(());
                 }
@@ -170,7 +170,7 @@ impl Archiver {
         self.progress.archived(end);
         tokio::select! {
             stop = self.write_changes(writer, end), if self.target.is_continuous() => stop,
-            stop = self.keep_up(writer, base_is_own) => stop,
+            stop = self.maintain(writer, base_is_own) => stop,
             stop = self.check_listing(writer) => stop,
         }
     }
@@ -208,11 +208,11 @@ impl Archiver {
         }
     }
 
-    /// Verifies, prunes and writes bases. If one of these fails, the changes go on.
-    async fn keep_up(&self, writer: &Writer, mut base_is_own: bool) -> Result<Infallible, Stop> {
-        // It grows while new bases do not help, so that a store that damages every object is not filled with them.
-        let mut mend_pause = Duration::ZERO;
-        // After a change of the keys, the newest state must not depend on the old key or stay in plain text.
+    /// Verifies the archive, prunes it and writes new bases. If these steps fail, changes are still archived.
+    async fn maintain(&self, writer: &Writer, mut base_is_own: bool) -> Result<Infallible, Stop> {
+        // The pause grows while new bases do not help. So storage that damages every object does not fill up.
+        let mut repair_pause = Duration::ZERO;
+        // After the encryption keys change, the latest backup must not need the old key or stay in plain text.
         let mut needs_base = !base_is_own && writer.has_old_keys().await?;
         loop {
             let base = writer.written.lock().base.clone().unwrap_or_default();
@@ -228,7 +228,7 @@ impl Archiver {
             if is_verification_due {
                 match self.verify(writer, base_is_own).await {
                     Ok(None) => {
-                        mend_pause = Duration::ZERO;
+                        repair_pause = Duration::ZERO;
                         continue;
                     }
                     Ok(Some(why)) => {
@@ -241,8 +241,9 @@ impl Archiver {
                     }
                     Err(stop) => return Err(stop),
                 }
-                sleep(mend_pause.min(self.target.verify_every())).await;
-                mend_pause = (mend_pause.saturating_mul(2)).max(limits::BACKUP_MEND_PAUSE_MIN);
+                sleep(repair_pause.min(self.target.verify_every())).await;
+                repair_pause =
+                    (repair_pause.saturating_mul(2)).max(limits::BACKUP_REPAIR_PAUSE_MIN);
             }
             while let Err(stop) = self.write_base(writer, Some(&base)).await {
                 let Stop::Failed(error) = stop else {
@@ -266,7 +267,7 @@ impl Archiver {
     fn is_due(&self, writer: &Writer, base: &Object) -> bool {
         let changes = &writer.written.lock().changes;
         let bytes: u64 = changes.iter().map(|it| it.bytes).sum();
-        // A base from the future is due too, or one wrong clock would stop the schedule.
+        // A base with a future timestamp is also due. Otherwise one wrong clock would stop the schedule.
         Duration::from_millis(time::now_ms().abs_diff(base.time_ms)) >= self.target.interval()
             || changes.len() >= limits::BACKUP_CHANGE_OBJECTS_MAX
             || bytes >= base.bytes.max(limits::BACKUP_CHANGE_BYTES_MIN)
@@ -289,7 +290,7 @@ impl Archiver {
         Ok(())
     }
 
-    /// Returns why a new base is needed. Old objects are deleted only if the newest state is good.
+    /// Verifies the latest backup, and prunes old objects if it is good. Otherwise returns why a new base is needed.
     async fn verify(&self, writer: &Writer, base_is_own: bool) -> Result<Option<String>, Stop> {
         let verified = match verify::run(writer, base_is_own).await? {
             Finding::Good(verified) => verified,
@@ -343,7 +344,7 @@ impl Archiver {
         }
     }
 
-    /// Reports that the archive does not have the keyspace, whatever was written before.
+    /// Reports that the keyspace cannot be restored from the archive, and resets the archived revision to 0.
     fn unrestorable(&self, why: &str) -> Result<(), BackupError> {
         self.report_fault(format!("the backup cannot be restored: {why}"));
         self.progress.archived(0);

@@ -1,7 +1,7 @@
 //! The task that writes users, roles and the settings of keyspaces to the archive while this node leads `system`.
 //!
-//! It writes a catalog when it starts, after each change, and when the newest one in the archive is not its own. So a
-//! catalog that has vanished or is damaged, or a late one of the previous leader, is replaced.
+//! The task writes a catalog at its start, after each change, and when the archive's latest catalog is not the one that
+//! it wrote. This replaces a missing or damaged catalog, and a delayed upload of the previous leader.
 
 use std::{
     convert::Infallible,
@@ -35,7 +35,7 @@ use super::{
 use crate::limits;
 use holdfast_keyspace::{ChangeError, Registry, SYSTEM, SYSTEM_GROUP, events::Kind};
 
-/// What a backup holds of a policy. The secret stays out, so a backup cannot be used to sign a token.
+/// Returns the users and roles to back up. The signing secret is left out, so a backup cannot be used to sign a token.
 pub fn accounts_of(policy: &PolicyRecord) -> BackupAccounts {
     let users = policy.users.iter().map(|(name, user)| User {
         name: name.clone(),
@@ -86,7 +86,7 @@ pub(super) async fn run(backups: &Backups, node: NodeId) -> Infallible {
 struct Writer<'a> {
     backups: &'a Backups,
     target: &'a Target,
-    /// What this node's replica of `system` held when it was last read.
+    /// The accounts and keyspace settings, as last read from the local replica of `system`.
     catalog: Catalog,
     /// The revision of `system` at which the accounts in `catalog` were written.
     accounts_revision: i64,
@@ -120,9 +120,9 @@ impl Writer<'_> {
         }
     }
 
-    /// Whether the last catalog is encrypted, or the base of the first keyspace that has one.
+    /// Returns whether the archive's latest catalog is encrypted, or else the first base backup that is found.
     ///
-    /// Nodes of an older program write no catalogs, and do not share their keys.
+    /// The base matters because older versions write no catalogs and do not publish their encryption keys.
     async fn is_encrypted(&self, archive: &Archive) -> Result<bool, BackupError> {
         if archive.is_encrypted().await? {
             return Ok(true);
@@ -140,7 +140,7 @@ impl Writer<'_> {
         Ok(false)
     }
 
-    /// Returns when the catalog has changed, or the newest in the archive lacks this number and these bytes.
+    /// Waits until the local catalog changes, or the archive's latest catalog no longer has this number and content.
     async fn until_outdated(
         &mut self,
         catalogs: &Catalogs,
@@ -161,7 +161,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Reads the local replica. Returns whether the catalog has changed.
+    /// Reloads the catalog from the local replica of `system`. Returns whether it has changed.
     fn refresh(&mut self) -> Result<bool, ChangeError> {
         let registry = &self.backups.registry;
         let system = registry.system().ok_or(ChangeError::NotRunning)?;
@@ -178,7 +178,7 @@ impl Writer<'_> {
         Ok(true)
     }
 
-    /// Writes the present catalog, and prunes the old ones. Returns its number and its stored bytes.
+    /// Writes the current catalog and prunes old ones. Returns its number and its stored bytes.
     async fn write(
         &mut self,
         opened: &Opened,

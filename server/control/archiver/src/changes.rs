@@ -1,4 +1,4 @@
-//! Writes the events of consecutive revisions, chunk by chunk. It reads them from the store, as a slow watcher does.
+//! Encodes the events of a range of revisions for the archive, in chunks. They are read from the state store.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -14,23 +14,22 @@ use prost::Message;
 
 use super::{BackupError, blocking, export::lease_record, pinned::Pinned};
 
-/// The part of a set of changes that is not written yet.
 pub(super) struct Changes {
-    /// The revision before the first.
+    /// Pins the revision just before the exported range.
     pinned: Pinned,
     through: i64,
-    /// `None` once they are written.
+    /// The timestamps of the revisions; `None` once they are written.
     marks: Option<Vec<Mark>>,
-    /// `None` at the end.
+    /// The position of the next event; `None` after the last event.
     next: Option<Revision>,
-    /// The revision of the last event so far.
+    /// The revision of the last exported event.
     reached: i64,
     encoder: Encoder,
     digest: Arc<Digest>,
 }
 
 impl Changes {
-    /// The revisions after `pinned`, up to `through`. `digest` follows their events.
+    /// Starts an export of the revisions after `pinned`, up to `through`. Each event is also applied to `digest`.
     pub fn new(pinned: Pinned, through: i64, marks: Vec<Mark>, digest: Arc<Digest>) -> Self {
         let reached = pinned.revision();
         Self {
@@ -47,7 +46,7 @@ impl Changes {
         }
     }
 
-    /// The next bytes, and what is left after them.
+    /// Returns the next encoded chunk, and the rest of the export unless this chunk is the last.
     pub async fn next(mut self) -> Result<(Bytes, Option<Self>), BackupError> {
         if let Some(marks) = self.marks.take() {
             let bytes = self.encoder.encode(Part::Times(BackupTimes { marks }));

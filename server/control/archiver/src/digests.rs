@@ -1,4 +1,4 @@
-//! Computes [digests](holdfast_backup::digest) of this node's replica, chunk by chunk, at the pace of snapshots.
+//! Computes [digests](holdfast_backup::digest) of the local replica, in chunks that are throttled like snapshots.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 
 use super::{BackupError, export::all_keys, paced, pinned::Pinned};
 
-/// The digest at the pinned revision. It reads all keys.
+/// Returns the digest of the keyspace at the pinned revision, by reading all keys.
 pub(super) async fn of_keys(
     pinned: Pinned,
     secret: &[u8],
@@ -29,7 +29,7 @@ pub(super) async fn of_keys(
     Ok(digest.value())
 }
 
-/// The digests at `revisions`, given the digest at the pinned revision. It reads only the events in between.
+/// Returns the digests at `revisions`, given the digest at the pinned revision. Reads only the events in between.
 pub(super) async fn after_events(
     pinned: Pinned,
     digest: Digest,

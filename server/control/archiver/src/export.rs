@@ -1,4 +1,4 @@
-//! Writes a snapshot of a keyspace, chunk by chunk, while writes go on.
+//! Encodes a snapshot of a keyspace in chunks, without blocking writes.
 //!
 //! The keys are read at one pinned revision. Leases have no revisions, so they are read just after it. If a lease ends
 //! in between, its keys get a lease with the shortest time to live.
@@ -25,7 +25,6 @@ use tokio::sync::Mutex;
 use super::{BackupError, blocking, paced, pinned::Pinned};
 use holdfast_keyspace::Registry;
 
-/// The part of a snapshot that is not written yet.
 pub(super) struct Export {
     pinned: Pinned,
     header: BackupHeader,
@@ -38,7 +37,7 @@ pub(super) struct Export {
     digest: Option<Arc<Digest>>,
 }
 
-/// All keys at a revision that is pinned.
+/// Returns a listing of all keys at `revision`, which the caller must have pinned.
 pub(super) fn all_keys(revision: i64) -> Result<Listing, BackupError> {
     let revisions = Revisions {
         current: revision,
@@ -61,7 +60,7 @@ pub(super) fn lease_record(id: i64, lease: Lease) -> LeaseRecord {
 }
 
 impl Export {
-    /// Begins a snapshot of what this replica has applied.
+    /// Starts a snapshot at the revision that the local replica has applied.
     pub async fn begin(
         group: &Arc<Group>,
         registry: &Registry,
@@ -104,7 +103,7 @@ impl Export {
         .await
     }
 
-    /// Adds each key that is written to a digest.
+    /// Makes the export add each exported key to `digest`.
     pub fn adding_to(self, digest: Arc<Digest>) -> Self {
         let digest = Some(digest);
         Self { digest, ..self }
@@ -118,7 +117,7 @@ impl Export {
         &self.pinned
     }
 
-    /// The next bytes, and what is left after them.
+    /// Returns the next encoded chunk, and the rest of the export unless this chunk is the last.
     pub async fn next(mut self) -> Result<(Bytes, Option<Self>), BackupError> {
         if self.listing.is_done() {
             return Ok((self.encoder.finish(), None));

@@ -1,4 +1,4 @@
-//! The node's part of backups: snapshots on request, the archive in `backup.to`, and restores.
+//! Backups in a running node: snapshots for clients, the continuous archive in `backup.to`, and restores.
 //!
 //! ```text
 //!   replica ── export ──▶ snapshot for a client
@@ -11,7 +11,9 @@
 //!   client ─── restore ──▶ registry, then the log of a new group
 //! ```
 //!
-//! Backups only read the applied state, on threads that may block. Consensus never waits for them.
+//! A *base* is a full backup of a keyspace. A *history* is the series of its bases and of the changes between them.
+//!
+//! Backups only read the applied state, on blocking threads. Consensus never waits for them.
 
 mod archiver;
 mod catalog;
@@ -69,19 +71,19 @@ use holdfast_keyspace::{ChangeError, Keyspaces, Registry, SYSTEM_GROUP, events::
 /// Why a backup was not made.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The archive failed, or its location is wrong.
+    /// The backup storage failed, or its location is invalid.
     #[error(transparent)]
     Archive(#[from] holdfast_backup::Error),
-    /// The keyspace does not answer.
+    /// A request to the keyspace's Raft group failed.
     #[error(transparent)]
     Group(#[from] GroupError),
-    /// The registry does not answer.
+    /// A request to the registry failed.
     #[error(transparent)]
     Registry(#[from] ChangeError),
     /// The replica cannot be read.
     #[error(transparent)]
     Read(#[from] mvcc::ReadError<StateError>),
-    /// Something happened that a new attempt will not meet.
+    /// A condition that is usually temporary stopped the backup. The text names the condition.
     #[error("{0}")]
     Interrupted(&'static str),
 }
@@ -92,57 +94,57 @@ impl From<mvcc::StateError<StateError>> for BackupError {
     }
 }
 
-/// The backups of one node.
+/// Runs the snapshots, archiving and restores of one node.
 pub struct Backups {
     keyspaces: Arc<Keyspaces>,
     registry: Arc<Registry>,
     targets: Targets,
-    /// The cluster's backup id and its secret for digests, after the first success.
+    /// The cluster's backup id and its secret for digests, cached after the first successful read.
     drawn: OnceCell<(u64, Bytes)>,
-    /// Held while a chunk of any snapshot is read, and for the pause after it.
+    /// Throttles exports: held while a chunk of any snapshot is read, and during the pause after it.
     pace: Arc<tokio::sync::Mutex<()>>,
     snapshots: Arc<Semaphore>,
-    /// The keyspaces that this node archives.
+    /// The progress of each keyspace that this node archives.
     archived: Mutex<BTreeMap<GroupId, Arc<Progress>>>,
-    /// A node writes one base at a time, runs one verification, and checks one listing.
+    /// These three locks limit a node to one base upload, one verification and one listing check at a time.
     base_turn: tokio::sync::Mutex<()>,
     verify_turn: tokio::sync::Mutex<()>,
     check_turn: tokio::sync::Mutex<()>,
-    /// For listings and sets of changes. A directory that hangs must not take all threads of the node.
+    /// Limits concurrent listings and uploads of changes, so that a hung directory cannot block all threads.
     turns: Semaphore,
     failures: AtomicU64,
     /// Why this node, as the leader of `system`, cannot back up users and settings.
     catalog_warning: Mutex<Option<String>>,
 }
 
-/// How far the archive has one keyspace.
+/// The backup status of one keyspace.
 pub struct Archived {
-    /// The keyspace.
+    /// The name of the keyspace.
     pub keyspace: String,
     /// The last revision in the archive; 0 if that is not known yet.
     pub revision: i64,
     /// The age of the oldest write that is not in the archive.
     pub lag: Duration,
-    /// The lag is longer than the mode of backup explains.
+    /// Whether the lag exceeds the limit of the backup mode.
     pub is_behind: bool,
     /// When the archive was last written, in milliseconds since 1970; 0 if that is not known.
     pub written_at_ms: u64,
     /// Why the last attempt failed, or what is wrong with the archive.
     pub error: Option<String>,
-    /// The history that is written; empty if that is not known yet.
+    /// The id of the backup history that is being written; empty if it is not known yet.
     pub history: String,
     /// When the archive was last verified, in milliseconds since 1970; 0 if it never was.
     pub verified_at_ms: u64,
-    /// The revision that was verified then.
+    /// The revision that the last verification covered.
     pub verified_revision: i64,
-    /// The verification is overdue.
+    /// Whether the verification is overdue.
     pub is_unverified: bool,
-    /// Only bases are written.
+    /// Whether the mode is `scheduled`, which writes only full backups.
     pub is_scheduled: bool,
 }
 
 impl Archived {
-    /// It is not failing, not behind, and its verification is not overdue.
+    /// Returns whether the backup has no error, is not behind, and has no overdue verification.
     pub fn is_healthy(&self) -> bool {
         self.error.is_none() && !self.is_behind && !self.is_unverified
     }
@@ -155,7 +157,7 @@ async fn blocking<T: Send + 'static>(
     done.map_err(|_| BackupError::Interrupted("the node is stopping"))?
 }
 
-/// Reads one chunk of a replica, and then keeps all other readers of this node waiting for a while.
+/// Runs `work`, which reads one chunk of a replica. Then delays all backup reads of this node, to limit their load.
 async fn paced<T: Send + 'static>(
     pace: &tokio::sync::Mutex<()>,
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
@@ -169,14 +171,14 @@ async fn paced<T: Send + 'static>(
     done
 }
 
-/// A file system can hang for good. The caller holds a pin, so it must not wait that long.
+/// Runs `step` with a timeout. A file system can hang forever, and the caller's pin blocks garbage collection.
 async fn unless_stalled<T>(step: impl Future<Output = T>) -> Result<T, BackupError> {
     let done = tokio::time::timeout(limits::BACKUP_STALL_MAX, step).await;
     done.map_err(|_| BackupError::Interrupted("the store does not answer"))
 }
 
 impl Backups {
-    /// Fails if `backup.to` is wrong or lacks credentials. It does not contact the store.
+    /// Creates the service without contacting the backup storage. Fails if `backup.to` is invalid or lacks credentials.
     pub fn new(
         config: &BackupConfig,
         keyspaces: Arc<Keyspaces>,
@@ -199,8 +201,8 @@ impl Backups {
         }))
     }
 
-    /// Streams a snapshot that has every write acknowledged so far. Returns its revision, and its bytes in pieces,
-    /// each with whether it is the last.
+    /// Streams a snapshot that contains every write acknowledged so far. Returns its revision and its chunks. Each
+    /// chunk has a flag that marks the last one.
     pub async fn snapshot(
         &self,
         group: &Arc<Group>,
@@ -217,10 +219,10 @@ impl Backups {
         group.linearizable(deadline).await?;
         let export = Export::begin(group, &self.registry, self.pace.clone()).await?;
         let revision = export.header().revision;
-        // A task owns the export, so that its pin ends although the client stops reading.
+        // A separate task owns the export, so that the pin is released even if the client stops reading.
         let (sender, pieces) = mpsc::channel(1);
         let (registry, keyspace) = (self.registry.clone(), group.keyspace().to_owned());
-        tokio::spawn(async move {
+        holdfast_host::task::spawn(async move {
             let (_place, mut next) = (place, Some(export));
             while let Some(export) = next.take() {
                 let piece = export.next().await.map(|(bytes, rest)| {
@@ -242,42 +244,42 @@ impl Backups {
             let mut pieces = pieces?;
             let stalled = BackupError::Interrupted("the client read the snapshot too slowly");
             let piece = pieces.recv().await.unwrap_or(Err(stalled));
-            let goes_on = matches!(piece, Ok((_, false)));
-            Some((piece, goes_on.then_some(pieces)))
+            let has_more = matches!(piece, Ok((_, false)));
+            Some((piece, has_more.then_some(pieces)))
         });
         Ok((revision, pieces))
     }
 
-    /// The keyspaces that this node archives at the moment.
+    /// Returns the status of each keyspace that this node currently archives.
     pub fn archived(&self) -> Vec<Archived> {
         let all = self.archived.lock();
         all.values().map(|progress| progress.report()).collect()
     }
 
-    /// Failed attempts to write to the archive; `None` if there is no archive.
+    /// Returns the number of failed attempts to write to the archive, or `None` if there is no archive.
     pub fn failures(&self) -> Option<u64> {
         let target = self.targets.current();
         target.map(|_| self.failures.load(Ordering::Relaxed))
     }
 
-    /// Where the backups of the cluster go, if it makes any.
+    /// Returns the cluster's backup location, or `None` if it makes no backups.
     pub fn location(&self) -> Option<String> {
         Some(self.targets.current()?.location().to_owned())
     }
 
-    /// Whether this node leads `system` and cannot back up users and settings.
+    /// Returns whether this node leads `system` and cannot back up users and settings.
     pub fn is_catalog_failing(&self) -> bool {
         self.catalog_warning.lock().is_some()
     }
 
-    /// What an operator should change on this node.
+    /// Returns the backup problems of this node that an operator should fix.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.targets.warnings();
         warnings.extend(self.catalog_warning.lock().clone());
         warnings
     }
 
-    /// The id of the first history of a keyspace, and the cluster's secret for digests.
+    /// Returns the id of a keyspace's first backup history, and the cluster's secret for digests.
     async fn first_history(&self, group: GroupId) -> Result<(String, Bytes), BackupError> {
         let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
         let draw = || async {
@@ -294,14 +296,14 @@ impl Backups {
         Ok((id, secret.clone()))
     }
 
-    /// The id of the history that a keyspace writes now, and the cluster's secret for digests.
+    /// Returns the id of a keyspace's current backup history, and the cluster's secret for digests.
     async fn history_of(&self, group: &Group) -> Result<(String, Bytes), BackupError> {
         let (first, secret) = self.first_history(group.id()).await?;
         let (id, _) = self.registry.backup_history(group.keyspace(), &first)?;
         Ok((id, secret))
     }
 
-    /// Makes a keyspace leave the history `present`. Returns the id of the next; `None` if it has already left.
+    /// Replaces the backup history `present` with a new one. Returns the new id, or `None` if it was already replaced.
     async fn start_successor(
         &self,
         group: &Group,
@@ -314,7 +316,7 @@ impl Backups {
         Ok(next.await?)
     }
 
-    /// Archives the keyspaces that `node` leads, until this is dropped.
+    /// Archives the keyspaces that `node` leads, until the future is dropped.
     pub fn run(self: Arc<Self>, node: NodeId) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             tokio::select! {
@@ -344,7 +346,7 @@ impl Backups {
             let mut before = std::mem::take(&mut running);
             for group in self.keyspaces.served() {
                 let leads = group.leadership().borrow().leader == Some(node);
-                // The empty keyspaces of a new cluster must not hide the backups of the lost one.
+                // Empty keyspaces are skipped: in a new cluster, their backups would hide those of the lost cluster.
                 if !leads || group.id() == SYSTEM_GROUP || group.read().0.revisions.current == 1 {
                     continue;
                 }

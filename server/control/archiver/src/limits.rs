@@ -9,41 +9,41 @@ pub(crate) use holdfast_keyspace::limits::*;
 pub const SNAPSHOTS_RUNNING_MAX: usize = 8;
 /// Longest wait for a client to read the next piece of a snapshot. At the bound: the stream ends with an error.
 pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
-/// After each chunk of a snapshot, all snapshots of the node pause so many times as long as the chunk took.
+/// After each snapshot chunk, all snapshots of the node pause for the chunk's duration times this factor.
 pub const SNAPSHOT_PAUSE_FACTOR: u32 = 3;
-/// Longest such pause.
+/// Longest pause after a snapshot chunk.
 pub const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Interval at which a node looks which keyspaces it leads, and so archives.
+/// Interval at which a node checks which keyspaces it leads and must therefore archive.
 pub const BACKUP_TICK: Duration = Duration::from_millis(500);
-/// Shortest interval between two sets of changes, unless the archive is far behind.
+/// Shortest interval between two uploads of changes, unless the archive is far behind.
 pub const BACKUP_CHANGES_EVERY: Duration = Duration::from_secs(1);
-/// Shortest interval at which the time of a revision is noted. A restore to a time can lack the writes of one interval.
+/// Shortest interval between two revision timestamps. A point-in-time restore can miss the writes of one interval.
 pub const BACKUP_MARK_EVERY: Duration = Duration::from_millis(20);
-/// Noted times that wait for the archive. At the bound: every second one is forgotten.
+/// Revision timestamps that wait for upload. At the bound: every second timestamp is discarded.
 pub const BACKUP_MARKS_MAX: usize = 4096;
-/// Revisions in one set of changes. At the bound: the next set follows at once.
+/// Revisions in one upload of changes. At the bound: the next upload follows at once.
 pub const BACKUP_REVISIONS_MAX: i64 = 200_000;
 /// Listings and uploads of changes that one node runs at the same time. At the bound: the next one waits.
 pub const BACKUP_UPLOADS_MAX: usize = 16;
-/// Sets of changes after a base. At the bound: a new base is written.
+/// Change objects in the archive after the last base backup. At the bound: a new base is written.
 pub const BACKUP_CHANGE_OBJECTS_MAX: usize = 20_000;
-/// A new base is written when the changes are larger than the last base and than this.
+/// A new base backup is written when the archived changes exceed both this size and the size of the last base.
 pub const BACKUP_CHANGE_BYTES_MIN: u64 = 256 << 20;
 /// Longest wait for one step of an upload. The last step sends up to 30 MiB, which takes 126 s at 2 Mbit/s. At the bound:
 /// the upload fails.
 pub const BACKUP_STALL_MAX: Duration = holdfast_backup::limits::TRANSFER_TIME_MAX;
-/// Pause after a failure.
+/// Pause before a failed backup attempt is repeated.
 pub const BACKUP_RETRY_AFTER: Duration = Duration::from_secs(2);
-/// Pause after a failed base while an earlier base exists.
+/// Pause after a failed base backup, if an earlier base exists.
 pub const BACKUP_BASE_RETRY_AFTER: Duration = Duration::from_secs(30);
 /// Time by which a backup may be overdue. Beyond: a warning, which is repeated at this interval.
 pub const BACKUP_LAG_MAX: Duration = Duration::from_secs(60);
-/// Longest wait for all members to enter their backup settings. At the bound: those that have are used.
+/// Longest wait for all members to publish their backup settings. At the bound: the published settings are used.
 pub const BACKUP_SETTINGS_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Revisions at the end of a history that a new leader compares before it continues, unless they are compacted.
+/// Latest archived revisions that a new leader compares with its replica, unless they are compacted.
 pub const BACKUP_COMPARED_REVISIONS_MIN: i64 = 1_000;
-/// Interval at which a leader lists a history. A node lists at most one in each [`BACKUP_TICK`].
+/// Interval at which a leader checks the listing of a backup history. A node lists at most one per [`BACKUP_TICK`].
 pub const BACKUP_CHECK_EVERY: Duration = Duration::from_secs(30);
 /// Longest interval between two verifications of a history. A shorter `backup.interval_ms` replaces it.
 pub const BACKUP_VERIFY_EVERY_MAX: Duration = Duration::from_secs(6 * 3_600);
@@ -51,9 +51,9 @@ pub const BACKUP_VERIFY_EVERY_MAX: Duration = Duration::from_secs(6 * 3_600);
 pub const BACKUP_VERIFY_DELAY_MAX: Duration = Duration::from_secs(3_600);
 /// Objects that a verification reads at the same time. At the bound: the next one waits.
 pub const BACKUP_VERIFY_READS_MAX: usize = 4;
-/// Shortest interval at which a leader starts a successor of a history, or mends it with a base. A fault that returns
-/// sooner stays reported, and does not fill the store.
-pub const BACKUP_MEND_PAUSE_MIN: Duration = Duration::from_secs(120);
+/// Shortest interval between two repairs of a backup, by a new history or a new base. A fault that returns sooner stays
+/// reported, so repairs do not fill the backup storage.
+pub const BACKUP_REPAIR_PAUSE_MIN: Duration = Duration::from_secs(120);
 
 /// Bytes of the text that says from which backup a keyspace was restored. Beyond: the restore is refused.
 pub const RESTORE_ORIGIN_BYTES_MAX: usize = 256;

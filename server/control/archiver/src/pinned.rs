@@ -9,11 +9,11 @@ use holdfast_store::state::View;
 
 use super::BackupError;
 
-/// Garbage collection does not pass this revision.
+/// A pin that stops garbage collection at one revision.
 pub(super) struct Pinned {
     group: Weak<Group>,
     revision: i64,
-    /// A snapshot from the leader replaces the state without regard to pins.
+    /// Detects a Raft snapshot that was installed after the pin. It replaces the state and ignores pins.
     snapshots_installed: u64,
     _pin: Pin,
 }
@@ -24,12 +24,11 @@ pub(super) fn running(group: &Weak<Group>) -> Result<Arc<Group>, BackupError> {
 }
 
 impl Pinned {
-    /// Pins the present revision.
     pub fn now(group: &Arc<Group>) -> Self {
         Self::at(group, None).expect("the present revision is never compacted")
     }
 
-    /// Pins a revision, or the present one. `None` if it is compacted or not applied yet.
+    /// Pins `revision`, by default the current one. Returns `None` if it is compacted or not applied yet.
     pub fn at(group: &Arc<Group>, revision: Option<i64>) -> Option<Self> {
         let shared = group.raft().shared();
         let snapshots_installed = shared.snapshots_installed();
@@ -44,7 +43,7 @@ impl Pinned {
         })
     }
 
-    /// A second pin, at this revision or a later one that is applied.
+    /// Returns a second pin at `revision`, which must be applied and not before this pin.
     pub fn later(&self, revision: i64) -> Result<Self, BackupError> {
         debug_assert!(revision >= self.revision, "{revision} < {}", self.revision);
         Ok(Self {
@@ -59,7 +58,7 @@ impl Pinned {
         self.revision
     }
 
-    /// A view for one chunk of work.
+    /// Returns a view of the store. The caller should hold it for only one chunk of work.
     pub fn view(&self) -> Result<View, BackupError> {
         let group = running(&self.group)?;
         let (published, view) = group.read();

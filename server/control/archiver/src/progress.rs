@@ -1,4 +1,4 @@
-//! Tracks which revisions of a keyspace are not in the archive yet, when they were written, and what is wrong.
+//! Tracks the backup of a keyspace: the revisions that are not archived yet, their timestamps, and any errors.
 
 use std::{
     collections::VecDeque,
@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use super::Archived;
 use crate::limits;
 
-/// The progress of one keyspace.
 pub(super) struct Progress {
     pub keyspace: String,
     lag_max: Duration,
@@ -21,10 +20,10 @@ pub(super) struct Progress {
     state: Mutex<State>,
 }
 
-/// - The revisions of `marks` ascend, and all are above `archived`.
+/// Invariant: the revisions of `marks` ascend, and all are above `archived`.
 #[derive(Default)]
 struct State {
-    /// The lag is measured on the monotonic clock, so that a wall clock that is set back hides none.
+    /// Timestamps of unarchived revisions. The lag uses the `Instant`, so a wall clock change cannot hide it.
     marks: VecDeque<(Mark, Instant)>,
     archived: i64,
     written_at_ms: u64,
@@ -34,7 +33,6 @@ struct State {
     fault: Option<String>,
     history: String,
     verified: Verified,
-    /// From then on, the verification is overdue.
     overdue_at: Option<Instant>,
     warned: Option<Instant>,
 }
@@ -55,7 +53,7 @@ impl Progress {
         }
     }
 
-    /// Notes that a revision was applied by `time_ms`.
+    /// Records that `revision` was applied no later than `time_ms`.
     pub fn applied(&self, revision: i64, time_ms: u64) {
         let mut state = self.state.lock();
         if revision
@@ -74,7 +72,7 @@ impl Progress {
             .push_back((Mark { revision, time_ms }, Instant::now()));
     }
 
-    /// The marks for the next set of changes. The last one is its end, which is not after `through_max`.
+    /// Returns the revision timestamps for the next upload of changes. The last is its end, at most `through_max`.
     pub fn next_marks(&self, through_max: i64) -> Vec<Mark> {
         let mut marks = Vec::new();
         for (mark, _) in &self.state.lock().marks {
@@ -87,26 +85,25 @@ impl Progress {
         marks
     }
 
-    /// Notes that the archive ends at this revision.
     pub fn archived(&self, revision: i64) {
         let mut state = self.state.lock();
         state.archived = revision;
         state.marks.retain(|(mark, _)| mark.revision > revision);
     }
 
-    /// Notes a success. Returns whether the attempt before had failed.
+    /// Records a successful attempt. Returns whether the previous attempt had failed.
     pub fn succeeded(&self) -> bool {
         self.state.lock().error.take().is_some()
     }
 
-    /// Notes the time of the newest object in the archive.
+    /// Records the time of the latest object in the archive.
     pub fn written(&self, time_ms: u64) {
         self.state.lock().written_at_ms = time_ms;
     }
 
-    /// Notes the history that is written, with its last verification and the time of its base.
+    /// Records the backup history that is being written, its last verification and the time of its base.
     ///
-    /// The verification is due by the times in the archive, so that changes of the leader do not put it off.
+    /// The due time of the next verification comes from the archive's timestamps, so leader changes do not postpone it.
     pub fn started(&self, history: &str, verified: Verified, base_time_ms: u64) {
         let (since_ms, period) = if verified.time_ms == 0 {
             (base_time_ms, Duration::ZERO)
@@ -120,7 +117,7 @@ impl Progress {
         state.overdue_at = Some(Instant::now() + left);
     }
 
-    /// Notes a good verification. Returns whether it has ended a fault.
+    /// Records a successful verification. Returns whether it cleared a fault.
     pub fn verified(&self, verified: Verified) -> bool {
         let mut state = self.state.lock();
         state.verified = verified;
@@ -129,12 +126,12 @@ impl Progress {
         state.fault.take().is_some()
     }
 
-    /// Notes a fault of the archive. Returns whether there was none.
+    /// Records a fault of the archive. Returns whether no fault was recorded before.
     pub fn fault(&self, text: String) -> bool {
         self.state.lock().fault.replace(text).is_none()
     }
 
-    /// Notes a failure. Returns whether it is the first in a row.
+    /// Records a failed attempt. Returns whether it is the first in a row.
     pub fn failed(&self, error: String) -> bool {
         self.state.lock().error.replace(error).is_none()
     }

@@ -1,7 +1,7 @@
 //! Raises the revision of a keyspace above that of another store, whose clients are about to move here.
 //!
-//! The history before the jump counts as compacted. So a watch that resumes at a revision of the other store gets the
-//! compaction error, and does not wait in silence for a revision that is far ahead.
+//! The revisions before the jump count as compacted. So a watch that resumes at a revision of the other store gets the
+//! compaction error. Otherwise it would silently wait for a revision that is far ahead.
 
 use std::time::Instant;
 
@@ -16,7 +16,7 @@ use crate::limits;
 use holdfast_keyspace::{events::Kind, replacement, revisions::Clock};
 
 impl Backups {
-    /// Makes sure that the history of a keyspace begins after the revision `above`. Returns where it begins.
+    /// Ensures that the oldest readable revision of a keyspace is greater than `above`. Returns that revision.
     pub async fn raise_revision(
         &self,
         group: &Group,

@@ -26,13 +26,13 @@ use holdfast_keyspace::{
     roster::features,
 };
 
-/// Why a step of a restore was not taken.
+/// Why a step of a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The request is wrong.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The keyspace has data that the request does not allow to delete.
+    /// The keyspace has data, and the request does not allow replacing it.
     #[error(
         "keyspace {0:?} exists and is at revision {1}; restore it under another name with --as, or replace its data with --replace"
     )]
@@ -40,7 +40,7 @@ pub enum RestoreError {
     /// The registry refused, or did not answer.
     #[error(transparent)]
     Registry(#[from] ChangeError),
-    /// The keyspace did not answer.
+    /// A request to the keyspace's Raft group failed.
     #[error(transparent)]
     Group(#[from] GroupError),
 }
@@ -53,15 +53,15 @@ fn refused(why: String) -> RestoreError {
     ChangeError::Refused(why).into()
 }
 
-/// The result of the first step of a restore, or of the switch.
+/// The result of beginning a restore, or of switching to a staged keyspace.
 pub struct Begun {
-    /// The keyspace that takes the next loads.
+    /// The keyspace into which the following requests load the backup.
     pub keyspace: Keyspace,
-    /// The step drops a keyspace that has data.
+    /// Whether the step drops a keyspace that has data.
     pub deletes_data: bool,
 }
 
-/// What a restore finds under its name.
+/// The state of the keyspace that a restore replaces.
 #[derive(Default)]
 struct Replaced {
     /// The lowest revision at which the restored keyspace may continue.
@@ -69,7 +69,7 @@ struct Replaced {
     has_data: bool,
 }
 
-/// The revision at which a restored keyspace continues. `floor` is above what the replaced keyspace reached.
+/// Returns the revision at which a restored keyspace continues. `floor` is above the replaced keyspace's revision.
 fn continuing_revision(
     request: &RestoreRequest,
     begin: &BeginRestoreRequest,
@@ -104,8 +104,10 @@ fn overtaken(name: &str) -> RestoreError {
 }
 
 impl Backups {
-    /// Puts an empty keyspace in place or beside the present one, unless the request only checks. Or it switches to a
-    /// staged one. The caller must wait until a group that this drops is over, before it lets anything be loaded.
+    /// Creates the empty keyspace for a restore. It replaces the existing keyspace, or is staged beside it. With
+    /// `check_only`, nothing is changed. With `staged_group_id`, it switches to the staged keyspace instead.
+    ///
+    /// If this drops a group, the caller must wait until that group has lost its quorum before it allows any load.
     pub async fn begin_restore(
         &self,
         name: &str,
@@ -122,7 +124,7 @@ impl Backups {
         }
         let registry = &self.registry;
         let system = registry.system().ok_or(ChangeError::NotRunning)?;
-        // Every node runs `system`. An older node would serve the empty keyspace.
+        // All nodes run `system`, so this checks all of them. An older version would serve the empty keyspace.
         require_version(&system, deadline).await?;
         if request.staged_group_id != 0 {
             return self.switch(name, request, begin, deadline).await;
@@ -170,7 +172,7 @@ impl Backups {
         }
     }
 
-    /// Drops a keyspace, and gives its name to the group that was loaded beside it.
+    /// Drops a keyspace, and gives its name to the staged keyspace that holds the restored data.
     async fn switch(
         &self,
         name: &str,
@@ -216,7 +218,7 @@ impl Backups {
         }
     }
 
-    /// Refuses a keyspace that has data, unless it is to be replaced.
+    /// Returns the state of the keyspace that a restore would replace. Fails if it has data and `replace` is false.
     async fn replaced(
         &self,
         present: &Keyspace,
@@ -232,7 +234,7 @@ impl Backups {
         let group = self.replica(present, deadline).await?;
         group.linearizable(deadline).await?;
         match group.read().0.revisions.current {
-            // It was never written, or its restore is unfinished.
+            // The keyspace was never written, or its restore is unfinished.
             1 => Ok(Replaced {
                 floor: present.restored_revision,
                 has_data: false,
@@ -245,7 +247,7 @@ impl Backups {
         }
     }
 
-    /// The group of a keyspace, also if it does not serve. It may be about to start.
+    /// Returns the local group of a keyspace, even if it does not serve yet. Waits briefly for the group to start.
     async fn replica(&self, of: &Keyspace, deadline: Instant) -> Result<Arc<Group>, GroupError> {
         let mut changes = self.keyspaces.changes();
         let deadline = deadline.min(Instant::now() + limits::RESTORE_START_WAIT_MAX);
@@ -277,18 +279,18 @@ impl Backups {
         }
         let group = self.replica(keyspace, deadline).await?;
         if group.version() < mvcc::RESTORE {
-            // A new group has no leader at first. That passes, so the client should try again.
+            // A new group has no leader at first. The error is retryable, because an election will follow.
             let raised = group.raised_to(mvcc::RESTORE, deadline).await;
             raised.map_err(GroupError::Stopped)?;
         }
         let mut records = request.records.unwrap_or_default();
-        // A checkpoint in the backup can be older than the last keep-alive. Each time to live starts again.
+        // A lease checkpoint in the backup can be older than the last keep-alive. So each TTL restarts in full.
         for lease in &mut records.leases {
             lease.remaining_seconds = 0;
         }
         if request.finish && !keyspace.is_staged {
             group.linearizable(deadline).await?;
-            // It was staged, so it has all its records and lacks only the jump.
+            // The keyspace was staged, so it has all its records. Only the revision jump is missing.
             if (2..keyspace.restored_revision).contains(&group.read().0.revisions.current) {
                 replacement::skip_to(&group, keyspace.restored_revision, deadline).await?;
             }
@@ -316,7 +318,7 @@ impl Backups {
         Ok(())
     }
 
-    /// How the names of this cluster's histories begin in an archive.
+    /// Returns the prefix of the ids of this cluster's backup histories.
     pub async fn archive_id(&self, deadline: Instant) -> Result<String, ChangeError> {
         let backup_id = self.registry.backup_id(deadline).await?;
         Ok(format!(
@@ -326,7 +328,8 @@ impl Backups {
     }
 }
 
-/// The record under which `keyspace` is loaded beside `present`. The load ends just above the backup.
+/// Returns the temporary record under which `keyspace` is loaded while `present` serves. Its load ends at the revision
+/// after the backup's.
 fn staged(
     keyspace: Keyspace,
     present: &Keyspace,
@@ -351,7 +354,7 @@ fn staged(
     })
 }
 
-/// Chooses the settings and the voters. A restore must also work where a new keyspace would be refused.
+/// Chooses the settings and voters of a restored keyspace. It also accepts some clusters in which a create would fail.
 fn place(
     name: &str,
     saved: Option<KeyspaceSettings>,
@@ -370,7 +373,7 @@ fn place(
         Ok(placed) => return Ok(placed),
         // As for `default`, every node of a small cluster votes.
         Err(_) if cluster.nodes.len() < 3 => cluster.nodes.keys().copied().collect(),
-        // Nodes may be dead, but these voters have just answered.
+        // Some nodes may be down, but the replaced keyspace has just answered, so its voters have a quorum.
         Err(_) if settings == present_settings && !present.voters.is_empty() => present.voters,
         Err(unmet) => {
             return Err(refused(format!(

@@ -1,7 +1,7 @@
 //! Decides the backup settings of the cluster from those of its nodes. It is pure.
 //!
-//! Each node enters its own settings into one record of the system keyspace. The cluster uses what most nodes have. A
-//! node without a setting does not count.
+//! Each node publishes its own settings in one record of the system keyspace. The cluster uses the most frequent value.
+//! Nodes that lack a setting are not counted.
 //!
 //! - One node with a wrong setting changes nothing.
 //! - A setting stays when no node has it any more. Only the word `none` ends backups or their encryption.
@@ -11,7 +11,7 @@ use holdfast_config::{BackupConfig, BackupMode};
 use holdfast_consensus::raft::NodeId;
 use holdfast_proto::registry::{BackupPlace, BackupSettingsRecord, NodeBackupSettings};
 
-/// What a node enters.
+/// Returns the backup settings that a node publishes for its configuration.
 pub(super) fn of_node(node_id: NodeId, config: &BackupConfig) -> NodeBackupSettings {
     let place = match config.to.trim() {
         "" => None,
@@ -34,16 +34,17 @@ pub(super) fn of_node(node_id: NodeId, config: &BackupConfig) -> NodeBackupSetti
     }
 }
 
-/// The most frequent value. In a tie, `present` stays if it is among the most frequent.
+/// Returns the most frequent value. `present` wins a tie.
 fn most_frequent<'a, T: PartialEq>(values: &[&'a T], present: Option<&T>) -> Option<&'a T> {
     let count = |value: &T| values.iter().filter(|other| **other == value).count();
     let values = values.iter().copied();
     values.max_by_key(|value| (count(value), Some(*value) == present))
 }
 
-/// The record after a node has entered its settings.
+/// Returns `record` with the node's settings `own` added, and with the cluster's settings computed again.
 ///
-/// The first decision waits for all `members`, because the last may be the one that has the key. `has_waited` ends that.
+/// The first decision waits for all `members`, because the last may have the encryption key. `has_waited` ends the
+/// wait.
 pub(super) fn with(
     mut record: BackupSettingsRecord,
     own: &NodeBackupSettings,
@@ -76,7 +77,7 @@ pub(super) fn with(
     record
 }
 
-/// What an operator should change on the node that has the settings `own`.
+/// Returns warnings for the operator of a node whose backup settings are `own`.
 pub(super) fn warnings(record: &BackupSettingsRecord, own: &NodeBackupSettings) -> Vec<String> {
     let Some(place) = &record.place else {
         return Vec::new();
@@ -120,7 +121,7 @@ mod tests {
         of_node(id, &config)
     }
 
-    /// Enters the settings of a node. Returns the place and the keys of the cluster.
+    /// Publishes the settings of a node. Returns the cluster's resulting location and keys.
     fn enter(record: &mut BackupSettingsRecord, id: NodeId, to: &str, key: &str) -> String {
         let own = node(id, to, key);
         *record = with(record.clone(), &own, &MEMBERS, false);

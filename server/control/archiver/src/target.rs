@@ -1,6 +1,6 @@
-//! Where the cluster's backups go, as this node reaches it. [`settings`] decides it; this keeps it up to date.
+//! This node's access to the cluster's backup location. It follows the decision that [`settings`] computes.
 //!
-//! The record holds no credentials. Each node takes them from its own environment.
+//! The replicated settings hold no credentials. Each node takes them from its own environment.
 
 use std::{
     convert::Infallible,
@@ -22,7 +22,7 @@ use super::{BackupError, settings};
 use crate::limits;
 use holdfast_keyspace::{ChangeError, Registry};
 
-/// The refusal to write plain text into an archive that is encrypted.
+/// The error that refuses to write plain text into an encrypted archive.
 pub(super) const NO_KEY: BackupError = BackupError::Interrupted(
     "the archive is encrypted, but no key is known; set backup.encrypt_to, or set it to none for plain text",
 );
@@ -32,20 +32,19 @@ struct Settings {
     place: BackupPlace,
     encrypt_to: Vec<String>,
     allows_plain_text: bool,
-    /// This node has the location in its own configuration.
+    /// Whether this node has the backup location in its own configuration.
     is_own: bool,
-    /// A quorum has confirmed that these are the settings of the cluster.
+    /// Whether a quorum has confirmed that these are the cluster's settings.
     is_decided: bool,
 }
 
-/// One version of the cluster's settings. A change of them makes a new target.
+/// One version of the cluster's backup settings. Each change creates a new `Target`.
 pub(super) struct Target {
     settings: Settings,
-    /// The client of S3, which all writers of this node share.
+    /// The S3 client, which all writers of this node share.
     bucket: OnceCell<Archive>,
 }
 
-/// What a writer needs of a target.
 #[derive(Clone)]
 pub(super) struct Opened {
     pub archive: Archive,
@@ -62,17 +61,16 @@ impl Target {
         !self.settings.place.is_scheduled
     }
 
-    /// The time between two bases.
+    /// Returns the time between two base backups.
     pub fn interval(&self) -> Duration {
         Duration::from_millis(self.settings.place.interval_ms)
     }
 
-    /// The time between two verifications.
     pub fn verify_every(&self) -> Duration {
         (self.interval()).clamp(limits::BACKUP_CHECK_EVERY, limits::BACKUP_VERIFY_EVERY_MAX)
     }
 
-    /// The lag beyond which a backup is behind.
+    /// Returns the lag above which a backup counts as behind.
     pub fn lag_max(&self) -> Duration {
         if self.is_continuous() {
             return limits::BACKUP_LAG_MAX;
@@ -80,17 +78,17 @@ impl Target {
         self.interval().saturating_add(limits::BACKUP_LAG_MAX)
     }
 
-    /// The public keys, sorted.
+    /// Returns the public encryption keys, sorted.
     pub fn keys(&self) -> &[String] {
         &self.settings.encrypt_to
     }
 
-    /// There is no key, and no operator has asked for plain text.
+    /// Returns whether there is no encryption key, and no operator has allowed plain text.
     pub fn lacks_keys(&self) -> bool {
         self.settings.encrypt_to.is_empty() && !self.settings.allows_plain_text
     }
 
-    /// Waits while the settings are not decided. The decision replaces this target.
+    /// Opens the archive. With unconfirmed settings, it waits and fails. Their confirmation replaces this target.
     pub async fn open(&self) -> Result<Opened, BackupError> {
         if !self.settings.is_decided {
             sleep(limits::BACKUP_LAG_MAX).await;
@@ -119,7 +117,7 @@ impl Target {
             let open = || Archive::open(&location, false);
             return self.bucket.get_or_try_init(open).await.cloned();
         }
-        // On a node without the shared mount, the path may be a local directory, where no restore would look.
+        // On a node without the shared mount, the path may be a local directory that no restore reads.
         let not_shared = || {
             Error::Location(format!(
                 "this node does not see the backup directory {to} of the cluster; mount it"
@@ -140,7 +138,7 @@ impl Target {
     }
 }
 
-/// Follows the settings of the cluster.
+/// Keeps the current [`Target`] in step with the cluster's backup settings.
 pub(super) struct Targets {
     registry: Arc<Registry>,
     config: BackupConfig,
@@ -156,7 +154,7 @@ struct State {
 }
 
 impl Targets {
-    /// Fails if the node's own settings are wrong or lack credentials. It does not contact the store.
+    /// Checks the node's own settings and credentials, without contacting the backup storage.
     pub fn new(config: &BackupConfig, registry: Arc<Registry>) -> Result<Self, BackupError> {
         let own = settings::of_node(0, config);
         Recipients::parse(&own.encrypt_to)?;
@@ -173,7 +171,7 @@ impl Targets {
         Ok(targets)
     }
 
-    /// `None` if the cluster makes no backups.
+    /// Returns the current target, or `None` if the cluster makes no backups.
     pub fn current(&self) -> Option<Arc<Target>> {
         self.state.lock().target.clone()
     }
@@ -202,7 +200,7 @@ impl Targets {
         }
     }
 
-    /// Enters this node's settings, and adopts the result. `confirmed_at` is when a quorum first answered.
+    /// Publishes this node's backup settings, and adopts the cluster's. `confirmed_at` is when a quorum first answered.
     async fn agree(
         &self,
         own: &NodeBackupSettings,
@@ -222,7 +220,7 @@ impl Targets {
             return Ok(());
         }
         if confirmed_at.is_none() {
-            // Nothing is written yet, but the lag is reported.
+            // An unconfirmed target writes no backups, but it makes the node report the backup lag.
             self.adopt(&next, own, false);
         }
         if is_changed || confirmed_at.is_none() {
@@ -260,7 +258,8 @@ impl Targets {
         }
     }
 
-    /// Finds missing credentials or a missing directory before this node leads anything. It also renews the mark.
+    /// Opens the archive periodically, to report missing credentials or a missing directory before this node is a
+    /// leader. This also recreates the marker file of a shared directory.
     async fn probe(&self) -> Infallible {
         loop {
             let mut pause = limits::BACKUP_TICK;

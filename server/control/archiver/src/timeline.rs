@@ -1,7 +1,7 @@
-//! Decides whether a leader may continue a history.
+//! Decides whether a leader may continue the backup history that it finds in the archive.
 //!
-//! After a rollback of all disks, the cluster gives the same revisions, terms and indexes to other writes. So the test is
-//! the data itself: the receipts of the last objects must have the digests that the replica computes.
+//! After a rollback of all disks, the cluster reuses revisions, terms and indexes for other writes. So the data itself
+//! is compared: the digests in the receipts of the last objects must equal those that the replica computes.
 //!
 //! | the history | the leader |
 //! | --- | --- |
@@ -9,7 +9,7 @@
 //! | is ahead of the replica, or differs | leaves it, and starts a successor |
 //! | is empty, has a gap, or cannot be compared | writes a base, so that no change builds on what is there |
 //!
-//! Only the last revisions are compared here, so that a new leader goes on at once. A verification of all keys follows.
+//! Only the last revisions are compared, so a new leader continues at once. A verification of all keys follows.
 
 use std::time::Instant;
 
@@ -27,32 +27,31 @@ use super::{
 };
 use crate::limits;
 
-/// How a writer starts.
 pub(super) enum Start {
-    /// The writer has adopted the history. It has the time of the newest object.
+    /// The writer continues the existing history. The value is the time of its latest object, in milliseconds.
     Continue(u64),
-    /// It needs a base. This is the newest one so far.
+    /// The writer must first write a base backup. The value is the latest existing base.
     WithBase(Option<Object>),
 }
 
-/// Reads the end of the history into the writer. `held` is the pin of the writer before it on this node.
+/// Loads the end of the backup history into `writer`. `held` is the pin of the previous writer on this node.
 pub(super) async fn resume(writer: &mut Writer, held: Option<Pinned>) -> Result<Start, Stop> {
     let (base, listed) = writer.list().await?;
-    // After the listing, so that this node has applied all that an earlier leader has archived.
+    // The linearizable read follows the listing, so this node has applied everything that an earlier leader archived.
     let group = running(&writer.group)?;
     let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
     group.linearizable(deadline).await?;
     let revisions = group.read().0.revisions;
     drop(group);
     let Some(newest) = listed.last().or(base.as_ref()).cloned() else {
-        // A new cluster may have restored an encrypted backup from here.
+        // This may be a new cluster that was restored from an encrypted backup in this archive.
         let archive = &writer.opened.archive;
         if writer.target.lacks_keys() && unless_stalled(archive.is_encrypted()).await?? {
             return Err(Stop::Failed(NO_KEY));
         }
         return Ok(Start::WithBase(None));
     };
-    // Nodes of an older program do not enter their keys into the settings of the cluster.
+    // Nodes of an older version do not publish their encryption keys in the cluster's settings.
     if writer.target.lacks_keys() && unless_stalled(writer.history.is_encrypted(&newest)).await?? {
         return Err(Stop::Failed(NO_KEY));
     }
@@ -114,7 +113,7 @@ pub(super) async fn resume(writer: &mut Writer, held: Option<Pinned>) -> Result<
     Ok(Start::Continue(newest.time_ms))
 }
 
-/// Compares receipts, which are ordered by revision, with the replica. `first` pins the revision of the first.
+/// Compares the digests in `receipts`, ordered by revision, with the replica. `first` pins the first revision.
 async fn compare(writer: &Writer, first: Pinned, receipts: &[Receipt]) -> Result<(), Stop> {
     let (secret, pace) = (&writer.secret, &writer.backups.pace);
     let revision = first.revision();

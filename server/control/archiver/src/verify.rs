@@ -1,11 +1,12 @@
-//! The leader's proof that the newest state in the archive can be restored, and equals its replica.
+//! Verifies on the leader that the latest backup in the archive is intact and equals the local replica.
 //!
 //! ```text
 //!   all keys of the replica at the archive's last revision ─▶ digest ── equal? ── digest of what was written
 //!   stored bytes of the base and of the changes after it ─▶ checksums ─ equal? ── receipts
 //! ```
 //!
-//! It decrypts nothing, so it needs no private key, and it holds no keys in memory. A node runs one at a time.
+//! A verification decrypts nothing, so it needs no private key. It does not hold the keyspace in memory. A node runs
+//! one verification at a time.
 
 use futures_util::future::join_all;
 use holdfast_backup::archive::Verified;
@@ -19,20 +20,20 @@ use super::{
 use crate::limits;
 use holdfast_keyspace::events::Kind;
 
-/// What a verification has found, if the history has not diverged.
+/// The result of a verification in which the archive has not diverged from the replica.
 pub(super) enum Finding {
     Good(Verified),
-    /// A new base mends it.
+    /// The archive has the described fault, which a new base backup repairs.
     NeedsBase(String),
 }
 
-/// The last verification; all 0 if there was none.
+/// Reads the record of the last verification. All its fields are 0 if there was none.
 pub(super) async fn last(writer: &Writer) -> Result<Verified, BackupError> {
     let _turn = unless_stalled(writer.backups.turns.acquire()).await?;
     Ok(unless_stalled(writer.history.verified()).await??)
 }
 
-/// Verifies the history. `base_is_own` says that this writer has written the newest base.
+/// Verifies the backup history. `base_is_own` says whether this writer wrote the latest base.
 pub(super) async fn run(writer: &Writer, base_is_own: bool) -> Result<Finding, Stop> {
     let _turn = writer.backups.verify_turn.lock().await;
     writer.check().await?;
@@ -52,7 +53,7 @@ pub(super) async fn run(writer: &Writer, base_is_own: bool) -> Result<Finding, S
             return Err(differs_at(revision));
         }
     } else if !base_is_own && has_quarantine_since(writer, base.time_ms) {
-        // In the scheduled mode, a compaction can pass the base.
+        // In the scheduled mode, the base's revision may be compacted, so its digest cannot be checked.
         let why = format!("{base} may come from a replica that was quarantined later");
         return Ok(Finding::NeedsBase(why));
     }

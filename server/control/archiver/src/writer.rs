@@ -1,7 +1,7 @@
-//! Writes the bases and the changes of one history, and remembers what the history must hold.
+//! Writes the bases and changes of one backup history, and tracks which objects the history must contain.
 //!
-//! A copy of the cluster may write to the same history. So a writer puts a random token into the note `writer`, and reads
-//! the note before each object. If it has changed, the writer first looks for objects that it does not know.
+//! A copy of the cluster may write to the same history. So each writer puts a random token into the note `writer`, and
+//! reads it before each upload. If the token has changed, the writer first checks the listing for unknown objects.
 
 use std::{
     collections::BTreeSet,
@@ -32,13 +32,12 @@ use crate::limits;
 
 const WRITER: &str = "writer";
 
-/// Why a writer cannot go on.
 pub(super) enum Stop {
-    /// Another writer has added to the history, or has replaced it. It may have been an earlier leader.
+    /// Another writer, possibly an earlier leader, has added to the history or replaced it.
     Changed,
-    /// An object is gone, or has another size.
+    /// An archived object is missing, or has the wrong size.
     Lost(String),
-    /// The history does not hold the data of this replica.
+    /// The archived data differs from the local replica.
     Diverged(String),
     Failed(BackupError),
 }
@@ -49,7 +48,7 @@ impl<E: Into<BackupError>> From<E> for Stop {
     }
 }
 
-/// What a restore of the newest state reads.
+/// The archived objects that a restore of the latest revision needs.
 ///
 /// - `changes` lead from `base` to `end`, unless the base is ahead of them.
 /// - `pinned` is at `end`. Only the continuous mode keeps it.
@@ -74,13 +73,12 @@ impl Written {
         self.known.insert(key(object));
     }
 
-    /// The base, then the changes.
     pub fn objects(&self) -> Vec<Object> {
         self.base.iter().chain(&self.changes).cloned().collect()
     }
 }
 
-/// The writer of one history, from one start to the next [`Stop`].
+/// Writes one backup history until a [`Stop`] occurs.
 pub(super) struct Writer {
     pub backups: Arc<Backups>,
     pub target: Arc<Target>,
@@ -91,25 +89,25 @@ pub(super) struct Writer {
     /// The cluster's secret for digests.
     pub secret: Bytes,
     pub token: String,
-    /// The age of the history in milliseconds, and when it had that age.
+    /// The history's age in milliseconds (see `age_ms`), and the instant at which it had that age.
     pub age: (u64, Instant),
     pub written: Mutex<Written>,
 }
 
 impl Writer {
-    /// For how long leaders have written or verified this history, by their monotonic clocks.
+    /// Returns how long leaders have been writing or verifying this history, measured on their monotonic clocks.
     pub fn age_ms(&self) -> u64 {
         (self.age.0).saturating_add(self.age.1.elapsed().as_millis() as u64)
     }
 
-    /// A second pin at the end of the history, with the digest there. `None` if no pin is kept.
+    /// Returns a second pin at the last archived revision, and the digest there. `None` if the writer has no pin.
     pub fn pinned_end(&self) -> Result<Option<(Pinned, u64)>, BackupError> {
         let written = self.written.lock();
         let pinned = written.pinned.as_ref().map(|it| it.later(written.end));
         Ok(pinned.transpose()?.map(|pinned| (pinned, written.digest)))
     }
 
-    /// The newest base, and all changes after it.
+    /// Lists the latest base and all changes after it.
     pub async fn list(&self) -> Result<(Option<Object>, Vec<Object>), BackupError> {
         let _turn = unless_stalled(self.backups.turns.acquire()).await?;
         let base = unless_stalled(self.history.bases()).await??.pop();
@@ -118,7 +116,7 @@ impl Writer {
         Ok((base, changes))
     }
 
-    /// Checks by a listing that the history holds what was written, and nothing newer of another writer.
+    /// Lists the history, and checks that it has all written objects and no newer object of another writer.
     pub async fn check(&self) -> Result<(), Stop> {
         let expected = self.written.lock().objects();
         let Some(own_base) = expected.first() else {
@@ -144,7 +142,7 @@ impl Writer {
         }
     }
 
-    /// Whether the newest base was written for other keys than the present ones. Plain text has no keys.
+    /// Returns whether the latest base has other encryption keys than the current ones. Plain text counts as no keys.
     pub async fn has_old_keys(&self) -> Result<bool, BackupError> {
         let _turn = unless_stalled(self.backups.turns.acquire()).await?;
         Ok(!unless_stalled(self.history.has_keys(self.target.keys())).await??)
@@ -160,9 +158,10 @@ impl Writer {
         self.check().await
     }
 
-    /// Writes the pieces that `next` makes of `source` as one object, and sets its size.
+    /// Uploads the chunks that `next` reads from `source` as one object, and sets the object's size.
     ///
-    /// Making the pieces brings `digest` to the object's last revision. If it is not `expected`, nothing is written.
+    /// Reading the chunks advances `digest` to the object's last revision. If it then differs from `expected`, the
+    /// upload is aborted.
     async fn upload<S, F>(
         &self,
         object: &mut Object,
@@ -198,8 +197,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the changes after the end of the history. `marks` is called when it is their turn; the last mark is the
-    /// new end, which is returned.
+    /// Uploads the changes after the last archived revision, and returns the new last revision. `marks` is called when
+    /// the upload may start; its last mark gives that revision.
     pub async fn write_changes(&self, marks: impl FnOnce() -> Vec<Mark>) -> Result<i64, Stop> {
         self.claim().await?;
         let _turn = unless_stalled(self.backups.turns.acquire()).await?;
@@ -225,7 +224,8 @@ impl Writer {
         Ok(last.revision)
     }
 
-    /// Writes a base. Beside changes, it must agree with them: a replica that has gone wrong writes none.
+    /// Writes a base backup. In the continuous mode its digest must match the archived changes, so a corrupt replica
+    /// writes no base.
     pub async fn write_base(&self, previous: Option<&Object>) -> Result<Object, Stop> {
         let Backups { registry, pace, .. } = &*self.backups;
         let _turn = self.backups.base_turn.lock().await;
@@ -247,7 +247,8 @@ impl Writer {
             let digest = Digest::new(&self.secret, digest);
             let digests = digests::after_events(end, digest, [base.through], pace).await?;
             expected = digests.into_values().next();
-            // A new leader continues from the newest base. It would never write the changes that are missing before it.
+            // Wait until the changes reach the base. A new leader continues from the latest base, and would leave a gap
+            // before it.
             while self.written.lock().end < base.through {
                 tokio::time::sleep(limits::BACKUP_TICK).await;
             }
