@@ -1,10 +1,11 @@
 //! Compacts keyspaces automatically, by a number of revisions or by age.
 //!
-//! One task serves all keyspaces of a node. Every replica notes which revision it had at which time, so a new leader
-//! goes on where the old one stopped. Only the leader proposes, with the ordinary command that every version knows.
+//! One task serves all keyspaces of a node. Every replica records its revision over time, so a new leader continues
+//! where the old one stopped. Only the leader proposes, with the ordinary compaction command that every version knows.
 //!
-//! - History is never removed early. A node that has just started knows no ages, so it waits a whole period.
-//! - The setting is read from a quorum of `system` before each compaction. A node that is behind uses no old one.
+//! - History is never removed early. A node that has just started does not know the age of revisions, so it waits a
+//!   whole period.
+//! - The setting is read from a quorum of `system` before each compaction. So a lagging node cannot use an old one.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -28,19 +29,18 @@ use holdfast_proto::{
 use super::{Contents, Keyspaces, Registry};
 use crate::limits;
 
-/// The task of one node.
+/// The task that automatically compacts the keyspaces that this node leads.
 pub struct AutoCompactor {
-    /// This node.
+    /// The member id of this node.
     pub node: NodeId,
-    /// Its groups.
+    /// The groups that run on this node.
     pub keyspaces: Arc<Keyspaces>,
     /// The settings of the keyspaces.
     pub registry: Arc<Registry>,
-    /// The policy of a keyspace that has none.
+    /// The compaction policy for keyspaces that have none of their own.
     pub default: AutoCompaction,
 }
 
-/// A compaction that a policy asks for.
 struct Due {
     group: Arc<Group>,
     policy: AutoCompaction,
@@ -48,7 +48,7 @@ struct Due {
 }
 
 impl AutoCompactor {
-    /// Runs until it is dropped.
+    /// Runs until the future is dropped.
     pub fn run(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut schedules = HashMap::new();
@@ -72,7 +72,7 @@ impl AutoCompactor {
         })
     }
 
-    /// `None` if nothing is to be compacted. `system` is not in the registry; it compacts itself.
+    /// Returns a group's compaction policy, or `None` if it is off. `system` has none: the controller compacts it.
     fn policy(&self, registry: &Contents, group: &Group) -> Option<AutoCompaction> {
         let keyspace = registry.keyspaces.get(group.keyspace());
         let keyspace = keyspace.filter(|keyspace| keyspace.group_id == group.id())?;
@@ -92,7 +92,7 @@ impl AutoCompactor {
             };
             let mut schedule = before.remove(&group.id()).unwrap_or_default();
             let revisions = group.read().0.revisions;
-            // The time is taken last, so the revision is at least as old as it says.
+            // The time is read after the revision, so the revision is at least as old as its timestamp.
             let revision = schedule.tick(policy, revisions, Instant::now());
             schedules.insert(group.id(), schedule);
             if let Some(revision) = revision
@@ -109,7 +109,7 @@ impl AutoCompactor {
     }
 }
 
-/// A compaction that fails is tried again by a later tick.
+/// Proposes a compaction. If it fails, a later tick tries again.
 async fn compact(due: Due) {
     let (keyspace, revision) = (due.group.keyspace(), due.revision);
     let command = Command {
@@ -127,14 +127,14 @@ async fn compact(due: Due) {
     }
 }
 
-/// When one keyspace is compacted, and to which revision.
+/// Decides when one keyspace is compacted, and to which revision.
 ///
 /// - `samples` ascend in time. All but the first are younger than the period.
 #[derive(Default)]
 struct Schedule {
     /// Revisions that this node had applied at these times.
     samples: VecDeque<(Instant, i64)>,
-    /// When a number of revisions last asked for a compaction.
+    /// When a compaction by revision count was last due.
     asked: Option<Instant>,
 }
 
@@ -176,7 +176,7 @@ impl Schedule {
 mod tests {
     use super::*;
 
-    /// The seconds and revisions of all compactions of a keyspace that gains ten revisions a second.
+    /// Returns the time in seconds and the revision of each compaction of a keyspace that gains ten revisions a second.
     fn compactions(revisions: u64, period_ms: u64, seconds: u32) -> Vec<(u32, i64)> {
         let policy = AutoCompaction {
             revisions,

@@ -5,7 +5,7 @@
 //! a name becomes free only when the nodes that may still run the group are no quorum.
 //!
 //! ```text
-//!   drop ─▶ registry: ending/NAME, with its members ─▶ every member: dropped? ─▶ enough have ─▶ the name is free
+//!   drop ─▶ registry: ending/NAME, with its members ─▶ ask each member ─▶ too few still run it ─▶ the name is free
 //! ```
 
 use std::{
@@ -18,23 +18,23 @@ use holdfast_consensus::raft::{GroupId, NodeId, transport::BoxFuture};
 
 use super::{Keyspaces, peers::PlacementPeers};
 
-/// Time between two questions to a node whether it has dropped a group.
+/// Interval between two queries of whether a node has dropped a group.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A keyspace that was dropped, and that some nodes may not have heard of yet.
+/// A dropped keyspace that some nodes may still run, because they have not seen the drop yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deletion {
-    /// Its group.
+    /// The id of the dropped Raft group.
     pub group: GroupId,
-    /// Who voted in it.
+    /// The voters at the time of the drop.
     pub voters: Vec<NodeId>,
-    /// Who had a replica and did not vote yet.
+    /// The learners at the time of the drop.
     pub learners: Vec<NodeId>,
-    /// Revision of its record.
+    /// The revision of the `registry/ending/` record, for the compare-and-swap that removes it.
     pub(super) mod_revision: i64,
 }
 
-/// How the node `me` learns whether a node has dropped a group.
+/// Returns a function that asks a node whether it has dropped `group`. The node `me` answers locally.
 pub fn drop_query(
     me: NodeId,
     keyspaces: Arc<Keyspaces>,
@@ -51,9 +51,10 @@ pub fn drop_query(
 }
 
 impl Deletion {
-    /// Waits until so many nodes have dropped the group that the others are no quorum, whoever among them votes by
-    /// now. If that takes longer than until `deadline`, tells who has not dropped it. Asks `has_dropped` of
-    /// each member; one that is no `member` of the cluster any more is not asked.
+    /// Waits until the nodes that may still run the group are no quorum, even if its learners have become voters.
+    ///
+    /// Polls `has_dropped` for each replica whose node `is_member` of the cluster. At `deadline`, returns the nodes
+    /// that have not dropped the group.
     pub async fn until_over(
         &self,
         is_member: impl Fn(NodeId) -> bool,
@@ -104,11 +105,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_keyspace_is_over_when_those_who_may_run_it_are_no_quorum() {
+    async fn a_deletion_ends_when_the_remaining_replicas_are_no_quorum() {
         let all = [1, 2, 3, 4, 5];
         assert_eq!(over(&[1, 2, 3], &all).await, Ok(()));
         assert_eq!(over(&[1, 2, 4], &all).await, Ok(()));
-        // The one that listened may vote by now.
+        // The learner, node 4, may have become a voter.
         assert_eq!(over(&[1, 2], &all).await, Err(vec![3, 4]));
         assert_eq!(over(&[], &all).await, Err(vec![1, 2, 3, 4]));
         assert_eq!(over(&[1], &[1, 2]).await, Ok(()), "others are gone");

@@ -1,7 +1,7 @@
 //! Notices elections and suspicions on this node, and writes its events to the system keyspace.
 //!
 //! Each node records the elections that it wins. Only the leader of the system group records suspicions, so that a
-//! failure is one event. A new leader records those that it finds, because its predecessor may be among them.
+//! failure is one event. A new leader also records existing suspicions, because one may concern the previous leader.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -11,20 +11,20 @@ use holdfast_detector::{Evidence, Report, Reporter, State};
 
 use crate::{Keyspaces, Registry, events::Kind, limits};
 
-/// Keeps the history of events up to date.
+/// The task that records this node's elections and suspicions, and writes its queued events to `system`.
 pub struct EventRecorder {
-    /// This node.
+    /// The member id of this node.
     pub node: NodeId,
-    /// Its groups.
+    /// The groups that run on this node.
     pub keyspaces: Arc<Keyspaces>,
-    /// Where events go.
+    /// Queues and stores the events.
     pub registry: Arc<Registry>,
-    /// Its failure detector.
+    /// The reports of this node's failure detector.
     pub reporter: Reporter,
 }
 
 impl EventRecorder {
-    /// Works until it is dropped.
+    /// Runs until the future is dropped.
     pub fn run(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let observe = async {
@@ -35,7 +35,7 @@ impl EventRecorder {
                     self.record_suspicions(&mut troubled);
                 }
             };
-            // A write waits while there is no quorum, which is when most events happen.
+            // A separate loop, because a write waits while there is no quorum. Most events happen at that time.
             let write = async {
                 loop {
                     tokio::time::sleep(limits::EVENTS_INTERVAL).await;
@@ -49,7 +49,7 @@ impl EventRecorder {
         })
     }
 
-    /// `terms` has the groups that this node led at the last look.
+    /// Records the elections that this node has won. `terms` has the term of each group that it led at the last check.
     fn record_elections(&self, terms: &mut BTreeMap<GroupId, u64>) {
         let before = std::mem::take(terms);
         let mut won = Vec::new();
@@ -77,7 +77,7 @@ impl EventRecorder {
         }
     }
 
-    /// `troubled` has the nodes whose trouble was known at the last look.
+    /// Records nodes that have failed or recovered. `troubled` has those that were failing at the last check.
     fn record_suspicions(&self, troubled: &mut BTreeMap<NodeId, Known>) {
         let system = self.registry.system();
         let leads =
@@ -110,12 +110,12 @@ struct Known {
     is_recorded: bool,
 }
 
-/// What is wrong with a node, with the evidence.
+/// Describes why a node is suspected or stalled. Returns `None` if it is healthy.
 fn trouble(report: &Report) -> Option<String> {
     let (node, since) = (report.node, report.since?);
     match (report.state, report.heard) {
         (State::Suspected(Evidence::Gone), _) => Some(format!(
-            "node {node} is gone: it said goodbye, or its connections closed and its port refuses"
+            "node {node} is gone: it announced its shutdown, or its connections closed and its port refuses new ones"
         )),
         (State::Suspected(Evidence::Silent), Some(heard)) => Some(format!(
             "node {node} has been silent for {} ms; its timeout is {} ms",

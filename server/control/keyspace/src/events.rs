@@ -1,4 +1,4 @@
-//! The history of what happened in the cluster: a queue on each node, and records in the system keyspace.
+//! The cluster's event log: a queue on each node, and records in the system keyspace.
 //!
 //! ```text
 //!   events/TIME-NODE-NUMBER   ClusterEvent; TIME in milliseconds since 1970, 16 digits
@@ -22,12 +22,12 @@ pub(crate) const PREFIX: &str = "events/";
 /// The first key after all events.
 pub(crate) const END: &str = "events0";
 
-/// What an event is about.
+/// The category of a cluster event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A keyspace has a new leader.
     Election,
-    /// A node is suspected, stalled, or back.
+    /// A node is suspected, has stalled, or has recovered.
     Suspicion,
     /// The roster has changed.
     Member,
@@ -46,7 +46,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The word for it in the API.
+    /// Returns the name of this category in the API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Election => "election",
@@ -78,7 +78,7 @@ impl Events {
         }
     }
 
-    /// Adds an event to the history. `subject` is a node or a keyspace. `text` says what happened and why.
+    /// Queues an event for the event log. `subject` is a node or a keyspace. `text` says what happened and why.
     pub fn record(&self, kind: Kind, subject: impl Into<String>, text: impl AsRef<str>) {
         let number = self.recorded.fetch_add(1, Ordering::Relaxed);
         let (key, event) = stamp(self.node, number, kind, subject.into(), text.as_ref());
@@ -89,7 +89,7 @@ impl Events {
         queue.push_back((key, event));
     }
 
-    /// The events that wait, oldest first.
+    /// Returns the events that are not written yet, oldest first.
     pub(crate) fn queued(&self) -> Vec<(String, ClusterEvent)> {
         self.queue.lock().iter().cloned().collect()
     }
@@ -99,7 +99,7 @@ impl Events {
     }
 }
 
-/// An event that happens now, and its key in the system keyspace. `number` tells the events of one node apart.
+/// Creates an event with the current time, and its key in the system keyspace. `number` makes a node's keys unique.
 pub fn stamp(
     node: NodeId,
     number: u32,
@@ -120,7 +120,7 @@ pub fn stamp(
     )
 }
 
-/// Milliseconds since 1970. No guarantee about data depends on this clock.
+/// Returns the wall clock in milliseconds since 1970. No guarantee about data depends on it.
 pub fn wall_clock_ms() -> u64 {
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
     u64::try_from(since_1970.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)

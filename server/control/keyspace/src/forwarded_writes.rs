@@ -1,7 +1,6 @@
 //! Counts the client writes that this node forwarded because it has no replica of their keyspace.
 //!
-//! Placement needs these counts. A keyspace that follows its writes has its home where its clients are, and they need
-//! not be near a replica.
+//! Placement needs these counts. An automatic home zone follows the clients, whose zone may have no replica.
 
 use std::collections::HashMap;
 
@@ -9,17 +8,17 @@ use holdfast_consensus::raft::GroupId;
 use holdfast_wal::DroppedGroups;
 use parking_lot::Mutex;
 
-/// How many, by group, since the node started.
+/// The number of forwarded client writes per group since the node started.
 #[derive(Default)]
 pub struct ForwardedWrites(Mutex<HashMap<GroupId, u64>>);
 
 impl ForwardedWrites {
-    /// Counts one.
+    /// Counts one forwarded write for `group`.
     pub fn count(&self, group: GroupId) {
         *self.0.lock().entry(group).or_default() += 1;
     }
 
-    /// All of them.
+    /// Returns the number of forwarded writes of each group.
     pub fn all(&self) -> Vec<(GroupId, u64)> {
         let writes = self.0.lock();
         writes
@@ -28,7 +27,6 @@ impl ForwardedWrites {
             .collect()
     }
 
-    /// Forgets those of groups that were dropped.
     pub(super) fn forget(&self, dropped: &DroppedGroups) {
         self.0.lock().retain(|group, _| !dropped.contains(*group));
     }
@@ -39,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_dropped_leaves_no_count() {
+    fn a_dropped_group_has_no_count() {
         let writes = ForwardedWrites::default();
         for group in [3, 4, 3] {
             writes.count(group);

@@ -1,7 +1,7 @@
 //! Caches the leader of each group, as the leaders report it. This includes groups that have no replica on this node.
 //!
-//! One periodic query asks a node for all groups that it leads, so a look-up sends no message. An entry can be stale
-//! by one interval between queries. A node that is wrongly taken for the leader has a replica, so it knows better.
+//! One periodic query asks a node for all groups that it leads, so a look-up sends no message. An entry can be stale by
+//! one query interval. That is harmless: a former leader has a replica, so it can forward the request.
 
 use std::{
     collections::HashMap,
@@ -11,17 +11,17 @@ use std::{
 use holdfast_consensus::raft::{GroupId, NodeId};
 use parking_lot::RwLock;
 
-/// What each node said last of the groups that it leads: when a quorum had answered it there.
+/// The groups that each node last claimed to lead, with the time at which a quorum last confirmed each claim.
 #[derive(Default)]
 pub struct LeaderCache(RwLock<HashMap<NodeId, HashMap<GroupId, Instant>>>);
 
 impl LeaderCache {
-    /// Takes the word of a node for all groups that it leads.
+    /// Replaces the list of groups that `leader` claims to lead.
     pub fn told(&self, leader: NodeId, groups: HashMap<GroupId, Instant>) {
         self.0.write().insert(leader, groups);
     }
 
-    /// Who leads a group, and the age of the proof. Of two that say so the one with the newer proof does.
+    /// Returns the leader of a group and the age of its quorum confirmation. If two nodes claim it, the newer one wins.
     pub fn leader(&self, group: GroupId) -> Option<(NodeId, Duration)> {
         let led = self.0.read();
         let claims = led
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_proof_counts_and_a_node_that_leads_no_longer_takes_its_word_back() {
+    fn the_latest_confirmation_wins_and_a_new_report_replaces_the_old_claims() {
         let led = LeaderCache::default();
         let now = Instant::now();
         let earlier = now.checked_sub(Duration::from_secs(2)).unwrap();

@@ -1,15 +1,30 @@
-//! Maps the name of a keyspace to the Raft group that replicates it, and decides where the groups run.
+//! Stores the cluster's own records in `system`, and runs the Raft groups that these records assign to a node.
 //!
-//! - [`Keyspaces`] holds the groups that run on this node.
-//! - [`Registry`] records all keyspaces of the cluster in the system keyspace.
-//! - [`Reconciler`] starts and drops this node's groups to match the registry.
-//! - [`placement`] moves leaders and voters to where they should be.
-//! - [`members`] knows the nodes of the cluster, and [`membership`] changes them.
-//! - [`events`] is the history of what happened.
-//! - [`AutoCompactor`] removes old history.
-//! - [`backup`] makes snapshots and continuous backups, and restores them.
+//! ```text
+//!   admin API, controller, archiver ─▶ Registry ─▶ system keyspace ─▶ Reconciler ─▶ Keyspaces ◀─ client requests
+//!                                                  (on every node)    starts, drops   name → group
+//! ```
 //!
-//! The network is behind [`placement::PlacementPeers`]. The owner of the groups is behind [`Lifecycle`].
+//! # The records
+//!
+//! [`Registry`] reads and changes them. It does not decide placement: `holdfast-controller` does.
+//!
+//! | record | modules |
+//! | --- | --- |
+//! | keyspaces | [`name`] and [`placement_spec`] check them; `deletion` frees a dropped name |
+//! | members | [`roster`] |
+//! | logs for operators | [`events`], [`EventRecorder`], [`placement_history`] |
+//!
+//! # The groups of a node
+//!
+//! [`Reconciler`] makes them match the records. It reaches the node through [`Lifecycle`], and other nodes through
+//! [`peers::PlacementPeers`].
+//!
+//! | task | modules |
+//! | --- | --- |
+//! | find a keyspace's group | [`Keyspaces`]; `leader_cache` and `forwarded_writes` if it runs elsewhere |
+//! | apply its retention setting | [`AutoCompactor`] |
+//! | switch to a restored group | [`replacement`]; [`revisions`] chooses where it continues |
 
 mod auto_compaction;
 mod deletion;
@@ -49,38 +64,36 @@ use self::{deletion::Deletion, forwarded_writes::ForwardedWrites, leader_cache::
 use holdfast_consensus::{group::Group, raft::GroupId};
 use holdfast_wal::DroppedGroups;
 
-/// Group that replicates what the cluster knows of itself.
+/// The id of the Raft group that replicates the cluster's own records.
 pub const SYSTEM_GROUP: GroupId = 1;
-/// Keyspace of that group.
+/// The name of the keyspace that holds the cluster's own records.
 pub const SYSTEM: &str = "system";
-/// Group behind the keyspace that a stock etcd client reaches.
+/// The id of the Raft group of the keyspace `default`.
 pub const DEFAULT_GROUP: GroupId = 2;
-/// That keyspace.
+/// The name of the keyspace that serves requests without a keyspace, such as those of an unmodified etcd client.
 pub const DEFAULT: &str = "default";
 
 /// The keyspaces that run on this node.
 ///
-/// Empty until the node takes part in its cluster. The locks are held for a look-up only, which takes
-/// the same time however many there are.
+/// Empty until the node takes part in its cluster. The locks are held only for a constant-time look-up.
 #[derive(Default)]
 pub struct Keyspaces {
     running: RwLock<Running>,
-    /// Names of keyspaces whose groups are on their way. Never locked together with `running`.
+    /// Names of keyspaces whose groups are starting or fetching their state. Never locked together with `running`.
     awaited: RwLock<HashSet<String>>,
     /// Names of keyspaces whose groups were stopped. Never locked together with the others.
     stopped: RwLock<HashSet<String>>,
-    /// Groups that were dropped in the cluster, and do not run here any more.
+    /// Groups that were dropped in the cluster and no longer run here.
     dropped: RwLock<DroppedGroups>,
-    /// Counts what was added and taken away.
+    /// Incremented whenever a group is added or removed, or starts or stops serving clients.
     changes: watch::Sender<u64>,
-    /// Who leads which group, whether it runs here or not.
+    /// The leader of each group, including groups that have no replica here.
     pub led: LeaderCache,
     /// Writes that clients sent to this node for groups that run elsewhere.
     pub forwarded_writes: ForwardedWrites,
 }
 
-/// - Clients reach groups by name: those of which this node is a full replica. One that catches up is there by its
-///   id, for its peers.
+/// The running groups. `by_name` has only those that serve clients. A learner is only in `by_id`, where peers find it.
 #[derive(Default)]
 struct Running {
     by_id: HashMap<GroupId, Arc<Group>>,
@@ -90,13 +103,13 @@ struct Running {
 }
 
 impl Keyspaces {
-    /// Announces keyspaces whose groups come one by one, each as soon as it can run.
+    /// Marks keyspaces as starting. Each stays marked until its group is added.
     pub fn expect<'a>(&self, names: impl IntoIterator<Item = &'a str>) {
         let names = names.into_iter().map(str::to_owned);
         self.awaited.write().extend(names);
     }
 
-    /// Adds a group that runs on this node, and whether clients reach it here.
+    /// Adds a running group. `serves` says whether it answers clients on this node.
     pub fn add(&self, group: Arc<Group>, serves: bool) {
         let name = group.keyspace().to_owned();
         self.announce_end_of_restore(&group);
@@ -107,7 +120,7 @@ impl Keyspaces {
             running.by_name.insert(name.clone(), group);
         }
         drop(running);
-        // Last, so that the keyspace is known all the time.
+        // These sets are updated last, so that the keyspace never appears to be unknown.
         self.awaited.write().remove(&name);
         self.stopped.write().remove(&name);
         self.changes.send_modify(|changes| *changes += 1);
@@ -118,7 +131,7 @@ impl Keyspaces {
         if group.raft().shared().awaits_restore() {
             let (mut published, changes) = (group.raft().shared().watch(), self.changes.clone());
             let end = group.raft().shared().expected_restore();
-            tokio::spawn(async move {
+            holdfast_host::task::spawn(async move {
                 let _ = published.until(|now| now.revisions.current >= end).await;
                 changes.send_modify(|changes| *changes += 1);
             });
@@ -141,7 +154,7 @@ impl Keyspaces {
         self.changes.send_modify(|changes| *changes += 1);
     }
 
-    /// Says whether clients reach a group here, if it runs.
+    /// Sets whether a running group answers clients on this node.
     pub fn serve(&self, id: GroupId, serves: bool) {
         let now = |running: &Running| {
             let name = running.by_id.get(&id)?.keyspace();
@@ -157,10 +170,11 @@ impl Keyspaces {
         if serves && running.withdrawn.contains(&id) {
             return;
         }
-        match serves {
-            true => running.by_name.insert(group.keyspace().to_owned(), group),
-            false => running.by_name.remove(group.keyspace()),
-        };
+        if serves {
+            running.by_name.insert(group.keyspace().to_owned(), group);
+        } else {
+            running.by_name.remove(group.keyspace());
+        }
         drop(running);
         self.changes.send_modify(|changes| *changes += 1);
     }
@@ -170,29 +184,29 @@ impl Keyspaces {
         let Some(group) = self.by_id(id) else {
             return;
         };
-        // First, so that the keyspace is known all the time.
+        // This set is updated first, so that the keyspace never appears to be unknown.
         self.stopped.write().insert(group.keyspace().to_owned());
         self.running.write().withdrawn.insert(id);
         self.serve(id, false);
     }
 
-    /// Takes a group away that is about to stop and is to start again.
+    /// Removes and returns a group that is about to be restarted. Its keyspace is marked as stopped.
     pub fn stop(&self, id: GroupId) -> Option<Arc<Group>> {
         let name = self.by_id(id)?.keyspace().to_owned();
         if self.by_name(&name).is_some() {
-            // First, so that the keyspace is known all the time.
+            // This set is updated first, so that the keyspace never appears to be unknown.
             self.stopped.write().insert(name);
         }
         self.remove(id)
     }
 
-    /// Forgets a keyspace whose group was stopped, or still waited for its state, and will not start again.
+    /// Clears the marks "starting" and "stopped" of a keyspace whose group will not start again.
     pub fn forget(&self, name: &str) {
         self.awaited.write().remove(name);
         self.stopped.write().remove(name);
     }
 
-    /// Says which groups were dropped in the cluster. None of them runs here, or will.
+    /// Records the groups that were dropped in the cluster. None of them may still run or be starting here.
     pub fn are_dropped(&self, groups: &DroppedGroups) {
         if *self.dropped.read() != *groups {
             self.dropped.write().clone_from(groups);
@@ -200,12 +214,12 @@ impl Keyspaces {
         }
     }
 
-    /// Whether a group was dropped and does not run here any more, as far as this node has heard.
+    /// Returns whether this node has seen the drop of a group and no longer runs it.
     pub fn has_dropped(&self, id: GroupId) -> bool {
         self.dropped.read().contains(id)
     }
 
-    /// Takes a group away that is about to stop for good.
+    /// Removes and returns a group that is about to stop permanently.
     pub fn remove(&self, id: GroupId) -> Option<Arc<Group>> {
         let mut running = self.running.write();
         let group = running.by_id.remove(&id)?;
@@ -215,45 +229,45 @@ impl Keyspaces {
         Some(group)
     }
 
-    /// Told whenever a group was added or taken away.
+    /// Returns a receiver that is notified whenever a group is added or removed, or starts or stops serving clients.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Whether the group of a keyspace is on its way: it waits for its state.
+    /// Returns whether the group of a keyspace is still starting or fetching its state.
     pub fn is_awaited(&self, name: &str) -> bool {
         self.awaited.read().contains(name)
     }
 
-    /// Whether the group of a keyspace was stopped.
+    /// Returns whether the group of a keyspace is stopped or withdrawn until a restart.
     pub fn is_stopped(&self, name: &str) -> bool {
         self.stopped.read().contains(name)
     }
 
-    /// The group of a keyspace, if clients reach it here.
+    /// Returns the group of a keyspace, if it serves clients on this node.
     pub fn by_name(&self, name: &str) -> Option<Arc<Group>> {
         let group = self.running.read().by_name.get(name).cloned();
         group.filter(|group| !group.raft().shared().awaits_restore())
     }
 
-    /// A group by its id, as peers name it.
+    /// Returns a running group, whether or not it serves clients.
     pub fn by_id(&self, id: GroupId) -> Option<Arc<Group>> {
         self.running.read().by_id.get(&id).cloned()
     }
 
-    /// Whether no group runs.
+    /// Returns whether no group runs on this node.
     pub fn is_empty(&self) -> bool {
         self.running.read().by_id.is_empty()
     }
 
-    /// All groups, by id.
+    /// Returns all running groups, sorted by id.
     pub fn all(&self) -> Vec<Arc<Group>> {
         let mut groups: Vec<_> = self.running.read().by_id.values().cloned().collect();
         groups.sort_unstable_by_key(|group| group.id());
         groups
     }
 
-    /// The groups that clients reach here, by id.
+    /// Returns the groups that serve clients on this node, sorted by id.
     pub fn served(&self) -> Vec<Arc<Group>> {
         let mut groups: Vec<_> = self.running.read().by_name.values().cloned().collect();
         groups.retain(|group| !group.raft().shared().awaits_restore());
@@ -261,7 +275,7 @@ impl Keyspaces {
         groups
     }
 
-    /// Takes all groups away, for shutdown.
+    /// Removes and returns all groups, for shutdown.
     pub fn take_all(&self) -> Vec<Arc<Group>> {
         let running = std::mem::take(&mut *self.running.write());
         running.by_id.into_values().collect()
@@ -273,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_keyspace_that_goes_while_its_state_is_fetched_is_not_waited_for() {
+    fn a_keyspace_that_is_dropped_while_starting_is_no_longer_awaited() {
         let keyspaces = Keyspaces::default();
         keyspaces.expect(["orders", "stock"]);
         keyspaces.forget("orders");

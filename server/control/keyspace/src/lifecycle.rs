@@ -1,18 +1,18 @@
-//! The interface through which the owner of a node's groups starts, stops and drops them while the node runs.
+//! The interface through which the reconciler starts, stops and drops the groups of a running node.
 
 use holdfast_consensus::raft::{GroupId, NodeId, transport::BoxFuture};
 use serde::{Deserialize, Serialize};
 
-/// A group that a node is to run.
+/// A Raft group that a node must run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
-    /// Its id, never used before and never again.
+    /// The id of the group, which is never reused.
     pub id: GroupId,
-    /// The keyspace that it replicates.
+    /// The name of the keyspace that the group replicates.
     pub keyspace: String,
-    /// The nodes that vote in it from the first. This one need not be among them.
+    /// The group's initial voters. This node need not be among them.
     pub voters: Vec<NodeId>,
-    /// As in the registry. It is kept here because the node's copy of the registry can be behind after a restart.
+    /// A copy of the registry's `restored_revision`, because the local registry can be behind after a restart.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restored_revision: i64,
 }
@@ -21,69 +21,66 @@ fn is_zero(revision: &i64) -> bool {
     *revision == 0
 }
 
-/// Why a group did not start, or was not dropped.
+/// Why a group was not created, started, stopped or dropped.
 #[derive(Debug, thiserror::Error)]
 pub enum LifecycleError {
-    /// Nothing was done. It may work later.
+    /// The node does not run its groups at the moment. Nothing was changed, and a retry may succeed.
     #[error("this node does not run its groups: {0}")]
     NotRunning(String),
-    /// Nothing was done: the id or the name cannot be had.
-    #[error("group {id} ({keyspace:?}) cannot be: {why}")]
+    /// The group's id or name is not available. Nothing was changed.
+    #[error("group {id} ({keyspace:?}) cannot be created: {why}")]
     Refused {
-        /// Id that was asked for.
+        /// The requested group id.
         id: GroupId,
-        /// Name that was asked for.
+        /// The requested keyspace name.
         keyspace: String,
-        /// What stands in the way.
+        /// The reason for the refusal.
         why: String,
     },
-    /// Nothing was done: there is no such group.
+    /// The group does not exist on this node. Nothing was changed.
     #[error("there is no group {0} that can be dropped, stopped or started")]
     Unknown(GroupId),
-    /// A group has not stopped in time. It goes on stopping; whatever was asked can be asked again.
+    /// A group has not stopped in time. It continues to stop, and the request can be repeated.
     #[error("group {id} has not stopped yet: it waits for {waits_for}")]
     Stopping {
-        /// The group.
+        /// The id of the group that is stopping.
         id: GroupId,
-        /// What has not come about.
+        /// The step of the shutdown that has not finished.
         waits_for: String,
     },
-    /// Some of it may have been done; the rest is done at the next start of the node.
+    /// The operation may be partly done. The next start of the node completes it.
     #[error("{0}")]
     Failed(String),
 }
 
-/// Creates, stops, starts and drops groups on one node. Each node is asked by itself; what the cluster is to look
-/// like is the caller's to know.
+/// Creates, stops, starts and drops groups on one node. It does not coordinate with other nodes.
 pub trait Lifecycle: Send + Sync {
-    /// Starts groups: written down before they start, so that they are there after a restart.
-    /// A group that is there already, with the same name and voters, is left as it is: one that was stopped
-    /// stays so.
+    /// Records new groups on disk, so that they survive a restart, and then starts them. An existing group with the
+    /// same name and voters is left unchanged, even if it is stopped.
     fn create(&self, groups: Vec<Assignment>) -> BoxFuture<Result<(), LifecycleError>>;
 
     /// Gives a group that a restore has staged its final name and revision. It keeps running.
     fn rename(&self, group: Assignment) -> BoxFuture<Result<(), LifecycleError>>;
 
-    /// Drops groups with all that the node has of them. Their ids are refused from then on.
+    /// Drops groups and deletes all their data on this node. Their ids are refused from then on.
     fn drop_groups(&self, groups: Vec<GroupId>) -> BoxFuture<Result<(), LifecycleError>>;
 
-    /// Stops groups, which lose nothing and start again with the node, if not before. One that does not run is
-    /// left as it is.
+    /// Stops groups and keeps their data. They start again with `start` or with the node. Stopped groups are skipped.
     fn stop(&self, groups: Vec<GroupId>) -> BoxFuture<Result<(), LifecycleError>>;
 
-    /// Starts groups that were stopped. One that runs is left as it is.
+    /// Starts groups that were stopped. Running groups are skipped.
     fn start(&self, groups: Vec<GroupId>) -> BoxFuture<Result<(), LifecycleError>>;
 
-    /// Has the node leave groups that were stopped: their data goes, their votes stay. They go on without this
-    /// node, and may be created here again.
+    /// Deletes the data of stopped groups that continue on other nodes. Their Raft votes are kept, because they may be
+    /// created here again.
     fn leave(&self, groups: Vec<GroupId>) -> BoxFuture<Result<(), LifecycleError>>;
 
-    /// The groups that were created here and not dropped, whether they run or not.
+    /// Returns the groups that were created on this node and not dropped, running or not.
     fn assigned(&self) -> BoxFuture<Result<Vec<Assignment>, LifecycleError>>;
 
-    /// The groups that the node has left, and which were not dropped here since. They can be.
+    /// Returns the groups that this node has left but not dropped. `drop_groups` accepts them.
     fn left(&self) -> BoxFuture<Result<Vec<GroupId>, LifecycleError>>;
 
-    /// The smallest id above those of all groups that this node has or had.
+    /// Returns an id that is one above the highest id of any group that this node has or had.
     fn next_id(&self) -> GroupId;
 }

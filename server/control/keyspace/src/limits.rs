@@ -54,7 +54,7 @@ pub const EVENTS_QUEUED_MAX: usize = 100;
 pub const EVENT_CHARACTERS_MAX: usize = 1_000;
 /// Elections that a node records one by one in each interval. Beyond: they share one event.
 pub const ELECTION_EVENTS_MAX: usize = 3;
-/// Interval in which a node looks for elections and suspicions, and writes its events.
+/// Interval at which a node checks for elections and suspicions, and writes its events.
 pub const EVENTS_INTERVAL: Duration = Duration::from_millis(500);
 
 // ---- placement ----------------------------------------------------------------------------------
@@ -64,7 +64,7 @@ pub const PLACEMENT_RECORDS_MAX: usize = 1000;
 
 // ---- restores -----------------------------------------------------------------------------------
 
-/// Revisions that a restore skips above a keyspace that it replaces, for the writes until that has stopped.
+/// Revisions that a restore skips above the keyspace that it replaces. They cover writes until that keyspace stops.
 pub const RESTORE_REVISION_MARGIN: i64 = 10_000_000;
 /// Longest wait of a restore for its group to start on this node. At the bound: the client tries again.
 pub const RESTORE_START_WAIT_MAX: Duration = Duration::from_secs(2);

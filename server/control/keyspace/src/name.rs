@@ -2,20 +2,20 @@
 
 use crate::limits::KEYSPACE_NAME_CHARACTERS_MAX as CHARACTERS_MAX;
 
-/// A name that no keyspace can have.
+/// An invalid keyspace name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{name:?} cannot be the name of a keyspace: {why}; a name has 1 to {CHARACTERS_MAX} of the characters a-z, 0-9 \
      and -, and neither begins nor ends with -"
 )]
 pub struct NameError {
-    /// The name.
+    /// The rejected name, truncated if it is very long.
     pub name: String,
-    /// What of the rule it breaks.
+    /// The part of the naming rule that the name breaks.
     pub why: &'static str,
 }
 
-/// Whether a keyspace may have this name (RFC 1123, 2.1, in lower case).
+/// Checks that `name` is a lower-case DNS label (RFC 1123, 2.1) and is not `system`.
 pub fn check(name: &str) -> Result<(), NameError> {
     let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     let why = if name.is_empty() {
@@ -27,11 +27,11 @@ pub fn check(name: &str) -> Result<(), NameError> {
     } else if name.starts_with('-') || name.ends_with('-') {
         "it begins or ends with -"
     } else if name == super::SYSTEM {
-        "it is that of the cluster's own"
+        "it is reserved for the cluster's own records"
     } else {
         return Ok(());
     };
-    // What is told of it ends somewhere, whatever was sent.
+    // Truncate the name, so that the error message has a bounded size.
     let name = name.chars().take(2 * CHARACTERS_MAX).collect();
     Err(NameError { name, why })
 }

@@ -1,44 +1,44 @@
 //! The requests that the controller, the reconciler and deletions send to other nodes.
 //!
-//! The node's transport implements them, so this crate does not know the network.
+//! The node's transport implements them, so this crate does not depend on the network.
 
 use holdfast_consensus::raft::{GroupId, NodeId, TransportError, transport::BoxFuture};
 use holdfast_proto::peer;
 
-/// How the controller reaches the other nodes.
+/// Sends placement requests to other nodes.
 pub trait PlacementPeers: Send + Sync {
-    /// What a node knows of the groups that it leads, and what it took from clients.
+    /// Asks a node for the state of its groups and for its counts of client writes.
     fn placed(&self, node: NodeId) -> BoxFuture<Result<peer::PlacedResponse, TransportError>>;
 
-    /// Has a node hand over the leadership of a group.
+    /// Asks a node to transfer the leadership of a group.
     fn hand_over(
         &self,
         node: NodeId,
         request: peer::HandOverRequest,
     ) -> BoxFuture<Result<peer::HandOverResponse, TransportError>>;
 
-    /// Has a node change the members of a group that it leads.
+    /// Asks a node to change the members of a group that it leads.
     fn change_members(
         &self,
         node: NodeId,
         request: peer::ChangeMembersRequest,
     ) -> BoxFuture<Result<peer::ChangeMembersResponse, TransportError>>;
 
-    /// Who the members of a group are, if a node leads it.
+    /// Asks a node for the members of a group. Only a confirmed leader returns them.
     fn members(
         &self,
         node: NodeId,
         group: GroupId,
     ) -> BoxFuture<Result<peer::MembersResponse, TransportError>>;
 
-    /// Whether a node has dropped a group for good.
+    /// Asks a node whether it has permanently dropped a group.
     fn has_dropped(
         &self,
         node: NodeId,
         group: GroupId,
     ) -> BoxFuture<Result<peer::DroppedResponse, TransportError>>;
 
-    /// Asks a node that decides about placement why a keyspace is where it is.
+    /// Asks the node that runs the placement controller to explain the placement of a keyspace.
     fn explain(
         &self,
         node: NodeId,

@@ -22,21 +22,20 @@ use prost::Message;
 use crate::{limits, registry::ReadError};
 
 const PREFIX: &str = "placement/history/";
-/// First key after all of them.
+/// The first key after all history records.
 const END: &str = "placement/history0";
-/// How long writing a record may take.
 const RECORD_WITHIN: Duration = Duration::from_secs(5);
 
-/// What became of a step.
+/// The result of a placement step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is done.
+    /// The step succeeded.
     Done,
-    /// It is not, for this reason.
+    /// The step failed for the given reason.
     Failed(String),
 }
 
-/// Writes down what became of a step.
+/// Adds a placement step and its outcome to the history.
 pub async fn record(system: &Group, keyspace: &str, step: &Step, outcome: &Outcome) {
     let failed = match outcome {
         Outcome::Done => String::new(),
@@ -52,8 +51,7 @@ pub async fn record(system: &Group, keyspace: &str, step: &Step, outcome: &Outco
     .await;
 }
 
-/// Writes a decision down, and why it `failed` if it did; tells the log too. The oldest records go when there are too
-/// many.
+/// Adds a decision to the history and logs it. `failed` is the error, or empty. Deletes the oldest surplus records.
 pub async fn write(system: &Group, keyspace: &str, action: &str, reason: &str, failed: String) {
     tracing::info!(keyspace, action, reason, failed, "placement");
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -96,18 +94,17 @@ pub async fn write(system: &Group, keyspace: &str, action: &str, reason: &str, f
     };
     let deadline = Instant::now() + RECORD_WITHIN;
     if let Err(error) = system.propose(command, deadline).await {
-        tracing::warn!(%error, "a decision of placement is in this log only");
+        tracing::warn!(%error, "a placement decision was not written to the history");
     }
 }
 
-/// The key of the oldest record that stays, if there are too many.
+/// Returns the key of the oldest record to keep, if the history exceeds its limit.
 fn beyond(system: &Group) -> Result<Option<Bytes>, ReadError> {
     let keys = read(system, true)?;
     let surplus = keys.len().saturating_sub(limits::PLACEMENT_RECORDS_MAX);
     Ok((surplus > 0).then(|| keys[surplus].0.clone()))
 }
 
-/// All records, with their keys.
 fn read(system: &Group, keys_only: bool) -> Result<Vec<(Bytes, PlacementRecord)>, ReadError> {
     let (published, view, _pin) = system.read_pinned();
     let all = RangeRequest {
@@ -129,7 +126,7 @@ fn read(system: &Group, keys_only: bool) -> Result<Vec<(Bytes, PlacementRecord)>
     records.collect()
 }
 
-/// The records of a keyspace, or of all, oldest first, as this node has applied them.
+/// Returns the history of one keyspace or of all, oldest first, from the local replica.
 pub fn list(system: &Group, keyspace: Option<&str>) -> Result<Vec<PlacementRecord>, ReadError> {
     let records = read(system, false)?.into_iter().map(|(_, record)| record);
     let wanted = records.filter(|record| keyspace.is_none_or(|name| record.keyspace == name));

@@ -13,13 +13,13 @@ use crate::limits::{
     KEYSPACE_ZONE_CHARACTERS_MAX as ZONE_CHARACTERS_MAX,
 };
 
-/// Zones from which none may be lost for good in a cluster that spreads a keyspace over zones.
+/// The number of zones that a keyspace needs to survive the loss of any one of them.
 const ZONES_FOR_SURVIVAL: usize = 3;
 
-/// Objectives give shares in millionths.
+/// The value of 100% in objectives, which are given in parts per million.
 pub const MILLION: u32 = 1_000_000;
 
-/// What is told of a value that was sent: enough to know it by, for a status must stay small.
+/// Quotes the start of a client's value for an error message. It is truncated because a gRPC status must stay small.
 pub fn beginning(value: &str) -> String {
     format!(
         "{:?}",
@@ -80,7 +80,7 @@ pub fn check(settings: &KeyspaceSettings) -> Result<(), String> {
     Ok(())
 }
 
-/// What is asked of the placement of a keyspace.
+/// Converts the settings of a keyspace into the planner's spec.
 pub fn of(name: &str, settings: &KeyspaceSettings, cluster: &Cluster) -> PlacementSpec {
     PlacementSpec {
         name: name.to_owned(),
@@ -98,15 +98,16 @@ pub fn of(name: &str, settings: &KeyspaceSettings, cluster: &Cluster) -> Placeme
     }
 }
 
-/// The best goal that the zones of a cluster allow.
+/// Returns the best survival goal that the cluster's number of zones allows.
 fn possible_goal(cluster: &Cluster) -> Survive {
-    match cluster.zones().len() >= ZONES_FOR_SURVIVAL {
-        true => Survive::Zone,
-        false => Survive::Node,
+    if cluster.zones().len() >= ZONES_FOR_SURVIVAL {
+        Survive::Zone
+    } else {
+        Survive::Node
     }
 }
 
-/// The same in the words of the API.
+/// Converts a survival goal to its API type.
 pub fn goal(survive: Survive) -> SurvivalGoal {
     match survive {
         Survive::Node => SurvivalGoal::Node,
@@ -114,7 +115,7 @@ pub fn goal(survive: Survive) -> SurvivalGoal {
     }
 }
 
-/// What the owner of a keyspace counts on.
+/// Returns the RTO and RPO in a keyspace's settings.
 pub fn objectives(settings: &KeyspaceSettings) -> Objectives {
     Objectives {
         rto: Some(settings.rto_ms)
@@ -124,7 +125,7 @@ pub fn objectives(settings: &KeyspaceSettings) -> Objectives {
     }
 }
 
-/// What a keyspace may use.
+/// Returns the size quota and the request rate limit of a keyspace.
 pub fn limits(keyspace: &Keyspace) -> KeyspaceLimits {
     let settings = keyspace.settings.as_ref();
     settings.map_or_else(KeyspaceLimits::default, |settings| KeyspaceLimits {
@@ -134,7 +135,7 @@ pub fn limits(keyspace: &Keyspace) -> KeyspaceLimits {
     })
 }
 
-/// How many replicas each node has, and of keyspaces that are at home in its zone.
+/// Counts the voting replicas of each node, and how many of them are in their keyspace's home zone.
 fn load(contents: &Contents, cluster: &Cluster) -> BTreeMap<NodeId, Load> {
     let mut load: BTreeMap<NodeId, Load> = BTreeMap::new();
     for keyspace in contents.keyspaces.values() {
@@ -156,7 +157,7 @@ fn load(contents: &Contents, cluster: &Cluster) -> BTreeMap<NodeId, Load> {
     load
 }
 
-/// A new keyspace with the voters that it is to begin with.
+/// Returns the record for a new keyspace, with its initial voters.
 pub fn place(
     name: &str,
     settings: &KeyspaceSettings,
@@ -185,8 +186,8 @@ pub fn place(
     })
 }
 
-/// In which order the voters of a keyspace should lead. As long as no home was found for one that follows its writes,
-/// each such keyspace draws an order of its own.
+/// Returns the voters of a keyspace in order of preference for leadership. Without a home zone, the order is derived
+/// from the group id.
 pub fn election_order(keyspace: &Keyspace, zones: &BTreeMap<NodeId, String>) -> Vec<NodeId> {
     let settings = keyspace.settings.clone().unwrap_or_default();
     let spec = of(&keyspace.name, &settings, &Cluster::default());
@@ -198,10 +199,10 @@ pub fn election_order(keyspace: &Keyspace, zones: &BTreeMap<NodeId, String>) -> 
     holdfast_placement::election_order(&spec, found, &voters.collect(), keyspace.group_id)
 }
 
-/// Settings that the nodes have to be able to meet. Others are altered whatever has become of the nodes.
+/// The settings that affect placement. Other settings can be altered whatever the state of the nodes.
 const PLACING: [&str; 4] = ["home", "failover", "survive", "replicas"];
 
-/// Whether the present nodes can have a keyspace of which these fields were altered. Its voters move afterwards.
+/// Checks that the current nodes can satisfy a keyspace after `fields` were altered. Its voters move later.
 pub fn check_altered(
     keyspace: &Keyspace,
     fields: &[String],
@@ -221,7 +222,7 @@ pub fn check_altered(
     unmet.map_or(Ok(()), Err)
 }
 
-/// The best goal that voters meet while all of them are well.
+/// Returns the best survival goal that these voters meet while all are healthy.
 pub fn goal_of_voters(voters: &[NodeId], cluster: &Cluster) -> Survive {
     match zone_with_quorum(voters, cluster) {
         None => Survive::Zone,
@@ -229,7 +230,7 @@ pub fn goal_of_voters(voters: &[NodeId], cluster: &Cluster) -> Survive {
     }
 }
 
-/// The zone without which the voters are no quorum, if there is one.
+/// Returns a zone whose loss would leave the voters without a quorum, if there is one.
 fn zone_with_quorum<'a>(voters: &[NodeId], cluster: &'a Cluster) -> Option<&'a str> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for node in voters.iter().filter_map(|id| cluster.nodes.get(id)) {
@@ -329,7 +330,7 @@ mod tests {
             ..Default::default()
         };
         let placed = place("orders", &asked, &five, &contents).unwrap();
-        assert_eq!(placed.found_home, "", "nobody has to look for it");
+        assert_eq!(placed.found_home, "", "the home is explicit");
     }
 
     #[test]
@@ -357,7 +358,7 @@ mod tests {
         assert!(alter(SurvivalGoal::Node, 7).is_err());
     }
     #[test]
-    fn a_limit_is_altered_whatever_has_become_of_the_nodes() {
+    fn a_limit_can_be_altered_while_nodes_are_dead() {
         let mut lost = cluster(&["a", "b", "c"]);
         lost.nodes.get_mut(&3).unwrap().health = Health::Down {
             since: Duration::ZERO,

@@ -10,8 +10,8 @@
 //! The reconciler reads this node's replica of the registry, which may lag. A group then starts late, or starts and
 //! is dropped again. Nothing is dropped unless the registry says so.
 //!
-//! The node leaves a group that continues without it. A lagging registry can look the same, and what a voter has
-//! acknowledged must not be lost. So leaving has three steps:
+//! A node leaves a group that continues without it. A lagging registry can wrongly suggest this, and entries that a
+//! voter has acknowledged must not be lost. So leaving has three steps:
 //!
 //! - The node reads the current registry.
 //! - It stops the group. From then on it acknowledges nothing, so it cannot become a voter.
@@ -42,12 +42,12 @@ use super::{
 };
 use crate::{limits, replacement};
 
-/// Pause before what failed is tried again.
+/// Pause before a failed reconciliation is repeated.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// Time between two lines about the same trouble.
-const TOLD_AGAIN_AFTER: Duration = Duration::from_secs(60);
+/// Interval between two warnings about the same error.
+const WARN_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
-/// Why a node does not run what the registry says.
+/// Why the groups of a node do not match the registry.
 #[derive(Debug, thiserror::Error)]
 enum ReconcileError {
     #[error(transparent)]
@@ -56,22 +56,24 @@ enum ReconcileError {
     Lifecycle(#[from] LifecycleError),
     #[error(transparent)]
     Registry(#[from] ChangeError),
-    #[error("keyspace {0:?} goes on without this node, and no leader of it has said so yet")]
-    NotSaid(String),
+    #[error(
+        "the registry has removed this node from keyspace {0:?}, but no leader has confirmed that yet"
+    )]
+    Unconfirmed(String),
     #[error("a restored keyspace cannot begin to serve: {0}")]
     Restore(#[from] GroupError),
 }
 
-/// What is to be done on a node.
+/// The changes that make a node's groups match the registry.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Work {
     drop: Vec<GroupId>,
     create: Vec<Assignment>,
-    /// Keyspaces whose groups run here and go on without this node.
+    /// Keyspaces that run here, although the registry no longer lists this node for them.
     leave: Vec<Keyspace>,
 }
 
-/// What a node has to do that is `assigned` these groups.
+/// Compares the groups `assigned` to node `me` with the registry, and returns the needed changes.
 fn compare(contents: &Contents, me: NodeId, assigned: &[Assignment]) -> Work {
     let here: BTreeSet<GroupId> = assigned.iter().map(|group| group.id).collect();
     let drop = here.iter().copied();
@@ -88,48 +90,48 @@ fn compare(contents: &Contents, me: NodeId, assigned: &[Assignment]) -> Work {
     }
 }
 
-/// Whether a node has a replica of a keyspace.
 fn runs(keyspace: &Keyspace, node: NodeId) -> bool {
     keyspace.voters.contains(&node) || keyspace.learners.contains(&node)
 }
 
-/// The last trouble, and when it was told.
-struct Told {
+/// Limits the rate of warnings: the last error, when it first occurred and when it was last logged.
+struct ErrorLog {
     error: String,
     since: Instant,
-    told: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
-impl Told {
+impl ErrorLog {
     fn new(error: String) -> Self {
         Self {
             error,
             since: Instant::now(),
-            told: None,
+            logged_at: None,
         }
     }
 
-    fn tell(&mut self, error: &ReconcileError) {
+    fn warn(&mut self, error: &ReconcileError) {
         let text = error.to_string();
         if self.error != text {
             *self = Self::new(text);
         }
-        // Whoever removes this node from a group waits until it has stopped it.
+        // This is normal at first: the controller removes this node only after the node has stopped the group.
         let is_new = self.since.elapsed() < limits::MEMBERS_CHANGE_MAX;
-        let is_expected = matches!(error, ReconcileError::NotSaid(_)) && is_new;
-        if is_expected || self.told.is_some_and(|at| at.elapsed() < TOLD_AGAIN_AFTER) {
+        let is_expected = matches!(error, ReconcileError::Unconfirmed(_)) && is_new;
+        if is_expected
+            || self
+                .logged_at
+                .is_some_and(|at| at.elapsed() < WARN_AGAIN_AFTER)
+        {
             return;
         }
         let error = &self.error;
-        tracing::warn!(
-            error,
-            "this node does not run the groups that the registry says"
-        );
-        self.told = Some(Instant::now());
+        tracing::warn!(error, "the groups on this node do not match the registry");
+        self.logged_at = Some(Instant::now());
     }
 }
 
-/// Keeps the groups of a node in line with the registry.
+/// Starts and drops the groups of a node so that they match the registry.
 pub struct Reconciler {
     node: NodeId,
     registry: Arc<Registry>,
@@ -139,7 +141,7 @@ pub struct Reconciler {
 }
 
 impl Reconciler {
-    /// Of `node`, whose groups `lifecycle` owns. The `peers` know who the members of a group are.
+    /// Creates the reconciler of `node`. It changes groups through `lifecycle`, and asks `peers` for a group's members.
     pub fn new(
         node: NodeId,
         registry: Arc<Registry>,
@@ -155,14 +157,14 @@ impl Reconciler {
         }
     }
 
-    /// Works until it is dropped; a change that has begun goes on to its end.
+    /// Runs until the future is dropped. A change that has started still runs to its end.
     pub fn run(mut self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut told = Told::new(String::new());
+            let mut errors = ErrorLog::new(String::new());
             let mut running = self.registry.running();
             loop {
                 let Some(system) = self.registry.system() else {
-                    // The sender lives in the registry.
+                    // This cannot fail, because the registry keeps the sender alive.
                     let _ = running.changed().await;
                     continue;
                 };
@@ -184,7 +186,7 @@ impl Reconciler {
                         match done {
                             Ok(()) => std::future::pending().await,
                             Err(e) => {
-                                told.tell(&e);
+                                errors.warn(&e);
                                 tokio::time::sleep(AGAIN_AFTER).await;
                             }
                         }
@@ -192,11 +194,11 @@ impl Reconciler {
                     tokio::select! {
                         changed = changed => if changed.is_err() { break },
                         () = stopped => break,
-                        // A group that has come to run does not know its order yet.
+                        // A group that has just started needs its election order.
                         _ = running.changed() => {}
                         () = again => {}
                         started = self.starts.next() => if let Err(e) = started {
-                            told.tell(&e.into());
+                            errors.warn(&e.into());
                             tokio::time::sleep(AGAIN_AFTER).await;
                         }
                     }
@@ -212,20 +214,21 @@ impl Reconciler {
             self.registry.brief_new(&system);
         }
         for keyspace in contents.keyspaces.values() {
-            self.registry.brief(keyspace);
-            self.registry.tell_whether_served(keyspace, self.node);
+            self.registry.configure_group(keyspace);
+            self.registry.update_serving(keyspace, self.node);
         }
         let assigned = self.lifecycle.assigned().await?;
         let left = self.lifecycle.left().await?;
         let mut work = compare(contents, self.node, &assigned);
         let dropped = |id: &GroupId| contents.dropped.contains(*id);
         work.drop.extend(left.into_iter().filter(dropped));
-        let dropped = match work.drop.is_empty() {
-            true => Ok(()),
-            false => self.lifecycle.drop_groups(work.drop).await,
+        let dropped = if work.drop.is_empty() {
+            Ok(())
+        } else {
+            self.lifecycle.drop_groups(work.drop).await
         };
         if dropped.is_ok() {
-            self.tell_of_drops(contents);
+            self.record_drops(contents);
         }
         let mut renamed = Ok(());
         for group in replacement::renamed(contents, &assigned) {
@@ -238,28 +241,28 @@ impl Reconciler {
         self.starts.create(work.create);
         let started = self.starts.awaited().await;
         if dropped.is_ok() {
-            // A start that was given up for a drop has ended only now.
-            self.tell_of_drops(contents);
+            // A start that was aborted because of a drop has ended only now.
+            self.record_drops(contents);
         }
         let mut left = Ok(());
         for keyspace in work.leave {
             left = left.and(self.leave(&keyspace).await);
         }
         let completed = self.registry.complete_replacements(contents).await;
-        // What cannot be dropped yet holds up nothing else.
+        // Errors are returned last, so that one failed step does not block the others.
         dropped.and(renamed).and(started)?;
         left?;
         Ok(completed?)
     }
 
-    /// Says that nothing of what was dropped runs here, if none of it is being created still.
-    fn tell_of_drops(&self, contents: &Contents) {
+    /// Records that the dropped groups no longer run here, unless one of them is still being created.
+    fn record_drops(&self, contents: &Contents) {
         if !self.starts.creates_any_of(&contents.dropped) {
             self.registry.are_dropped_here(&contents.dropped);
         }
     }
 
-    /// Leaves the group of a keyspace that goes on without this node.
+    /// Stops a group that no longer includes this node, and deletes its data once its leader confirms the removal.
     async fn leave(&mut self, keyspace: &Keyspace) -> Result<(), ReconcileError> {
         planted!(OldVotersGoOn => return Ok(()));
         let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
@@ -269,16 +272,16 @@ impl Reconciler {
         let Some(now) = now.filter(|now| !runs(now, self.node)) else {
             return Ok(());
         };
-        self.starts.is_idle(group);
+        self.starts.mark_idle(group);
         self.lifecycle.stop(vec![group]).await?;
         let voters = now.voters.iter().filter(|voter| **voter != self.node);
-        let told = join_all(voters.map(|voter| self.peers.members(*voter, group))).await;
-        let mut told = told.into_iter().filter_map(Result::ok);
-        match told.find(|told| told.is_known) {
-            Some(told) if !told.node_ids.contains(&self.node) => {
+        let answers = join_all(voters.map(|voter| self.peers.members(*voter, group))).await;
+        let mut answers = answers.into_iter().filter_map(Result::ok);
+        match answers.find(|answer| answer.is_known) {
+            Some(answer) if !answer.node_ids.contains(&self.node) => {
                 Ok(self.lifecycle.leave(vec![group]).await?)
             }
-            _ => Err(ReconcileError::NotSaid(name.clone())),
+            _ => Err(ReconcileError::Unconfirmed(name.clone())),
         }
     }
 }
@@ -315,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_here_is_created_and_what_is_to_go_is_dropped() {
+    fn missing_groups_are_created_and_dropped_groups_are_removed() {
         let registry = contents(
             &[
                 ("k3", 3, &[1, 2, 3]),
@@ -330,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn who_learns_runs_the_group_as_founded_and_who_is_no_member_leaves() {
+    fn a_learner_starts_with_the_initial_voters_and_a_removed_node_leaves() {
         let mut registry = contents(&[("k3", 3, &[1, 2, 3])], &[]);
         let k3 = registry.keyspaces.get_mut("k3").expect("it is there");
         k3.learners = vec![4];
@@ -357,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_came_back_is_another_group() {
+    fn a_reused_name_is_another_group() {
         let registry = contents(&[("k3", 9, &[1, 2, 3])], &[3]);
         let work = compare(&registry, 1, &[assigned(3)]);
         assert_eq!(work.drop, [3]);

@@ -1,8 +1,8 @@
 //! The registry: all keyspaces of the cluster and their settings.
 //!
-//! It lives in the system keyspace, so it is replicated, versioned and read like any data. A node that can read
-//! nothing else can still read it locally. A change is one transaction that compares the records it was based on. The
-//! loser of a race reads again and retries.
+//! It is stored in the system keyspace, so it is replicated and versioned like any data. A node without a quorum can
+//! still read its local copy. A change is one transaction that compares the records it was based on. The loser of a
+//! race reads again and retries.
 //!
 //! ```text
 //!   operator ─ keyspace API ─▶ Registry::create ─▶ transaction in the system group
@@ -42,19 +42,19 @@ use holdfast_wal::DroppedGroups;
 use super::{Deletion, Keyspaces, SYSTEM, SYSTEM_GROUP, events::Events, placement_spec};
 use crate::{placement_history, roster::Members};
 
-/// The registry as this node reaches it.
+/// Reads and changes the cluster's records through this node's replica of `system`.
 pub struct Registry {
     keyspaces: Arc<Keyspaces>,
     /// The members of the cluster.
     pub members: Arc<Members>,
-    /// Where this node records what happened.
+    /// This node's queue of cluster events.
     pub events: Events,
-    /// What was read last, for as long as its revision is the present one.
+    /// Caches the last read. It is valid while the revision of `system` is unchanged.
     last: Mutex<Option<Arc<Contents>>>,
 }
 
 impl Registry {
-    /// The registry that `node` reaches through the system group among `keyspaces`.
+    /// Creates the registry of `node`. It finds the system group in `keyspaces`.
     pub fn new(node: NodeId, keyspaces: Arc<Keyspaces>, members: Arc<Members>) -> Self {
         Self {
             keyspaces,
@@ -64,17 +64,17 @@ impl Registry {
         }
     }
 
-    /// The group that holds it, once this node runs it.
+    /// Returns the system group, or `None` if it does not run on this node yet.
     pub fn system(&self) -> Option<Arc<Group>> {
         self.keyspaces.by_id(SYSTEM_GROUP)
     }
 
-    /// Told whenever a group of this node was added or taken away.
+    /// Returns a receiver that is notified whenever a local group is added or removed.
     pub(super) fn running(&self) -> watch::Receiver<u64> {
         self.keyspaces.changes()
     }
 
-    /// What a node knows of it; it may be behind.
+    /// Reads the registry from the local replica, which may be stale.
     pub fn local(&self, system: &Group) -> Result<Arc<Contents>, ReadError> {
         let (published, view, _pin) = system.read_pinned();
         let last = self.last.lock().clone();
@@ -90,45 +90,46 @@ impl Registry {
         Ok(contents)
     }
 
-    /// Forgets what was read last, because the replica of the system keyspace may have been rebuilt.
+    /// Clears the cache. Needed after the replica of the system keyspace was rebuilt.
     pub fn forget_cached(&self) {
         *self.last.lock() = None;
     }
 
-    /// The registry as far as this node knows it, without a question to anybody; `None` if it cannot tell.
+    /// Returns the local, possibly stale registry, or `None` if it cannot be read.
     pub fn known(&self) -> Option<Arc<Contents>> {
         let system = self.system()?;
         self.local(&system).ok()
     }
 
-    /// Whether there is such a keyspace, as far as this node knows; `None` if it cannot tell.
+    /// Returns whether the local registry has this keyspace, or `None` if it cannot be read.
     pub fn knows(&self, name: &str) -> Option<bool> {
         let contents = self.known()?;
         Some(contents.keyspaces.contains_key(name) || name == SYSTEM)
     }
 
-    /// What it is now.
+    /// Reads the registry linearizably.
     pub async fn read(&self, deadline: Instant) -> Result<Arc<Contents>, ChangeError> {
         let system = self.system().ok_or(ChangeError::NotRunning)?;
         system.linearizable(deadline).await?;
         Ok(self.local(&system)?)
     }
 
-    /// One keyspace as it is now.
+    /// Reads the record of one keyspace linearizably.
     pub async fn describe(&self, name: &str, deadline: Instant) -> Result<Keyspace, ChangeError> {
         let contents = self.read(deadline).await?;
         let found = contents.keyspaces.get(name).cloned();
         found.ok_or_else(|| ChangeError::Unknown(name.to_owned()))
     }
 
-    /// Tells the group of a keyspace, if it runs here, in which order its voters should lead, and what it may use.
-    pub(super) fn brief(&self, keyspace: &Keyspace) {
+    /// Passes a keyspace's election order and limits to its group, if that runs on this node.
+    pub(super) fn configure_group(&self, keyspace: &Keyspace) {
         if let Some(group) = self.keyspaces.by_id(keyspace.group_id) {
-            self.tell(&group, keyspace);
+            self.configure(&group, keyspace);
         }
     }
 
-    /// The same for a group that is about to run, as far as this node knows: its first leader is to be at home.
+    /// Sets the election order and limits of a starting group from the local registry, so that its first leader is in
+    /// the home zone.
     pub fn brief_new(&self, group: &Group) {
         if group.id() == SYSTEM_GROUP {
             let system = Keyspace {
@@ -146,11 +147,11 @@ impl Registry {
             .as_ref()
             .and_then(|c| c.keyspaces.get(group.keyspace()));
         if let Some(keyspace) = keyspace.filter(|keyspace| keyspace.group_id == group.id()) {
-            self.tell(group, keyspace);
+            self.configure(group, keyspace);
         }
     }
 
-    fn tell(&self, group: &Group, keyspace: &Keyspace) {
+    fn configure(&self, group: &Group, keyspace: &Keyspace) {
         group.set_election_order(&placement_spec::election_order(
             keyspace,
             &self.members.zones(),
@@ -158,14 +159,14 @@ impl Registry {
         group.set_limits(placement_spec::limits(keyspace));
     }
 
-    /// Has clients reach the group of a keyspace on this node, `me`, if it is a full replica.
-    pub(super) fn tell_whether_served(&self, keyspace: &Keyspace, me: NodeId) {
+    /// Lets the local group of a keyspace serve clients only while the registry lists node `me` as a voter.
+    pub(super) fn update_serving(&self, keyspace: &Keyspace, me: NodeId) {
         planted!(OldVotersGoOn => return);
         let serves = keyspace.voters.contains(&me);
         self.keyspaces.serve(keyspace.group_id, serves);
     }
 
-    /// What was decided about the placement of a keyspace, or of all, oldest first.
+    /// Returns the placement decisions for one keyspace or for all, oldest first. The read is linearizable.
     pub async fn history(
         &self,
         keyspace: Option<&str>,
@@ -176,8 +177,7 @@ impl Registry {
         Ok(placement_history::list(&system, keyspace)?)
     }
 
-    /// Writes a new keyspace down. `found` says what it is like, given all others; it is asked again when
-    /// somebody else was faster.
+    /// Creates a keyspace. `found` builds its record from the current registry, and runs again after a conflict.
     pub async fn create(
         &self,
         name: &str,
@@ -204,7 +204,7 @@ impl Registry {
         }
     }
 
-    /// Writes a keyspace down as `alter` makes it.
+    /// Applies `alter` to the record of a keyspace and writes it. Retries after a concurrent change.
     pub async fn alter(
         &self,
         name: &str,
@@ -223,18 +223,19 @@ impl Registry {
         }
     }
 
-    /// Writes a keyspace down as it is given, if it was not changed since it was read; whether it was.
+    /// Writes the record of a keyspace, unless it has changed since it was read. Returns whether it was written.
     pub async fn replace(
         &self,
         keyspace: &Keyspace,
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
-        // It has a record, and that is compared.
+        // The keyspace already has a record, so its `mod_revision` is all that must be compared.
         let change = records::alter(keyspace, keyspace.mod_revision);
         self.changed(change, deadline).await
     }
 
-    /// Writes down the home that was found for a keyspace, if nobody has altered it since it was read; whether it did.
+    /// Writes the automatic home zone of a keyspace, unless the keyspace has changed since it was read. Returns whether
+    /// it was written.
     pub async fn write_home(
         &self,
         keyspace: &Keyspace,
@@ -249,7 +250,7 @@ impl Registry {
         self.changed(records::found_home(keyspace), deadline).await
     }
 
-    /// Strikes a keyspace. From then on every node drops its group.
+    /// Removes a keyspace from the registry. Each node drops the group when it applies this change.
     pub async fn drop_keyspace(
         &self,
         name: &str,
@@ -266,24 +267,23 @@ impl Registry {
         }
     }
 
-    /// Has the name of a keyspace free again, which is over.
+    /// Frees the name of a dropped keyspace. The caller must have checked that its group has no quorum left.
     pub async fn free(
         &self,
         name: &str,
         over: &Deletion,
         deadline: Instant,
     ) -> Result<(), ChangeError> {
-        // Somebody else was faster if it changes nothing.
+        // If the comparison fails, another node has already freed the name.
         let change = records::free(name, over);
         self.changed(change, deadline).await.map(drop)
     }
 
-    /// Says which groups were dropped, and are not on this node any more.
     pub(super) fn are_dropped_here(&self, groups: &DroppedGroups) {
         self.keyspaces.are_dropped(groups);
     }
 
-    /// Whether a change took effect; if not, what it was made from has changed.
+    /// Proposes a transaction. Returns false if its comparisons failed because the records have changed.
     async fn changed(&self, change: TxnRequest, deadline: Instant) -> Result<bool, ChangeError> {
         let system = self.system().ok_or(ChangeError::NotRunning)?;
         let command = Command {

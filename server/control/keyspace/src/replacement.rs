@@ -1,15 +1,16 @@
-//! Puts a restored group in the place of a keyspace that has served until then.
+//! Replaces a keyspace with a restored group. The old keyspace serves while the backup is loaded.
 //!
 //! ```text
-//!   stage ─▶ load ─────────────▶ switch ──────────────────▶ the old group is over ─▶ the revision jumps
+//!   stage ─▶ load ─────────────▶ switch ──────────────────▶ old quorum is gone ────▶ the revision jumps
 //!   a new group under a          one transaction: it gets   each node renames        and the new group
 //!   temporary name; it           the name, and the old      its replica              serves
 //!   serves no client             group is dropped
 //! ```
 //!
-//! - The old keyspace serves until the switch. A restore that is interrupted before it has changed no data.
+//! - The old keyspace serves until the switch. A restore that is interrupted before the switch has changed no data.
 //! - After the switch, the nodes complete the replacement without the client.
-//! - The new group stays below its `restored_revision` until the old one is over. So two groups never serve one name.
+//! - The new group stays below its `restored_revision` until the old one has lost its quorum. So two groups never serve
+//!   one name.
 
 use std::time::Instant;
 
@@ -21,15 +22,15 @@ use holdfast_proto::{
 
 use crate::{Assignment, Contents, Keyspaces, limits};
 
-/// The `restored_revision` in the assignment of a staged group. It never gets there, so it never serves.
+/// The `restored_revision` in the assignment of a staged group. The group never reaches it, so it never serves.
 pub(crate) const NEVER: i64 = i64::MAX;
 
-/// The name under which the replacement of a keyspace is loaded.
+/// Returns the temporary name under which the replacement of a keyspace is loaded.
 pub fn staging_name(replaced: &Keyspace) -> String {
     format!("{:.32}-restoring-{}", replaced.name, replaced.group_id)
 }
 
-/// What a node needs to run the group of a keyspace.
+/// Converts a keyspace's record into the assignment that a node needs to run its group.
 pub(crate) fn assignment(keyspace: &Keyspace) -> Assignment {
     Assignment {
         id: keyspace.group_id,
@@ -43,7 +44,7 @@ pub(crate) fn assignment(keyspace: &Keyspace) -> Assignment {
     }
 }
 
-/// The new assignments of the staged groups that have been switched in. A lagging registry renames nothing back.
+/// Returns the new assignments of staged groups that have their final name. A lagging registry undoes no rename.
 pub(crate) fn renamed(contents: &Contents, assigned: &[Assignment]) -> Vec<Assignment> {
     let staged = assigned.iter().filter(|it| it.restored_revision == NEVER);
     let records = staged.filter_map(|group| {
@@ -53,7 +54,7 @@ pub(crate) fn renamed(contents: &Contents, assigned: &[Assignment]) -> Vec<Assig
     records.map(assignment).collect()
 }
 
-/// Makes a keyspace continue at `revision`, with no history before it. It does nothing if the keyspace is there already.
+/// Raises a keyspace to `revision`, and compacts all history before it. Does nothing if it has reached that revision.
 pub async fn skip_to(group: &Group, revision: i64, deadline: Instant) -> Result<(), GroupError> {
     let command = Command {
         op: Some(Op::Restore(Restore {
@@ -66,7 +67,7 @@ pub async fn skip_to(group: &Group, revision: i64, deadline: Instant) -> Result<
     group.propose(command, deadline).await.map(drop)
 }
 
-/// Lets the groups on this node serve that have been switched in, if the groups before them are over.
+/// Lets local restored groups serve, once they have their final name and the old group has lost its quorum.
 pub(crate) async fn complete(contents: &Contents, running: &Keyspaces) -> Result<(), GroupError> {
     let deadline = Instant::now() + limits::RESTORE_START_WAIT_MAX;
     for (name, keyspace) in &contents.keyspaces {
@@ -74,7 +75,7 @@ pub(crate) async fn complete(contents: &Contents, running: &Keyspaces) -> Result
         if revision == 0 || keyspace.is_staged || contents.ending.contains_key(name) {
             continue;
         }
-        // Only a staged load ends between these revisions. Any other jumps from 1 to the restored one.
+        // Only a staged load ends between these revisions. An unstaged restore jumps from 1 to the restored revision.
         if let Some(group) = running.by_id(keyspace.group_id)
             && group.raft().shared().awaits_restore()
             && (2..revision).contains(&group.read().0.revisions.current)

@@ -1,7 +1,7 @@
 //! Chooses the revision at which a keyspace continues after a restore, a recovery or a move from another store.
 //!
-//! It is not known how far a lost keyspace got. So all clusters share one upper bound, the *revision clock*. It gains
-//! 100,000 revisions in each second since the start of 2024.
+//! The last revision of a lost keyspace is unknown. So all clusters share one upper bound, the *revision clock*. It has
+//! gained 100,000 revisions per second since the start of 2024.
 //!
 //! - No keyspace takes that many writes per second for long, so writes do not overtake the clock.
 //! - A jump ends at the clock, or at most one second ahead of it. So a later jump ends above every earlier one, also in
@@ -19,10 +19,10 @@ const PER_SECOND: i64 = 100_000;
 const EPOCH_US: i64 = 1_704_067_200_000_000;
 /// The first revision with 15 digits.
 const LIMIT: i64 = 100_000_000_000_000;
-/// A jump without the clock leaves this room for writes below [`LIMIT`], if it can.
-const ROOM_BELOW_LIMIT: i64 = 1_000_000_000_000;
+/// A jump that cannot use the revision clock tries to leave this many revisions for writes below [`LIMIT`].
+const HEADROOM_BELOW_LIMIT: i64 = 1_000_000_000_000;
 
-/// The revision clock at one moment.
+/// The revision clock at one moment: a time-based upper bound for the revision of any keyspace.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     now_us: i64,
@@ -35,13 +35,13 @@ impl Clock {
         Self::at(now.unwrap_or_default())
     }
 
-    /// The clock at this time since 1970.
+    /// Returns the clock at `time` since 1970.
     pub fn at(time: Duration) -> Self {
         let now_us = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
         Self { now_us }
     }
 
-    /// The reading for a keyspace at `revision`. `None` if the machine's clock is clearly wrong.
+    /// Returns the clock's value for a keyspace at `revision`, or `None` if the machine's time is clearly wrong.
     fn reading(self, revision: i64) -> Option<i64> {
         let reading = (self.now_us - EPOCH_US) / (1_000_000 / PER_SECOND);
         let is_plausible = (0..LIMIT).contains(&reading);
@@ -52,13 +52,13 @@ impl Clock {
         })
     }
 
-    /// The same, unless the keyspace is further ahead than the clocks of two machines differ.
+    /// Returns the clock's value as a bound for `revision`. `None` if `revision` is ahead by more than clock skew.
     fn bound(self, revision: i64) -> Option<i64> {
         let reading = self.reading(revision);
         reading.filter(|reading| revision <= reading + RESTORE_REVISION_MARGIN)
     }
 
-    /// A revision above a keyspace that is at `revision`, and that takes writes for a short time more.
+    /// Returns a revision above any that a live keyspace at `revision` can reach before it stops shortly afterwards.
     pub fn above_live(self, revision: i64) -> i64 {
         let with_margin = revision.saturating_add(RESTORE_REVISION_MARGIN);
         let bound = self.bound(revision);
@@ -67,8 +67,8 @@ impl Clock {
         })
     }
 
-    /// A revision above all that a lost keyspace can have reached. It was at `revision` at the time `seen_at_ms`, which
-    /// is 0 if it is unknown. If the clock is no bound for the keyspace, the jump is at least `margin`.
+    /// Returns a revision above any that a lost keyspace can have reached. It was at `revision` at the time
+    /// `seen_at_ms` (0 if unknown). If the keyspace is ahead of the clock, the jump is at least `margin`.
     pub fn above_lost(self, revision: i64, seen_at_ms: u64, margin: i64) -> i64 {
         if let Some(bound) = self.bound(revision) {
             return bound.max(revision + PER_SECOND);
@@ -80,13 +80,13 @@ impl Clock {
         };
         let with_age = with_margin.saturating_add(age_ms * (PER_SECOND / 1000));
         if revision < LIMIT {
-            with_age.min(with_margin.max(LIMIT - ROOM_BELOW_LIMIT))
+            with_age.min(with_margin.max(LIMIT - HEADROOM_BELOW_LIMIT))
         } else {
             with_age
         }
     }
 
-    /// The time until the clock has reached the end of a jump. Zero if that is not within a second.
+    /// Returns the time until the clock reaches `revision`. Returns zero if that is past, or more than a second away.
     pub fn until(self, revision: i64) -> Duration {
         match self.reading(revision).map(|reading| revision - reading) {
             Some(ahead @ 1..=PER_SECOND) => {
@@ -153,7 +153,8 @@ mod tests {
                 let (clock, backup) =
                     (Clock::at(time), backups[rng.random_range(0..backups.len())]);
                 let next = match rng.random_range(0..4) {
-                    // The cluster is lost; it is recovered; it replaces the keyspace; the same with a small bump.
+                    // The cases: a restore after a loss, a recovery, a restore that replaces the keyspace, and one with
+                    // a small bump.
                     0 => clock.above_lost(backup, 0, MARGIN),
                     1 => clock.above_lost(backup, 0, 100 * MARGIN),
                     2 => clock

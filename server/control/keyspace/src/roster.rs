@@ -6,11 +6,11 @@
 //!   peers that have a newer roster ──────────┘              └─▶ identity.json
 //! ```
 //!
-//! The record in the system keyspace is the truth, and [`changes`] has its rules. Every other source is a copy of a
+//! The record in the system keyspace is authoritative, and [`changes`] has its rules. Every other source is a copy of a
 //! committed record, so the highest version wins. Peers are a source because a node that was away may not know the
-//! present leader, and would refuse its entries.
+//! current leader, and would refuse its entries.
 //!
-//! A cluster that an older program founded has no record until the feature `members` is enabled. Until then, each node
+//! A cluster that an older version founded has no record until the feature `members` is enabled. Until then, each node
 //! takes the members from its configuration.
 
 pub mod changes;
@@ -27,27 +27,27 @@ use tokio::sync::watch;
 pub struct Members(watch::Sender<Arc<Roster>>);
 
 impl Members {
-    /// Starts with this roster.
+    /// Creates the holder with the roster that the node knows at its start.
     pub fn new(roster: Roster) -> Self {
         Self(watch::Sender::new(Arc::new(roster)))
     }
 
-    /// The roster now.
+    /// Returns the current roster.
     pub fn now(&self) -> Arc<Roster> {
         self.0.borrow().clone()
     }
 
-    /// Follows the roster.
+    /// Returns a receiver that is notified of each new roster.
     pub fn subscribe(&self) -> watch::Receiver<Arc<Roster>> {
         self.0.subscribe()
     }
 
-    /// The id that clients see. 0 until this node knows its cluster.
+    /// Returns the cluster id that clients see, or 0 until this node knows its cluster.
     pub fn cluster_id(&self) -> u64 {
         self.0.borrow().cluster_id
     }
 
-    /// The zone of each member that has started.
+    /// Returns the zone of each member that has started.
     pub fn zones(&self) -> BTreeMap<NodeId, String> {
         let roster = self.now();
         let started = roster.members.iter().filter(|member| member.has_started());
@@ -61,7 +61,7 @@ impl Members {
         self.0.send_replace(Arc::new(roster));
     }
 
-    /// Takes a committed roster if it is of this cluster and newer.
+    /// Adopts a committed roster, if it belongs to this cluster and has a higher version.
     pub fn adopt(&self, roster: &Roster) {
         self.0.send_if_modified(|known| {
             let is_newer = roster.cluster_id == known.cluster_id && roster.version > known.version;
@@ -72,7 +72,8 @@ impl Members {
         });
     }
 
-    /// Uses a member's new address until the next version. The record cannot change while no quorum can connect.
+    /// Overrides a member's peer URL locally, until the next roster version. The record itself cannot be changed while
+    /// no quorum can connect.
     pub fn has_moved(&self, id: NodeId, peer_url: &str) {
         self.0.send_if_modified(|known| {
             if holdfast_config::url_problem(peer_url).is_some() {
@@ -88,7 +89,7 @@ impl Members {
     }
 }
 
-/// The initial members of a configuration.
+/// Returns the roster of the founding members in `config`.
 pub fn initial_roster(config: &Config, cluster_id: u64) -> Roster {
     let members = config.cluster.members.iter().map(|member| Member {
         id: member.id,

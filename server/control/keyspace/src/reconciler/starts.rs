@@ -13,12 +13,12 @@ use crate::limits;
 
 type Ended = (Vec<GroupId>, Result<(), LifecycleError>);
 
-/// The starts of a node's groups.
+/// Tracks the group starts that run in the background.
 pub struct Starts {
     lifecycle: Arc<dyn Lifecycle>,
-    /// Groups that are assigned here and may not run: those that are being left, and those that did not start.
+    /// Assigned groups that may be stopped: those that this node is leaving, and those whose start failed.
     idle: BTreeSet<GroupId>,
-    /// Groups that are being created, and may not be assigned here yet.
+    /// Groups that are being created. `Lifecycle::assigned` may not list them yet.
     created: BTreeSet<GroupId>,
     under_way: JoinSet<Ended>,
 }
@@ -33,12 +33,12 @@ impl Starts {
         }
     }
 
-    /// A group may not run from here on, until somebody wants it after all.
-    pub fn is_idle(&mut self, group: GroupId) {
+    /// Records that a group may be stopped, so that it is started again if it is wanted later.
+    pub fn mark_idle(&mut self, group: GroupId) {
         self.idle.insert(group);
     }
 
-    /// Begins to start what may not run, of those that are `wanted` here.
+    /// Starts, in the background, the stopped groups that are `wanted` on this node.
     pub fn start_idle(&mut self, wanted: &BTreeSet<GroupId>, assigned: &BTreeSet<GroupId>) {
         self.idle.retain(|id| assigned.contains(id));
         let groups: Vec<GroupId> = self.idle.intersection(wanted).copied().collect();
@@ -49,7 +49,7 @@ impl Starts {
         }
     }
 
-    /// Begins to create groups.
+    /// Creates groups in the background.
     pub fn create(&mut self, groups: Vec<Assignment>) {
         if !groups.is_empty() {
             let ids: Vec<GroupId> = groups.iter().map(|group| group.id).collect();
@@ -59,12 +59,12 @@ impl Starts {
         }
     }
 
-    /// Whether one of these groups is being created, because it was not known to be dropped then.
+    /// Returns whether a dropped group is still being created. Its creation began before this node saw the drop.
     pub fn creates_any_of(&self, dropped: &DroppedGroups) -> bool {
         self.created.iter().any(|id| dropped.contains(*id))
     }
 
-    /// Waits for the starts under way, but not for long. Gives the first trouble.
+    /// Waits for the running starts, at most for [`limits::GROUP_STARTS_AWAITED_MAX`]. Returns the first error.
     pub async fn awaited(&mut self) -> Result<(), LifecycleError> {
         let deadline = Instant::now() + limits::GROUP_STARTS_AWAITED_MAX;
         let mut first = Ok(());
@@ -76,7 +76,7 @@ impl Starts {
         first
     }
 
-    /// Resolves when a start has ended; never if none is under way.
+    /// Waits until a start ends, and returns its result. Waits forever if no start is running.
     pub async fn next(&mut self) -> Result<(), LifecycleError> {
         match self.under_way.join_next().await {
             Some(ended) => self.ended(ended),
@@ -88,7 +88,7 @@ impl Starts {
         let (groups, started) = ended.map_err(|e| LifecycleError::Failed(e.to_string()))?;
         self.created.retain(|id| !groups.contains(id));
         if started.is_err() {
-            // They may be assigned by now, and not run.
+            // The groups may now be assigned but not running.
             self.idle.extend(groups);
         }
         started
@@ -100,7 +100,7 @@ async fn create(
     groups: Vec<Assignment>,
 ) -> Result<(), LifecycleError> {
     match lifecycle.create(groups.clone()).await {
-        // One that cannot be holds up no other.
+        // Retry one by one, so that a refused group does not block the others.
         Err(LifecycleError::Refused { .. }) if groups.len() > 1 => {
             let mut first = Ok(());
             for group in groups {
@@ -125,7 +125,7 @@ mod tests {
     const FETCHES: GroupId = 3;
     const REFUSED: GroupId = 4;
 
-    /// A node on which one group starts as slowly as the test wants, and one not at all.
+    /// A fake node on which the test controls how long one group takes to start. Another group is always refused.
     #[derive(Default)]
     struct Scripted {
         asked: Mutex<Vec<Vec<GroupId>>>,
@@ -214,7 +214,7 @@ mod tests {
         assert_eq!(*node.asked.lock(), [[FETCHES], [5]]);
 
         fetched.close();
-        let failed = starts.next().await.expect_err("nobody had its state");
+        let failed = starts.next().await.expect_err("no peer had its state");
         assert!(matches!(failed, LifecycleError::Failed(_)), "{failed}");
         *node.fetched.lock() = None;
         let assigned = BTreeSet::from([FETCHES, 5]);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_group_that_cannot_be_holds_up_none_that_was_asked_for_with_it() {
+    async fn a_refused_group_does_not_block_the_others_in_its_batch() {
         let node = Arc::new(Scripted::default());
         let mut starts = Starts::new(node.clone());
         starts.create([REFUSED, 5].map(assignment).to_vec());
@@ -234,7 +234,7 @@ mod tests {
         assert!(matches!(refused, LifecycleError::Refused { .. }));
         let asked = node.asked.lock().clone();
         assert_eq!(asked, [vec![REFUSED, 5], vec![REFUSED], vec![5]]);
-        // It is not assigned, so there is nothing to start.
+        // The refused group is not assigned, so it is not started again.
         let assigned = BTreeSet::from([5]);
         starts.start_idle(&assigned, &assigned);
         starts.awaited().await.expect("nothing failed");

@@ -1,9 +1,9 @@
 //! The changes of the registry that backups and restores need.
 //!
 //! ```text
-//!   backup/settings       BackupSettingsRecord   where backups go, and for which keys
-//!   backup/secret         32 random bytes        goes into the digests in the archive
-//!   backup/history/NAME   id of a history        the successor that a keyspace writes, if it has left its first history
+//!   backup/settings       BackupSettingsRecord   the backup location and the encryption keys
+//!   backup/secret         32 random bytes        the key of the digests in the archive
+//!   backup/history/NAME   id of a history        a keyspace's current backup history, if it is not the first
 //! ```
 
 use std::time::Instant;
@@ -26,7 +26,7 @@ const SECRET: &str = "backup/secret";
 const HISTORIES: &str = "backup/history/";
 
 impl Registry {
-    /// Records a new keyspace, and drops the one that has its name in `contents`. False if `contents` are outdated.
+    /// Creates a keyspace, and drops any keyspace of the same name. Returns false if `contents` is outdated.
     pub async fn put_in_place(
         &self,
         contents: &Contents,
@@ -37,7 +37,7 @@ impl Registry {
         self.changed(change, deadline).await
     }
 
-    /// Drops `present`, and records the group of `staged` as `switched`. False if `contents` are outdated.
+    /// Drops `present`, and records the group of `staged` as `switched`. Returns false if `contents` is outdated.
     pub async fn switch(
         &self,
         contents: &Contents,
@@ -48,7 +48,7 @@ impl Registry {
         self.changed(change, deadline).await
     }
 
-    /// Completes the replacements whose groups run on this node.
+    /// Lets restored groups on this node serve, once the groups that they replace are gone.
     pub(crate) async fn complete_replacements(
         &self,
         contents: &Contents,
@@ -56,7 +56,7 @@ impl Registry {
         replacement::complete(contents, &self.keyspaces).await
     }
 
-    /// A random number that the cluster draws once. It keeps the backups of different clusters apart.
+    /// Returns the cluster's random backup id, created on first use. It separates clusters that share an archive.
     pub async fn backup_id(&self, deadline: Instant) -> Result<u64, ChangeError> {
         let system = self.system().ok_or(ChangeError::NotRunning)?;
         let drawn = rand::random();
@@ -79,7 +79,7 @@ impl Registry {
         id.ok_or_else(|| ChangeError::Answer(format!("{answer:?}")))
     }
 
-    /// A value in this node's replica, and the revision at which it was written. Empty and 0 if there is none.
+    /// Reads a value and its `mod_revision` from the local replica. Returns an empty value and 0 if the key is missing.
     fn backup_record(&self, key: &str) -> Result<(Bytes, i64), ChangeError> {
         let system = self.system().ok_or(ChangeError::NotRunning)?;
         let (published, view, _pin) = system.read_pinned();
@@ -112,7 +112,7 @@ impl Registry {
         self.changed(change, deadline).await
     }
 
-    /// The backup settings in this node's replica, and the revision at which they were written.
+    /// Returns the backup settings in the local replica, and the revision at which they were written.
     pub fn backup_settings(&self) -> Result<(BackupSettingsRecord, i64), ChangeError> {
         let (value, revision) = self.backup_record(SETTINGS)?;
         let record = BackupSettingsRecord::decode(value).map_err(|error| ReadError::Damaged {
@@ -133,7 +133,7 @@ impl Registry {
             .await
     }
 
-    /// A secret that the cluster draws once.
+    /// Returns the cluster's random secret for backup digests, and creates it on first use.
     pub async fn backup_secret(&self, deadline: Instant) -> Result<Bytes, ChangeError> {
         if self.backup_record(SECRET)?.0.is_empty() {
             let drawn = rand::random::<[u8; 32]>().to_vec();
@@ -143,7 +143,7 @@ impl Registry {
         Ok(self.backup_record(SECRET)?.0)
     }
 
-    /// The history that a keyspace writes, as far as this node knows, and the revision of that record.
+    /// Returns the id of a keyspace's backup history (by default `first`), and the revision of its local record.
     pub fn backup_history(
         &self,
         keyspace: &str,
@@ -156,7 +156,7 @@ impl Registry {
         Ok((if is_successor { &id } else { first }.to_owned(), revision))
     }
 
-    /// Gives a keyspace a new history, and returns its id. `None` if it no longer writes `present`.
+    /// Starts a new backup history for a keyspace, and returns its id. `None` if `present` is no longer current.
     pub async fn succeed_backup_history(
         &self,
         keyspace: &str,
@@ -165,7 +165,7 @@ impl Registry {
         deadline: Instant,
     ) -> Result<Option<String>, ChangeError> {
         let (id, read_at) = self.backup_history(keyspace, first)?;
-        // A counter would be rolled back with the disks, and would be the same in a copy of the cluster.
+        // The suffix is random. A counter would repeat after a rollback of the disks, and in a copy of the cluster.
         let next = format!("{first}-{:08x}", rand::random::<u32>());
         let key = format!("{HISTORIES}{keyspace}");
         let write = self.write_backup_record(&key, next.clone().into(), read_at, deadline);

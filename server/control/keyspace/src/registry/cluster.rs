@@ -22,7 +22,7 @@ use crate::{
 };
 
 impl Registry {
-    /// The system keyspace, described like the others. Its members are those that this node's replica knows.
+    /// Returns a keyspace record for `system`, with the voters and learners that the local replica knows.
     pub fn system_keyspace(&self) -> Keyspace {
         let status = self.system().map(|system| system.status());
         let status = status.filter(|status| !status.voters.is_empty());
@@ -61,7 +61,7 @@ impl Registry {
         Ok(is_written)
     }
 
-    /// The time until automatic actions resume, as far as this node knows. `None` if they are not paused.
+    /// Returns the time until automatic actions resume, according to the local registry. `None` if they are not paused.
     pub fn paused_for(&self) -> Option<Duration> {
         let left_ms = self
             .known()?
@@ -73,7 +73,7 @@ impl Registry {
     /// Pauses automatic actions for `time`.
     pub async fn pause(&self, time: Duration, deadline: Instant) -> Result<(), ChangeError> {
         let until_ms = match u64::try_from(time.as_millis()).unwrap_or(u64::MAX) {
-            // On a node whose clock is behind, "now" would still be a pause.
+            // A resume is stored as 0. The current time would still be a pause on a node whose clock is behind.
             0 => 0,
             ms => wall_clock_ms().saturating_add(ms),
         };
@@ -99,7 +99,8 @@ impl Registry {
         let stored = stored_events(&system, true)?;
         let surplus = (stored.len() + queued.len()).saturating_sub(limits::EVENTS_MAX);
         if let Some(oldest_kept) = stored.get(surplus).filter(|_| surplus > 0) {
-            // A transaction must not delete what it writes, and a clock may be far behind.
+            // End the delete before the new keys: a transaction must not delete what it writes, and this node's clock
+            // may be far behind.
             let keys = queued.iter().map(|(key, _)| Bytes::from(key.clone()));
             let old = DeleteRangeRequest {
                 key: events::PREFIX.into(),
@@ -122,9 +123,9 @@ impl Registry {
         Ok(())
     }
 
-    /// The events that this node knows, with those that it could not write yet. Not ordered.
+    /// Returns the events in the local replica and those still queued on this node, in no particular order.
     pub fn known_events(&self) -> Result<Vec<ClusterEvent>, ReadError> {
-        // The queue comes first. An event that is written meanwhile is then found twice, and not missed.
+        // Read the queue first. An event that is written meanwhile is then found twice instead of being missed.
         let mut queued = self.events.queued();
         let stored = self.system().map(|system| stored_events(&system, false));
         let mut events = Vec::new();

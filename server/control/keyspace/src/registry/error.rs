@@ -7,19 +7,19 @@ use holdfast_store::state::StateError;
 /// Why the registry was not changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// There is such a keyspace.
+    /// A keyspace with this name already exists.
     #[error("keyspace {0:?} exists already")]
     Exists(String),
-    /// There is none.
+    /// No keyspace has this name.
     #[error("keyspace {0:?} does not exist")]
     Unknown(String),
-    /// There was one, which some nodes may still serve.
+    /// A keyspace with this name was dropped, but some nodes may still serve it.
     #[error(
         "a keyspace {0:?} was dropped, and nodes that have not heard of it may still serve it; the name is free once \
          they have, or once `holdfastctl node remove` has removed those that are lost"
     )]
     Deletion(String),
-    /// It cannot be as it was asked for.
+    /// The request cannot be satisfied. The text says why.
     #[error("{0}")]
     Refused(String),
     /// The registry cannot be read.
@@ -28,26 +28,26 @@ pub enum ChangeError {
     /// The system keyspace did not answer.
     #[error("the system keyspace: {0}")]
     System(#[from] GroupError),
-    /// This node does not take part yet.
+    /// This node does not run the system keyspace yet.
     #[error("this node does not run the system keyspace yet")]
     NotRunning,
-    /// What the system keyspace answered makes no sense.
+    /// The system keyspace returned an unexpected answer.
     #[error("the system keyspace refused a change of the registry: {0}")]
     Answer(String),
 }
 
-/// A registry that cannot be read.
+/// Why the registry cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The state does not give it.
+    /// Reading the state store failed.
     #[error("the system keyspace cannot be read: {0}")]
     State(#[from] mvcc::ReadError<StateError>),
-    /// A record is not what this program writes.
+    /// A record cannot be decoded.
     #[error("the record {key:?} of the system keyspace is damaged or of another program: {why}")]
     Damaged {
-        /// Its key.
+        /// The key of the record.
         key: String,
-        /// What is wrong with it.
+        /// The decoding error.
         why: String,
     },
 }

@@ -22,7 +22,7 @@ use crate::roster::features;
 const POLICY: &str = "auth/policy";
 
 impl Registry {
-    /// The record in this node's replica and its revision, if it was written after `known_at`.
+    /// Returns the local record of users and roles and its revision, if it was written after revision `known_at`.
     pub fn policy_after(
         system: &Group,
         known_at: i64,
@@ -45,7 +45,7 @@ impl Registry {
         Ok(Some((record, kv.mod_revision)))
     }
 
-    /// Whether authentication is on. If this node cannot read that, it tells whether the cluster has ever used it.
+    /// Returns whether authentication is on. Without a readable record, returns whether it was ever used.
     pub fn is_protected(&self) -> bool {
         match self.system().map(|system| Self::policy_after(&system, 0)) {
             Some(Ok(Some((record, _)))) => record.is_enabled,
@@ -53,7 +53,7 @@ impl Registry {
         }
     }
 
-    /// Writes the record unless it was written after `read_at`. Returns whether it did.
+    /// Writes the record of users and roles, unless it was written after `read_at`. Returns whether it did.
     pub async fn write_policy(
         &self,
         record: &PolicyRecord,

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!   registry/keyspace/NAME   KeyspaceRecord             a keyspace
-//!   registry/homes/ID        name of a zone             home that was found by the writes of a group's keyspace
+//!   registry/homes/ID        name of a zone             the automatically chosen home zone of a group
 //!   registry/compaction/ID   AutoCompaction             how much history a group's keyspace keeps
-//!   registry/backup-id       hexadecimal number         tells this cluster from others in a backup archive
-//!   registry/next-group      decimal number             id of the group that is made next
-//!   registry/dropped/ID      "from ID"                  groups that are to be dropped wherever they are left
-//!   registry/ending/NAME     KeyspaceRecord             a keyspace that was dropped, until nobody serves it
+//!   registry/backup-id       hexadecimal number         identifies this cluster in a backup archive
+//!   registry/next-group      decimal number             the id for the next new group
+//!   registry/dropped/ID      "from ID"                  groups that every node must drop
+//!   registry/ending/NAME     KeyspaceRecord             a dropped keyspace that a quorum may still serve
 //!   registry/members         Roster                     the members of the cluster
 //!   registry/pause           decimal number             end of the pause of automatic actions, in ms since 1970
 //! ```
@@ -44,25 +44,25 @@ use crate::{DEFAULT, DEFAULT_GROUP, Deletion};
 const KEYSPACES: &str = "registry/keyspace/";
 const DROPPED: &str = "registry/dropped/";
 const DROPPED_END: &str = "registry/dropped0";
-/// Before the first id in a record of groups that were dropped. No name of a keyspace has a space.
+/// Precedes the first id in a record of dropped groups. Older records hold a keyspace name, which has no space.
 const FROM: &str = "from ";
 const DELETIONS: &str = "registry/ending/";
-/// Comes before the keyspaces, so that a home is known when its keyspace is read.
+/// Sorts before the keyspace records, so that a home zone is known when its keyspace is read.
 const HOMES: &str = "registry/homes/";
 const NEXT_GROUP: &str = "registry/next-group";
 pub(super) const ROSTER: &str = "registry/members";
 pub(super) const PAUSE: &str = "registry/pause";
 const ALL: (&[u8], &[u8]) = (b"registry/", b"registry0");
 
-/// The first group that is neither the system's nor `default`'s.
+/// The first group id after those of `system` and `default`.
 const FIRST_GROUP: GroupId = DEFAULT_GROUP + 1;
 
-/// The registry at a revision.
+/// The decoded registry at one revision.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Contents {
     /// Keyspaces by name, `default` among them.
     pub keyspaces: BTreeMap<String, Keyspace>,
-    /// Groups that are to be dropped wherever they are left.
+    /// Groups that every node must drop if it still has them.
     pub dropped: DroppedGroups,
     /// Keyspaces that were dropped and may still be served, by name.
     pub ending: BTreeMap<String, Deletion>,
@@ -72,22 +72,21 @@ pub struct Contents {
     pub roster: Option<(Roster, i64)>,
     /// When automatic actions resume, in milliseconds since 1970.
     pub(crate) paused_until_ms: u64,
-    /// Homes that were found, by group, until their keyspaces are read.
+    /// Automatic home zones by group. They are held here during decoding, until the keyspace's record is read.
     pub(crate) homes: BTreeMap<GroupId, String>,
-    /// The same for auto-compaction.
+    /// Auto-compaction settings by group. They are held here during decoding, until the keyspace's record is read.
     pub(crate) compactions: BTreeMap<GroupId, AutoCompaction>,
-    /// Id of the group that is made next, and the revision at which that was written; 0 for never.
+    /// The next free group id, and the revision of its record (0 if there is none).
     pub(crate) next_group: (GroupId, i64),
 }
 
 impl Contents {
-    /// The id that the next keyspace gets.
+    /// Returns the group id for the next new keyspace.
     pub fn next_group(&self) -> GroupId {
         self.next_group.0
     }
 
-    /// The registry as a view of the system keyspace holds it. `members` vote in `default` before anybody
-    /// has written it down.
+    /// Reads the registry from a view of `system`. `members` are the voters of `default` if it has no record.
     pub(super) fn read(
         view: &View,
         revisions: mvcc::Revisions,
@@ -97,7 +96,7 @@ impl Contents {
         Self::from_records(&kvs, revisions.current, members)
     }
 
-    /// The request for all records.
+    /// Returns the range request that reads all registry records.
     pub fn all_records() -> RangeRequest {
         RangeRequest {
             key: Bytes::from_static(ALL.0),
@@ -106,7 +105,7 @@ impl Contents {
         }
     }
 
-    /// The registry that has these records at this revision.
+    /// Decodes the registry from its records. `members` are the voters of `default` if it has no record.
     pub fn from_records(
         kvs: &[KeyValue],
         revision: i64,
@@ -143,9 +142,10 @@ impl Contents {
         if let Some(name) = key.strip_prefix(KEYSPACES) {
             let record = KeyspaceRecord::decode(kv.value.clone());
             let record = record.map_err(|e| damaged(e.to_string()))?;
-            let voters = match record.voters.is_empty() {
-                true => record.founders.clone(),
-                false => record.voters,
+            let voters = if record.voters.is_empty() {
+                record.founders.clone()
+            } else {
+                record.voters
             };
             let mut settings = record.settings.unwrap_or_default();
             settings.auto_compaction = self.compactions.remove(&record.group_id);
@@ -210,7 +210,7 @@ impl Contents {
             let until_ms = String::from_utf8_lossy(&kv.value).parse();
             self.paused_until_ms = until_ms.map_err(|_| damaged("no number".to_owned()))?;
         }
-        // Other keys are those of later programs.
+        // Other keys are ignored, because later versions may write them.
         Ok(())
     }
 }
@@ -252,7 +252,7 @@ pub(super) fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> RequestOp {
     }
 }
 
-/// That a key was written last at this revision; 0 for one that is not there.
+/// Returns a comparison that holds if `key` has this `mod_revision`. 0 means that the key does not exist.
 pub(super) fn unchanged(key: impl Into<Bytes>, mod_revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
@@ -271,9 +271,10 @@ fn record(keyspace: &Keyspace) -> Vec<u8> {
             ..settings
         }),
         founders: keyspace.founders.clone(),
-        voters: match keyspace.voters == keyspace.founders {
-            true => Vec::new(),
-            false => keyspace.voters.clone(),
+        voters: if keyspace.voters == keyspace.founders {
+            Vec::new()
+        } else {
+            keyspace.voters.clone()
         },
         learners: keyspace.learners.clone(),
         restored_revision: keyspace.restored_revision,
@@ -283,7 +284,7 @@ fn record(keyspace: &Keyspace) -> Vec<u8> {
     record.encode_to_vec()
 }
 
-/// Writes a new keyspace down, whose group is the next one of `contents`, if nobody was faster.
+/// Returns the transaction that creates a keyspace with the next group id, unless the id or name is taken.
 pub(super) fn create(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
     let (id, written) = contents.next_group;
     debug_assert_eq!(keyspace.group_id, id, "a new keyspace has the next group");
@@ -306,7 +307,7 @@ pub(super) fn create(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
     }
 }
 
-/// Writes down the home that was found for a keyspace, if nobody has altered the keyspace since it was read.
+/// Returns the transaction that stores a keyspace's automatic home zone, unless the keyspace has changed.
 pub(super) fn found_home(keyspace: &Keyspace) -> TxnRequest {
     let home = keyspace.found_home.clone();
     TxnRequest {
@@ -316,7 +317,7 @@ pub(super) fn found_home(keyspace: &Keyspace) -> TxnRequest {
     }
 }
 
-/// That no keyspace was dropped after this revision.
+/// Returns a comparison that holds if no keyspace was dropped after `revision`.
 fn none_dropped_after(revision: i64) -> Compare {
     Compare {
         result: CompareResult::Less.into(),
@@ -325,8 +326,8 @@ fn none_dropped_after(revision: i64) -> Compare {
     }
 }
 
-/// Writes a keyspace down anew, if nobody has since it was read in `contents` of this `revision`. A home that is asked
-/// for takes the place of one that was found.
+/// Returns the transaction that rewrites a keyspace's record, as read at `revision`. It fails if the record has
+/// changed. An explicit home zone removes the automatic one.
 pub(super) fn alter(keyspace: &Keyspace, revision: i64) -> TxnRequest {
     let mut success = vec![put(key_of(&keyspace.name), record(keyspace))];
     success.push(compaction::write(keyspace));
@@ -336,7 +337,7 @@ pub(super) fn alter(keyspace: &Keyspace, revision: i64) -> TxnRequest {
     }
     let mut compare = vec![unchanged(key_of(&keyspace.name), keyspace.mod_revision)];
     if keyspace.mod_revision == 0 {
-        // One that was never written down looks the same once it is dropped.
+        // A keyspace without a record (`default`) also has `mod_revision` 0 after it is dropped.
         compare.push(none_dropped_after(revision));
     }
     TxnRequest {
@@ -346,8 +347,8 @@ pub(super) fn alter(keyspace: &Keyspace, revision: i64) -> TxnRequest {
     }
 }
 
-/// Strikes a keyspace and leaves a record that its group is to go, if nobody has changed it or dropped another since
-/// `contents` were read.
+/// Returns the transaction that removes a keyspace and marks its group as dropped. It fails if the keyspace was
+/// changed, or another was dropped, since `contents` was read.
 pub(super) fn drop(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
     let id = keyspace.group_id;
     let deletion = KeyspaceRecord {
@@ -382,7 +383,7 @@ pub(super) fn drop(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
     }
 }
 
-/// Removes the record of a keyspace that is over, if it is the same still.
+/// Returns the transaction that frees the name of a dropped keyspace. It fails if the deletion record has changed.
 pub(super) fn free(name: &str, over: &Deletion) -> TxnRequest {
     TxnRequest {
         compare: vec![unchanged(deletion_of(name), over.mod_revision)],

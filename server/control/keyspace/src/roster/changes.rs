@@ -6,8 +6,8 @@
 //!   a new node ─────────────┘                └─ admit again ─▶ Replaced ─┴─ no group names it ─▶ gone
 //! ```
 //!
-//! - An id is given once. A node that has lost data gets a new one, so it has promised nothing under it.
-//! - A directory with data gives way only to its own cluster, and only at its member's address.
+//! - An id is assigned only once. A node that has lost data gets a new id, under which it has acknowledged nothing.
+//! - A node may set its data aside only for the cluster that owns the data, and only at its member's address.
 //! - Members that are not departing have different names and different peer URLs.
 
 use holdfast_config::{name_problem, url_problem};
@@ -22,7 +22,7 @@ pub enum RuleError {
     /// A value of the request is malformed.
     #[error("the {0} of the member {1}")]
     Invalid(&'static str, &'static str),
-    /// No such member.
+    /// No member has this id.
     #[error("there is no member {0}; see `holdfastctl node list`")]
     NotFound(NodeId),
     /// Another member has the name or the peer URL.
@@ -30,32 +30,32 @@ pub enum RuleError {
     Taken {
         /// `name` or `peer URL`.
         what: &'static str,
-        /// That member.
+        /// The member that already has the value.
         id: NodeId,
     },
-    /// The cluster is full.
+    /// The cluster has reached [`limits::MEMBERS_MAX`].
     #[error(
         "a cluster has at most {} members; remove one first",
         limits::MEMBERS_MAX
     )]
     TooMany,
-    /// The node asks for its own place, and has none.
+    /// A node asks to rejoin, but no member has its peer URL.
     #[error(
         "the cluster has no member with the peer URL {0}: the node was removed, or another node has taken its \
          place. To add it again, start it with --join and an empty data directory"
     )]
     NoFormerMember(String),
-    /// The node asks for the place of a member that has another address. It may be a copy.
+    /// A node asks to rejoin as a member that has another peer URL. The node may be a copy of that member.
     #[error(
         "member {id} has the peer URL {url}, so this node may be a copy of it. Stop this node. If it is meant to \
          replace the member, start it with --join, --name {name} and an empty data directory"
     )]
     Elsewhere {
-        /// The member.
+        /// The id of the existing member.
         id: NodeId,
-        /// Its name.
+        /// The name of the existing member.
         name: String,
-        /// Its peer URL.
+        /// The peer URL of the existing member.
         url: String,
     },
     /// The node's directory holds data of another cluster.
@@ -64,9 +64,9 @@ pub enum RuleError {
          directory back; if it is lost, start with an empty one"
     )]
     OtherCluster {
-        /// The cluster of the directory.
+        /// The cluster id in the data directory.
         found: u64,
-        /// The cluster of the roster.
+        /// The id of this cluster.
         own: u64,
     },
     /// The node's directory holds a log that its member did not write.
@@ -75,40 +75,40 @@ pub enum RuleError {
          lost, or if log/ is a disk that has returned after the node healed, start with an empty directory and log/"
     )]
     OtherLog(NodeId),
-    /// The node was a member, and is set not to join again.
+    /// The node would replace a member, but its `--rejoin` setting forbids that.
     #[error(
         "this node was member {0}, and its data directory is empty; put the data back, or start with --rejoin auto"
     )]
     WouldReplace(NodeId),
-    /// The last member that holds replicas must stay.
+    /// The last active member cannot be drained or removed.
     #[error("no other member could hold the replicas of member {0}; add a node first")]
     LastMember(NodeId),
 }
 
-/// What became of a request to join.
+/// The result of a request to join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// The node is a member with its data.
+    /// The node is already a member and has its data, so it needs no new id.
     NotNeeded,
     /// The node got this id earlier, and repeats its request.
     Repeated(NodeId),
     /// The node is new, and has this id.
     Joined(NodeId),
-    /// The node takes the place of a member.
+    /// The node replaces an existing member under a new id.
     Replaces {
-        /// The former id.
+        /// The id of the replaced member.
         old: NodeId,
-        /// The node's id from now on.
+        /// The node's new member id.
         new: NodeId,
     },
 }
 
-/// The name of a node that has none in its configuration.
+/// Returns the name for a node that has none in its configuration.
 pub fn default_name(first_id: NodeId) -> String {
     format!("node-{first_id}")
 }
 
-/// Gives a starting node its id. `founding_id` is that of the roster's cluster.
+/// Assigns a member id to a joining or rejoining node. `founding_id` is the founding id of the roster's cluster.
 pub fn admit(
     roster: &mut Roster,
     request: &JoinRequest,
@@ -130,7 +130,7 @@ pub fn admit(
     }
     let at_same_url = staying(roster).find(|member| member.is_at(&node.peer_url));
     let predecessor = match former {
-        // Neither a name nor an id is proof here: a copy or a replaced machine has them too.
+        // Only the peer URL identifies a rejoining node. A copy or a replaced machine has the same name and id.
         Some(former) => {
             let found = at_same_url.ok_or_else(|| no_place(roster, former, founding_id, &node))?;
             check_may_give_way(roster, former, found)?;
@@ -177,7 +177,7 @@ pub fn admit(
     Ok(admission)
 }
 
-/// Why no member has the peer URL of a node that asks for its former place.
+/// Returns the error for a rejoining node whose peer URL belongs to no member.
 fn no_place(roster: &Roster, former: &FormerMember, founding_id: u64, node: &Member) -> RuleError {
     let is_former = |member: &&Member| former.founding_id == founding_id && member.id == former.id;
     match staying(roster).find(is_former) {
@@ -190,7 +190,7 @@ fn no_place(roster: &Roster, former: &FormerMember, founding_id: u64, node: &Mem
     }
 }
 
-/// Refuses to have data set aside that this cluster does not hold.
+/// Checks that the data which a rejoining node would set aside belongs to this cluster and to `member`.
 fn check_may_give_way(
     roster: &Roster,
     former: &FormerMember,

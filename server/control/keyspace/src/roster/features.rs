@@ -4,19 +4,19 @@
 
 use holdfast_proto::v1::Roster;
 
-/// The members are a record in the system keyspace.
+/// The feature that stores the members in the system keyspace, so that they can change at run time.
 pub const MEMBERS: &str = "members";
-/// Keyspaces use the commands that restore a backup.
+/// The feature that allows the commands which restore a backup.
 pub const RESTORE: &str = "restore";
-/// Nodes can rename a group, so a restore loads it beside the keyspace that it replaces.
+/// The feature that allows renaming a group, so that a restore can load beside the keyspace that it replaces.
 pub const REPLACE: &str = "replace";
 
 /// The cluster has used authentication. The first `auth enable` sets it, so it is not in [`ALL`].
 ///
-/// A node has its roster before it has a replica of anything. So it knows from its start that it must ask for the users.
+/// A node has its roster before it has any replica. So it knows from its start that it must load the users.
 pub const AUTH: &str = "auth";
 
-/// Names and descriptions. Each feature needs those before it.
+/// The name and description of each feature. Each feature needs those before it.
 pub const ALL: &[(&str, &str)] = &[
     (MEMBERS, "nodes join, leave and heal while the cluster runs"),
     (RESTORE, "backups can be restored into this cluster"),
@@ -26,20 +26,20 @@ pub const ALL: &[(&str, &str)] = &[
     ),
 ];
 
-/// The version of the state machine that the program before these features knows.
+/// The state machine version of the last release without the feature `restore`.
 const STATE_VERSION_WITHOUT_RESTORE: u32 = 4;
 
-/// The names of all features.
+/// Returns the names of the features in [`ALL`].
 pub fn names() -> Vec<String> {
     ALL.iter().map(|(name, _)| (*name).to_owned()).collect()
 }
 
-/// The names of all features that this program can work with.
+/// Returns the names of all features that this version supports, including [`AUTH`].
 pub fn known() -> Vec<String> {
     [names(), vec![AUTH.to_owned()]].concat()
 }
 
-/// The latest version that the state of a keyspace may be raised to.
+/// Returns the highest state machine version that the enabled features allow.
 pub fn state_version(roster: &Roster) -> u32 {
     if roster.has_feature(RESTORE) {
         holdfast_mvcc::VERSION

@@ -9,7 +9,7 @@ use super::{Contents, create, delete, drop, key_of, put, record, unchanged};
 
 const BACKUP_ID: &str = "registry/backup-id";
 
-/// Creates a keyspace, and drops the one that has its name. So clients never find the name missing.
+/// Returns one transaction that creates a keyspace and drops any of the same name. So the name is never missing.
 pub(in crate::registry) fn put_in_place(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
     let mut change = create(contents, keyspace);
     if let Some(present) = contents.keyspaces.get(&keyspace.name) {
@@ -22,7 +22,7 @@ pub(in crate::registry) fn put_in_place(contents: &Contents, keyspace: &Keyspace
     change
 }
 
-/// Drops `present`, and gives its name to the group of `staged`, whose record becomes `switched`.
+/// Returns the transaction that drops `present` and records the group of `staged` as `switched`.
 pub(in crate::registry) fn switch(
     contents: &Contents,
     present: &Keyspace,
@@ -41,7 +41,7 @@ pub(in crate::registry) fn switch(
     change
 }
 
-/// Writes the backup id if there is none, and reads it otherwise.
+/// Returns the transaction that writes the backup id if there is none, and reads it otherwise.
 pub(in crate::registry) fn draw_id(drawn: u64) -> TxnRequest {
     let read = Request::RequestRange(RangeRequest {
         key: BACKUP_ID.into(),

@@ -16,7 +16,7 @@ pub(super) fn key_of(group: GroupId) -> String {
     format!("{PREFIX}{group:020}")
 }
 
-/// Writes the setting of a keyspace, or removes it if there is none.
+/// Returns the operation that writes a keyspace's auto-compaction setting, or deletes it if there is none.
 pub(super) fn write(keyspace: &Keyspace) -> RequestOp {
     let settings = keyspace.settings.as_ref();
     match settings.and_then(|settings| settings.auto_compaction) {

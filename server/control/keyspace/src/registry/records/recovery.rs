@@ -17,22 +17,22 @@ fn unconditional(success: Vec<RequestOp>) -> TxnRequest {
 }
 
 impl Contents {
-    /// The recorded members, if the feature `members` is enabled.
+    /// Returns the roster in the registry, if the feature `members` is enabled.
     pub fn recorded_roster(&self) -> Option<&Roster> {
         self.roster.as_ref().map(|(roster, _)| roster)
     }
 
-    /// Writes the record of a keyspace, whether it has one or not.
+    /// Returns a transaction that unconditionally writes the record of a keyspace.
     pub fn recover_keyspace(&self, keyspace: &Keyspace) -> TxnRequest {
         unconditional(alter(keyspace, self.revision).success)
     }
 
-    /// Drops a keyspace of this registry.
+    /// Returns a transaction that unconditionally drops a keyspace.
     pub fn abandon_keyspace(&self, keyspace: &Keyspace) -> TxnRequest {
         unconditional(drop(self, keyspace).success)
     }
 
-    /// Writes the roster, and makes sure that no group id up to `last_group` is given out again.
+    /// Returns a transaction that writes the roster, and prevents the reuse of group ids up to `last_group`.
     pub fn recover_cluster(&self, roster: &Roster, last_group: GroupId) -> TxnRequest {
         let next_group = self.next_group().max(last_group + 1);
         unconditional(vec![

@@ -1,8 +1,8 @@
 use super::*;
 
-/// What is read of these, in the order of their keys.
+/// Decodes a registry from records that are sorted by key.
 fn read(kvs: &[(&str, Vec<u8>)]) -> Contents {
-    assert!(kvs.is_sorted(), "as a range of keys comes");
+    assert!(kvs.is_sorted(), "a range read returns sorted keys");
     let mut contents = Contents::default();
     for (key, value) in kvs {
         let kv = KeyValue {
@@ -27,7 +27,7 @@ fn record_of(group_id: GroupId, home: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_home_that_was_found_counts_unless_one_was_asked_for() {
+fn an_automatic_home_counts_only_without_an_explicit_one() {
     let contents = read(&[
         ("registry/homes/00000000000000000003", b"zone-a".to_vec()),
         ("registry/homes/00000000000000000004", b"zone-a".to_vec()),
@@ -41,7 +41,7 @@ fn a_home_that_was_found_counts_unless_one_was_asked_for() {
 }
 
 #[test]
-fn one_that_has_no_record_is_altered_only_if_none_was_dropped_meanwhile() {
+fn a_keyspace_without_a_record_is_altered_only_if_none_was_dropped_meanwhile() {
     let keyspace = |mod_revision| Keyspace {
         name: "orders".into(),
         group_id: 7,
@@ -56,8 +56,8 @@ fn one_that_has_no_record_is_altered_only_if_none_was_dropped_meanwhile() {
 }
 
 #[test]
-fn groups_that_were_dropped_and_lie_side_by_side_have_one_record() {
-    // As an earlier program wrote it.
+fn dropped_groups_with_consecutive_ids_share_one_record() {
+    // A record in the format of an older version.
     let earlier = KeyValue {
         key: dropped_up_to(3),
         value: "orders".into(),

@@ -1,4 +1,4 @@
-//! Who gets which id.
+//! Tests the rules that assign member ids.
 
 use holdfast_proto::v1::FormerMember;
 
@@ -34,7 +34,7 @@ fn join(
     admit(roster, &request, FOUNDING_ID)
 }
 
-/// Members 1 to 3, on the hosts with these numbers and with these incarnations.
+/// Returns a roster of members 1 to 3. Each one's host number and incarnation equal its id.
 fn three() -> Roster {
     let mut roster = Roster {
         next_id: 1,
@@ -71,7 +71,7 @@ fn a_node_that_lost_its_data_keeps_its_name_and_its_state() {
         join(&mut roster, node(2, 20), Some((2, 2))),
         Ok(Admission::NotNeeded)
     );
-    // The second time, its configuration still says that it is node 2.
+    // At the second rejoin, the node's configuration still has id 2.
     for (incarnation, old, new) in [(20, 2, 4), (21, 4, 5)] {
         let admitted = join(&mut roster, node(2, incarnation), Some((2, 0)));
         assert_eq!(admitted, Ok(Admission::Replaces { old, new }));
@@ -125,7 +125,7 @@ fn a_copy_at_another_address_does_not_replace_its_original() {
 }
 
 #[test]
-fn data_gives_way_only_to_its_own_cluster_or_to_one_recovered_from_it() {
+fn data_is_set_aside_only_for_its_own_cluster_or_one_recovered_from_it() {
     let ask = |cluster_id, log_incarnation| {
         let mut roster = Roster {
             cluster_id: 10,
