@@ -6,7 +6,7 @@
 //!   failure detector, load ─────────────────▶ placement ─▶ leaders and voters of each group
 //! ```
 //!
-//! - [`membership::Membership`] has every change of the members that an operator or a node can ask for.
+//! - [`membership`] serves requests to change the members. Its header describes membership across all crates.
 //! - [`placement`] observes the cluster, asks the pure crate `holdfast-placement` for steps, and performs them.
 
 pub mod limits;

@@ -1,29 +1,18 @@
-//! Bounds of placement and of changes of the members.
-//!
-//! Each comment says what happens at the bound: the producer waits, the request is refused, or the work is cut into
-//! batches.
+//! Bounds of placement and of membership changes.
 
 use std::time::Duration;
 
 pub(crate) use holdfast_host::limits::SICK_AFTER;
 pub(crate) use holdfast_keyspace::limits::*;
 
-// ---- compaction ---------------------------------------------------------------------------------
-
 /// Old revisions that the system keyspace keeps. At the bound: it is compacted.
 pub const SYSTEM_REVISIONS_MAX: i64 = 1_000;
-
-// ---- starting groups and changing members -------------------------------------------------------
 
 /// Longest wait for a leaving node to stop its group. At the bound: the node is removed anyway.
 pub const MEMBER_STOPS_WITHIN: Duration = Duration::from_secs(3);
 
-// ---- members and events -------------------------------------------------------------------------
-
-/// Longest pause of automatic actions. Beyond: refused, because a forgotten pause is an outage that waits.
+/// Longest pause of automatic actions. Beyond: the request is refused, because a forgotten pause leads to an outage.
 pub const PAUSE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
-
-// ---- placement ----------------------------------------------------------------------------------
 
 /// Interval between two passes of the placement controller.
 pub const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,13 +1,54 @@
-//! Changes the members of the cluster for operators and for nodes that join. Any node serves these requests.
+//! Membership, from a request to the voters of each group. This file serves the requests, on any node.
+//!
+//! The *roster* lists the members. It is one record in `system`. A request only changes that record, and the placement
+//! controller then moves the replicas.
 //!
 //! ```text
-//!   read the roster ─▶ apply a rule of `members::changes` ─▶ check health and quorums ─▶ compare and write
-//!         ▲                                                                                │ another was faster
-//!         └────────────────────────────────────────────────────────────────────────────────┘
+//!   operator: add, drain, remove ──┐
+//!                                  ├─▶ Membership: apply a rule, check quorums, compare-and-swap
+//!   new or wiped node: join ───────┘        │
+//!                                           ▼
+//!   Members (each node's copy) ◀──── roster in `system` ◀── removes a departed member ──┐
+//!      │   ▲ exchanged with peers           │                                           │
+//!      │                                    ▼                                           │
+//!      ├─▶ identity.json             placement controller (on the leader of `system`) ──┘
+//!      └─▶ connections, detector            │ one step at a time per group
+//!                                           ▼
+//!                                    leader of the group: add a learner ─▶ change the voters ─▶ remove a learner
 //! ```
 //!
-//! A request only records what is wanted. The placement controller then moves the replicas, and checks the quorums
-//! again before each step. The write needs a quorum of the system group, so a minority changes nothing.
+//! In the table, a path starts with its crate under `server/`, and leaves out `src/`.
+//!
+//! | file | part |
+//! | --- | --- |
+//! | `services/admin/membership.rs` | The Membership service, which operators call |
+//! | `node/node/admission.rs`, `node/node/rejoin.rs` | Asks for a member id, as a new node or after a data loss |
+//! | `transport/trust/newcomers.rs` | Decides who may join while authentication is on |
+//! | `controller/membership.rs`, `controller/membership/overview.rs` | Checks a request and writes the roster |
+//! | `keyspace/roster/changes.rs` | The pure rules: member states, ids, unique names and URLs |
+//! | `keyspace/roster.rs` | A node's copy of the roster |
+//! | `transport/roster_exchange.rs` | Spreads the roster between nodes, and receives join requests |
+//! | `transport/recognition.rs` | Distinguishes members from other clusters and from copies |
+//! | `transport/hello.rs`, `identity/peers.rs` | Detects at a node's start that it has lost data |
+//! | `placement/replacement.rs` | Chooses the next voters when some must go |
+//! | `controller/placement/move_replicas.rs` | Performs the steps for a keyspace, in its group and in the registry |
+//! | `controller/placement/system.rs` | Adds members to `system`; removes departed ones from it and from the roster |
+//! | `consensus/group/reconfigure.rs` | The leader's check of a step, before the joint consensus |
+//! | `keyspace/reconciler.rs` | Starts a node's new replicas, and deletes those that it has left |
+//!
+//! # Guarantees
+//!
+//! - A change of the roster needs a quorum of `system`, so a minority changes nothing. The exception is
+//!   `holdfast recover`, which makes a new cluster id.
+//! - A member id is never reused. A node that has lost data never votes under its old id: it joins with a new one.
+//! - A node is not admitted in place of a member that is running, or that a keyspace needs for its quorum.
+//! - A drain or removal is refused if a keyspace would lose its quorum. Without `force`, it is also refused if a
+//!   working voter has no replacement.
+//! - A new replica catches up as a learner before it votes. Voters change by joint consensus, and only if both the old
+//!   and the new voters have a quorum.
+//! - An outage never lowers the number of voters. A dead voter is only exchanged for a new one.
+//! - A node deletes a replica only after a confirmed leader has said that the node is no longer in the group.
+//! - A member leaves the roster only when no group has it. A new controller completes an interrupted change.
 
 mod error;
 mod overview;
@@ -35,26 +76,26 @@ use holdfast_keyspace::{
     },
 };
 
-/// The operations on the members of a cluster.
+/// Serves the requests that list or change the members of the cluster.
 pub struct Membership {
-    /// The name of the cluster.
+    /// The name that a joining node must have as `--cluster-name`.
     pub cluster_name: String,
-    /// The id that its nodes send with each message.
+    /// The hash of the founding configuration, which nodes send with each message.
     pub founding_id: u64,
-    /// Its records.
+    /// Stores the roster.
     pub registry: Arc<Registry>,
-    /// The view of its nodes and keyspaces.
+    /// Observes the nodes and keyspaces for the safety checks.
     pub placement: Arc<Reports>,
 }
 
-/// A roster that is being changed, and the record that it came from.
+/// A modified roster, with the original and its revision for the compare-and-swap.
 struct Draft {
     roster: Roster,
     read: (Roster, i64),
 }
 
 impl Membership {
-    /// Gives a starting node its member id. `answers_for` tells whether the node answers at the address of a member.
+    /// Assigns a member id to a joining node. `answers_for` returns whether that node answers at a member's peer URL.
     pub async fn join(
         &self,
         request: &JoinRequest,
@@ -70,7 +111,7 @@ impl Membership {
             roster: Some(roster),
             ..JoinResponse::default()
         };
-        // A member that only waits for its peers gets its answer without a quorum.
+        // An existing member that is only waiting for its peers is answered without a quorum.
         let mut known = (*self.registry.members.now()).clone();
         if changes::admit(&mut known, request, self.founding_id) == Ok(Admission::NotNeeded) {
             return Ok(answer(0, known));
@@ -84,7 +125,7 @@ impl Membership {
                 Admission::Replaces { old, new } => {
                     let url = |id| draft.roster.member(id).map(|member| &member.peer_url);
                     match self.check_replaceable(old).await {
-                        // Two machines claim one name. Waiting would let one win when the other restarts.
+                        // Two machines claim one name. With retries, one would take over when the other restarts.
                         Err(MembershipError::StillUp(id)) if url(old) != url(new) => {
                             return Err(RuleError::Taken { what: "name", id }.into());
                         }
@@ -108,7 +149,7 @@ impl Membership {
         }
     }
 
-    /// The old id may still be needed if a keyspace does not work without it. Then a person must decide.
+    /// Checks that member `old` may be replaced. If a keyspace has no quorum without it, an operator must decide.
     async fn check_replaceable(&self, old: NodeId) -> Result<(), MembershipError> {
         if let Some(left) = self.registry.paused_for() {
             return Err(MembershipError::Paused(left.as_secs()));
@@ -241,7 +282,7 @@ impl Membership {
         }
     }
 
-    /// Stops automatic actions for some time. No time resumes them.
+    /// Pauses automatic actions for `time`. A zero duration resumes them.
     pub async fn pause(&self, time: Duration, deadline: Instant) -> Result<(), MembershipError> {
         if time > limits::PAUSE_MAX {
             return Err(MembershipError::PauseTooLong);
@@ -262,7 +303,7 @@ impl Membership {
         Ok(())
     }
 
-    /// The events since a time, oldest first, with the decisions of placement.
+    /// Returns the cluster events and placement decisions since `since_ms`, oldest first.
     pub fn events(&self, since_ms: u64) -> Result<Vec<ClusterEvent>, MembershipError> {
         let system = self.registry.system().ok_or(ChangeError::NotRunning)?;
         let mut events = self.registry.known_events().map_err(ChangeError::from)?;
@@ -292,7 +333,7 @@ impl Membership {
             if !initial.has_feature(features::MEMBERS) {
                 return Err(MembershipError::NotEnabled);
             }
-            // The cluster is so young that its controller has not written the record yet.
+            // In a new cluster, the controller may not have written the roster record yet.
             self.registry
                 .write_roster((*initial).clone(), 0, deadline)
                 .await?;
@@ -305,7 +346,7 @@ impl Membership {
         })
     }
 
-    /// Writes a draft and records what happened to member `id`. Returns `None` if another change was faster.
+    /// Writes the draft, and records an event for member `id`. Returns `None` if the roster was changed concurrently.
     async fn commit(
         &self,
         draft: Draft,

@@ -5,14 +5,14 @@
 //!
 //! ```text
 //!   registry ─┐
-//!   detector ─┼─▶ [observe] ─▶ Observed ─▶ plan() ─▶ steps ─▶ hand over, on the node that leads
+//!   detector ─┼─▶ [observe] ─▶ Observed ─▶ plan() ─▶ steps ─▶ performed on the leader of each keyspace
 //!   every node┘                  ▲ Memory                     └▶ placement/history in the system keyspace
-//!     what it leads, who lags,   └── lost with the leadership of the system group: waits restart
-//!     what it took from clients
+//!     leaderships, lags,         └── lost when `system` gets a new leader: its timers restart
+//!     counts of client writes
 //! ```
 //!
-//! - A late or wrong decision breaks nothing. A leader checks the lag of its successor itself, and clients are told
-//!   to retry.
+//! - A late or wrong leader transfer is harmless. The leader checks its successor's lag itself, and clients get a
+//!   retryable error.
 //! - A node that does not answer is never a target, because its lags and leaderships are unknown.
 //! - Every request has a timeout. A node that hangs delays no other node.
 
@@ -55,11 +55,11 @@ use holdfast_keyspace::{
     Contents, Keyspaces, Registry, SYSTEM_GROUP, drop_query, placement_history,
 };
 
-/// The groups of this node, for the controller that asks.
+/// Reports this node's groups to the controller: write counts, and the voters and lags of those that it leads.
 pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
     let running = keyspaces.all();
-    let goes_on = |group: &&Arc<Group>| group.leadership().borrow().stopped.is_none();
-    let groups = running.iter().filter(goes_on).map(|group| {
+    let is_running = |group: &&Arc<Group>| group.leadership().borrow().stopped.is_none();
+    let groups = running.iter().filter(is_running).map(|group| {
         let mut placed = peer::PlacedGroup {
             group_id: group.id(),
             writes: group.writes(),
@@ -69,7 +69,7 @@ pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
         let timeout = surroundings.heard_age_max + group.raft().round_trip();
         if election.leads {
             let status = group.status();
-            // A follower without a lag counts for no quorum, in reports and in the controller.
+            // Silent followers get no lag entry. So neither the reports nor the controller count them for a quorum.
             let silent = group.raft().silent_followers(timeout);
             placed.over_quota = group.is_over_quota();
             placed.leads = true;
@@ -103,15 +103,15 @@ pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
     }));
     peer::PlacedResponse {
         groups,
-        // All have the disk of the node.
+        // All groups share the node's disk, so the first one can answer.
         short_of_space: running
             .first()
-            .is_some_and(|group| group.raft().room().is_short()),
+            .is_some_and(|group| group.raft().disk_space().is_short()),
         ..Default::default()
     }
 }
 
-/// Hands a leadership of this node over, because the controller asks for it.
+/// Transfers the leadership of a local group at the controller's request.
 pub async fn hand_over_here(
     keyspaces: &Keyspaces,
     request: peer::HandOverRequest,
@@ -133,38 +133,37 @@ pub async fn hand_over_here(
     }
 }
 
-/// Places the leaders of all keyspaces.
+/// Places the leaders and replicas of all keyspaces while this node leads `system`.
 pub struct Controller {
-    /// This node.
+    /// The member id of this node.
     pub node: NodeId,
-    /// The groups of this node.
+    /// The groups that run on this node.
     pub keyspaces: Arc<Keyspaces>,
     /// The keyspaces and their settings.
     pub registry: Arc<Registry>,
-    /// The other nodes.
+    /// Sends placement requests to other nodes.
     pub peers: Arc<dyn PlacementPeers>,
-    /// Looks at them.
+    /// Collects the state of all nodes and keyspaces for each pass.
     pub observer: Arc<Observer>,
-    /// Told what was decided from, for whoever asks why.
+    /// Receives the input of each pass, so that it can explain the decisions.
     pub here: Arc<LocalView>,
 }
 
-/// Whether a node places leaders, as the leadership of the system group stands. A group that has stopped may
-/// still name its last leader.
+/// Returns whether `node` leads `system` and so runs the controller. A stopped group may still name its last leader.
 fn may_decide(now: &Leadership, node: NodeId) -> bool {
     now.leader == Some(node) && now.stopped.is_none()
 }
 
-/// Whether placement looks after a keyspace. `default` is left alone until its settings or the members change.
+/// Returns whether the controller manages a keyspace. It ignores `default` until its settings or the members change.
 pub(crate) fn is_placed(keyspace: &Keyspace) -> bool {
     keyspace.mod_revision > 0
 }
 
-/// The revision up to which the system keyspace is to forget what was superseded, if it is time.
+/// Returns the revision at which to compact the system keyspace, if a compaction is due.
 fn to_compact(system: &Group) -> Option<i64> {
     let revisions = system.read().0.revisions;
     let kept = revisions.current - revisions.compact;
-    // Not with every new revision, once there are so many.
+    // Keep only half of the limit. Otherwise each new revision would cause a compaction.
     let upto = revisions.current - limits::SYSTEM_REVISIONS_MAX / 2;
     (kept > limits::SYSTEM_REVISIONS_MAX).then_some(upto)
 }
@@ -183,20 +182,20 @@ async fn compact(system: &Group, revision: i64) {
     }
 }
 
-/// Whether all tasks have ended.
+/// Removes the finished tasks, and returns whether none is left.
 fn is_idle(tasks: &mut JoinSet<()>) -> bool {
     while tasks.try_join_next().is_some() {}
     tasks.is_empty()
 }
 
 impl Controller {
-    /// Works until it is dropped.
+    /// Runs the controller whenever this node leads `system`, until the future is dropped.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut running = self.keyspaces.changes();
             loop {
                 let Some(system) = self.registry.system() else {
-                    // The sender lives in the keyspaces.
+                    // This cannot fail, because `self.keyspaces` owns the sender.
                     let _ = running.changed().await;
                     continue;
                 };
@@ -204,20 +203,20 @@ impl Controller {
                 let leads = leadership.wait_for(|now| may_decide(now, self.node)).await;
                 match leads.map(|_| ()) {
                     Ok(()) => self.lead(&system).await,
-                    // Its group has ended; another may take its place.
+                    // This instance of the system group has ended. A new one may start.
                     Err(_) => tokio::time::sleep(limits::PLACEMENT_INTERVAL).await,
                 }
             }
         })
     }
 
-    /// Looks and decides for as long as this node leads the system group.
+    /// Runs placement passes until this node loses the leadership of the system group.
     async fn lead(self: &Arc<Self>, system: &Arc<Group>) {
-        tracing::info!("this node places the leaders of keyspaces from now on");
+        tracing::info!("this node now runs the placement controller");
         let memory = Arc::new(Mutex::new(Memory::new()));
         let deciding = self.here.decides();
         let homes = homes::Writer::default();
-        let mut next_look = limits::PLACEMENT_BUSY_INTERVAL;
+        let mut next_pass = limits::PLACEMENT_BUSY_INTERVAL;
         let mut steps = JoinSet::new();
         let mut freeing = JoinSet::new();
         let busy = Busy::default();
@@ -230,11 +229,11 @@ impl Controller {
         loop {
             tokio::select! {
                 _ = &mut lost => return,
-                () = tokio::time::sleep(next_look) => {}
+                () = tokio::time::sleep(next_pass) => {}
                 _ = rosters.changed() => {}
             }
             while steps.try_join_next().is_some() {}
-            next_look = limits::PLACEMENT_INTERVAL;
+            next_pass = limits::PLACEMENT_INTERVAL;
             if let Some(revision) = to_compact(system) {
                 let system = system.clone();
                 steps.spawn(async move { compact(&system, revision).await });
@@ -242,7 +241,7 @@ impl Controller {
             let registry = match self.registry.local(system) {
                 Ok(registry) => registry,
                 Err(error) => {
-                    tracing::warn!(%error, "leaders are not placed");
+                    tracing::warn!(%error, "placement pass skipped: the registry cannot be read");
                     continue;
                 }
             };
@@ -265,7 +264,7 @@ impl Controller {
             if placed.is_empty() {
                 continue;
             }
-            let quiet = busy.quiet();
+            let busy_before = busy.snapshot();
             let mut observed = self
                 .observer
                 .observe(&placed, &self.keyspaces, &*self.peers)
@@ -288,11 +287,11 @@ impl Controller {
             let is_healing =
                 !is_paused && roster.members.iter().any(|member| member.is_departing());
             if !planned.is_empty() || !steps.is_empty() || chore.is_some() || is_healing {
-                next_look = limits::PLACEMENT_BUSY_INTERVAL;
+                next_pass = limits::PLACEMENT_BUSY_INTERVAL;
             }
             let observed = Arc::new(observed);
             for left in move_replicas::left_over(&registry, &observed) {
-                if let Some(place) = quiet.enter(left.keyspace()) {
+                if let Some(place) = busy_before.enter(left.keyspace()) {
                     let controller = self.clone();
                     steps.spawn(async move {
                         controller.finish(left).await;
@@ -300,7 +299,7 @@ impl Controller {
                     });
                 }
             }
-            deciding.looked(&observed, &memory);
+            deciding.publish_pass(&observed, &memory);
             let found = homes::found(&registry, &observed, &memory.lock());
             homes.write(found, self, system, &mut steps);
             let names: BTreeMap<KeyspaceId, &String> = placed
@@ -343,7 +342,7 @@ impl Controller {
         }
     }
 
-    /// Frees the names of keyspaces that are over by now: whoever dropped them has not waited for it.
+    /// Frees the names of dropped keyspaces whose groups have lost their quorum, unless the drop has done so.
     async fn free_names(self: Arc<Self>, registry: Arc<Contents>) {
         let roster = self.registry.members.now();
         for (name, deletion) in &registry.ending {
@@ -360,12 +359,11 @@ impl Controller {
             }
             let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
             if let Err(error) = self.registry.free(name, deletion, deadline).await {
-                tracing::debug!(keyspace = name, %error, "its name is not free yet");
+                tracing::debug!(keyspace = name, %error, "the name of a dropped keyspace was not freed");
             }
         }
     }
 
-    /// Does what was decided.
     async fn perform(&self, name: &str, step: &Step, observed: &Observed) -> Outcome {
         match step.action {
             Action::TransferLeader { from, to } => self.hand_over(step.keyspace, from, to).await,
@@ -380,12 +378,13 @@ impl Controller {
             group_id: group,
             to_node: to,
         };
-        let answer = match from == self.node {
-            true => hand_over_here(&self.keyspaces, request).await,
-            false => match self.peers.hand_over(from, request).await {
+        let answer = if from == self.node {
+            hand_over_here(&self.keyspaces, request).await
+        } else {
+            match self.peers.hand_over(from, request).await {
                 Ok(answer) => answer,
                 Err(e) => return Outcome::Failed(e.to_string()),
-            },
+            }
         };
         match (answer.leader, answer.refused_because) {
             (leader, _) if leader == to => Outcome::Done,
@@ -400,7 +399,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_led_a_system_group_that_has_stopped_decides_nothing() {
+    fn the_last_leader_of_a_stopped_system_group_does_not_run_the_controller() {
         let leads = Leadership {
             leader: Some(1),
             ..Default::default()

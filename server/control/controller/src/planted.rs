@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_placement::Policy;
 
-/// Placement that moves leaders home at the first sign of life, whatever they lack.
+/// Returns a faulty policy that moves a leader home as soon as a node there answers, however far it lags.
 pub(crate) fn hasty() -> Policy {
     Policy {
         home_wait: Duration::ZERO,

@@ -1,4 +1,4 @@
-//! Why the members of a cluster were not changed.
+//! The errors of membership requests.
 
 use holdfast_consensus::raft::NodeId;
 
@@ -8,59 +8,59 @@ use holdfast_keyspace::{ChangeError, roster::changes::RuleError};
 /// Why a request about members was refused, or must wait.
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipError {
-    /// The roster does not allow it.
+    /// The change breaks a rule of the roster.
     #[error(transparent)]
     Rule(#[from] RuleError),
     /// The system keyspace did not answer.
     #[error(transparent)]
     Registry(#[from] ChangeError),
-    /// The cluster was upgraded, and its members are still fixed.
+    /// The cluster was upgraded from a version with fixed members, and the feature `members` is not enabled.
     #[error(
         "the members of this cluster are fixed until you run `holdfastctl feature enable members`"
     )]
     NotEnabled,
-    /// The node asks the wrong cluster.
+    /// The joining node expects another cluster name. The value is this cluster's name.
     #[error("this cluster is named {0:?}; check --cluster-name and the addresses")]
     OtherCluster(String),
-    /// Nodes do not join again for so many more seconds.
+    /// Automatic actions are paused, so a node cannot rejoin. The value is the remaining time in seconds.
     #[error(
         "automatic actions are paused for {0} s more; `holdfastctl autopilot resume` ends the pause"
     )]
     Paused(u64),
-    /// The member that the node would replace works.
+    /// The member that the joining node would replace is running.
     #[error("member {0} has the same peer URL, and is running")]
     StillUp(NodeId),
-    /// The node has the settings of a member, and may be a copy on another machine.
+    /// The joining node has a member's settings but not its address. It may be a copy on another machine.
     #[error("this node does not answer at the peer URL of member {0}; if it is a copy, stop it")]
     NotAtAddress(NodeId),
-    /// A keyspace does not work without the member.
+    /// The named keyspace has no leader, or no quorum without the member.
     #[error("keyspace {0:?} has no leader")]
     Leaderless(String),
-    /// A keyspace would stop.
+    /// The change would leave a keyspace without a quorum.
     #[error(
         "keyspace {keyspace:?} would have {working} working voters of {voters}, which is no quorum; bring nodes back, \
          or first remove those that are down"
     )]
     NoQuorum {
-        /// Its name.
+        /// The name of the keyspace.
         keyspace: String,
-        /// The voters that would work.
+        /// The number of voters that would be up after the change.
         working: usize,
-        /// All voters after the change.
+        /// The number of voters after the change.
         voters: usize,
     },
-    /// A keyspace would survive less.
+    /// The named keyspace would lose a working voter, because no spare node can replace it.
     #[error(
         "no node can take the place of this one in keyspace {0:?}; add a node first, or use --force"
     )]
     NoSpare(String),
-    /// Only learners are promoted.
+    /// The member to promote is not a learner.
     #[error("member {0} is not a learner")]
     NoLearner(NodeId),
-    /// The learner has not caught up.
+    /// The learner to promote has not caught up with the log of `system`.
     #[error("member {0} has not caught up")]
     Behind(NodeId),
-    /// The pause is beyond its bound.
+    /// The requested pause exceeds [`limits::PAUSE_MAX`].
     #[error("a pause lasts at most {} hours", limits::PAUSE_MAX.as_secs() / 3_600)]
     PauseTooLong,
 }

@@ -1,4 +1,4 @@
-//! One look at all members and keyspaces: which member has which replica, and what would happen without it.
+//! The current state of all members and their replicas, and the checks of whether a member can safely be removed.
 
 use holdfast_consensus::raft::NodeId;
 use holdfast_placement::{Health, Home, Observation, Observed, wanted_voters};
@@ -16,7 +16,7 @@ pub(super) struct Overview {
 }
 
 impl Membership {
-    /// The members and their replicas. It needs no quorum.
+    /// Returns the members and their replicas. Needs no quorum.
     pub async fn list(&self) -> Result<ListMembersResponse, MembershipError> {
         let overview = Overview::take(self).await?;
         let roster = self.registry.members.now();
@@ -47,7 +47,7 @@ impl Overview {
         } = membership;
         let system = registry.system().ok_or(ChangeError::NotRunning)?;
         let contents = registry.local(&system)?;
-        // A node that has just joined misses keyspaces until its replica has the record of its own admission.
+        // A node that has just joined may not know all keyspaces until it has applied its own admission.
         let has_caught_up = match &contents.roster {
             Some((roster, _)) => roster.member(placement.node).is_some(),
             None => !registry.members.now().has_changed,
@@ -68,9 +68,9 @@ impl Overview {
             if let Some(home) = seen
                 .found_home
                 .clone()
-                .filter(|_| seen.wish.home == Home::Auto)
+                .filter(|_| seen.spec.home == Home::Auto)
             {
-                seen.wish.home = Home::Zone(home);
+                seen.spec.home = Home::Zone(home);
             }
         }
         Ok(Self {
@@ -100,7 +100,7 @@ impl Overview {
         system.is_some_and(|seen| self.is_caught_up(seen, node))
     }
 
-    /// A keyspace in which the node votes, and which has no leader.
+    /// Returns a keyspace that has `node` as a voter and has no leader.
     pub(super) fn leaderless_with(&self, node: NodeId) -> Option<&str> {
         let found = self
             .all()
@@ -108,7 +108,7 @@ impl Overview {
         found.map(|(keyspace, _)| keyspace.name.as_str())
     }
 
-    /// A keyspace in which the other voters that are up are no quorum. Its leader may not have noticed that yet.
+    /// Returns a keyspace whose live voters are no quorum without `node`. Its leader may not have noticed this yet.
     pub(super) fn without_quorum_but_for(&self, node: NodeId) -> Option<&str> {
         let found = self.all().find(|(_, seen)| {
             let working = seen
@@ -120,7 +120,7 @@ impl Overview {
         found.map(|(keyspace, _)| keyspace.name.as_str())
     }
 
-    /// Refuses to take the replicas of a node if that costs a quorum, or, without `force`, a working voter.
+    /// Fails if removing the replicas of `node` would cost a keyspace its quorum or, without `force`, a working voter.
     pub(super) fn check_can_go(&self, node: NodeId, force: bool) -> Result<(), MembershipError> {
         if let Some(keyspace) = self.leaderless_with(node) {
             return Err(MembershipError::Leaderless(keyspace.to_owned()));

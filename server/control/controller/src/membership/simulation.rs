@@ -1,8 +1,8 @@
 //! Random sequences of join, drain, remove, replace, kill and wipe over up to seven machines.
 //!
-//! The rules of the roster, the checks of operators' requests, the chores and the planner are the real ones. Raft is a
-//! model ([`group`]). At no time may a partition give two quorums, and no leader may lack an acknowledged write. At the
-//! end, every keyspace must be where it belongs.
+//! The roster rules, the request checks, the upkeep of `system` and the planner are the real code. Raft is a model
+//! ([`group`]). No partition may ever give two quorums, and no leader may lack an acknowledged write. At the end, every
+//! keyspace must have its wanted placement.
 
 mod group;
 
@@ -36,9 +36,9 @@ enum Mistake {
 
 #[derive(Clone, Default)]
 struct Machine {
-    /// `None` if its disk is empty.
+    /// The member id; `None` if the machine's disk is empty.
     id: Option<NodeId>,
-    /// The id before its disk was wiped.
+    /// The member id that the machine had before its disk was wiped.
     former: Option<NodeId>,
     is_running: bool,
 }
@@ -51,7 +51,7 @@ struct World {
     machines: Vec<Machine>,
     last_seen: BTreeMap<NodeId, Duration>,
     groups: BTreeMap<u64, Group>,
-    /// The controller: its node, and what it forgets when another node takes over.
+    /// The controller's node, and its in-memory state, which is reset when another node takes over.
     controller: (Option<NodeId>, Memory, SystemGroup),
 }
 
@@ -82,7 +82,7 @@ impl World {
         world
     }
 
-    /// The ids whose data exists.
+    /// Returns the member ids that are still on some machine's disk.
     fn existing(&self) -> Nodes {
         self.machines
             .iter()
@@ -180,7 +180,7 @@ impl World {
         (self.roster, self.machines[machine].id) = (roster, Some(id));
     }
 
-    /// An operator's request. It fails silently if it is refused.
+    /// Changes a member's state as an operator would. A refused request is ignored.
     fn set_state(&mut self, machine: usize, state: MemberState) {
         let Some(id) = self.machines[machine].id else {
             return;
@@ -195,7 +195,7 @@ impl World {
         }
     }
 
-    /// Wipes a disk, unless that would take a quorum for good. Only a recovery could mend that.
+    /// Wipes a disk, unless a group would lose its quorum permanently and need `holdfast recover`.
     fn wipe(&mut self, machine: usize) {
         let (Some(id), mut left) = (self.machines[machine].id, self.existing()) else {
             return;
@@ -237,7 +237,7 @@ impl World {
         }
     }
 
-    /// One second.
+    /// Simulates one second.
     fn tick(&mut self) -> Result<(), String> {
         self.now += Duration::from_secs(1);
         let (up, existing) = (self.up(), self.existing());
@@ -261,7 +261,7 @@ impl World {
         Ok(())
     }
 
-    /// One pass of the placement controller.
+    /// Runs one pass of the placement controller.
     fn control(&mut self) {
         let Overview {
             keyspaces,

@@ -1,6 +1,6 @@
-//! Records in the registry the home zone that was found for a keyspace that follows its writes.
+//! Records in the registry the home zone that the controller chose for a keyspace with an automatic home.
 //!
-//! Finding a home takes half an hour, so the next controller continues from the record. Every node also derives the
+//! Choosing a home takes half an hour, so the next controller continues from the record. Every node also derives the
 //! election order from it.
 
 use std::{
@@ -17,19 +17,18 @@ use super::Controller;
 use holdfast_keyspace::Contents;
 use holdfast_keyspace::placement_history;
 
-/// How long writing a home down may take.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// A home that is not on record.
+/// An automatically chosen home zone that is not in the registry yet.
 #[derive(Debug, PartialEq)]
 pub(super) struct Found {
-    /// The keyspace, at home where it was found to be.
+    /// The keyspace's record, with `found_home` set to the chosen zone.
     keyspace: Keyspace,
-    /// What was seen of its writes.
+    /// Describes the writes that led to the choice, for the placement history.
     saw: String,
 }
 
-/// Gives a memory the homes on record that it does not know.
+/// Copies the recorded home zones into the planner's `memory`, for keyspaces that have none there.
 pub(super) fn restore(registry: &Contents, observed: &Observed, memory: &mut Memory) {
     let zones = observed.cluster.zones();
     for keyspace in follow_writes(registry, observed) {
@@ -40,7 +39,7 @@ pub(super) fn restore(registry: &Contents, observed: &Observed, memory: &mut Mem
     }
 }
 
-/// The homes that a memory knows otherwise than they are on record.
+/// Returns the home zones in the planner's `memory` that differ from those in the registry.
 pub(super) fn found(registry: &Contents, observed: &Observed, memory: &Memory) -> Vec<Found> {
     let found = follow_writes(registry, observed).filter_map(|keyspace| {
         let id = keyspace.group_id;
@@ -56,23 +55,23 @@ pub(super) fn found(registry: &Contents, observed: &Observed, memory: &Memory) -
     found.collect()
 }
 
-/// Keyspaces that are to be at home where their writes come from.
+/// Returns the keyspaces whose home zone follows the origin of their writes.
 fn follow_writes<'a>(
     registry: &'a Contents,
     observed: &Observed,
 ) -> impl Iterator<Item = &'a Keyspace> {
     registry.keyspaces.values().filter(|keyspace| {
         let seen = observed.keyspaces.get(&keyspace.group_id);
-        seen.is_some_and(|seen| seen.wish.home == Home::Auto)
+        seen.is_some_and(|seen| seen.spec.home == Home::Auto)
     })
 }
 
-/// Writes homes down, one lot after the other: what is found meanwhile is found again by the next look.
+/// Writes home zones to the registry, one batch at a time. The next pass finds a skipped home again.
 #[derive(Default)]
 pub(super) struct Writer(Arc<Mutex<()>>);
 
 impl Writer {
-    /// Begins to write, unless it is writing.
+    /// Spawns a task that writes `found`, unless the previous batch is still being written.
     pub(super) fn write(
         &self,
         found: Vec<Found>,
@@ -93,7 +92,7 @@ impl Writer {
 }
 
 impl Controller {
-    /// Writes down homes that were found, unless they are on record by now.
+    /// Writes the chosen home zones to the registry and the placement history, unless they are already recorded.
     async fn write_homes(&self, system: &Arc<Group>, found: Vec<Found>) {
         for Found { keyspace, saw } in found {
             let (name, home) = (&keyspace.name, &keyspace.found_home);
@@ -103,10 +102,10 @@ impl Controller {
                     let action = format!("make {home} its home");
                     placement_history::write(system, name, &action, &saw, String::new()).await;
                 }
-                // It is on record, or was altered or dropped: the next look tells.
+                // The home is already recorded, or the keyspace was altered or dropped. The next pass checks again.
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::warn!(keyspace = name, home, %error, "a home that was found is not on record yet");
+                    tracing::warn!(keyspace = name, home, %error, "the chosen home zone was not recorded");
                 }
             }
         }
@@ -121,7 +120,7 @@ mod tests {
 
     use super::*;
 
-    /// Keyspace 7, led by node 2 in zone b; its home follows the writes, and this one is on record.
+    /// Returns keyspace 7 with an automatic home, led by node 2 in zone b. The registry records `found_home`.
     fn seen(found_home: &str) -> (Contents, Observed) {
         let nodes = (1..).zip(["a", "b", "c"]).map(|(id, zone)| {
             let (zone, health) = (zone.to_owned(), Health::Healthy);
@@ -147,7 +146,7 @@ mod tests {
         (registry, observed)
     }
 
-    fn home_after_a_look(found_home: &str) -> (String, Vec<Found>) {
+    fn home_after_a_pass(found_home: &str) -> (String, Vec<Found>) {
         let (registry, observed) = seen(found_home);
         let mut memory = Memory::new();
         restore(&registry, &observed, &mut memory);
@@ -157,27 +156,27 @@ mod tests {
     }
 
     #[test]
-    fn a_new_memory_goes_on_with_the_home_on_record_wherever_the_keyspace_is_led() {
-        assert_eq!(home_after_a_look("a"), ("a".to_owned(), vec![]));
+    fn a_new_controller_keeps_the_recorded_home_wherever_the_leader_is() {
+        assert_eq!(home_after_a_pass("a"), ("a".to_owned(), vec![]));
     }
 
     #[test]
-    fn a_home_that_is_not_on_record_is_written_down() {
-        let (home, found) = home_after_a_look("");
-        assert_eq!(home, "b", "where it is led");
+    fn an_unrecorded_home_is_written() {
+        let (home, found) = home_after_a_pass("");
+        assert_eq!(home, "b", "the leader's zone");
         assert_eq!(found[0].keyspace.found_home, "b");
-        let (home, found) = home_after_a_look("a-zone-that-is-gone");
+        let (home, found) = home_after_a_pass("a-zone-that-is-gone");
         assert_eq!((home.as_str(), found.len()), ("b", 1));
     }
 
     #[test]
-    fn a_home_that_was_asked_for_is_nobodys_to_find() {
+    fn an_explicit_home_replaces_the_automatic_one() {
         let (registry, mut observed) = seen("a");
         let mut memory = Memory::new();
         plan(&observed, &mut memory);
         let spec = PlacementSpec::new("orders", Home::Zone("c".into()));
-        observed.keyspaces.get_mut(&7).unwrap().wish = spec;
-        // The memory still has the home that it found before.
+        observed.keyspaces.get_mut(&7).unwrap().spec = spec;
+        // The planner's memory still has the automatic home from the first pass.
         assert_eq!(found(&registry, &observed, &memory), []);
         plan(&observed, &mut memory);
         restore(&registry, &observed, &mut memory);

@@ -1,4 +1,4 @@
-//! Answers other nodes' questions about placement: which groups this node leads, and how far away its peers are.
+//! Answers other nodes' questions about placement: which groups this node leads, and its round-trip times to its peers.
 //!
 //! While the controller runs on this node, it also explains why a keyspace is where it is.
 
@@ -12,22 +12,22 @@ use parking_lot::Mutex;
 use super::{placed_here, topology};
 use holdfast_keyspace::Keyspaces;
 
-/// What this node can tell. It belongs to the node and outlives each time that the controller works on it.
+/// This node's source of placement reports. It exists whether or not the controller runs here.
 pub struct LocalView {
     node: NodeId,
     keyspaces: Arc<Keyspaces>,
     reporter: holdfast_detector::Reporter,
-    /// What the controller looked at last; nothing while it does not work here.
+    /// The controller's last pass; `None` while the controller does not run on this node.
     latest: Mutex<Option<Latest>>,
 }
 
-/// What the controller decided from last, and what it remembers.
+/// The observations of the controller's last pass, and the planner's state.
 struct Latest {
     observed: Arc<Observed>,
     memory: Arc<Mutex<Memory>>,
 }
 
-/// The controller works on this node for as long as this is there.
+/// A guard that the controller holds while it runs on this node. Dropping it clears the last pass.
 pub(super) struct Deciding<'a>(&'a LocalView);
 
 impl Drop for Deciding<'_> {
@@ -37,8 +37,8 @@ impl Drop for Deciding<'_> {
 }
 
 impl Deciding<'_> {
-    /// Takes note of a look.
-    pub(super) fn looked(&self, observed: &Arc<Observed>, memory: &Arc<Mutex<Memory>>) {
+    /// Stores a pass of the controller, for later explanations.
+    pub(super) fn publish_pass(&self, observed: &Arc<Observed>, memory: &Arc<Mutex<Memory>>) {
         *self.0.latest.lock() = Some(Latest {
             observed: observed.clone(),
             memory: memory.clone(),
@@ -47,7 +47,7 @@ impl Deciding<'_> {
 }
 
 impl LocalView {
-    /// Tells of the groups of a node and of what its failure detector measured.
+    /// Creates a view of the node's groups and of its failure detector's measurements.
     pub fn new(
         node: NodeId,
         keyspaces: Arc<Keyspaces>,
@@ -61,17 +61,17 @@ impl LocalView {
         }
     }
 
-    /// The groups of this node.
+    /// Returns the groups that run on this node.
     pub fn keyspaces(&self) -> &Arc<Keyspaces> {
         &self.keyspaces
     }
 
-    /// Says that the controller works here from now on.
+    /// Returns the guard through which the controller publishes its passes.
     pub(super) fn decides(&self) -> Deciding<'_> {
         Deciding(self)
     }
 
-    /// What this node leads, and how far away the others are.
+    /// Returns this node's report for the controller: its groups, its round-trip times and the outages that it sees.
     pub fn placed(&self) -> peer::PlacedResponse {
         let reports = self.reporter.report();
         let round_trips = reports.iter().filter_map(|report| {
@@ -87,7 +87,7 @@ impl LocalView {
         }
     }
 
-    /// Why a keyspace is where it is, or why this node does not know.
+    /// Explains the placement of a keyspace, or says why this node cannot.
     pub fn explain(&self, request: &peer::ExplainRequest) -> peer::ExplainResponse {
         let me = self.node;
         let unknown = |why: String| peer::ExplainResponse {
@@ -96,7 +96,7 @@ impl LocalView {
         };
         let latest = self.latest.lock();
         let Some(Latest { observed, memory }) = &*latest else {
-            return unknown(format!("node {me} has not looked at any keyspace yet"));
+            return unknown(format!("node {me} has not observed any keyspace yet"));
         };
         let (observed, memory) = (observed.clone(), memory.clone());
         drop(latest);
@@ -108,17 +108,16 @@ impl LocalView {
                 }),
                 unknown_because: String::new(),
             },
-            None => unknown(format!("node {me} has not looked at that keyspace yet")),
+            None => unknown(format!("node {me} has not observed that keyspace yet")),
         }
     }
 }
 
-/// Microseconds, as far as they are counted.
 pub(super) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// An explanation in the words of the API, without what only the registry knows.
+/// Returns the planner's explanation of a keyspace as an API message. The caller adds the fields from the registry.
 pub(super) fn explanation(
     observed: &Observed,
     memory: &Memory,

@@ -1,9 +1,9 @@
-//! Changes the members of a keyspace's group as placement decided, and keeps the registry in line with them.
+//! Performs the planned changes of a group's voters and learners, and keeps the registry in step with the group.
 //!
 //! ```text
 //!   joins    registry: learner ─▶ its node runs the group ─▶ group: learner ─▶ caught up ─▶ group: voter ─▶ registry
 //!   leaves   group: learner ─▶ registry: learner ─▶ clients are served elsewhere
-//!                           ─▶ registry: nothing ─▶ its node stops the group ─▶ group: nothing ─▶ its data goes
+//!                           ─▶ registry: removed ─▶ its node stops the group ─▶ group: removed ─▶ data deleted
 //! ```
 //!
 //! - A node runs the group if the registry names it, and serves clients if the registry names it as a voter. So a
@@ -30,10 +30,10 @@ use crate::limits;
 use holdfast_keyspace::placement_history::Outcome;
 use holdfast_keyspace::{ChangeError, Contents, Keyspaces};
 
-/// Time between two looks whether a node has stopped a group.
+/// Interval between two checks of whether a leaving node has stopped a group.
 const STOPPED_POLL: Duration = Duration::from_millis(50);
 
-/// Who the members of a group are, if this node leads it.
+/// Returns the voters and learners of a group, if a quorum confirms that this node leads it.
 pub async fn members_here(
     keyspaces: &Keyspaces,
     request: peer::MembersRequest,
@@ -48,7 +48,7 @@ pub async fn members_here(
     }
 }
 
-/// Changes the members of a group that this node leads, because the controller asks for it.
+/// Changes the voters or learners of a group that this node leads, at the controller's request.
 pub async fn change_members_here(
     keyspaces: &Keyspaces,
     request: peer::ChangeMembersRequest,
@@ -69,7 +69,7 @@ pub async fn change_members_here(
         Some(Change::RemoveLearner(node)) => MemberChange::RemoveLearner(node),
         Some(Change::NewVoters(new)) => MemberChange::Voters(new.node_ids.into_iter().collect()),
         Some(Change::End(_)) => MemberChange::End,
-        None => return refused("it is no change that this program knows".to_owned()),
+        None => return refused("this version does not know the requested change".to_owned()),
     };
     let voters: BTreeSet<NodeId> = request.voters.into_iter().collect();
     let learners: BTreeSet<NodeId> = request.learners.into_iter().collect();
@@ -84,14 +84,14 @@ pub async fn change_members_here(
     )
 }
 
-/// Keyspaces for which something is being done.
+/// The number of running placement steps of each keyspace.
 #[derive(Clone, Default)]
 pub(super) struct Busy(Arc<Mutex<BTreeMap<KeyspaceId, usize>>>);
 
-/// A keyspace is busy for as long as this is there.
-pub(super) struct Place(Busy, KeyspaceId);
+/// Marks a keyspace as busy until this guard is dropped.
+pub(super) struct BusyGuard(Busy, KeyspaceId);
 
-impl Drop for Place {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         let mut busy = self.0.0.lock();
         if let Some(count) = busy.get_mut(&self.1) {
@@ -103,40 +103,40 @@ impl Drop for Place {
     }
 }
 
-/// What was busy at a moment.
-pub(super) struct Quiet {
+/// The keyspaces that were busy just before an observation.
+pub(super) struct BusySnapshot {
     busy: Busy,
     then: BTreeSet<KeyspaceId>,
 }
 
 impl Busy {
-    pub(super) fn enter(&self, keyspace: KeyspaceId) -> Place {
+    pub(super) fn enter(&self, keyspace: KeyspaceId) -> BusyGuard {
         *self.0.lock().entry(keyspace).or_default() += 1;
-        Place(self.clone(), keyspace)
+        BusyGuard(self.clone(), keyspace)
     }
 
-    pub(super) fn quiet(&self) -> Quiet {
-        Quiet {
+    pub(super) fn snapshot(&self) -> BusySnapshot {
+        BusySnapshot {
             then: self.0.lock().keys().copied().collect(),
             busy: self.clone(),
         }
     }
 }
 
-impl Quiet {
-    /// A place, if nothing was being done for the keyspace then, and nothing is now.
-    pub(super) fn enter(&self, keyspace: KeyspaceId) -> Option<Place> {
+impl BusySnapshot {
+    /// Marks a keyspace as busy, if it was idle before the observation and is idle now.
+    pub(super) fn enter(&self, keyspace: KeyspaceId) -> Option<BusyGuard> {
         let now = self.busy.0.lock().contains_key(&keyspace);
         (!now && !self.then.contains(&keyspace)).then(|| self.busy.enter(keyspace))
     }
 }
 
-/// What a change that was broken off has left behind.
+/// The remains of an interrupted membership change.
 #[derive(Debug, PartialEq)]
 pub(super) enum LeftOver {
-    /// Two sets of voters must agree, by the word of this leader.
+    /// The group is still in joint consensus. The second value is the leader that reported it.
     Joint(KeyspaceId, NodeId),
-    /// The registry names other members than the leader, whose are these.
+    /// The registry lists other members than the leader does. The value is the corrected record.
     Registry(Box<Keyspace>),
 }
 
@@ -149,7 +149,7 @@ impl LeftOver {
     }
 }
 
-/// What is left over of changes, if nobody is at work on them.
+/// Returns the unfinished membership changes. The caller must skip keyspaces that have a running step.
 pub(super) fn left_over(registry: &Contents, observed: &Observed) -> Vec<LeftOver> {
     let placed = registry
         .keyspaces
@@ -180,7 +180,6 @@ fn sorted(nodes: &[NodeId]) -> BTreeSet<NodeId> {
 }
 
 impl Controller {
-    /// Finishes what was broken off.
     pub(super) async fn finish(&self, left: LeftOver) {
         match left {
             LeftOver::Joint(group_id, leader) => {
@@ -189,7 +188,7 @@ impl Controller {
                     change: Some(Change::End(peer::EndOfChange {})),
                     ..Default::default()
                 };
-                // One that is not broken off ends by itself, and the next look tells.
+                // If the change is still running, it ends by itself. The next pass checks again.
                 match self.ask_leader(leader, request).await {
                     Ok(()) => tracing::info!(group = group_id, "a change of voters was finished"),
                     Err(why) => tracing::debug!(group = group_id, why, "voters still change"),
@@ -199,7 +198,7 @@ impl Controller {
         }
     }
 
-    /// Writes down who the members of a keyspace are, if nobody has changed it meanwhile.
+    /// Writes the voters and learners of a keyspace to the registry, unless its record has changed since it was read.
     async fn write_members(&self, keyspace: Keyspace) {
         let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
         let (name, voters) = (&keyspace.name, &keyspace.voters);
@@ -208,12 +207,12 @@ impl Controller {
                 tracing::info!(
                     keyspace = name,
                     ?voters,
-                    "the registry names the members of the group again"
+                    "the registry was updated to match the members of the group"
                 );
             }
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(keyspace = name, %error, "members are not written down yet");
+                tracing::warn!(keyspace = name, %error, "the members of the group were not written to the registry");
             }
         }
     }
@@ -226,7 +225,7 @@ impl Controller {
     ) -> Outcome {
         let seen = observed.keyspaces.get(&step.keyspace);
         let Some((seen, leader)) = seen.and_then(|seen| Some((seen, seen.leader?))) else {
-            return Outcome::Failed("nobody leads it".to_owned());
+            return Outcome::Failed("no leader".to_owned());
         };
         match self.try_change(name, step, seen, leader).await {
             Ok(()) => Outcome::Done,
@@ -262,7 +261,9 @@ impl Controller {
             Action::ChangeVoters(voters) => Change::NewVoters(peer::NewVoters {
                 node_ids: voters.iter().copied().collect(),
             }),
-            Action::TransferLeader { .. } => return Err("it changes no member".to_owned()),
+            Action::TransferLeader { .. } => {
+                return Err("a leader transfer is not a membership change".to_owned());
+            }
         };
         let request = peer::ChangeMembersRequest {
             group_id: id,
@@ -279,8 +280,8 @@ impl Controller {
             keyspace.learners = learners.collect();
             keyspace.voters = voters.iter().copied().collect();
         };
-        // Of the two sets the smaller one is on record throughout: it tells how few could go on serving the keyspace
-        // after it was dropped.
+        // The registry must hold the smaller voter set during the change. A drop of the keyspace uses that set to
+        // compute how few nodes could still form a quorum.
         if voters.len() < seen.voters.len() {
             self.registered(name, id, votes).await?;
             return self.ask_leader(leader, request).await;
@@ -289,40 +290,41 @@ impl Controller {
         self.registered(name, id, votes).await
     }
 
-    /// Has the leader of a group change its members.
     pub(super) async fn ask_leader(
         &self,
         leader: NodeId,
         request: peer::ChangeMembersRequest,
     ) -> Result<(), String> {
-        let answer = match leader == self.node {
-            true => change_members_here(&self.keyspaces, request).await,
-            false => {
-                let answer = self.peers.change_members(leader, request).await;
-                answer.map_err(|e| e.to_string())?
-            }
+        let answer = if leader == self.node {
+            change_members_here(&self.keyspaces, request).await
+        } else {
+            let answer = self.peers.change_members(leader, request).await;
+            answer.map_err(|e| e.to_string())?
         };
-        match answer.refused_because.is_empty() {
-            true => Ok(()),
-            false => Err(answer.refused_because),
+        if answer.refused_because.is_empty() {
+            Ok(())
+        } else {
+            Err(answer.refused_because)
         }
     }
 
-    /// Waits until a node has stopped a group that it is to leave, so that it has all that is committed for as
-    /// long as it runs it. One that cannot be asked, or takes long, is not waited for: what it serves then waits
-    /// for entries that do not come, and is never old.
+    /// Waits until a leaving node has stopped the group, so that it gets all committed entries until then.
+    ///
+    /// A node that is unreachable or slow is not waited for. Its requests then wait for entries that never arrive, but
+    /// they return no stale data.
     async fn until_stopped(&self, group: KeyspaceId, node: NodeId) {
         let until = Instant::now() + limits::MEMBER_STOPS_WITHIN;
         while Instant::now() < until {
-            let runs = match node == self.node {
-                true => self.keyspaces.by_id(group).is_some(),
-                false => match self.peers.placed(node).await {
-                    Ok(told) => told
+            let runs = if node == self.node {
+                self.keyspaces.by_id(group).is_some()
+            } else {
+                match self.peers.placed(node).await {
+                    Ok(report) => report
                         .groups
                         .iter()
                         .any(|placed| placed.group_id == group && !placed.elsewhere),
                     Err(_) => false,
-                },
+                }
             };
             if !runs {
                 return;
@@ -331,7 +333,7 @@ impl Controller {
         }
     }
 
-    /// Changes what the registry says of the members of a keyspace, if it is the same keyspace still.
+    /// Applies `change` to the registry record of a keyspace. Fails if the name now belongs to another group.
     async fn registered(
         &self,
         name: &str,
@@ -339,12 +341,13 @@ impl Controller {
         change: impl Fn(&mut Keyspace),
     ) -> Result<(), String> {
         let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
-        let alter = |_: &Contents, keyspace: &mut Keyspace| match keyspace.group_id == id {
-            true => {
+        let alter = |_: &Contents, keyspace: &mut Keyspace| {
+            if keyspace.group_id == id {
                 change(keyspace);
                 Ok(())
+            } else {
+                Err(ChangeError::Unknown(name.to_owned()))
             }
-            false => Err(ChangeError::Unknown(name.to_owned())),
         };
         let altered = self.registry.alter(name, alter, deadline).await;
         altered.map(drop).map_err(|e| e.to_string())
@@ -415,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_nobody_is_at_work_on_is_ended_by_the_leader() {
+    fn an_interrupted_joint_consensus_is_ended_by_the_leader() {
         let mut changing = observed(Some(2), &[1, 2, 3, 4], &[]);
         changing.keyspaces.get_mut(&7).expect("made above").changing = true;
         let left = left_over(&registry(&[1, 2, 3], &[4]), &changing);
@@ -423,20 +426,20 @@ mod tests {
     }
 
     #[test]
-    fn a_keyspace_is_quiet_if_nothing_was_under_way_before_and_after_the_look() {
+    fn a_keyspace_is_idle_only_if_no_step_ran_before_or_after_the_observation() {
         let busy = Busy::default();
         let step = busy.enter(7);
-        let look = busy.quiet();
-        assert!(look.enter(7).is_none());
+        let before = busy.snapshot();
+        assert!(before.enter(7).is_none());
         drop(step);
         assert!(
-            look.enter(7).is_none(),
-            "what was seen may be from before its end"
+            before.enter(7).is_none(),
+            "the observation may be older than the end of the step"
         );
-        let look = busy.quiet();
-        let place = look.enter(7);
-        assert!(place.is_some() && look.enter(7).is_none());
+        let before = busy.snapshot();
+        let place = before.enter(7);
+        assert!(place.is_some() && before.enter(7).is_none());
         drop(place);
-        assert!(look.enter(7).is_some());
+        assert!(before.enter(7).is_some());
     }
 }

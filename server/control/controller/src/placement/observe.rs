@@ -18,32 +18,32 @@ use holdfast_proto::{peer, v1::Keyspace};
 use super::{PlacementPeers, placed_here, topology};
 use holdfast_keyspace::{Keyspaces, SYSTEM_GROUP, placement_spec, roster::Members};
 
-/// The observer's time at the start of the node. Other nodes may report outages that began earlier.
+/// The value of the observer's clock at node start. It is above zero because peers may report older outages.
 const EPOCH_AGE: Duration = Duration::from_secs(365 * 24 * 3_600);
 
-/// Looks at the cluster from one node.
+/// Collects the state of the nodes and keyspaces, as seen from one node.
 pub struct Observer {
-    /// This node.
+    /// The member id of this node.
     pub node: NodeId,
-    /// When nodes count as dead.
+    /// The timeouts after which a node or a zone counts as dead.
     pub config: PlacementConfig,
-    /// Who the members are.
+    /// The current roster.
     pub members: Arc<Members>,
-    /// What the failure detector of this node sees of them.
+    /// The reports of this node's failure detector.
     pub reporter: Reporter,
-    /// When the node started.
+    /// When this node started; the base of the observer's clock.
     pub started: Instant,
 }
 
 impl Observer {
-    /// The members as this node sees them, without asking any other node.
+    /// Returns the members and their health as this node sees them, without asking any other node.
     pub fn cluster(&self) -> Cluster {
         let (roster, reports) = (self.members.now(), self.reporter.report());
         let now = EPOCH_AGE + self.started.elapsed();
         topology::cluster(self.node, &roster, &self.config, &reports, now)
     }
 
-    /// What is seen now of the keyspaces that are `wanted`.
+    /// Asks all nodes for their reports, and returns the current state of the `wanted` keyspaces.
     pub async fn observe(
         &self,
         wanted: &[&Keyspace],
@@ -64,26 +64,26 @@ impl Observer {
                 }),
             )
         });
-        let told = join_all(asked).await;
+        let reports = join_all(asked).await;
         let mut cluster = self.cluster();
-        let told = told
+        let reports = reports
             .into_iter()
-            .filter_map(|(node, told)| Some((node, told?)));
-        let told: BTreeMap<NodeId, peer::PlacedResponse> = told.collect();
-        topology::agree_on_outages(&mut cluster, &told);
-        measure(&mut cluster, &told);
-        spare(&mut cluster, &told);
-        put_together(wanted, cluster, &told)
+            .filter_map(|(node, reports)| Some((node, reports?)));
+        let reports: BTreeMap<NodeId, peer::PlacedResponse> = reports.collect();
+        topology::agree_on_outages(&mut cluster, &reports);
+        measure(&mut cluster, &reports);
+        mark_full_disks(&mut cluster, &reports);
+        combine_reports(wanted, cluster, &reports)
     }
 }
 
-/// Adds the round trips that other nodes have measured. Between two zones the shortest counts: what is longer tells
-/// of a node and not of the way.
-fn measure(cluster: &mut Cluster, told: &BTreeMap<NodeId, peer::PlacedResponse>) {
+/// Adds the round-trip times that other nodes have measured. For each pair of zones the shortest counts, because a
+/// longer one indicates a slow node and not a slow link.
+fn measure(cluster: &mut Cluster, reports: &BTreeMap<NodeId, peer::PlacedResponse>) {
     let Cluster {
         nodes, round_trips, ..
     } = cluster;
-    for (node, placed) in told {
+    for (node, placed) in reports {
         for measured in &placed.round_trips {
             if let (Some(one), Some(other)) = (nodes.get(node), nodes.get(&measured.node_id)) {
                 let round_trip = Duration::from_micros(measured.round_trip_us);
@@ -96,24 +96,24 @@ fn measure(cluster: &mut Cluster, told: &BTreeMap<NodeId, peer::PlacedResponse>)
     }
 }
 
-/// A node whose disk is nearly full hands its leaderships over, and is to get none back before it has room.
-fn spare(cluster: &mut Cluster, told: &BTreeMap<NodeId, peer::PlacedResponse>) {
+/// Marks nodes with a nearly full disk as sick, so that they get no leadership back until they have free space.
+fn mark_full_disks(cluster: &mut Cluster, reports: &BTreeMap<NodeId, peer::PlacedResponse>) {
     for (id, node) in &mut cluster.nodes {
-        let is_short = told.get(id).is_some_and(|placed| placed.short_of_space);
+        let is_short = reports.get(id).is_some_and(|placed| placed.short_of_space);
         if is_short && node.health == Health::Healthy {
             node.health = Health::Sick;
         }
     }
 }
 
-/// What the nodes told, by keyspace.
-fn put_together(
+/// Combines the reports of the nodes into one observation per keyspace.
+fn combine_reports(
     wanted: &[&Keyspace],
     cluster: Cluster,
-    told: &BTreeMap<NodeId, peer::PlacedResponse>,
+    reports: &BTreeMap<NodeId, peer::PlacedResponse>,
 ) -> Observed {
     let mut by_group: BTreeMap<u64, Vec<(NodeId, &peer::PlacedGroup)>> = BTreeMap::new();
-    for (node, placed) in told {
+    for (node, placed) in reports {
         for group in &placed.groups {
             by_group
                 .entry(group.group_id)
@@ -125,9 +125,13 @@ fn put_together(
     let observations = wanted.iter().map(|keyspace| {
         let of_group = by_group.get(&keyspace.group_id).unwrap_or(&none);
         let mut seen = observation(keyspace, &cluster, of_group);
-        let is_short = |node: &&NodeId| told.get(node).is_some_and(|placed| placed.short_of_space);
+        let is_short = |node: &&NodeId| {
+            reports
+                .get(node)
+                .is_some_and(|placed| placed.short_of_space)
+        };
         let short = seen.voters.iter().filter(is_short).count();
-        // The system group may use the reserve of a disk.
+        // The system group may still write to the reserved space of a full disk.
         if keyspace.group_id != SYSTEM_GROUP && short > 0 && 2 * short >= seen.voters.len() {
             seen.writes_refused = Some(WritesRefused::DisksFull);
         }
@@ -142,20 +146,20 @@ fn put_together(
 fn observation(
     keyspace: &Keyspace,
     cluster: &Cluster,
-    told: &[(NodeId, &peer::PlacedGroup)],
+    reports: &[(NodeId, &peer::PlacedGroup)],
 ) -> Observation {
     let settings = keyspace.settings.clone().unwrap_or_default();
     let spec = placement_spec::of(&keyspace.name, &settings, cluster);
     let mut seen = Observation::new(spec, keyspace.voters.iter().copied());
     seen.objectives = placement_spec::objectives(&settings);
     seen.found_home = Some(keyspace.found_home.clone()).filter(|home| !home.is_empty());
-    for (node, group) in told {
+    for (node, group) in reports {
         if let Some(zone) = cluster.nodes.get(node).map(|node| &node.zone) {
             *seen.writes_by_zone.entry(zone.clone()).or_default() += group.writes;
         }
     }
-    let leaders: Vec<_> = told.iter().filter(|(_, group)| group.leads).collect();
-    // Two that say so are an election just over: the next look knows more.
+    let leaders: Vec<_> = reports.iter().filter(|(_, group)| group.leads).collect();
+    // Two nodes can both report leadership just after an election. The next pass resolves it.
     let [(leader, group)] = leaders[..] else {
         return seen;
     };
@@ -165,7 +169,7 @@ fn observation(
     seen.changing = group.changing;
     seen.writes_refused = group.over_quota.then_some(WritesRefused::OverQuota);
     // The lag is out of date if the node does not run the group or does not hear the leader.
-    let runs = told
+    let runs = reports
         .iter()
         .filter(|(_, group)| !group.elsewhere && !group.leader_is_silent);
     let runs: BTreeSet<NodeId> = runs.map(|(node, _)| *node).collect();
@@ -210,7 +214,7 @@ mod tests {
         }
     }
 
-    fn observed(told: &[(NodeId, peer::PlacedResponse)]) -> Observation {
+    fn observed(reports: &[(NodeId, peer::PlacedResponse)]) -> Observation {
         let nodes = (1..=3).map(|id| {
             let node = Node {
                 zone: format!("zone-{id}"),
@@ -229,13 +233,13 @@ mod tests {
             mod_revision: 3,
             ..Default::default()
         };
-        let told = told.iter().cloned().collect();
-        let mut seen = put_together(&[&keyspace], cluster, &told);
+        let reports = reports.iter().cloned().collect();
+        let mut seen = combine_reports(&[&keyspace], cluster, &reports);
         seen.keyspaces.remove(&7).expect("it is wanted")
     }
 
     #[test]
-    fn the_shortest_way_between_two_zones_counts_whoever_measured_it() {
+    fn the_shortest_round_trip_that_any_node_measured_between_two_zones_counts() {
         let zones = [(1, "a"), (2, "b"), (3, "c"), (4, "c")].map(|(id, zone)| {
             let (zone, health) = (zone.to_owned(), Health::Healthy);
             (id, Node { zone, health })
@@ -256,20 +260,20 @@ mod tests {
                 .collect(),
             ..Default::default()
         };
-        let told = [
+        let reports = [
             (2, measured(&[(1, 70), (3, 33), (4, 30), (9, 1)])),
             (3, measured(&[(4, 1), (2, 31)])),
         ];
-        measure(&mut cluster, &told.into());
+        measure(&mut cluster, &reports.into());
         let between = |one, other| cluster.round_trips.between(one, other);
         assert_eq!(between("a", "b"), Some(ms(60)));
         assert_eq!(between("b", "c"), Some(ms(30)));
         assert_eq!(between("c", "c"), Some(ms(1)));
-        assert_eq!(between("a", "c"), None, "nobody has measured it");
+        assert_eq!(between("a", "c"), None, "no node has measured it");
     }
 
     #[test]
-    fn leader_and_lags_are_those_that_the_leader_tells_and_writes_those_of_all() {
+    fn lags_come_from_the_leader_and_write_counts_from_all_nodes() {
         let seen = observed(&[
             (1, placed(vec![follows(7, 5), leads(8, &[])])),
             (2, placed(vec![leads(7, &[(1, 0), (3, 40), (9, 1)])])),
@@ -283,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_run_the_group_has_no_lag_and_tells_of_its_writes() {
+    fn a_node_without_a_replica_has_no_lag_but_its_writes_count() {
         let elsewhere = peer::PlacedGroup {
             elsewhere: true,
             ..follows(7, 5)
@@ -316,16 +320,16 @@ mod tests {
             short_of_space: true,
             ..Default::default()
         };
-        let told = [(1, short.clone()), (2, short)];
-        assert_eq!(observed(&told[..1]).writes_refused, None);
+        let reports = [(1, short.clone()), (2, short)];
+        assert_eq!(observed(&reports[..1]).writes_refused, None);
         assert_eq!(
-            observed(&told).writes_refused,
+            observed(&reports).writes_refused,
             Some(WritesRefused::DisksFull)
         );
     }
 
     #[test]
-    fn a_node_without_room_is_spared_leaderships() {
+    fn a_node_with_a_nearly_full_disk_counts_as_sick() {
         let node = |health| Node {
             zone: "a".to_owned(),
             health,
@@ -342,13 +346,13 @@ mod tests {
             short_of_space: true,
             ..Default::default()
         };
-        spare(&mut cluster, &[(1, short.clone()), (3, short)].into());
+        mark_full_disks(&mut cluster, &[(1, short.clone()), (3, short)].into());
         let health = cluster.nodes.values().map(|node| node.health);
         assert!(health.eq([Health::Sick, Health::Healthy, down]));
     }
 
     #[test]
-    fn nobody_leads_whom_two_say_of_themselves_or_nobody() {
+    fn the_leader_is_unknown_unless_exactly_one_node_claims_it() {
         let none = observed(&[(1, placed(vec![follows(7, 5)]))]);
         assert_eq!((none.leader, none.voters.len()), (None, 3));
         let two = observed(&[
@@ -356,6 +360,6 @@ mod tests {
             (2, placed(vec![leads(7, &[(1, 0)])])),
         ]);
         assert_eq!(two.leader, None);
-        assert!(two.lag.is_empty(), "a lag that is not known is no lag of 0");
+        assert!(two.lag.is_empty(), "an unknown lag is not a lag of 0");
     }
 }

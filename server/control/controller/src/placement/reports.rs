@@ -34,65 +34,64 @@ use super::{
 use crate::limits;
 use holdfast_keyspace::{ChangeError, Registry, placement_spec};
 
-/// Why a question about placement has no answer.
+/// Why a placement report cannot be made.
 #[derive(Debug, thiserror::Error)]
 pub enum ReportError {
-    /// The registry does not tell.
+    /// The registry cannot be read, or lacks the keyspace.
     #[error(transparent)]
     Registry(#[from] ChangeError),
     /// The system group has no leader.
     #[error(
-        "nobody leads the system group, so nobody decides about placement: see `holdfastctl status` for nodes that \
+        "the system group has no leader, so no placement controller runs: see `holdfastctl status` for nodes that \
          are down"
     )]
     NobodyDecides,
-    /// The node that decides did not answer.
+    /// The node that runs the placement controller did not answer.
     #[error(
-        "node {node} decides about placement and did not answer within {} ms: {why}; ask again, for another one takes \
-         over if it is lost", limits::PLACED_WITHIN.as_millis()
+        "node {node} runs the placement controller and did not answer within {} ms: {why}; ask again: another node \
+         takes over if it is down", limits::PLACED_WITHIN.as_millis()
     )]
     Silent {
-        /// That node.
+        /// The leader of the system group.
         node: NodeId,
-        /// What became of the question.
+        /// The error of the request.
         why: TransportError,
     },
-    /// The node that decides does not know.
+    /// The placement controller has not observed the keyspace yet.
     #[error("{0}; ask again in a second")]
     NotYet(String),
-    /// What is to be lost is not there.
+    /// A what-if request names a zone or a node that does not exist.
     #[error("lost = {0}")]
     NothingOfThatName(String),
 }
 
-/// Tells operators about placement.
+/// Builds placement reports for operators: the overview, explanations and what-if analyses.
 pub struct Reports {
-    /// This node.
+    /// The member id of this node.
     pub node: NodeId,
-    /// What it knows itself.
+    /// This node's groups, and the controller's last pass if it runs here.
     pub here: Arc<LocalView>,
-    /// Which keyspaces there are.
+    /// Provides the list of keyspaces.
     pub registry: Arc<Registry>,
-    /// The other nodes.
+    /// Sends placement requests to other nodes.
     pub peers: Arc<dyn PlacementPeers>,
-    /// Looks at them.
+    /// Collects the state of all nodes and keyspaces for each report.
     pub observer: Arc<Observer>,
 }
 
-/// All keyspaces, and what is seen of them.
-struct Look {
-    /// By name.
+/// All keyspaces with their observed state.
+struct ClusterState {
+    /// Sorted by name.
     keyspaces: Vec<Keyspace>,
     observed: Observed,
 }
 
-impl Look {
+impl ClusterState {
     fn seen(&self, keyspace: &Keyspace) -> &Observation {
         let seen = self.observed.keyspaces.get(&keyspace.group_id);
-        seen.expect("every keyspace was looked at")
+        seen.expect("every keyspace was observed")
     }
 
-    /// What is at risk, by group.
     fn risks(&self) -> BTreeMap<u64, Vec<String>> {
         let mut by_group: BTreeMap<u64, Vec<String>> = BTreeMap::new();
         for risk in risks(&self.observed) {
@@ -100,11 +99,11 @@ impl Look {
         }
         let cluster = &self.observed.cluster;
         for keyspace in &self.keyspaces {
-            if !promises_anything(keyspace, cluster) {
+            if !has_survival_goal(keyspace, cluster) {
                 let seen = self.seen(keyspace);
                 let mut risks = Vec::from_iter(seen.writes_refused.map(|why| why.to_string()));
                 if seen.leader.is_none() {
-                    risks.push("nobody leads it: writes wait".to_owned());
+                    risks.push("no leader: writes wait for an election".to_owned());
                 }
                 by_group.insert(keyspace.group_id, risks);
             }
@@ -113,9 +112,9 @@ impl Look {
     }
 }
 
-/// Whether a keyspace was ever to survive anything: one for which nobody has asked it survives what its voters can,
-/// and that is nothing where there are fewer than three.
-fn promises_anything(keyspace: &Keyspace, cluster: &Cluster) -> bool {
+/// Returns whether a keyspace has a survival goal. Without an explicit goal, it has one only if the cluster has at
+/// least three nodes.
+fn has_survival_goal(keyspace: &Keyspace, cluster: &Cluster) -> bool {
     let asked = keyspace.settings.as_ref().map(|s| s.survive());
     let is_asked = asked.is_some_and(|goal| goal != SurvivalGoal::Unspecified);
     is_asked || cluster.nodes.len() >= 3
@@ -127,7 +126,7 @@ fn owner(keyspace: &Keyspace) -> String {
 }
 
 impl Reports {
-    async fn look(&self) -> Result<Look, ReportError> {
+    async fn observe_all(&self) -> Result<ClusterState, ReportError> {
         let group = self.registry.system().ok_or(ChangeError::NotRunning)?;
         let contents = self.registry.local(&group).map_err(ChangeError::from)?;
         let mut keyspaces: Vec<Keyspace> = contents.keyspaces.values().cloned().collect();
@@ -141,38 +140,38 @@ impl Reports {
         for keyspace in &keyspaces {
             let seen = observed.keyspaces.get_mut(&keyspace.group_id);
             if let Some(seen) = seen {
-                as_it_stands(seen, keyspace, &observed.cluster);
+                complete_spec(seen, keyspace, &observed.cluster);
             }
         }
-        Ok(Look {
+        Ok(ClusterState {
             keyspaces,
             observed,
         })
     }
 
-    /// Everything at a glance.
+    /// Returns the placement and risks of all keyspaces, the health of the nodes, and the distances between zones.
     pub async fn overview(&self) -> Result<OverviewResponse, ReportError> {
-        let look = self.look().await?;
-        let mut risks = look.risks();
-        let keyspaces = look.keyspaces.iter().map(|keyspace| {
+        let state = self.observe_all().await?;
+        let mut risks = state.risks();
+        let keyspaces = state.keyspaces.iter().map(|keyspace| {
             let risks = risks.remove(&keyspace.group_id).unwrap_or_default();
-            placed(keyspace, look.seen(keyspace), risks)
+            placed(keyspace, state.seen(keyspace), risks)
         });
         Ok(OverviewResponse {
             node_id: self.node,
             decided_by: self.decided_by().unwrap_or(0),
             keyspaces: keyspaces.collect(),
-            nodes: nodes(&look.observed),
-            distances: distances(&look.observed.cluster),
+            nodes: nodes(&state.observed),
+            distances: distances(&state.observed.cluster),
         })
     }
 
-    /// The node that decides about placement, as this one knows it.
+    /// Returns the node that runs the placement controller, as far as this node knows.
     fn decided_by(&self) -> Option<NodeId> {
         self.registry.system()?.proven_leader()
     }
 
-    /// Why a keyspace is where it is.
+    /// Returns the reasons for a keyspace's leader and voters, and the controller's next step.
     pub async fn explain(&self, name: &str, deadline: Instant) -> Result<Explanation, ReportError> {
         let keyspace = self.registry.describe(name, deadline).await?;
         let owner = owner(&keyspace);
@@ -184,12 +183,11 @@ impl Reports {
         let request = peer::ExplainRequest {
             group_id: keyspace.group_id,
         };
-        let answer = match node == self.node {
-            true => self.here.explain(&request),
-            false => {
-                let answer = self.peers.explain(node, request).await;
-                answer.map_err(|why| ReportError::Silent { node, why })?
-            }
+        let answer = if node == self.node {
+            self.here.explain(&request)
+        } else {
+            let answer = self.peers.explain(node, request).await;
+            answer.map_err(|why| ReportError::Silent { node, why })?
         };
         match answer.explanation {
             Some(explained) => Ok(Explanation { owner, ..explained }),
@@ -197,12 +195,12 @@ impl Reports {
         }
     }
 
-    /// A keyspace of which nobody has asked anything, and which nobody moves.
+    /// Explains a keyspace that the controller does not manage, because its settings were never altered.
     async fn explain_unplaced(&self, keyspace: &Keyspace) -> Result<Explanation, ReportError> {
-        let look = self.look().await?;
-        let explained = explanation(&look.observed, &Memory::new(), keyspace.group_id);
+        let state = self.observe_all().await?;
+        let explained = explanation(&state.observed, &Memory::new(), keyspace.group_id);
         let explained = explained.ok_or_else(|| ChangeError::Unknown(keyspace.name.clone()))?;
-        let mut risks = look.risks();
+        let mut risks = state.risks();
         Ok(Explanation {
             home: String::new(),
             home_saw: String::new(),
@@ -224,7 +222,7 @@ impl Reports {
         })
     }
 
-    /// What would become of every keyspace without these zones and nodes.
+    /// Predicts the state of every keyspace after the loss of the named zones and nodes.
     pub async fn what_if(&self, lost: &[String]) -> Result<WhatIfResponse, ReportError> {
         let roster = self.registry.members.now();
         let zones: BTreeMap<NodeId, &str> = roster
@@ -232,9 +230,9 @@ impl Reports {
             .map(|member| (member.id, member.zone.as_str()))
             .collect();
         let lost = lost_nodes(lost, &zones).map_err(ReportError::NothingOfThatName)?;
-        let look = self.look().await?;
-        let mut outlooks = what_if(&look.observed, &BTreeSet::new(), &lost).keyspaces;
-        let keyspaces = look.keyspaces.iter().filter_map(|keyspace| {
+        let state = self.observe_all().await?;
+        let mut outlooks = what_if(&state.observed, &BTreeSet::new(), &lost).keyspaces;
+        let keyspaces = state.keyspaces.iter().filter_map(|keyspace| {
             let outlook = outlooks.remove(&keyspace.group_id)?;
             Some(outlook_of(keyspace, outlook))
         });
@@ -245,20 +243,20 @@ impl Reports {
     }
 }
 
-/// Says what placement cannot see: the home on record of a keyspace that follows its writes, and for one of which
-/// nobody has asked what it must survive, what its voters can.
-fn as_it_stands(seen: &mut Observation, keyspace: &Keyspace, cluster: &Cluster) {
-    if seen.wish.home == Home::Auto && cluster.zones().contains(keyspace.found_home.as_str()) {
-        seen.wish.home = Home::Zone(keyspace.found_home.clone());
+/// Fills in the parts of a keyspace's spec that its settings leave open. An automatic home becomes the recorded home.
+/// An unspecified survival goal becomes the best goal that the voters meet.
+fn complete_spec(seen: &mut Observation, keyspace: &Keyspace, cluster: &Cluster) {
+    if seen.spec.home == Home::Auto && cluster.zones().contains(keyspace.found_home.as_str()) {
+        seen.spec.home = Home::Zone(keyspace.found_home.clone());
     }
     let asked = keyspace.settings.as_ref().map(|s| s.survive());
     if asked.is_none_or(|goal| goal == SurvivalGoal::Unspecified) {
         let voters: Vec<NodeId> = seen.voters.iter().copied().collect();
-        seen.wish.survive = placement_spec::goal_of_voters(&voters, cluster);
+        seen.spec.survive = placement_spec::goal_of_voters(&voters, cluster);
     }
 }
 
-/// The nodes that are named: zones by name, nodes by id. Fails with what is wrong and what would be right.
+/// Resolves zone names and node ids to a set of nodes. For an unknown name, the error lists the valid ones.
 fn lost_nodes(
     named: &[String],
     zones: &BTreeMap<NodeId, &str>,
@@ -296,7 +294,7 @@ fn placed(keyspace: &Keyspace, seen: &Observation, risks: Vec<String>) -> Placed
         name: keyspace.name.clone(),
         group_id: keyspace.group_id,
         owner: owner(keyspace),
-        home: match &seen.wish.home {
+        home: match &seen.spec.home {
             Home::Zone(zone) => zone.clone(),
             Home::Auto => String::new(),
         },

@@ -1,14 +1,14 @@
-//! Looks after the system group and the roster.
+//! Keeps the voters and learners of the system group in step with the roster, and removes departed members from it.
 //!
-//! Every member runs the system group, because it needs the registry. Placement chooses the voters, and all other
-//! members are learners. Placement removes learners that it does not want, so it sees only those that it has asked for.
+//! Every member runs the system group, because it needs the registry. The planner chooses the voters, and all other
+//! members are learners. The planner would remove learners that it did not request, so these are hidden from it.
 //!
 //! ```text
 //!   joins    roster ─▶ learner of system ─▶ placement gives it replicas
 //!   leaves   placement takes its replicas ─▶ learner of system only ─▶ not in system ─▶ not in the roster
 //! ```
 //!
-//! Each chore follows from the records alone, so any controller continues where another has stopped.
+//! Each [`Chore`] is derived from the records alone, so a new controller continues where the old one stopped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +28,7 @@ use crate::limits;
 use holdfast_keyspace::placement_history::Outcome;
 use holdfast_keyspace::{Contents, DEFAULT, SYSTEM_GROUP, events::Kind, roster::features};
 
-/// What a controller remembers about the system group.
+/// The controller's in-memory state for the system group.
 #[derive(Default)]
 pub(crate) struct SystemGroup {
     /// The learners that placement wants to promote.
@@ -38,7 +38,7 @@ pub(crate) struct SystemGroup {
 }
 
 impl SystemGroup {
-    /// Makes the observation of the system group look like that of any keyspace.
+    /// Adapts the observation of the system group for the planner: hides the permanent learners, and sets a home zone.
     pub(crate) fn prepare(&self, observed: &mut Observed) {
         let candidates = self.candidates.lock();
         if let Some(seen) = observed.keyspaces.get_mut(&SYSTEM_GROUP) {
@@ -47,7 +47,7 @@ impl SystemGroup {
         settle_home(observed);
     }
 
-    /// Notes a step of placement that was made. A step about a learner needs nothing else.
+    /// Records a performed step. A learner step needs nothing more, because every member already runs `system`.
     pub(crate) fn note(&self, action: &Action) {
         let mut candidates = self.candidates.lock();
         match action {
@@ -73,24 +73,24 @@ pub(crate) fn settle_home(observed: &mut Observed) {
         }
     }
     if let Some((zone, _)) = zones.into_iter().max_by_key(|(_, rank)| *rank) {
-        seen.wish.home = Home::Zone(zone.to_owned());
+        seen.spec.home = Home::Zone(zone.to_owned());
     }
 }
 
-/// A step that placement does not decide.
+/// A step for the system group or the roster that the planner does not decide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Chore {
     /// Ends a change of the system group's voters that a former leader began.
     EndChange,
-    /// Gives a member the system group.
+    /// Adds a new member to the system group as a learner.
     AddLearner(NodeId),
-    /// Takes the system group from a departing member that has nothing else.
+    /// Removes a departing member from the system group, after it has lost all other replicas.
     RemoveLearner(NodeId),
-    /// Removes a departing member that no group names from the roster.
+    /// Removes a departing member from the roster, after it has left all groups.
     Forget(NodeId),
 }
 
-/// The next chore. `observed` must include the system group with all its learners.
+/// Returns the next step for the system group or the roster. `observed` must include all learners of the system group.
 pub(crate) fn next_chore(
     roster: &Roster,
     registry: &Contents,
@@ -101,7 +101,7 @@ pub(crate) fn next_chore(
         return Some(Chore::EndChange);
     }
     let is_in_system = |id| system.voters.contains(&id) || system.learners.contains(&id);
-    // A node that is down has not said which version it runs, so the leader would refuse it.
+    // A node that is down has not reported its version, so the leader would refuse to add it.
     let mut joining = roster
         .nodes()
         .filter(|node| !node.is_departing() && !is_in_system(node.id));
@@ -130,7 +130,7 @@ pub(crate) fn next_chore(
 }
 
 impl Controller {
-    /// Writes the records that a young cluster lacks: its roster, and `default` once placement is to look after it.
+    /// Writes the records that a new cluster lacks: the roster, and `default` once the members have changed.
     pub(super) async fn write_missing_records(&self, registry: &Contents) {
         let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
         let roster = self.registry.members.now();
@@ -157,7 +157,7 @@ impl Controller {
         }
     }
 
-    /// Performs a chore. The next pass finds it again if it fails.
+    /// Performs a step for the system group or the roster. If it fails, the next pass repeats it.
     pub(super) async fn do_chore(&self, state: &SystemGroup, system: &Group, chore: Chore) {
         let done = match chore {
             Chore::EndChange => {
@@ -210,7 +210,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Performs a step of placement for the system group, whose voters were `seen`.
+    /// Performs a planned step for the system group. `seen` are the voters on which the plan was based.
     pub(super) async fn place_system(
         &self,
         state: &SystemGroup,

@@ -1,7 +1,7 @@
 //! Describes the members and their health to `holdfast-placement`.
 //!
-//! A node is dead for good after a time that several failure detectors agree on. Every detector runs all the time, so
-//! a new controller continues the count. A broken link to one node makes no node dead.
+//! A node counts as dead after an outage whose length several failure detectors confirm. Every detector runs all the
+//! time, so a new controller continues the count. One broken link does not make a node dead.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,7 +17,7 @@ use holdfast_proto::{
 
 use crate::limits;
 
-/// The cluster as node `me` sees it. `now` counts from any epoch that is longer ago than all reports.
+/// Returns the cluster as node `me` sees it. `now` may count from any epoch that is older than all reports.
 pub(crate) fn cluster(
     me: NodeId,
     roster: &Roster,
@@ -42,11 +42,12 @@ pub(crate) fn cluster(
         let health = match report.map(|report| report.state) {
             _ if member.state() == MemberState::Replaced => down,
             Some(State::Suspected(_)) => down,
-            // A node that still answers is useless all the same if its disk never does.
+            // A node whose disk stays stalled is useless, even if it answers heartbeats.
             Some(State::Sick(_)) if age >= config.dead_after() => down,
             // A leader does not hand over for a short stall.
             Some(State::Sick(_)) if age >= limits::SICK_AFTER => Health::Sick,
-            // Founders start together. A node that has just joined may not listen yet.
+            // Founders start together, so an unmet founder counts as healthy. A node that has just joined may not
+            // listen yet.
             None | Some(State::NotMet) if !roster.founders.contains(&member.id) => down,
             _ => Health::Healthy,
         };
@@ -68,7 +69,7 @@ pub(crate) fn cluster(
     cluster
 }
 
-/// The nodes that one detector sees down or stalled.
+/// Returns the nodes that one failure detector sees as down or stalled, and for how long.
 pub(super) fn outages(reports: &[Report]) -> Outages {
     let unwell = reports.iter().filter(|report| report.state != State::Alive);
     let ages = unwell.map(|report| {
@@ -80,15 +81,18 @@ pub(super) fn outages(reports: &[Report]) -> Outages {
     }
 }
 
-/// Replaces this node's count of each outage by the time that half of the answering nodes confirm.
-pub(super) fn agree_on_outages(cluster: &mut Cluster, told: &BTreeMap<NodeId, PlacedResponse>) {
-    let witnesses: Vec<&Outages> = told.values().flat_map(|told| &told.outages).collect();
+/// Replaces the locally measured length of each outage with the median of all answering nodes.
+pub(super) fn agree_on_outages(cluster: &mut Cluster, answers: &BTreeMap<NodeId, PlacedResponse>) {
+    let outages: Vec<&Outages> = answers
+        .values()
+        .flat_map(|answer| &answer.outages)
+        .collect();
     for (id, node) in &mut cluster.nodes {
         let Health::Down { since } = &mut node.health else {
             continue;
         };
-        // `None` if some node sees it work.
-        let ages: Option<Vec<u64>> = witnesses
+        // `None` if any node sees this node as healthy.
+        let ages: Option<Vec<u64>> = outages
             .iter()
             .map(|seen| seen.down_ms.get(id).copied())
             .collect();
@@ -103,7 +107,7 @@ pub(super) fn agree_on_outages(cluster: &mut Cluster, told: &BTreeMap<NodeId, Pl
 mod tests {
     use super::*;
 
-    /// For how long node 9 counts as down, if the other nodes report these times.
+    /// Returns how long node 9 counts as down, if the other nodes report these outage lengths.
     fn agreed_ms(reports: &[Option<u64>]) -> u128 {
         let now = Duration::from_secs(100);
         let node = Node {
@@ -115,13 +119,13 @@ mod tests {
             nodes: [(9, node)].into(),
             ..Cluster::default()
         };
-        let told = reports.iter().map(|ms| PlacedResponse {
+        let answers = reports.iter().map(|ms| PlacedResponse {
             outages: Some(Outages {
                 down_ms: ms.iter().map(|ms| (9, *ms)).collect(),
             }),
             ..PlacedResponse::default()
         });
-        agree_on_outages(&mut cluster, &(1..).zip(told).collect());
+        agree_on_outages(&mut cluster, &(1..).zip(answers).collect());
         let Health::Down { since } = cluster.nodes[&9].health else {
             panic!("it stays down for this node");
         };

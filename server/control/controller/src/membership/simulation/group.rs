@@ -16,7 +16,7 @@ const REAL_ENTRIES_PER_ENTRY: u64 = 400;
 
 #[derive(Debug, PartialEq)]
 pub struct Config {
-    /// Two sets during a change.
+    /// The voters: one set, or the old and the new set during joint consensus.
     sets: Vec<Nodes>,
     learners: Nodes,
 }
@@ -33,7 +33,7 @@ impl Config {
     }
 }
 
-/// Every entry is a write with its own number, and carries the configuration that holds from there on.
+/// A log entry: a write with a unique number, and the configuration that is in effect from this entry on.
 #[derive(Clone, Debug, PartialEq)]
 struct Entry {
     term: u64,
@@ -64,7 +64,7 @@ impl Log {
         self.0.last().map(|entry| &entry.config)
     }
 
-    /// The number of leading entries that both logs have.
+    /// Returns the length of the common prefix of two logs.
     fn shared(&self, other: &Self) -> usize {
         self.0
             .iter()
@@ -96,7 +96,7 @@ impl Group {
         }
     }
 
-    /// The committed configuration, and those that may still be committed.
+    /// Returns the committed configuration, and those that may still be committed.
     pub fn configs(&self) -> impl Iterator<Item = &Rc<Config>> {
         let known = self.committed.0.len();
         let uncommitted = self
@@ -135,7 +135,7 @@ impl Group {
             && log.config().is_some_and(|config| config.is_quorum(grants))
     }
 
-    /// One round: an election if needed, perhaps a write, and replication to some of the nodes that are up.
+    /// Runs one round: an election if needed, sometimes a write, and replication to some of the live nodes.
     pub fn tick(&mut self, up: &Nodes, rng: &mut StdRng) -> Result<(), String> {
         let works = |leader: &NodeId| {
             let config = self.logs.get(leader).and_then(Log::config);
@@ -249,7 +249,7 @@ impl Group {
         }
     }
 
-    /// Begins a step of the controller. Like a real leader, it makes one change at a time.
+    /// Starts a controller step, and returns whether it was accepted. Like Raft, the model allows one change at a time.
     pub fn perform(&mut self, action: &Action) -> bool {
         let config = self.leader.and_then(|leader| self.logs[&leader].config());
         let Some(config) = config

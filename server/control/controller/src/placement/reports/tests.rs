@@ -27,8 +27,8 @@ fn cluster(zones: &[&str]) -> Cluster {
     }
 }
 
-/// All of these on all nodes, led by node 1, as operators are told of them.
-fn look(cluster: Cluster, keyspaces: Vec<Keyspace>) -> Look {
+/// Returns a report input in which each keyspace has a replica on every node and is led by node 1.
+fn state_of(cluster: Cluster, keyspaces: Vec<Keyspace>) -> ClusterState {
     let voters: Vec<NodeId> = cluster.nodes.keys().copied().collect();
     let seen = keyspaces.iter().map(|keyspace| {
         let settings = keyspace.settings.clone().unwrap_or_default();
@@ -36,10 +36,10 @@ fn look(cluster: Cluster, keyspaces: Vec<Keyspace>) -> Look {
         let mut seen = Observation::new(spec, voters.iter().copied());
         seen.leader = Some(1);
         seen.lag = voters.iter().map(|node| (*node, 0)).collect();
-        as_it_stands(&mut seen, keyspace, &cluster);
+        complete_spec(&mut seen, keyspace, &cluster);
         (keyspace.group_id, seen)
     });
-    Look {
+    ClusterState {
         observed: Observed {
             keyspaces: seen.collect(),
             cluster,
@@ -61,22 +61,25 @@ fn keyspace(survive: SurvivalGoal) -> Keyspace {
     }
 }
 
-fn down(look: &mut Look, node: NodeId) {
-    let node = look.observed.cluster.nodes.get_mut(&node).unwrap();
+fn down(state: &mut ClusterState, node: NodeId) {
+    let node = state.observed.cluster.nodes.get_mut(&node).unwrap();
     node.health = Health::Down {
         since: Duration::ZERO,
     };
 }
 
 #[test]
-fn what_was_never_promised_is_not_at_risk() {
-    // Two nodes survive nothing, and nobody has asked them to.
-    let mut two = look(cluster(&["a", "b"]), vec![system([1, 2].into_iter())]);
+fn a_keyspace_is_not_at_risk_for_a_goal_that_it_never_had() {
+    // Two nodes survive no failure, and no survival goal was set.
+    let mut two = state_of(cluster(&["a", "b"]), vec![system([1, 2].into_iter())]);
     assert_eq!(two.risks()[&SYSTEM_GROUP], Vec::<String>::new());
     two.observed.keyspaces.get_mut(&1).unwrap().leader = None;
-    assert_eq!(two.risks()[&SYSTEM_GROUP], ["nobody leads it: writes wait"]);
-    // Zone a holds a quorum, so only the loss of a node was ever survived.
-    let mut lopsided = look(
+    assert_eq!(
+        two.risks()[&SYSTEM_GROUP],
+        ["no leader: writes wait for an election"]
+    );
+    // Zone a holds a quorum, so the implicit goal is only to survive the loss of a node.
+    let mut lopsided = state_of(
         cluster(&["a", "a", "b"]),
         vec![system([1, 2, 3].into_iter())],
     );
@@ -88,7 +91,7 @@ fn what_was_never_promised_is_not_at_risk() {
 
 #[test]
 fn a_goal_that_is_not_met_any_more_is_at_risk_and_its_owner_is_named() {
-    let mut three = look(
+    let mut three = state_of(
         cluster(&["a", "b", "c"]),
         vec![keyspace(SurvivalGoal::Zone)],
     );
@@ -96,23 +99,27 @@ fn a_goal_that_is_not_met_any_more_is_at_risk_and_its_owner_is_named() {
     down(&mut three, 3);
     let risks = three.risks().remove(&7).unwrap();
     assert!(risks[0].contains("the loss of a or b"), "{risks:?}");
-    let told = placed(&three.keyspaces[0], three.seen(&three.keyspaces[0]), risks);
+    let reported = placed(&three.keyspaces[0], three.seen(&three.keyspaces[0]), risks);
     assert_eq!(
-        (told.owner.as_str(), told.leader, told.risks.len()),
+        (
+            reported.owner.as_str(),
+            reported.leader,
+            reported.risks.len()
+        ),
         ("shop@example.com", 1, 1)
     );
 }
 
 #[test]
-fn the_home_on_record_counts_and_not_where_a_keyspace_is_led_for_the_moment() {
+fn the_recorded_home_counts_and_not_the_zone_of_the_current_leader() {
     let mut follows = keyspace(SurvivalGoal::Zone);
     follows.found_home = "b".into();
-    let look = look(cluster(&["a", "b", "c"]), vec![follows]);
+    let state = state_of(cluster(&["a", "b", "c"]), vec![follows]);
     assert_eq!(
-        look.seen(&look.keyspaces[0]).wish.home,
+        state.seen(&state.keyspaces[0]).spec.home,
         Home::Zone("b".into())
     );
-    let then = what_if(&look.observed, &BTreeSet::new(), &[1].into());
+    let then = what_if(&state.observed, &BTreeSet::new(), &[1].into());
     assert_eq!(then.keyspaces[&7].leader_then, Some(2));
 }
 
@@ -140,18 +147,18 @@ fn zones_and_nodes_are_lost_by_their_names() {
 }
 
 #[test]
-fn distances_are_told_once_for_each_pair_of_zones() {
+fn distances_are_reported_once_for_each_pair_of_zones() {
     let mut cluster = cluster(&["a", "b", "b"]);
     let ms = Duration::from_millis;
     cluster.round_trips.set("b", "a", ms(60));
     cluster.round_trips.set("b", "b", ms(1));
-    let told = distances(&cluster).into_iter();
-    let told: Vec<_> = told
-        .map(|way| (way.zone, way.other_zone, way.round_trip_us))
+    let reported = distances(&cluster).into_iter();
+    let reported: Vec<_> = reported
+        .map(|distance| (distance.zone, distance.other_zone, distance.round_trip_us))
         .collect();
     let expected = [("a", "b", 60_000), ("b", "b", 1_000)];
     assert_eq!(
-        told,
+        reported,
         expected.map(|(one, other, us)| (one.to_owned(), other.to_owned(), us))
     );
 }
